@@ -1,4 +1,4 @@
-//! `backup`: what `GET /v1/backup` answers, in a file that is there once it is whole.
+//! The `backup` command, which saves the response of `GET /v1/backup` to a file atomically.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -13,10 +13,10 @@ use super::client::Client;
 use super::print::{list, note, out};
 use crate::model::Kind;
 
-/// Readable by its owner alone: secrets in it are sealed, the rest is not.
+/// Owner-only permissions, because only the secrets in a backup are encrypted.
 const MODE: u32 = 0o600;
 
-/// `backup FILE`
+/// Runs `backup FILE`.
 pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Result<()> {
     if file == Path::new("-") {
         let (revision, bytes) = download(client, io::stdout(), local).await?;
@@ -32,13 +32,15 @@ pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
     }
     if let Some(secrets) = encrypted_secrets(client).await {
         note(format!(
-            "it has encrypted {secrets}, and not the key that opens them: keep that too (secrets.key_file, or raftgate secrets export)"
+            "the backup contains encrypted {secrets} but not the key to decrypt them; keep that \
+             key too (secrets.key_file, or raftgate secrets export)"
         ));
     }
     Ok(())
 }
 
-/// What the configuration has that needs the key; `None` also if the node does not say, as an earlier version may not.
+/// Describes the encrypted secrets in the configuration. Returns `None` if there are none or if the
+/// queries fail, as they may on an older node.
 async fn encrypted_secrets(client: &Client) -> Option<&'static str> {
     let certificates = client
         .get("/v1/certificates?limit=1&consistency=local")
@@ -58,23 +60,23 @@ async fn encrypted_secrets(client: &Client) -> Option<&'static str> {
         !list(&certificates, "items").is_empty(),
         list(&discoveries, "items").iter().any(has_secret),
     ) {
-        (true, true) => Some("private keys and credentials of registries"),
+        (true, true) => Some("private keys and registry credentials"),
         (true, false) => Some("private keys"),
-        (false, true) => Some("credentials of registries"),
+        (false, true) => Some("registry credentials"),
         (false, false) => None,
     }
 }
 
 async fn write(client: &Client, file: &Path, local: bool) -> anyhow::Result<(String, u64)> {
     match fs::metadata(file) {
-        Ok(found) if found.is_dir() => bail!("it is a directory"),
-        // A device or a pipe is written to, and stays what it is.
-        Ok(found) if !found.is_file() => {
+        Ok(metadata) if metadata.is_dir() => bail!("it is a directory"),
+        // Write directly to a device or pipe instead of replacing it.
+        Ok(metadata) if !metadata.is_file() => {
             return download(client, OpenOptions::new().write(true).open(file)?, local).await;
         }
         _ => {}
     }
-    // A link stays a link, also where what it leads to is not there yet.
+    // Preserve a symbolic link, even if its target does not exist yet.
     let linked = || fs::read_link(file).map(|link| file.with_file_name("").join(link));
     let target = fs::canonicalize(file)
         .or_else(|_| linked())
@@ -86,7 +88,7 @@ async fn write(client: &Client, file: &Path, local: bool) -> anyhow::Result<(Str
     Ok(written)
 }
 
-/// Gives the revision, and how many bytes there are.
+/// Downloads the backup to `output`, and returns its revision and size in bytes.
 async fn download(
     client: &Client,
     mut output: impl Write,
@@ -98,16 +100,16 @@ async fn download(
         "/v1/backup"
     };
     let mut bytes = 0;
-    let take = |piece: &[u8]| {
-        bytes += piece.len() as u64;
-        output.write_all(piece)
+    let write_chunk = |chunk: &[u8]| {
+        bytes += chunk.len() as u64;
+        output.write_all(chunk)
     };
-    let revision = client.download(path, "*/*", take).await?;
+    let revision = client.download(path, "*/*", write_chunk).await?;
     output.flush()?;
     Ok((revision, bytes))
 }
 
-/// A file under a name that nobody else has, beside the one that it becomes. Removed unless it does.
+/// A uniquely named temporary file next to the target. It is removed on drop unless it was renamed.
 struct Partial {
     path: PathBuf,
     file: File,
@@ -141,7 +143,7 @@ impl Partial {
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        // Once it has its name there is none under this one.
+        // This fails harmlessly if the file was already renamed.
         let _ = fs::remove_file(&self.path);
     }
 }

@@ -1,4 +1,4 @@
-//! `certificate set`: a `Certificate` resource from two PEM files.
+//! The `certificate set` command, which builds a `Certificate` resource from two PEM files.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -27,7 +27,7 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
         |flag, path: &Path| read_pem(path).with_context(|| format!("{flag} {}", path.display()));
     let mut spec =
         json!({"certificate": read("--cert", chain)?, "privateKey": read("--key", private_key)?});
-    // A renewal keeps what it does not name.
+    // A renewal keeps the stored `default` setting unless the flag is given.
     let was_default = find(client, "certificates", name)
         .await?
         .is_some_and(|stored| stored["spec"]["default"] == true);
@@ -58,7 +58,7 @@ fn read_pem(path: &Path) -> anyhow::Result<String> {
         .read_to_end(&mut bytes)?;
     ensure!(
         bytes.len() <= DOCUMENT_BYTES_MAX,
-        "the file is over {DOCUMENT_BYTES_MAX} bytes"
+        "the file is larger than {DOCUMENT_BYTES_MAX} bytes"
     );
     String::from_utf8(bytes).map_err(|_| {
         anyhow!("the file is not PEM text; convert DER and PKCS #12 with openssl first")

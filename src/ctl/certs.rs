@@ -1,8 +1,10 @@
-//! `certs`: a CA, and the certificates that it signs, as files in one directory. No node is asked.
+//! The `certs` commands, which write a CA and its certificates to a directory without contacting a
+//! node.
 //!
-//! A certificate is renewed by making it again (`--force`) and putting the new files in the place of the old: running nodes look at theirs.
-//! Each file is written beside the old one and renamed over it, so that nobody reads half of it; the key first, for a node that reads the two
-//! in between finds that they do not fit, and waits for the other.
+//! To renew a certificate, create it again with `--force` and replace the old files. Running nodes
+//! watch their files. Each file is written under a temporary name and then renamed, so readers
+//! never see a partial file. The key is replaced first. A node that reads between the two renames
+//! sees that the key and certificate do not match, and waits for the certificate.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -15,7 +17,7 @@ use super::arguments::{CertsArguments, CertsCommand};
 use super::print::{STRONG, out, styled};
 use crate::tls::{Authority, Issued, Subject};
 
-/// Of keys: nobody but the owner.
+/// Owner-only permissions for private keys.
 pub(super) const KEY_MODE: u32 = 0o600;
 pub(super) const PUBLIC_MODE: u32 = 0o644;
 
@@ -33,12 +35,12 @@ impl Pair {
         }
     }
 
-    /// Refuses to replace what is there, unless it is wanted.
+    /// Fails if either file exists, unless `force` is set.
     fn check_free(&self, force: bool) -> anyhow::Result<()> {
-        let taken = [&self.certificate, &self.key]
+        let existing = [&self.certificate, &self.key]
             .into_iter()
             .find(|path| !force && path.exists());
-        taken.map_or(Ok(()), |path| {
+        existing.map_or(Ok(()), |path| {
             bail!(
                 "{} already exists; use --force to replace it and its key",
                 path.display()
@@ -55,8 +57,8 @@ impl Pair {
         )
     }
 
-    /// What was made, and until when it holds.
-    fn tell(&self, issued: &Issued) {
+    /// Prints the file names and the expiry date.
+    fn print_summary(&self, issued: &Issued) {
         let certificate = self.certificate.display();
         let key = self.key.display();
         out(format!(
@@ -105,10 +107,10 @@ fn make_authority(common: &CertsArguments, days: u32) -> anyhow::Result<()> {
         .with_context(|| format!("directory {}", common.dir.display()))?;
     let issued = Authority::create(days)?;
     pair.write(&issued)?;
-    pair.tell(&issued);
+    pair.print_summary(&issued);
     out(format!(
-        "Every node gets {}. Keep {} to yourself: whoever has it can make nodes of this cluster.\nNext: raftgate certs node 1 --host \
-         NAME_OR_IP",
+        "Copy {} to every node. Keep {} secret: anyone who has it can create nodes for this \
+         cluster.\nNext: raftgate certs node 1 --host NAME_OR_IP",
         pair.certificate.display(),
         pair.key.display()
     ));
@@ -128,7 +130,7 @@ fn issue(
         let text = fs::read_to_string(path).map(zeroize::Zeroizing::new);
         text.with_context(|| {
             format!(
-                "file {}: `raftgate certs ca` makes it, --dir says where",
+                "file {}: create it with `raftgate certs ca`, or set its directory with --dir",
                 path.display()
             )
         })
@@ -138,36 +140,39 @@ fn issue(
         .with_context(|| format!("{} and {}", ca.certificate.display(), ca.key.display()))?;
     let issued = authority.issue(subject, days)?;
     pair.write(&issued)?;
-    pair.tell(&issued);
+    pair.print_summary(&issued);
     Ok(pair)
 }
 
-/// What to put into a node's configuration.
+/// Returns instructions for configuring a node with its certificate.
 fn for_node(id: u64, cluster: &str, dir: &Path, pair: &Pair) -> String {
     let ca = dir.join("ca.pem");
     let cert = &pair.certificate;
     let key = &pair.key;
     format!(
-        "The configuration of the node, which needs these two files and {}:\n\nnode_id = {id}\n[cluster]\nname = {cluster:?}\ntls = {{ ca = \
-         {ca:?}, cert = {cert:?}, key = {key:?} }}\n[admin]\ntls = {{ cert = {cert:?}, key = {key:?}, client_ca = {ca:?} }}\n\nThe same \
-         command with --force renews it; a running node takes the new files by itself.",
+        "Configure the node as follows. It needs these two files and {}:\n\nnode_id = \
+         {id}\n[cluster]\nname = {cluster:?}\ntls = {{ ca = {ca:?}, cert = {cert:?}, key = \
+         {key:?} }}\n[admin]\ntls = {{ cert = {cert:?}, key = {key:?}, client_ca = {ca:?} \
+         }}\n\nTo renew the certificate, repeat this command with --force; a running node \
+         reloads the files automatically.",
         ca.display()
     )
 }
 
-/// How to call with it.
+/// Returns instructions for using a client certificate.
 fn for_caller(dir: &Path, pair: &Pair) -> String {
     let ca = dir.join("ca.pem");
     let cert = pair.certificate.display();
     let key = pair.key.display();
     format!(
-        "To call with it:\n\nraftgate --server https://HOST:9081 --ca {} --cert {cert} --key {key} cluster status\n\nRAFTGATE_SERVER, \
-         RAFTGATE_CA, RAFTGATE_CERT and RAFTGATE_KEY say the same.",
+        "To use the certificate:\n\nraftgate --server https://HOST:9081 --ca {} --cert {cert} \
+         --key {key} cluster status\n\nYou can also set RAFTGATE_SERVER, RAFTGATE_CA, \
+         RAFTGATE_CERT and RAFTGATE_KEY.",
         ca.display()
     )
 }
 
-/// Writes a file, whole or not at all.
+/// Writes a file atomically.
 pub(super) fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
@@ -177,7 +182,7 @@ pub(super) fn write(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> 
 }
 
 fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    // What a call that was cut off left behind; its mode may be another.
+    // Remove any file left by an interrupted run, because it may have different permissions.
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
@@ -216,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_replaced_without_force_and_keys_are_for_their_owner() {
+    fn files_are_replaced_only_with_force_and_keys_are_private() {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path().join("certs");
         let missing = node(&dir, &["10.0.0.1"], false).unwrap_err();
@@ -239,13 +244,13 @@ mod tests {
         })
         .unwrap();
         let key = fs::read_to_string(dir.join("node1-key.pem")).unwrap();
-        for refused in [
+        for error in [
             ca(false).unwrap_err(),
             node(&dir, &["10.0.0.1"], false).unwrap_err(),
         ] {
             assert!(
-                refused.to_string().contains("already exists; use --force"),
-                "{refused}"
+                error.to_string().contains("already exists; use --force"),
+                "{error}"
             );
         }
         assert_eq!(fs::read_to_string(dir.join("node1-key.pem")).unwrap(), key);
@@ -275,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_stand_in_a_certificate_is_named() {
+    fn invalid_certificate_names_and_ca_keys_are_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let dir = directory.path();
         run(&CertsCommand::Ca {
@@ -284,12 +289,12 @@ mod tests {
         })
         .unwrap();
         for host in ["10.0.0.1:7081", "", "a..b", "https://gate"] {
-            let refused = node(dir, &[host], false).unwrap_err();
+            let error = node(dir, &[host], false).unwrap_err();
             assert!(
-                refused
+                error
                     .to_string()
                     .contains(&format!("\"{host}\" is no host name")),
-                "{refused}"
+                "{error}"
             );
         }
         let client = |name: &str| {
@@ -300,7 +305,7 @@ mod tests {
             })
         };
         assert!(client("../alice").is_err() && client("a b").is_err() && client("").is_err());
-        // A key of another CA.
+        // Replace the CA's key with the key of another CA.
         let other = tempfile::tempdir().unwrap();
         run(&CertsCommand::Ca {
             common: common(other.path(), false),
@@ -308,10 +313,10 @@ mod tests {
         })
         .unwrap();
         fs::copy(other.path().join("ca-key.pem"), dir.join("ca-key.pem")).unwrap();
-        let refused = node(dir, &["10.0.0.1"], false).unwrap_err();
+        let error = node(dir, &["10.0.0.1"], false).unwrap_err();
         assert!(
-            format!("{refused:#}").contains("the CA's key is not that of its certificate"),
-            "{refused:#}"
+            format!("{error:#}").contains("the CA's key is not that of its certificate"),
+            "{error:#}"
         );
     }
 }

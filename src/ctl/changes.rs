@@ -1,13 +1,14 @@
-//! What a write changed, or would change, field by field.
+//! Formats the changes of a write or dry run, field by field.
 
 use serde_json::Value;
 
 use super::print::{BAD, DIM, GOOD, WARN, list, styled, text};
 
-/// Each changed resource, and the fields that differ in an updated one. `verb` goes before "created".
-pub(super) fn change_lines(answer: &Value, verb: &str) -> Vec<String> {
+/// Returns a line for each changed resource and for each changed field of an updated resource.
+/// `verb` is inserted before words such as "created".
+pub(super) fn change_lines(response: &Value, verb: &str) -> Vec<String> {
     let mut lines = Vec::new();
-    for change in list(answer, "changes") {
+    for change in list(response, "changes") {
         let word = text(change, "change");
         let style = match word {
             "created" => GOOD,
@@ -39,33 +40,34 @@ pub(super) fn change_lines(answer: &Value, verb: &str) -> Vec<String> {
     lines
 }
 
-/// Adds a line for each value that differs, with the path to it.
+/// Appends a line with the path and both values for each difference.
 fn differences(before: &Value, after: &Value, path: &mut String, lines: &mut Vec<String>) {
     let length = path.len();
-    let mut go_on = |key: &dyn std::fmt::Display, before: Option<&Value>, after: Option<&Value>| {
-        path.push_str(&format!("/{key}"));
-        differences(
-            before.unwrap_or(&Value::Null),
-            after.unwrap_or(&Value::Null),
-            path,
-            lines,
-        );
-        path.truncate(length);
-    };
+    let mut descend =
+        |key: &dyn std::fmt::Display, before: Option<&Value>, after: Option<&Value>| {
+            path.push_str(&format!("/{key}"));
+            differences(
+                before.unwrap_or(&Value::Null),
+                after.unwrap_or(&Value::Null),
+                path,
+                lines,
+            );
+            path.truncate(length);
+        };
     match (before, after) {
         _ if before == after => {}
         (Value::Object(old), Value::Object(new)) => {
             let added = new.keys().filter(|key| !old.contains_key(*key));
             old.keys()
                 .chain(added)
-                .for_each(|key| go_on(key, old.get(key), new.get(key)));
+                .for_each(|key| descend(key, old.get(key), new.get(key)));
         }
         (Value::Array(old), Value::Array(new)) => {
             (0..old.len().max(new.len()))
-                .for_each(|index| go_on(&index, old.get(index), new.get(index)));
+                .for_each(|index| descend(&index, old.get(index), new.get(index)));
         }
         _ => {
-            let shown = |value: &Value| {
+            let format_value = |value: &Value| {
                 if value.is_null() {
                     "nothing".to_owned()
                 } else {
@@ -74,9 +76,9 @@ fn differences(before: &Value, after: &Value, path: &mut String, lines: &mut Vec
             };
             lines.push(format!(
                 "  {path}: {} {} {}",
-                shown(before),
+                format_value(before),
                 styled(DIM, "->"),
-                shown(after)
+                format_value(after)
             ));
         }
     }

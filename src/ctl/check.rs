@@ -1,4 +1,5 @@
-//! `check` of files of resources. They are read as for `apply`; the caller brings the node's own checks.
+//! The `check` command for resource files. Files are read as for `apply`, and the caller supplies
+//! the node's validation.
 
 use std::path::PathBuf;
 
@@ -11,21 +12,21 @@ use super::print::{check_strict, out, warning};
 use super::reading::{Reading, lock};
 use crate::model::spec::FieldError;
 
-/// Judges the resources of `paths` together, by `judge`, which gives warnings or errors.
+/// Validates all resources in `paths` together with `validate`, which returns warnings or errors.
 ///
 /// # Errors
 ///
-/// A file cannot be read, or a node would refuse what it holds.
+/// Returns an error if a file cannot be read or a node would reject its resources.
 pub fn check_resources(
     paths: &[PathBuf],
     arguments: &CheckArguments,
-    judge: impl FnOnce(&mut dyn Iterator<Item = Value>) -> Result<Vec<String>, Vec<FieldError>>,
+    validate: impl FnOnce(&mut dyn Iterator<Item = Value>) -> Result<Vec<String>, Vec<FieldError>>,
 ) -> anyhow::Result<()> {
     let mut reading = Reading::of(paths.to_vec(), arguments.gateways.clone());
     let mut items = Vec::new();
-    let judged =
+    let result =
         std::iter::from_fn(|| reading.next_blocking().transpose()).process_results(|batches| {
-            judge(&mut batches.flatten().map(|mut item| {
+            validate(&mut batches.flatten().map(|mut item| {
                 let value = item.take_value();
                 items.push(item);
                 value
@@ -34,7 +35,7 @@ pub fn check_resources(
     let files = reading.files();
     let files = lock(&files);
     files.warnings().for_each(|text| warning(&text));
-    match judged {
+    match result {
         Ok(warnings) => {
             warnings
                 .iter()

@@ -1,15 +1,15 @@
-//! Commands under `cluster`: the members, and changes of them.
+//! The `cluster` commands, which show and change the membership.
 
 use itertools::Itertools as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::arguments::{ClusterCommand, Output};
-use super::ask::go_on_despite;
 use super::client::Client;
 use super::print::{BAD, GOOD, WARN, list, out, plain, raw, styled, table};
+use super::prompt::go_on_despite;
 
-/// One of them.
+/// Runs a `cluster` subcommand.
 pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Result<()> {
     match *command {
         ClusterCommand::Status { output } => status(client, output).await,
@@ -21,14 +21,14 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
             if let Some(id) = id {
                 body["id"] = json!(id);
             }
-            let answer = client
+            let response = client
                 .change(Method::POST, "/v1/cluster/members", Some(&body))
                 .await?;
-            done(
-                &answer,
+            print_result(
+                &response,
                 &format!(
                     "node {} {}",
-                    plain(&answer, "id"),
+                    plain(&response, "id"),
                     styled(GOOD, "is a learner")
                 ),
             );
@@ -41,11 +41,11 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
                 &removal_warnings(&client.get("/v1/cluster").await?, id),
                 yes,
             )?;
-            let answer = client
+            let response = client
                 .change(Method::DELETE, &format!("/v1/cluster/members/{id}"), None)
                 .await?;
-            done(
-                &answer,
+            print_result(
+                &response,
                 &format!(
                     "node {id} {}; its id is never used again",
                     styled(GOOD, "removed")
@@ -54,7 +54,7 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
             Ok(())
         }
         ClusterCommand::RaiseFeatureLevel { level } => {
-            let answer = client
+            let response = client
                 .change(
                     Method::POST,
                     "/v1/cluster/feature-level",
@@ -63,21 +63,21 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
                 .await?;
             out(format!(
                 "the cluster is at feature level {}",
-                plain(&answer, "featureLevel")
+                plain(&response, "featureLevel")
             ));
             Ok(())
         }
         ClusterCommand::Transfer { id } => {
-            let answer = client
+            let response = client
                 .change(Method::POST, "/v1/cluster/leader", Some(&json!({"id": id})))
                 .await?;
-            done(&answer, &format!("node {id} {}", styled(GOOD, "leads")));
+            print_result(&response, &format!("node {id} {}", styled(GOOD, "leads")));
             Ok(())
         }
     }
 }
 
-/// What speaks against removing member `id` from the cluster of `status`.
+/// Returns warnings about removing member `id`, based on the cluster's `status`.
 fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
     let voters = list(status, "members")
         .iter()
@@ -87,18 +87,18 @@ fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
     let Some(removed) = removed.first().filter(|_| !others.is_empty()) else {
         return Vec::new();
     };
-    let is_sound = |member: &Value| member["reachable"] == true && member["diverged"].is_null();
+    let is_healthy = |member: &Value| member["reachable"] == true && member["diverged"].is_null();
     let mut warnings = Vec::new();
-    if is_sound(removed) {
+    if is_healthy(removed) {
         warnings.push(format!(
-            "node {id} ({}) is a healthy voter, and cannot come back under this ID",
+            "node {id} ({}) is a healthy voter, and cannot rejoin with this ID",
             plain(removed, "peerAddress")
         ));
     }
-    let sound = others.iter().filter(|member| is_sound(member)).count();
+    let healthy_count = others.iter().filter(|member| is_healthy(member)).count();
     let majority = others.len() / 2 + 1;
-    if sound <= majority {
-        let condition = if sound == majority {
+    if healthy_count <= majority {
+        let condition = if healthy_count == majority {
             "if one more fails, "
         } else {
             ""
@@ -107,7 +107,7 @@ fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
             format!(
                 "node {}{}",
                 member["id"],
-                if is_sound(member) {
+                if is_healthy(member) {
                     ""
                 } else {
                     " (not healthy)"
@@ -124,24 +124,24 @@ fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
 
 async fn set_role(client: &Client, id: u64, role: &str) -> anyhow::Result<()> {
     let path = format!("/v1/cluster/members/{id}");
-    let answer = client
+    let response = client
         .change(Method::PATCH, &path, Some(&json!({"role": role})))
         .await?;
-    done(
-        &answer,
+    print_result(
+        &response,
         &format!("node {id} {}", styled(GOOD, format!("is a {role}"))),
     );
     Ok(())
 }
 
-/// What was done, and the members after it.
-fn done(answer: &Value, what: &str) {
-    out(what);
-    members(answer, &plain(answer, "leader"));
+/// Prints `summary` followed by the resulting members.
+fn print_result(response: &Value, summary: &str) {
+    out(summary);
+    members(response, &plain(response, "leader"));
 }
 
-fn members(answer: &Value, leader: &str) {
-    let members = answer
+fn members(response: &Value, leader: &str) {
+    let members = response
         .get("members")
         .and_then(Value::as_array)
         .into_iter()
@@ -163,7 +163,7 @@ fn members(answer: &Value, leader: &str) {
     );
 }
 
-/// `cluster status`
+/// Runs `cluster status`.
 async fn status(client: &Client, output: Output) -> anyhow::Result<()> {
     let status = client.get("/v1/cluster").await?;
     if raw(&status, output)? {
@@ -180,13 +180,13 @@ async fn status(client: &Client, output: Output) -> anyhow::Result<()> {
         plain(&status, "term"),
         plain(&status, "nodeId")
     ));
-    for (key, what) in [
+    for (key, summary) in [
         ("removed", "this node was removed"),
         ("diverged", "diverged"),
         ("storageFailed", "storage failed"),
     ] {
         if let Some(reason) = status.get(key).and_then(Value::as_str) {
-            out(format!("{}: {reason}", styled(BAD, what)));
+            out(format!("{}: {reason}", styled(BAD, summary)));
         }
     }
     if let Some(voters) = status.get("jointVoters").filter(|voters| !voters.is_null()) {
@@ -200,7 +200,7 @@ async fn status(client: &Client, output: Output) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A line for each member that holds something else than the others.
+/// Returns a line for each member whose state differs from the rest of the cluster.
 fn divergences(status: &Value) -> Vec<String> {
     let members = status
         .get("members")
@@ -208,9 +208,9 @@ fn divergences(status: &Value) -> Vec<String> {
         .into_iter()
         .flatten();
     let line = |member: &Value| {
-        let why = member.get("diverged").and_then(Value::as_str)?;
+        let reason = member.get("diverged").and_then(Value::as_str)?;
         Some(format!(
-            "node {} {}: {why}",
+            "node {} {}: {reason}",
             plain(member, "id"),
             styled(BAD, "has diverged")
         ))
@@ -218,7 +218,7 @@ fn divergences(status: &Value) -> Vec<String> {
     members.filter_map(line).collect()
 }
 
-/// A member as a row. What is not known of one that was never heard is `-`.
+/// Formats a member as a table row. Unknown values are shown as `-`.
 fn member_row(member: &Value, leader: &str) -> Vec<String> {
     let id = plain(member, "id");
     let role = if id == leader {
@@ -253,11 +253,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_known_of_a_member_is_a_dash() {
-        let heard = json!({"id": 1, "role": "voter", "peerAddress": "h:1", "adminAddress": "h:2", "version": "0.1.0", "revision": 7,
+    fn unknown_member_values_are_shown_as_dashes() {
+        let reachable = json!({"id": 1, "role": "voter", "peerAddress": "h:1", "adminAddress": "h:2", "version": "0.1.0", "revision": 7,
             "digest": "0123456789abcdef", "lagEntries": 0, "reachable": true});
         assert_eq!(
-            member_row(&heard, "1"),
+            member_row(&reachable, "1"),
             [
                 "1",
                 "leader",
@@ -270,17 +270,17 @@ mod tests {
                 "0.1.0"
             ]
         );
-        let never = json!({"id": 2, "role": "voter", "peerAddress": "h:3", "adminAddress": null, "version": null, "revision": null,
+        let unreachable = json!({"id": 2, "role": "voter", "peerAddress": "h:3", "adminAddress": null, "version": null, "revision": null,
             "digest": null, "lagEntries": null, "reachable": false});
-        // Nobody leads either.
+        // There is no leader either.
         assert_eq!(
-            member_row(&never, "-"),
+            member_row(&unreachable, "-"),
             ["2", "voter", "h:3", "-", "-", "-", "-", "no", "-"]
         );
     }
 
     #[test]
-    fn who_has_diverged_is_told() {
+    fn diverged_members_are_listed() {
         let members =
             json!([{"id": 1, "diverged": null}, {"id": 2}, {"id": 3, "diverged": "at revision 7"}]);
         let lines: Vec<String> = divergences(&json!({"members": members}))

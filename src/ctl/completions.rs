@@ -1,4 +1,5 @@
-//! Completion in shells. The script calls this program for each Tab, which asks a node for the names of resources.
+//! Shell completion. The script runs this program on each Tab press, and the program fetches
+//! resource names from a node.
 
 use std::time::Duration;
 
@@ -11,11 +12,11 @@ use super::client::Client;
 use super::print::{out, text};
 use super::show::each_page;
 
-/// Set by the script to the shell's name.
+/// The environment variable that the script sets to the shell's name.
 const VARIABLE: &str = "_RAFTGATE_COMPLETE";
 const PROGRAM: &str = "raftgate";
-/// How long a Tab waits for names.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// The maximum time that a completion waits for resource names.
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Prints the completion script for `shell`.
 pub fn print_completions(shell: Shell) {
@@ -27,14 +28,15 @@ pub fn print_completions(shell: Shell) {
     out(String::from_utf8_lossy(&script).trim_end());
 }
 
-/// If the script has called this process, prints the candidates and ends it.
+/// Prints the candidates and exits if the completion script started this process.
 pub fn complete() {
     CompleteEnv::with_factory(|| with_candidates(Arguments::definition(), ""))
         .var(VARIABLE)
         .complete();
 }
 
-/// `top` is the name of the command of the first level that `command` is, or is below.
+/// Adds completion candidates to `command` and its subcommands. `top` is the name of the top-level
+/// command that `command` belongs to.
 fn with_candidates(command: clap::Command, top: &str) -> clap::Command {
     let command = command.mut_args(|argument| {
         let names_of =
@@ -72,7 +74,7 @@ fn kinds() -> impl Iterator<Item = CompletionCandidate> {
         .map(|kind| CompletionCandidate::new(kind.name.to_ascii_lowercase()))
 }
 
-/// The words of the line that is being completed.
+/// Returns the words of the line that is being completed.
 fn typed() -> Vec<String> {
     std::env::args_os()
         .map(|word| word.to_string_lossy().into_owned())
@@ -81,7 +83,7 @@ fn typed() -> Vec<String> {
         .collect()
 }
 
-/// The node that the line or the environment names.
+/// Creates a client from the options on the line and in the environment.
 fn client() -> Option<Client> {
     let options = Connection::augment_args(clap::Command::new(PROGRAM)).no_binary_name(true);
     let is_option = |word: &str| {
@@ -102,7 +104,8 @@ fn client() -> Option<Client> {
         .ok()
 }
 
-/// The names that a node lists in time. Errors would only garble the line that is being typed.
+/// Returns the resource names that a node lists before the timeout. Errors are ignored, because
+/// printing them would garble the command line.
 fn names(kind: Option<Kind>) -> Vec<CompletionCandidate> {
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -121,7 +124,7 @@ fn names(kind: Option<Kind>) -> Vec<CompletionCandidate> {
             );
             Ok(())
         });
-        tokio::time::timeout(PATIENCE, pages).await.ok()
+        tokio::time::timeout(TIMEOUT, pages).await.ok()
     };
     runtime.block_on(fetch);
     names

@@ -1,6 +1,6 @@
-//! `consumer`: API keys of a consumer.
+//! The `consumer` commands, which manage API keys.
 //!
-//! A key is made here and shown once: the cluster keeps its hash alone.
+//! A key is generated locally and shown only once, because the cluster stores only its hash.
 
 use anyhow::{bail, ensure};
 use base64::Engine as _;
@@ -13,29 +13,30 @@ use super::client::{CallError, Client};
 use super::print::{GOOD, note, out, styled};
 use super::stored::find;
 
-/// How often the consumer is read and written before the command gives up.
+/// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
 
 /// Runs a command under `consumer`.
 pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::Result<()> {
     match command {
         ConsumerCommand::Key { consumer, name } => {
-            // A prefix that tools know it by, and that no shell takes for an option.
+            // The prefix lets tools recognise the key, and keeps it from being parsed as an option.
             let key = format!(
                 "rg_{}",
                 URL_SAFE_NO_PAD
                     .encode([(); 2].map(|()| uuid::Uuid::new_v4().into_bytes()).concat())
             );
-            let mut made = String::new();
+            let mut key_name = String::new();
             let is_new = change(client, consumer, |keys| {
-                made = free_name(keys, name.as_deref())?;
-                keys.push(json!({"name": made, "key": key}));
+                key_name = free_name(keys, name.as_deref())?;
+                keys.push(json!({"name": key_name, "key": key}));
                 Ok(())
             })
             .await?;
-            let what = if is_new { "new consumer" } else { "consumer" };
+            let label = if is_new { "new consumer" } else { "consumer" };
             note(format!(
-                "key {made} of {what} {consumer}; it is shown only now, for the cluster keeps a hash of it:"
+                "key {key_name} of {label} {consumer}; it is shown only once, because the cluster \
+                 stores only its hash:"
             ));
             out(key);
         }
@@ -75,7 +76,7 @@ fn free_name(keys: &[Value], wanted: Option<&str>) -> anyhow::Result<String> {
     if let Some(wanted) = wanted {
         ensure!(
             !is_taken(wanted),
-            "there is a key {wanted:?} already: choose another --name, or revoke that one first"
+            "key {wanted:?} already exists: choose another --name, or revoke that key first"
         );
         return Ok(wanted.to_owned());
     }
@@ -86,11 +87,12 @@ fn free_name(keys: &[Value], wanted: Option<&str>) -> anyhow::Result<String> {
         .unwrap_or_default())
 }
 
-/// Changes the keys of a consumer, on condition that nobody else changed it meanwhile. True: it is new.
+/// Updates a consumer's keys, and retries after a concurrent change. Returns true if the consumer
+/// was created.
 async fn change(
     client: &Client,
     name: &str,
-    mut work: impl FnMut(&mut Vec<Value>) -> anyhow::Result<()>,
+    mut edit: impl FnMut(&mut Vec<Value>) -> anyhow::Result<()>,
 ) -> anyhow::Result<bool> {
     for _ in 0..ATTEMPTS_MAX {
         let stored = find(client, "consumers", name).await?;
@@ -98,7 +100,7 @@ async fn change(
             .as_ref()
             .map_or_else(|| json!({}), |stored| stored["spec"].clone());
         let mut keys = spec["apiKeys"].as_array().cloned().unwrap_or_default();
-        work(&mut keys)?;
+        edit(&mut keys)?;
         spec["apiKeys"] = Value::Array(keys);
         let revision = stored
             .as_ref()
@@ -116,6 +118,7 @@ async fn change(
         }
     }
     bail!(
-        "consumer {name}: others changed it {ATTEMPTS_MAX} times while this command ran; nothing was applied"
+        "consumer {name} was changed concurrently on all {ATTEMPTS_MAX} attempts; nothing was \
+         applied"
     )
 }

@@ -1,4 +1,4 @@
-//! `delete`: removes resources of one kind, all of them or none.
+//! The `delete` command, which removes resources of one kind atomically.
 
 use itertools::Itertools as _;
 use reqwest::Method;
@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 
 use super::apply::print_written;
 use super::arguments::Kind;
-use super::ask::{go_on_despite, is_asked};
 use super::client::{CallError, Client};
 use super::print::{GOOD, out, styled, warnings_of};
+use super::prompt::{go_on_despite, is_asked};
 
 pub(super) async fn run(
     client: &Client,
@@ -39,7 +39,7 @@ pub(super) async fn run(
     };
     go_on_despite(&shown, yes)?;
     let response = send("/v1/transactions").await?;
-    // Nodes of earlier versions do not say "deleted" in their results.
+    // Older nodes do not report "deleted" in their results.
     names
         .iter()
         .for_each(|name| out(format!("{} {name} {}", kind.name, styled(GOOD, "deleted"))));

@@ -1,4 +1,4 @@
-//! `endpoint`: registrations, as a service makes them itself.
+//! The `endpoint` commands, which manage registrations through the same API that services use.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -33,40 +33,44 @@ pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
             let status = if *drain { "Draining" } else { "Ready" };
             let registration =
                 json!({"address": address, "ttl": ttl, "weight": weight, "status": status});
-            let answer = client
+            let response = client
                 .change(Method::PUT, &path(service, id, *wait), Some(&registration))
                 .await?;
-            let what = match (answer["changed"] == true, *drain) {
+            let outcome = match (response["changed"] == true, *drain) {
                 (true, true) => "registered as draining",
                 (true, false) => "registered",
                 (false, _) => "renewed",
             };
             out(format!(
-                "endpoint {id} of {service} {}; it stays for {ttl} without a renewal",
-                styled(GOOD, what)
+                "endpoint {id} of {service} {}; it expires after {ttl} unless it is renewed",
+                styled(GOOD, outcome)
             ));
-            if answer["confirmed"] == false {
+            if response["confirmed"] == false {
                 warning(
-                    "no leader has heard of renewals at this node for half of that time: renew at another node too",
+                    "no leader has acknowledged this node's renewals for half of the TTL; renew \
+                     at another node too",
                 );
             }
-            print_live(&answer, *wait)?;
+            print_live(&response, *wait)?;
         }
         EndpointCommand::Delete { service, id, wait } => {
-            let answer = client
+            let response = client
                 .change(Method::DELETE, &path(service, id, *wait), None)
                 .await?;
-            let what = if answer["changed"] == true {
+            let outcome = if response["changed"] == true {
                 "removed"
             } else {
                 "was not registered"
             };
-            out(format!("endpoint {id} of {service} {}", styled(GOOD, what)));
-            print_live(&answer, *wait)?;
+            out(format!(
+                "endpoint {id} of {service} {}",
+                styled(GOOD, outcome)
+            ));
+            print_live(&response, *wait)?;
         }
         EndpointCommand::List { service } => {
             if !print_endpoints(client, service).await? {
-                anyhow::bail!("the node serves no service {service:?}");
+                anyhow::bail!("the node does not serve a service named {service:?}");
             }
         }
     }

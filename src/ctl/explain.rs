@@ -1,4 +1,4 @@
-//! `explain`: asks a node what it does with a request, and prints that.
+//! The `explain` command, which shows how a node would handle a request.
 
 use serde_json::{Map, Value, json};
 
@@ -8,7 +8,8 @@ use super::print::{BAD, DIM, GOOD, STRONG, WARN, out, plain, raw, styled, text};
 use super::show::endpoint_name;
 use crate::model::hostname::to_ascii;
 
-/// A URL as people type it, with its scheme and with its host in ASCII. The path stays as it is, because the node explains that too.
+/// Adds a missing scheme to a URL and converts its host to ASCII. The path is left unchanged,
+/// because the node also explains how it treats the path.
 pub(super) fn whole_url(url: &str) -> String {
     if url.starts_with('/') || url == "*" {
         return url.to_owned();
@@ -21,7 +22,7 @@ pub(super) fn whole_url(url: &str) -> String {
     format!("{scheme}://{}{rest}", to_ascii(host))
 }
 
-/// The body of `POST /v1/explain`. A header that is given twice is a list.
+/// Builds the body of `POST /v1/explain`. Repeated headers become a list of values.
 pub(super) fn question(
     url: &str,
     method: &str,
@@ -44,9 +45,10 @@ pub(super) fn question(
     question
 }
 
-/// What is wrong with a question that no request could ask: without a host the proxy answers 400, whatever the routes say.
+/// Returns an error message if the request has no host, because the proxy responds to such a
+/// request with 400 regardless of the routes.
 pub(super) fn without_host(url: &str, headers: &[(String, String)]) -> Option<String> {
-    // What is no URL is the node's to refuse.
+    // Leave malformed URLs for the node to reject.
     let has_host = url
         .parse::<http::Uri>()
         .map_or(true, |uri| uri.host().is_some_and(|host| !host.is_empty()))
@@ -61,27 +63,27 @@ pub(super) fn without_host(url: &str, headers: &[(String, String)]) -> Option<St
     })
 }
 
-/// `explain URL`
+/// Runs `explain URL`.
 pub(super) async fn explain(
     client: &Client,
     question: &Value,
     output: Output,
 ) -> anyhow::Result<()> {
-    let answer = client.ask("/v1/explain", question).await?;
-    if raw(&answer, output)? {
+    let response = client.ask("/v1/explain", question).await?;
+    if raw(&response, output)? {
         return Ok(());
     }
-    let listener = answer
+    let listener = response
         .get("request")
         .map_or("?", |request| text(request, "listener"));
     let method = text(question, "method");
     let url = text(question, "url");
-    let revision = plain(&answer, "revision");
+    let revision = plain(&response, "revision");
     out(format!(
         "{method} {url} at listener {listener}, at revision {revision}"
     ));
-    out(verdict(&answer));
-    for step in answer
+    out(verdict(&response));
+    for step in response
         .get("policies")
         .and_then(Value::as_array)
         .into_iter()
@@ -104,7 +106,7 @@ pub(super) async fn explain(
             styled(colour, verdict)
         ));
     }
-    for backend in answer
+    for backend in response
         .get("backends")
         .and_then(Value::as_array)
         .into_iter()
@@ -112,7 +114,7 @@ pub(super) async fn explain(
     {
         out(format!("  to {}", backend_line(backend)));
     }
-    for mirror in answer
+    for mirror in response
         .get("mirrors")
         .and_then(Value::as_array)
         .into_iter()
@@ -120,7 +122,7 @@ pub(super) async fn explain(
     {
         out(format!("  copies {}", mirror_line(mirror)));
     }
-    for passed in answer
+    for passed in response
         .get("candidates")
         .and_then(Value::as_array)
         .into_iter()
@@ -136,18 +138,18 @@ pub(super) async fn explain(
             ));
         }
     }
-    if answer.get("truncated").and_then(Value::as_bool) == Some(true) {
+    if response.get("truncated").and_then(Value::as_bool) == Some(true) {
         out("and more");
     }
     Ok(())
 }
 
-/// What the proxy does with the request.
-fn verdict(answer: &Value) -> String {
-    if let Some(refused) = answer.get("refused").filter(|refused| !refused.is_null()) {
+/// Describes how the proxy handles the request.
+fn verdict(response: &Value) -> String {
+    if let Some(refused) = response.get("refused").filter(|refused| !refused.is_null()) {
         let status = plain(refused, "status");
         let detail = text(refused, "detail");
-        let summary = if answer["outcome"].is_null() {
+        let summary = if response["outcome"].is_null() {
             "no rule is tried"
         } else {
             "refused"
@@ -157,14 +159,17 @@ fn verdict(answer: &Value) -> String {
             styled(BAD, summary)
         );
     }
-    let is_grpc = answer.get("grpc").and_then(Value::as_bool).unwrap_or(false);
+    let is_grpc = response
+        .get("grpc")
+        .and_then(Value::as_bool)
+        .unwrap_or(false);
     let (unmatched, failed) = if is_grpc {
         ("UNIMPLEMENTED", "UNAVAILABLE")
     } else {
         ("404", "500")
     };
-    let Some(outcome) = answer.get("outcome").filter(|outcome| !outcome.is_null()) else {
-        let why = answer
+    let Some(outcome) = response.get("outcome").filter(|outcome| !outcome.is_null()) else {
+        let why = response
             .get("unmatched")
             .and_then(Value::as_str)
             .map(|why| format!("\n  {why}"));
@@ -174,16 +179,16 @@ fn verdict(answer: &Value) -> String {
             why.unwrap_or_default()
         );
     };
-    let answered = format!("{} {}", styled(GOOD, "handled by"), candidate(outcome));
+    let handled = format!("{} {}", styled(GOOD, "handled by"), candidate(outcome));
     match outcome.get("unservable").and_then(Value::as_str) {
         Some(reason) => format!(
-            "{answered}\n  {}: the proxy responds with {failed}: {reason}",
+            "{handled}\n  {}: the proxy responds with {failed}: {reason}",
             styled(BAD, "unservable")
         ),
-        None if answer["preflight"] == true => {
-            format!("{answered}\n  a CORS preflight: the proxy responds with 204")
+        None if response["preflight"] == true => {
+            format!("{handled}\n  a CORS preflight: the proxy responds with 204")
         }
-        None => answered,
+        None => handled,
     }
 }
 
@@ -221,7 +226,7 @@ fn mirror_line(mirror: &Value) -> String {
     format!("to {}", service_line(mirror, &share))
 }
 
-/// A service that the rule names, and how much goes there.
+/// Formats a service that the rule refers to, with its share of the traffic and its endpoints.
 fn service_line(reference: &Value, share: &str) -> String {
     let name = styled(STRONG, text(reference, "service"));
     if reference.get("exists").and_then(Value::as_bool) == Some(false) {
@@ -242,8 +247,8 @@ fn service_line(reference: &Value, share: &str) -> String {
             }
             None => endpoint_name(endpoint),
             Some(exclusion) => {
-                let why = styled(WARN, format!("({exclusion}: {})", text(endpoint, "reason")));
-                format!("{} {why}", endpoint_name(endpoint))
+                let reason = styled(WARN, format!("({exclusion}: {})", text(endpoint, "reason")));
+                format!("{} {reason}", endpoint_name(endpoint))
             }
         })
         .collect();
@@ -294,8 +299,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_explanation_says_what_the_proxy_answers() {
-        let plain = |answer: &Value| anstream::adapter::strip_str(&verdict(answer)).to_string();
+    fn an_explanation_shows_the_proxys_response() {
+        let plain = |response: &Value| anstream::adapter::strip_str(&verdict(response)).to_string();
         let outcome = json!({"route": "a", "rule": 0, "matchIndex": 0, "host": "*", "path": "PathPrefix /", "unservable": "x"});
         assert_eq!(
             plain(&json!({"outcome": null, "refused": null})),
@@ -310,9 +315,9 @@ mod tests {
             plain(&json!({"outcome": outcome}))
                 .ends_with("unservable: the proxy responds with 500: x")
         );
-        let of_grpc = json!({"outcome": null, "refused": null, "grpc": true});
+        let grpc = json!({"outcome": null, "refused": null, "grpc": true});
         assert_eq!(
-            plain(&of_grpc),
+            plain(&grpc),
             "no rule matches: the proxy responds with UNIMPLEMENTED"
         );
         assert!(
@@ -327,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_explanation_says_where_requests_and_copies_go() {
+    fn an_explanation_shows_backends_and_mirrors() {
         let plain = |line: String| anstream::adapter::strip_str(&line).to_string();
         let service = json!({"service": "s", "exists": true, "endpoints": [{"address": "h:1"}, {"address": "h:2"}], "weight": 3});
         assert_eq!(
@@ -362,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_keeps_repeated_headers() {
+    fn a_query_keeps_repeated_headers() {
         let headers = [
             ("X-A".to_owned(), "1".to_owned()),
             ("x-a".to_owned(), "2".to_owned()),
@@ -373,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_question_without_a_host_is_refused() {
+    fn a_query_without_a_host_is_rejected() {
         let host = [("Host".to_owned(), "a.com".to_owned())];
         let expected = "/x names no host, and the proxy responds with 400 to a request without one: give the whole URL (http://HOST/x), or \
                         the host with -H 'Host: HOST'";

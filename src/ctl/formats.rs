@@ -1,4 +1,4 @@
-//! Which files are read, and what they are written in.
+//! Finds resource files and detects their format.
 
 use std::convert::Infallible;
 use std::io::{self, Cursor, Read};
@@ -9,14 +9,15 @@ use serde_json::{Deserializer, Map, Value};
 
 use crate::documents::{Form, Limits, ResourceLocation, Sink, read_yaml};
 
-/// What is looked at to tell JSON from YAML.
+/// The number of leading bytes used to distinguish JSON from YAML.
 const SNIFFED_BYTES: u64 = 64 * 1024;
 const EXTENSIONS: [&str; 3] = ["yaml", "yml", "json"];
-const TRAEFIK: &str = "a configuration of Traefik";
-/// How lines of its TOML begin.
+const TRAEFIK: &str = "a Traefik configuration";
+/// Line prefixes that identify a Traefik TOML file.
 const TRAEFIK_TABLES: [&str; 5] = ["[http]", "[http.", "[tcp.", "[entryPoints", "[providers"];
 
-/// The YAML and JSON files in a directory and below it, by name. Hidden entries and links to directories are skipped.
+/// Returns the YAML and JSON files in a directory tree, sorted by name. Skips hidden entries and
+/// symbolic links to directories.
 pub(super) fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut entries = directory.read_dir()?.collect::<io::Result<Vec<_>>>()?;
     entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
@@ -26,10 +27,10 @@ pub(super) fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
         let path = entry.path();
         if entry.file_type()?.is_dir() {
             files.extend(files_in(&path)?);
-        } else if path.extension().is_some_and(|own| {
+        } else if path.extension().is_some_and(|extension| {
             EXTENSIONS
                 .iter()
-                .any(|known| own.eq_ignore_ascii_case(known))
+                .any(|known| extension.eq_ignore_ascii_case(known))
         }) {
             files.push(path);
         }
@@ -37,24 +38,27 @@ pub(super) fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Whether a text is JSON, and the whole text. JSON is read as JSON: YAML takes no tabs, and not one resource after the other.
+/// Returns whether the input is JSON, and a reader for the whole input.
+///
+/// JSON needs its own parser, because the YAML parser rejects tabs and cannot stream one resource
+/// at a time.
 pub(super) fn sniff<R: Read>(
     mut text: R,
     limits: &Limits,
 ) -> io::Result<(bool, impl Read + use<R>)> {
-    let mut head = Vec::new();
-    text.by_ref().take(SNIFFED_BYTES).read_to_end(&mut head)?;
-    if matches!(head[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+    let mut prefix = Vec::new();
+    text.by_ref().take(SNIFFED_BYTES).read_to_end(&mut prefix)?;
+    if matches!(prefix[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             "the file is in UTF-16; save it as UTF-8",
         ));
     }
-    let begin = head
+    let start = prefix
         .strip_prefix("\u{feff}".as_bytes())
-        .unwrap_or(&head)
+        .unwrap_or(&prefix)
         .trim_ascii_start();
-    if begin.split(|byte| *byte == b'\n').any(|line| {
+    if start.split(|byte| *byte == b'\n').any(|line| {
         TRAEFIK_TABLES
             .iter()
             .any(|table| line.starts_with(table.as_bytes()))
@@ -64,21 +68,22 @@ pub(super) fn sniff<R: Read>(
             not_converted(TRAEFIK),
         ));
     }
-    // YAML may begin with brackets too. What is neither gets JSON's error, unless its first key has no quotes.
+    // YAML can also start with a bracket. Input that is invalid in both formats is reported as a
+    // JSON error, unless its first key is unquoted.
     let is_yaml = || {
-        let first = begin
+        let first = start
             .iter()
             .find(|byte| !byte.is_ascii_whitespace() && !b"{[".contains(byte));
-        let error = Deserializer::from_slice(begin)
+        let error = Deserializer::from_slice(start)
             .into_iter::<IgnoredAny>()
             .find_map(Result::err);
         error.is_some_and(|error| error.is_syntax())
             && (first.is_some_and(|byte| !b"\"}]".contains(byte))
-                || memchr::memmem::find(begin, b"\n---").is_some()
-                || read_yaml(begin, &mut Discard, limits).is_ok())
+                || memchr::memmem::find(start, b"\n---").is_some()
+                || read_yaml(start, &mut Discard, limits).is_ok())
     };
-    let is_json = matches!(begin, [b'{' | b'[', ..]) && !is_yaml();
-    Ok((is_json, Cursor::new(head).chain(text)))
+    let is_json = matches!(start, [b'{' | b'[', ..]) && !is_yaml();
+    Ok((is_json, Cursor::new(prefix).chain(text)))
 }
 
 struct Discard;
@@ -95,7 +100,7 @@ impl Sink for Discard {
     }
 }
 
-/// What to say of a document that configures another gateway.
+/// Returns an error message if the document is the configuration of another gateway product.
 pub(super) fn other_gateway(fields: &Map<String, Value>) -> Option<String> {
     let text = |key| fields.get(key).and_then(Value::as_str).unwrap_or_default();
     let version = text("apiVersion");
@@ -112,7 +117,7 @@ pub(super) fn other_gateway(fields: &Map<String, Value>) -> Option<String> {
     } else if version.starts_with("apisix.")
         || has_any(&["apisix", "routes", "upstreams", "upstream", "uri", "uris"])
     {
-        "a configuration of APISIX"
+        "an APISIX configuration"
     } else if kind == "Ingress" {
         "a Kubernetes Ingress"
     } else {

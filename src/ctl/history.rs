@@ -1,4 +1,4 @@
-//! `history`: who changed what, when, and how; and `rollback`.
+//! The `history` and `rollback` commands.
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -9,17 +9,17 @@ use super::changes::change_lines;
 use super::client::Client;
 use super::print::{list, out, plain, raw, table, text};
 
-/// Changes of a revision that its row names.
+/// The maximum number of changes listed in a row. Larger revisions are shown as counts.
 const NAMES_MAX: usize = 5;
 
-/// `history [REVISION|FROM..TO]`
+/// Runs `history [REVISION|FROM..TO]`.
 pub(super) async fn run(
     client: &Client,
-    asked: Option<&str>,
+    revisions: Option<&str>,
     limit: u16,
     output: Output,
 ) -> anyhow::Result<()> {
-    let Some(asked) = asked else {
+    let Some(revisions) = revisions else {
         let page = client.get(&format!("/v1/revisions?limit={limit}")).await?;
         if !raw(&page, output)? {
             let rows: Vec<_> = list(&page, "items").iter().map(row).collect();
@@ -27,14 +27,14 @@ pub(super) async fn run(
         }
         return Ok(());
     };
-    let answer = client.get(&format!("/v1/revisions/{asked}")).await?;
-    if !raw(&answer, output)? {
-        lines(&answer).iter().for_each(out);
+    let response = client.get(&format!("/v1/revisions/{revisions}")).await?;
+    if !raw(&response, output)? {
+        lines(&response).iter().for_each(out);
     }
     Ok(())
 }
 
-/// `rollback REVISION`
+/// Runs `rollback REVISION`.
 pub(super) async fn roll_back(
     client: &Client,
     revision: u64,
@@ -47,10 +47,10 @@ pub(super) async fn roll_back(
         _ => "",
     };
     let body = json!({"toRevision": revision});
-    let answer = client
+    let response = client
         .write(Method::POST, &format!("/v1/rollback{query}"), Some(&body))
         .await?;
-    print_written(&answer, wait)
+    print_written(&response, wait)
 }
 
 pub(super) fn row(revision: &Value) -> Vec<String> {
@@ -75,7 +75,7 @@ pub(super) fn row(revision: &Value) -> Vec<String> {
     ]
 }
 
-/// `12 created, 3 deleted`
+/// Formats the change counts, such as `12 created, 3 deleted`.
 fn counts(revision: &Value) -> String {
     let count = |word: &str| {
         revision["counts"][word]
@@ -90,25 +90,28 @@ fn counts(revision: &Value) -> String {
         .join(", ")
 }
 
-/// A revision, or what differs between two.
-fn lines(answer: &Value) -> Vec<String> {
-    let mut lines = match answer.get("from") {
+/// Formats one revision, or the differences between two revisions.
+fn lines(response: &Value) -> Vec<String> {
+    let mut lines = match response.get("from") {
         None => vec![format!(
             "revision {}, {}, by {}",
-            plain(answer, "revision"),
-            plain(answer, "at"),
-            plain(answer, "actor")
+            plain(response, "revision"),
+            plain(response, "at"),
+            plain(response, "actor")
         )],
         Some(_) => vec![format!(
             "from revision {} to {}",
-            plain(answer, "from"),
-            plain(answer, "to")
+            plain(response, "from"),
+            plain(response, "to")
         )],
     };
-    if answer.get("changes").is_none_or(Value::is_null) {
-        lines.push(format!("{}; they are too many to be kept", counts(answer)));
+    if response.get("changes").is_none_or(Value::is_null) {
+        lines.push(format!(
+            "{}; too many changes to keep the details",
+            counts(response)
+        ));
     }
-    lines.extend(change_lines(answer, ""));
+    lines.extend(change_lines(response, ""));
     lines
 }
 
@@ -117,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_tells_what_changed_where() {
+    fn a_revision_shows_the_changed_fields() {
         let before = json!({"endpoints": [{"address": "h:1"}], "protocol": "h2c"});
         let after =
             json!({"endpoints": [{"address": "h:2"}, {"address": "h:3"}], "connectTimeout": "1s"});

@@ -1,6 +1,8 @@
-//! `init`: the configuration files and certificates of a new cluster, on this machine or on the hosts that are named.
+//! The `init` command, which writes the configuration files and certificates for a new cluster, on
+//! this machine or on the given hosts.
 //!
-//! Everything is made in memory first, so that a wrong host or a file that exists leaves nothing behind.
+//! All files are built in memory first, so an invalid host or an existing file leaves nothing
+//! behind.
 
 use std::fs;
 use std::net::Ipv6Addr;
@@ -18,29 +20,30 @@ use crate::config::NodeConfig;
 use crate::tls::{Authority, Issued, Subject};
 
 const LOOPBACK: &str = "127.0.0.1";
-/// Ports of node 1. On one machine each further node has the next.
+/// The ports of node 1. On a single machine, each further node uses the next port.
 const PEER_PORT: usize = 7081;
 const ADMIN_PORT: usize = 9081;
 const HTTP_PORT: usize = 8081;
 const HTTPS_PORT: usize = 8441;
 
-/// A cluster, and its files so far.
+/// A planned cluster and the files generated for it so far.
 struct Plan<'a> {
-    /// Absolute.
+    /// The output directory, as an absolute path.
     dir: PathBuf,
     nodes: usize,
-    /// Empty: all nodes run on this machine.
+    /// The host of each node, or empty if all nodes run on this machine.
     hosts: &'a [String],
     tls: bool,
-    /// Path within `dir`, content and mode.
+    /// The path relative to `dir`, the contents and the mode of each file.
     files: Vec<(String, Zeroizing<String>, u32)>,
 }
 
-/// Writes the files, and prints how to go on.
+/// Writes the files and prints the next steps.
 ///
 /// # Errors
 ///
-/// The arguments do not fit together, or a file exists or cannot be written.
+/// Returns an error if the arguments are inconsistent, or if a file already exists or cannot be
+/// written.
 pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
     let InitArguments {
         nodes,
@@ -51,7 +54,7 @@ pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
     let nodes = nodes.map_or(hosts.len().max(1), usize::from);
     ensure!(
         hosts.is_empty() || hosts.len() == nodes,
-        "--nodes is {nodes}, and --host names {}: give one host for each node",
+        "--nodes is {nodes}, but --host lists {}: give one host for each node",
         hosts.len()
     );
     ensure!(
@@ -83,14 +86,14 @@ pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
         .find(|path| path.exists())
     {
         bail!(
-            "{} already exists, and nothing was written; --dir names another directory",
+            "{} already exists, and nothing was written; choose another directory with --dir",
             path.display()
         );
     }
     for (name, text, mode) in &plan.files {
         let path = dir.join(name);
         fs::create_dir_all(path.parent().unwrap_or(dir))
-            .with_context(|| format!("the directory of {}", path.display()))?;
+            .with_context(|| format!("cannot create the directory of {}", path.display()))?;
         write(&path, text.as_bytes(), *mode)?;
     }
     if nodes.is_multiple_of(2) {
@@ -103,7 +106,7 @@ pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints where a node listens that was started without a configuration, and how to go on.
+/// Prints the addresses of a node that was started without a configuration, and the next steps.
 pub fn announce_standalone(config: &NodeConfig) {
     let proxy = config
         .listeners
@@ -123,12 +126,12 @@ pub fn announce_standalone(config: &NodeConfig) {
     ));
 }
 
-/// As a TOML string, which JSON's escapes are valid in.
-fn in_toml(path: &Path) -> String {
+/// Quotes a path as a TOML string. JSON escapes are also valid in TOML.
+fn toml_string(path: &Path) -> String {
     json!(path.to_string_lossy()).to_string()
 }
 
-fn in_shell(text: &str) -> String {
+fn shell_quote(text: &str) -> String {
     let is_plain = text
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || b"/._-:,".contains(&byte));
@@ -150,7 +153,8 @@ impl Plan<'_> {
         self.add(format!("{name}-key.pem"), &issued.key, KEY_MODE);
     }
 
-    /// `certs/` is what `raftgate certs` makes, so that it can renew them.
+    /// Adds the CA and certificates. `certs/` uses the layout of `raftgate certs`, so that command
+    /// can renew them.
     fn add_certificates(&mut self) -> anyhow::Result<()> {
         let ca = Authority::create(CA_DAYS)?;
         let authority = Authority::load(&ca.certificate, &ca.key)?;
@@ -160,7 +164,7 @@ impl Plan<'_> {
             &authority.issue(Subject::Caller("admin"), CERTIFICATE_DAYS)?,
         );
         for id in 1..=self.nodes {
-            // Loopback too, for the command line on the node and behind a forwarded port.
+            // Include loopback, for running commands on the node or through a forwarded port.
             let hosts: Vec<String> = self
                 .hosts
                 .get(id - 1)
@@ -193,7 +197,7 @@ impl Plan<'_> {
         }
     }
 
-    /// Where node `id` listens, and where others reach it.
+    /// Returns the address that node `id` listens on, and the address that others connect to.
     fn addresses(&self, id: usize, port: usize) -> [String; 2] {
         match self.hosts.get(id - 1) {
             None => [(); 2].map(|()| format!("{LOOPBACK}:{}", port + id - 1)),
@@ -206,7 +210,7 @@ impl Plan<'_> {
 
     fn config(&self, id: usize) -> String {
         let (data, certs, log, http, https) = if self.hosts.is_empty() {
-            // A single node takes over what `serve` stored without a configuration.
+            // A single node reuses the data directory of a `serve` without a configuration.
             let data = self.dir.join(if self.nodes == 1 {
                 "data".to_owned()
             } else {
@@ -235,31 +239,31 @@ impl Plan<'_> {
             format!("node{id}.pem"),
             format!("node{id}-key.pem"),
         ]
-        .map(|name| in_toml(&certs.join(name)));
+        .map(|name| toml_string(&certs.join(name)));
         let members = (1..=self.nodes)
             .map(|id| format!("{id} = \"{}\"", self.addresses(id, PEER_PORT)[1]))
             .join(", ");
         let nodes = self.nodes;
-        let data = in_toml(&data);
-        let log = in_toml(&log);
+        let data = toml_string(&data);
+        let log = toml_string(&log);
         let off = if self.tls { "" } else { "# " };
         format!(
-            r#"# Node {id} of {nodes}. docs/configuration.md has every key, and `raftgate check FILE` tests a change.
+            r#"# Node {id} of {nodes}. docs/configuration.md lists all keys. Validate changes with `raftgate check FILE`.
 # Routes are not in this file: `raftgate route set` and `raftgate apply` send them to any node.
 
 node_id = {id}
 data_dir = {data}
 
 [cluster]
-# For the other nodes.
+# The address that other nodes connect to.
 peer_address = "{peer}"
-# Used at the first start only. The cluster forms when all of them run.
+# Used only on the first start. The cluster forms once all of these nodes are running.
 initial_members = {{ {members} }}
-# Mutual TLS, required on addresses other than loopback. `raftgate certs` makes and renews the files.
+# Mutual TLS, required on addresses other than loopback. `raftgate certs` creates and renews the files.
 {off}tls = {{ ca = {ca}, cert = {cert}, key = {key} }}
 
 [admin]
-# For the command line, /metrics and /readyz.
+# The address of the admin API, which serves the command line, /metrics and /readyz.
 address = "{admin}"
 {off}tls = {{ cert = {cert}, key = {key}, client_ca = {ca} }}
 
@@ -268,13 +272,13 @@ address = "{http}"
 # Load balancers whose X-Forwarded-For is trusted.
 # trusted_proxies = ["10.0.0.0/8"]
 
-# HTTPS, with the certificates of `raftgate certificate set`.
+# An HTTPS listener. Add its certificates with `raftgate certificate set`.
 {off}[[listener]]
 {off}name = "https"
 {off}address = "{https}"
 {off}tls = true
 
-# One JSON object per request; "-" is standard output.
+# Logs one JSON object per request. The path "-" means standard output.
 # [access_log]
 # path = {log}
 "#
@@ -301,13 +305,13 @@ address = "{http}"
         let mut lines = [("SERVER", servers)]
             .into_iter()
             .chain(files)
-            .map(|(name, value)| format!("export RAFTGATE_{name}={}\n", in_shell(&value)));
+            .map(|(name, value)| format!("export RAFTGATE_{name}={}\n", shell_quote(&value)));
         lines.join("")
     }
 
-    /// `dir` is the directory as the user named it.
+    /// Prints how to start the cluster. `dir` is the directory as the user typed it.
     fn print_next_steps(&self, dir: &Path) {
-        let path = |name: &str| in_shell(&dir.join(name).to_string_lossy());
+        let path = |name: &str| shell_quote(&dir.join(name).to_string_lossy());
         if self.hosts.is_empty() {
             out("The configuration is written. Start each node:");
             (1..=self.nodes).for_each(|id| {
@@ -319,7 +323,7 @@ address = "{http}"
         } else {
             for (host, id) in self.hosts.iter().zip(1..) {
                 out(format!(
-                    "Copy {} to {host}, and there:",
+                    "Copy {} to {host}, and run there:",
                     path(&format!("node{id}"))
                 ));
                 out(format!(
@@ -334,7 +338,8 @@ address = "{http}"
         if self.tls {
             out("  raftgate certificate set app --cert FILE --key FILE");
             out(format!(
-                "Keep {} private: it signs new nodes. Their certificates are valid for {CERTIFICATE_DAYS} days.",
+                "Keep {} private: it signs the certificates of new nodes. Node certificates are \
+                 valid for {CERTIFICATE_DAYS} days.",
                 path("certs/ca-key.pem")
             ));
         }

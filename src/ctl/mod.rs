@@ -1,16 +1,17 @@
-//! The command line: what is typed, and commands that ask a running node.
+//! The command line: argument definitions, and the commands that connect to a running node.
 //!
-//! Everything here speaks the admin API and nothing else, so that it can do no more than any other client. `serve` is only described
-//! here; `main` hands it to [`crate::server`]. [`run`] returns what the process should exit with: 0 done, 1 refused or failed (the
-//! problem's text stands on the standard error); clap itself exits with 2 on wrong usage.
+//! Commands use only the admin API, so they can do no more than any other client. `serve` is only
+//! declared here, and `main` passes it to [`crate::server`]. [`run`] returns the exit status: 0 on
+//! success, or 1 on failure, with the error printed to standard error. clap exits with 2 on a usage
+//! error.
 //!
-//! A command's life: [`arguments`] (what was typed), [`documents`] (files, also of [`kubernetes`], which [`reading`] takes in while the call
-//! goes on), [`client`] (the call), [`mod@print`] (the answer). [`demo`] runs three nodes as processes of the same program and drives them
-//! through the same client. [`certs`] asks nobody: it makes files.
+//! A command parses its [`arguments`], reads [`documents`] (including [`kubernetes`] manifests,
+//! streamed by [`reading`]), sends a request with [`client`], and shows the response with
+//! [`mod@print`]. [`demo`] runs three nodes as child processes and controls them through the same
+//! client. [`certs`] only writes files.
 
 mod apply;
 mod arguments;
-mod ask;
 mod backup;
 mod certificate;
 mod certs;
@@ -32,6 +33,7 @@ mod kubernetes;
 mod node_warning;
 mod pages;
 mod print;
+mod prompt;
 mod reading;
 mod route;
 mod secrets;
@@ -47,11 +49,11 @@ pub use arguments::{
     ServeArguments,
 };
 use arguments::{Kinds, RouteCommand};
-pub use ask::{confirm, say};
 pub use check::check_resources;
 use client::Client;
 pub use completions::{complete, print_completions};
 pub use init::{announce_standalone, init};
+pub use prompt::{confirm, say};
 pub use secrets::run_secrets;
 
 use crate::model::secret_text::HIDDEN;
@@ -60,17 +62,19 @@ use crate::observe::within_patience;
 /// The exit status of a `diff` that found differences.
 const DIFFERS: u8 = 3;
 
-/// Runs a command that asks the nodes of `connection`.
+/// Runs a command against the nodes of `connection`, and returns the exit status.
 pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
     let secrets = possible_secrets(&connection, &command);
-    answer(&connection, command).await.unwrap_or_else(|error| {
-        print::error(
-            &secrets
-                .iter()
-                .fold(chain(&error), |text, secret| text.replace(secret, HIDDEN)),
-        );
-        ExitCode::FAILURE
-    })
+    dispatch(&connection, command)
+        .await
+        .unwrap_or_else(|error| {
+            print::error(
+                &secrets
+                    .iter()
+                    .fold(chain(&error), |text, secret| text.replace(secret, HIDDEN)),
+            );
+            ExitCode::FAILURE
+        })
 }
 
 /// Returns the arguments that an error must not repeat: the token, and names of consumers that are
@@ -95,16 +99,17 @@ fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<Str
         .collect()
 }
 
-/// Makes certificates.
+/// Runs a `certs` subcommand.
 ///
 /// # Errors
 ///
-/// A file that is there already or cannot be written, or a name that cannot stand in a certificate.
+/// Returns an error if a file already exists or cannot be written, or if a name is not valid in a
+/// certificate.
 pub fn make_certificates(command: &CertsCommand) -> anyhow::Result<()> {
     certs::run(command)
 }
 
-/// Runs three nodes and a backend.
+/// Runs the demo with three nodes and a backend, and returns the exit status.
 pub async fn run_demo(arguments: DemoArguments) -> ExitCode {
     match demo::run(&arguments).await {
         Ok(true) => ExitCode::SUCCESS,
@@ -113,33 +118,33 @@ pub async fn run_demo(arguments: DemoArguments) -> ExitCode {
     }
 }
 
-/// As [`fail`], for a process that must end whether somebody reads the standard error or not.
+/// Works like [`fail`], but does not block indefinitely if standard error is not being read.
 pub fn fail_within_patience(error: anyhow::Error) -> ExitCode {
     within_patience(move || _ = fail(&error));
     ExitCode::FAILURE
 }
 
-/// Says on the standard error why nothing came of it.
+/// Prints `error` to standard error and returns a failure status.
 pub fn fail(error: &anyhow::Error) -> ExitCode {
     print::error(&chain(error));
     ExitCode::FAILURE
 }
 
-/// The message and its causes; a cause that the message before it tells already is left out.
+/// Joins an error with its causes, omitting any cause that the text already contains.
 fn chain(error: &anyhow::Error) -> String {
     error
         .chain()
         .map(ToString::to_string)
         .fold(String::new(), |text, cause| match text.as_str() {
             "" => cause,
-            told if told.contains(&cause) => text,
-            told => format!("{told}: {cause}"),
+            message if message.contains(&cause) => text,
+            message => format!("{message}: {cause}"),
         })
 }
 
-async fn answer(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
+async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
     let client = Client::new(connection)?;
-    let done = match command {
+    let result = match command {
         ClientCommand::Diff(arguments) => {
             return Ok(if apply::diff(&client, arguments).await? {
                 DIFFERS.into()
@@ -178,8 +183,8 @@ async fn answer(connection: &Connection, command: ClientCommand) -> anyhow::Resu
             output,
         } => {
             let url = explain::whole_url(&url);
-            if let Some(fault) = explain::without_host(&url, &headers) {
-                anyhow::bail!(fault);
+            if let Some(error) = explain::without_host(&url, &headers) {
+                anyhow::bail!(error);
             }
             let mut question = explain::question(&url, &method, &headers, listener.as_deref());
             if let Some(address) = source_address {
@@ -206,7 +211,7 @@ async fn answer(connection: &Connection, command: ClientCommand) -> anyhow::Resu
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
         ClientCommand::Cluster(command) => cluster::run(&client, &command).await,
     };
-    done.map(|()| ExitCode::SUCCESS)
+    result.map(|()| ExitCode::SUCCESS)
 }
 
 #[cfg(test)]
@@ -214,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn causes_are_told_once() {
+    fn repeated_causes_are_omitted() {
         let inner = std::io::Error::other("no such file");
         assert_eq!(
             chain(&anyhow::Error::new(inner).context("file a: no such file")),

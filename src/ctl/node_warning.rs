@@ -1,24 +1,25 @@
-//! Warnings of a node name a position in the request, which the user never wrote. Commands reword them.
+//! Rewrites a node's warnings, which refer to positions in a request that the user never sees.
 
 use serde_json::Value;
 
 use super::client::CallError;
 
-/// `Route "a": /operations/3/spec/rules/0: message`, or the same without the pointer.
+/// A parsed warning of the form `Route "a": /operations/3/spec/rules/0: message`. The pointer is
+/// optional.
 pub(super) struct NodeWarning<'a> {
     pub(super) resource: &'a str,
-    /// The resource's index in the request, and the rest: `spec/rules/0`.
+    /// The resource's index in the request, and the rest of the pointer, such as `spec/rules/0`.
     pub(super) pointer: Option<(usize, &'a str)>,
     pub(super) message: &'a str,
 }
 
 impl NodeWarning<'_> {
-    /// `None`: it is about no resource.
+    /// Parses a warning. Returns `None` if it does not refer to a resource.
     pub(super) fn read(text: &str) -> Option<NodeWarning<'_>> {
         let (resource, rest) = text
             .split_once(": ")
             .filter(|(resource, _)| resource.ends_with('"'))?;
-        let pointed = || {
+        let with_pointer = || {
             let (pointer, message) = rest
                 .strip_prefix("/operations/")
                 .or(rest.strip_prefix("/items/"))?
@@ -30,7 +31,7 @@ impl NodeWarning<'_> {
                 message,
             })
         };
-        pointed().or(Some(NodeWarning {
+        with_pointer().or(Some(NodeWarning {
             resource,
             pointer: None,
             message: rest,
@@ -38,7 +39,7 @@ impl NodeWarning<'_> {
     }
 }
 
-/// `response` with each of its warnings passed through `reword`.
+/// Returns `response` with each warning passed through `reword`.
 pub(super) fn reworded(mut response: Value, reword: impl Fn(&str) -> String) -> Value {
     for warning in response
         .get_mut("warnings")
@@ -53,7 +54,10 @@ pub(super) fn reworded(mut response: Value, reword: impl Fn(&str) -> String) -> 
     response
 }
 
-/// The outcome of a write with flags in place of pointers. `flags` has a part of each pointer, or of a warning without one, and its flag.
+/// Replaces the JSON pointers in a write's errors and warnings with command-line flags.
+///
+/// Each entry of `flags` maps a substring of a pointer, or of a warning without a pointer, to a
+/// flag.
 pub(super) fn in_flags(
     outcome: Result<Value, CallError>,
     flags: &[(&str, &str)],
@@ -70,14 +74,14 @@ pub(super) fn in_flags(
             pointer,
             message,
         } = NodeWarning::read(text)?;
-        let of_spec = || {
+        let split_spec_pointer = || {
             message
                 .split_once(": ")
                 .filter(|_| message.starts_with('/'))
         };
         let (field, message) = pointer
             .map(|(_, field)| (field, message))
-            .or_else(of_spec)
+            .or_else(split_spec_pointer)
             .unwrap_or((message, message));
         Some(format!("{resource}: {}: {message}", flag_of(field)?))
     };

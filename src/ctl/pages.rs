@@ -1,32 +1,33 @@
-//! A list that comes page by page, and is printed so: no more than a page of it is held.
+//! Prints a paginated list while holding only one page in memory.
 //!
-//! As JSON it is one document, `{"items": [...]}`; as YAML one document an item, so that its reader holds no more than one either. In a
-//! table the columns of a later page may be wider.
+//! JSON output is a single document, `{"items": [...]}`. YAML output has one document per item, so
+//! that it can also be read back one item at a time. In a table, the columns may widen on later
+//! pages.
 
 use serde_json::Value;
 
 use super::arguments::Output;
 use super::print::{columns, write};
 
-/// A list that is being printed.
+/// A printer for a paginated list.
 pub(super) struct Pages<'a> {
     output: Output,
     headings: &'a [&'a str],
     widths: Vec<usize>,
     has_begun: bool,
-    /// The last item as JSON, until it is known whether a comma follows.
-    held: Option<String>,
+    /// The last JSON item, buffered until it is known whether a comma follows.
+    pending: Option<String>,
 }
 
 impl<'a> Pages<'a> {
-    /// Nothing is printed yet.
+    /// Creates a printer without printing anything.
     pub(super) fn new(output: Output, headings: &'a [&'a str]) -> Pages<'a> {
         Pages {
             output,
             headings,
             widths: vec![0; headings.len()],
             has_begun: false,
-            held: None,
+            pending: None,
         }
     }
 
@@ -39,7 +40,7 @@ impl<'a> Pages<'a> {
         Ok(write(&self.lines(items, row)?)?)
     }
 
-    /// Prints what stands at the end.
+    /// Prints the end of the list.
     pub(super) fn end(mut self) -> anyhow::Result<()> {
         Ok(write(&self.last_lines())?)
     }
@@ -64,12 +65,12 @@ impl<'a> Pages<'a> {
             Output::Json => {
                 lines.extend(is_first.then(|| "{\n  \"items\": [".to_owned()));
                 for item in items {
-                    // No string has a line break in it.
+                    // JSON strings cannot contain raw newlines, so indenting every line is safe.
                     let text = format!(
                         "    {}",
                         serde_json::to_string_pretty(item)?.replace('\n', "\n    ")
                     );
-                    lines.extend(self.held.replace(text).map(|before| before + ","));
+                    lines.extend(self.pending.replace(text).map(|before| before + ","));
                 }
             }
             Output::Yaml => {
@@ -86,7 +87,7 @@ impl<'a> Pages<'a> {
         match (self.output, self.has_begun) {
             (Output::Table, false) => columns(&mut self.widths, Some(self.headings), &[]),
             (Output::Json, true) => self
-                .held
+                .pending
                 .take()
                 .into_iter()
                 .chain(["  ]\n}".to_owned()])
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_printed_as_their_whole() {
+    fn paged_output_equals_unpaged_output() {
         let item = |name: &str| json!({"name": name, "spec": {"text": "one\ntwo", "list": [1, {"a": []}], "none": {}}});
         let a = item("a");
         let b = item("longer");
@@ -156,7 +157,7 @@ mod tests {
     #[test]
     #[ignore = "large input: .ci/run runs it"]
     fn yaml_of_any_length_can_be_applied() {
-        // One document of it would be over the bound of one.
+        // As a single document, this output would exceed the document size limit.
         let pad = format!("a: [{{ #{}\n", "x".repeat(72)).repeat(7_000);
         let item = |n: usize| json!({"kind": "Route", "name": format!("r{n}"), "revision": n, "spec": {"pad": pad, "none": []}});
         let items: Vec<Value> = (0..30).map(item).collect();

@@ -1,4 +1,4 @@
-//! Printing: the only place that writes to the standard streams, in colour where that is a terminal.
+//! Writes to the standard streams, in colour on a terminal.
 
 use std::io::{self, Write as _};
 
@@ -8,44 +8,45 @@ use serde_json::Value;
 use super::arguments::Output;
 use crate::model::secret_text::masked;
 
-/// What went well.
+/// The style for successes.
 pub(super) const GOOD: Style = AnsiColor::Green.on_default().bold();
-/// What did not.
+/// The style for failures.
 pub(super) const BAD: Style = AnsiColor::Red.on_default().bold();
-/// What a person should look at.
+/// The style for warnings.
 pub(super) const WARN: Style = AnsiColor::Yellow.on_default().bold();
-/// Headings and names.
+/// The style for headings and names.
 pub(super) const STRONG: Style = Style::new().bold();
-/// What can be skipped.
+/// The style for secondary information.
 pub(super) const DIM: Style = Style::new().dimmed();
 
-/// `text` in `style`; the streams leave the style out where there is no terminal.
+/// Applies `style` to `text`. The output streams strip styles if they are not a terminal.
 pub(super) fn styled(style: Style, text: impl std::fmt::Display) -> String {
     format!("{style}{text}{style:#}")
 }
 
-/// A line of the answer.
+/// Prints a line to standard output.
 pub(super) fn out(text: impl std::fmt::Display) {
     anstream::println!("{text}");
 }
 
-/// Lines of a long answer. Errors: nobody can read them; there is no use in going on.
+/// Prints lines to standard output. Returns write errors, so that the caller can stop once the
+/// reader is gone.
 pub(super) fn write(lines: &[String]) -> io::Result<()> {
     let mut stream = anstream::stdout().lock();
     lines.iter().try_for_each(|line| writeln!(stream, "{line}"))
 }
 
-/// A line that is not part of the answer.
+/// Prints a line to standard error.
 pub(super) fn note(text: impl std::fmt::Display) {
     anstream::eprintln!("{text}");
 }
 
-/// Why it failed.
+/// Prints an error, with secrets masked.
 pub(super) fn error(text: &str) {
     note(format!("{} {}", styled(BAD, "error:"), masked(text)));
 }
 
-/// What its author should know all the same.
+/// Prints a warning, with secrets masked.
 pub(super) fn warning(text: &str) {
     note(format!("{} {}", styled(WARN, "warning:"), masked(text)));
 }
@@ -59,7 +60,8 @@ pub(super) fn check_strict(is_strict: bool, warning_count: usize) -> anyhow::Res
     Ok(())
 }
 
-/// The answer as the node gave it. False for [`Output::Table`], which every command prints in its own way.
+/// Prints a response as JSON or YAML. Returns false without printing for [`Output::Table`], which
+/// each command formats itself.
 pub(super) fn raw(value: &Value, output: Output) -> anyhow::Result<bool> {
     match output {
         Output::Table => return Ok(false),
@@ -69,14 +71,14 @@ pub(super) fn raw(value: &Value, output: Output) -> anyhow::Result<bool> {
     Ok(true)
 }
 
-/// Rows under headings, in columns.
+/// Prints rows in aligned columns below their headings.
 pub(super) fn table(headings: &[&str], rows: &[Vec<String>]) {
     columns(&mut vec![0; headings.len()], Some(headings), rows)
         .iter()
         .for_each(out);
 }
 
-/// Lines of columns that are at least as wide as `widths`, which become as wide as those are.
+/// Formats rows in aligned columns, growing `widths` to fit the cells.
 pub(super) fn columns(
     widths: &mut [usize],
     headings: Option<&[&str]>,
@@ -107,12 +109,12 @@ pub(super) fn columns(
         .collect()
 }
 
-/// A text field of an answer, or nothing.
+/// Returns a string field, or an empty string if it is absent.
 pub(super) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// A list of an answer, or an empty one.
+/// Returns a list field, or an empty list if it is absent.
 pub(super) fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
     value
         .get(key)
@@ -120,7 +122,7 @@ pub(super) fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
         .map_or(&[], Vec::as_slice)
 }
 
-/// The warnings of a response.
+/// Returns the warnings in a response.
 pub(super) fn warnings_of(response: &Value) -> Vec<String> {
     list(response, "warnings")
         .iter()
@@ -129,7 +131,7 @@ pub(super) fn warnings_of(response: &Value) -> Vec<String> {
         .collect()
 }
 
-/// A field of an answer as people write it: strings without quotes, null as `-`.
+/// Formats a field for display, with strings unquoted and null or absent values as `-`.
 pub(super) fn plain(value: &Value, key: &str) -> String {
     match value.get(key) {
         None | Some(Value::Null) => "-".to_owned(),

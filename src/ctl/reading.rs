@@ -1,7 +1,7 @@
-//! Files on their way to a node: read on a thread, and taken in batches.
+//! Reads files on a background thread and delivers their resources in batches.
 //!
-//! The thread is at most [`BATCHES_AHEAD`] batches ahead of whoever takes them, and ends once nobody does, so that the memory of a call
-//! does not grow with its files.
+//! The thread runs at most [`BATCHES_AHEAD`] batches ahead of the receiver, so memory use does not
+//! grow with the size of the files. It stops when the receiver is dropped.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,26 +12,28 @@ use tokio::sync::mpsc;
 use super::arguments::GatewayArgument;
 use super::documents::{DocumentError, Files, Item, Taker, read_files};
 
-/// Bytes of a batch; it is full once it has as many.
+/// The size in bytes at which a batch is sent.
 const BATCH_BYTES: usize = 64 * 1024;
 
-/// Batches that wait to be taken.
+/// The maximum number of queued batches.
 const BATCHES_AHEAD: usize = 4;
 
-/// What comes from the thread. Without [`Message::End`] or an error it died.
+/// A message from the reader thread. If the channel closes without [`Message::End`] or an error,
+/// the thread panicked.
 enum Message {
     Batch(Vec<Item>),
     End,
 }
 
-/// Files that are being read.
+/// A handle to files that are being read in the background.
 pub(super) struct Reading {
     files: Arc<Mutex<Files>>,
     messages: mpsc::Receiver<Result<Message, DocumentError>>,
 }
 
 impl Reading {
-    /// Begins to read, and takes only routes of Kubernetes that belong to `gateways`, if there are any.
+    /// Starts reading `paths`. If `gateways` is not empty, only their Kubernetes routes are
+    /// imported.
     pub(super) fn of(paths: Vec<PathBuf>, gateways: Vec<GatewayArgument>) -> Reading {
         Reading::by(move |batches| {
             batches.with_files(|files| files.take_gateways(gateways));
@@ -39,7 +41,8 @@ impl Reading {
         })
     }
 
-    /// Begins to read by `read`, on a thread that may outlive this where it waits for a standard input that never ends.
+    /// Runs `read` on a new thread. The thread may outlive the handle if it blocks on standard
+    /// input.
     pub(super) fn by(
         read: impl FnOnce(&mut Batches) -> Result<(), DocumentError> + Send + 'static,
     ) -> Reading {
@@ -53,20 +56,20 @@ impl Reading {
         };
         thread::spawn(move || {
             let end = read(&mut batches).map(|()| Message::End);
-            if batches.hand_over() {
-                // An error: nobody is there to take it.
+            if batches.flush() {
+                // Sending fails only if the receiver was dropped.
                 let _ = batches.sender.blocking_send(end);
             }
         });
         Reading { files, messages }
     }
 
-    /// The next resources; none at the end of all files.
+    /// Returns the next batch of resources, or `None` after the last file.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<Item>>, DocumentError> {
         Reading::batch(self.messages.recv().await)
     }
 
-    /// The same, outside of a runtime.
+    /// Blocking version of [`Reading::next`], for use outside a runtime.
     pub(super) fn next_blocking(&mut self) -> Result<Option<Vec<Item>>, DocumentError> {
         Reading::batch(self.messages.blocking_recv())
     }
@@ -82,18 +85,18 @@ impl Reading {
         }
     }
 
-    /// What is known of the files by now.
+    /// Returns the state of the files read so far.
     pub(super) fn files(&self) -> Arc<Mutex<Files>> {
         Arc::clone(&self.files)
     }
 }
 
-/// What is shared with the thread, also after it died.
+/// Locks state shared with the reader thread, even if that thread panicked.
 pub(super) fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The thread's end.
+/// The reader thread's side of the channel.
 pub(super) struct Batches {
     files: Arc<Mutex<Files>>,
     sender: mpsc::Sender<Result<Message, DocumentError>>,
@@ -102,8 +105,8 @@ pub(super) struct Batches {
 }
 
 impl Batches {
-    /// Sends what there is. False: nobody takes it.
-    fn hand_over(&mut self) -> bool {
+    /// Sends the pending batch. Returns false if the receiver was dropped.
+    fn flush(&mut self) -> bool {
         self.byte_count = 0;
         let batch = mem::take(&mut self.batch);
         batch.is_empty() || self.sender.blocking_send(Ok(Message::Batch(batch))).is_ok()
@@ -118,6 +121,6 @@ impl Taker for Batches {
     fn take(&mut self, item: Item) -> bool {
         self.byte_count += item.byte_count();
         self.batch.push(item);
-        self.byte_count < BATCH_BYTES || self.hand_over()
+        self.byte_count < BATCH_BYTES || self.flush()
     }
 }

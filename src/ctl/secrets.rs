@@ -1,4 +1,5 @@
-//! `secrets`: making keys, and taking one out of a cluster. Like `recover` it asks no node.
+//! The `secrets` commands, which create and export keys. Like `recover`, they do not connect to a
+//! node.
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -15,13 +16,15 @@ use crate::secrets::{ClusterKeys, create_key_file};
 ///
 /// # Errors
 ///
-/// The file exists or cannot be written, or there is no key to be written.
+/// Returns an error if the file already exists or cannot be written, or if there is no key to
+/// export.
 pub fn run_secrets(command: &SecretsCommand) -> anyhow::Result<ExitCode> {
     match command {
         SecretsCommand::NewKey { file } => {
             let id = create_key_file(file)?;
             out(format!(
-                "{}: a new key, {id}; copy it to every node and name it there in secrets.key_file",
+                "{}: a new key, {id}; copy it to every node and set secrets.key_file to its \
+                 path",
                 file.display()
             ));
         }
@@ -34,7 +37,7 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
     let config = NodeConfig::load_or_standalone(node.config.as_deref(), node.overrides())?;
     ensure!(
         config.data_dir.is_dir(),
-        "{}: there is no such data directory: name the node's with --config or --data-dir",
+        "{}: there is no such data directory; select the node with --config or --data-dir",
         config.data_dir.display()
     );
     let keys = ClusterKeys::open(&config.data_dir, Arc::default())?;
@@ -44,23 +47,26 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
         match key_file {
             Some(key_file) => {
                 bail!(
-                    "the cluster has made no key, for the configuration names one, {}: copy that",
+                    "the cluster has not generated a key because secrets.key_file is set; copy \
+                     {} instead",
                     key_file.display()
                 )
             }
             None => bail!(
-                "{}: the cluster has made no key yet; it does once all members are up",
+                "{}: the cluster has not generated a key yet; it does so once all members are \
+                 up",
                 config.data_dir.display()
             ),
         }
     };
     out(format!(
-        "{}: the key {id}; keep it apart from backups: `raftgate restore --key-file` takes it",
+        "{}: the key {id}; store it separately from backups, and pass it to `raftgate restore \
+         --key-file`",
         file.display()
     ));
     if let Some(key_file) = key_file {
         note(format!(
-            "what was encrypted since the configuration names a key needs that one too: {}",
+            "secrets encrypted after secrets.key_file was set also need that key: {}",
             key_file.display()
         ));
     }

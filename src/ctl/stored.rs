@@ -1,10 +1,11 @@
-//! A resource as the cluster holds it, for commands that change a part of one.
+//! Fetches stored resources for commands that edit part of a resource.
 
 use serde_json::Value;
 
 use super::client::{CallError, Client};
 
-/// The resource `name` of the kind that the admin API's paths call `plural`. `None`: it does not exist.
+/// Returns the resource `name`, or `None` if it does not exist. `plural` is the kind as it appears
+/// in admin API paths.
 pub(super) async fn find(
     client: &Client,
     plural: &str,
@@ -13,7 +14,7 @@ pub(super) async fn find(
     find_at(client, &format!("/v1/{plural}/{}", segment(name))).await
 }
 
-/// What the admin API has at `path`. `None`: nothing.
+/// Sends a `GET` for `path`, and returns `None` on a 404 response.
 pub(super) async fn find_at(client: &Client, path: &str) -> Result<Option<Value>, CallError> {
     match client.get(path).await {
         Ok(resource) => Ok(Some(resource)),
@@ -22,7 +23,7 @@ pub(super) async fn find_at(client: &Client, path: &str) -> Result<Option<Value>
     }
 }
 
-/// A text as one segment of a path.
+/// Percent-encodes `text` as a single path segment.
 pub(super) fn segment(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
 }

@@ -1,4 +1,4 @@
-//! `watch`: revisions as they are made, from one node after the other.
+//! The `watch` command, which prints new revisions and reconnects if a node stops.
 
 use std::io;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::client::Client;
 use super::history::row;
 use super::print::{columns, note, write};
 
-/// Before another node is asked, or the same again.
+/// The delay before reconnecting to the same or another node.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// `watch`
+/// Runs `watch` until it is interrupted or fails.
 pub(super) async fn run(
     client: &Client,
     from: Option<u64>,
@@ -22,7 +22,7 @@ pub(super) async fn run(
     output: Output,
 ) -> anyhow::Result<()> {
     let mut watch = Watch {
-        seen: from,
+        last_revision: from,
         line: Vec::new(),
         widths: vec![0; 4],
         output,
@@ -30,22 +30,24 @@ pub(super) async fn run(
     loop {
         let kind = kind.map(|kind| format!("kind={}", kind.name));
         let from = watch
-            .seen
+            .last_revision
             .map(|revision| format!("fromRevision={revision}"));
         let query: Vec<String> = from.into_iter().chain(kind).collect();
-        let before = watch.seen;
+        let before = watch.last_revision;
         let path = format!("/v1/watch?{}", query.join("&"));
         match client
-            .download(&path, "application/x-ndjson", |piece| watch.take(piece))
+            .download(&path, "application/x-ndjson", |chunk| watch.take(chunk))
             .await
         {
-            // A node that stops ends it, and another one goes on. What came of a line comes again.
-            Ok(revision) => watch.seen = watch.seen.or_else(|| revision.parse().ok()),
-            Err(error) if is_enough(&error) => return Ok(()),
-            Err(error) if watch.seen == before => return Err(error),
+            // A node ends the stream when it stops. The next stream resends any partial line.
+            Ok(revision) => {
+                watch.last_revision = watch.last_revision.or_else(|| revision.parse().ok())
+            }
+            Err(error) if is_broken_pipe(&error) => return Ok(()),
+            Err(error) if watch.last_revision == before => return Err(error),
             Err(error) => note(format!(
-                "{error:#}: going on after revision {}",
-                watch.seen.unwrap_or_default()
+                "{error:#}: resuming after revision {}",
+                watch.last_revision.unwrap_or_default()
             )),
         }
         watch.line.clear();
@@ -53,8 +55,8 @@ pub(super) async fn run(
     }
 }
 
-/// Whether nobody reads what is printed, as under `| head`.
-fn is_enough(error: &anyhow::Error) -> bool {
+/// Returns true if standard output was closed, as with `| head`.
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<io::Error>()
         .is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
@@ -62,16 +64,16 @@ fn is_enough(error: &anyhow::Error) -> bool {
 
 struct Watch {
     /// The last revision that was printed.
-    seen: Option<u64>,
-    /// What came of a line.
+    last_revision: Option<u64>,
+    /// The incomplete line received so far.
     line: Vec<u8>,
     widths: Vec<usize>,
     output: Output,
 }
 
 impl Watch {
-    fn take(&mut self, piece: &[u8]) -> io::Result<()> {
-        for part in piece.split_inclusive(|byte| *byte == b'\n') {
+    fn take(&mut self, chunk: &[u8]) -> io::Result<()> {
+        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             self.line.extend_from_slice(part);
             if self.line.ends_with(b"\n") {
                 let line = std::mem::take(&mut self.line);
@@ -90,7 +92,7 @@ impl Watch {
             return Err(io::Error::other(
                 revision["detail"]
                     .as_str()
-                    .unwrap_or("the node said something else")
+                    .unwrap_or("the node sent an unexpected response")
                     .to_owned(),
             ));
         };
@@ -105,7 +107,7 @@ impl Watch {
             )],
         };
         write(&lines)?;
-        self.seen = Some(number);
+        self.last_revision = Some(number);
         Ok(())
     }
 }

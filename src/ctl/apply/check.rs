@@ -1,8 +1,10 @@
-//! What is checked once all files were read, and before anything of them takes effect.
+//! Checks that run after all files have been read and before any change takes effect.
 //!
-//! - Routes of Kubernetes that match the same requests: the same one must get them here as there. That is so if one of them is stored and is
-//!   the older one there, or if both are new and the older one is the first by name.
-//! - `--gateway` with a name that no route has: with `--prune`, routes would be removed for a misspelt name.
+//! - If two Kubernetes routes match the same requests, the same route must win here as in
+//!   Kubernetes. It does if the older route is already stored, or if both are new and the older
+//!   route sorts first by name.
+//! - Every `--gateway` must be referenced by a route. Otherwise a misspelt name combined with
+//!   `--prune` would delete routes.
 
 use std::sync::Mutex;
 
@@ -17,14 +19,15 @@ use crate::ctl::print::{check_strict, warning};
 use crate::ctl::reading::lock;
 use crate::ctl::stored::find;
 
-/// Refuses what would send requests elsewhere than the files say, and warns of what already does.
+/// Rejects changes that would route requests differently than the files specify, and warns about
+/// stored routes that already do.
 pub(super) async fn check(
     client: &Client,
     is_pruning: bool,
     is_strict: bool,
     files: &Mutex<Files>,
 ) -> anyhow::Result<()> {
-    let (not_met, gateways, everywhere, (mut rivalries, is_cut)) = {
+    let (unused_gateways, gateways, everywhere, (mut conflicts, is_truncated)) = {
         let files = lock(files);
         let kubernetes = files.kubernetes();
         let everywhere = kubernetes.gateway_everywhere();
@@ -35,18 +38,18 @@ pub(super) async fn check(
             kubernetes.rivalries(),
         )
     };
-    // The oldest first: in this order they have to be applied.
-    rivalries.sort_by(|one, other| {
+    // Sort oldest first, which is the order in which the routes must be applied.
+    conflicts.sort_by(|one, other| {
         (one.first.at, one.first.origin()).cmp(&(other.first.at, other.first.origin()))
     });
-    // The caller prints the warnings of the files.
+    // These warnings are only counted here, because the caller prints them.
     let mut warning_count = lock(files).warnings().count();
     let mut warning = |text: &str| {
         warning_count += 1;
         warning(text);
     };
-    if !not_met.is_empty() {
-        let text = format!("--gateway: no route names {}", not_met.join(" or "));
+    if !unused_gateways.is_empty() {
+        let text = format!("--gateway: no route names {}", unused_gateways.join(" or "));
         if is_pruning {
             bail!("{text}; with --prune, routes that were applied for it would be removed");
         }
@@ -59,17 +62,15 @@ pub(super) async fn check(
             .for_each(|text| warning(text));
     }
     let mut errors = Vec::new();
-    for rivalry in &rivalries {
-        match judge(client, rivalry).await? {
+    for conflict in &conflicts {
+        match compare_winners(client, conflict).await? {
             Verdict::Same => {}
-            Verdict::Stored => warning(&already(rivalry)),
-            Verdict::Other => errors.push(refusal(rivalry, &gateways)),
+            Verdict::Stored => warning(&stored_route_warning(conflict)),
+            Verdict::Other => errors.push(conflict_error(conflict, &gateways)),
         }
     }
-    if is_cut {
-        warning(
-            "the files have so many routes that not all were compared by their creationTimestamp",
-        );
+    if is_truncated {
+        warning("the files contain too many routes to compare all of them by creationTimestamp");
     }
     if !errors.is_empty() {
         bail!(errors.join("\n"));
@@ -77,9 +78,10 @@ pub(super) async fn check(
     check_strict(is_strict, warning_count)
 }
 
-/// A warning that the routes of `gateway` serve on several listeners: those of another Gateway, applied earlier or later, meet them there.
+/// Returns a warning if the routes of `gateway` would be served on several listeners, because they
+/// could conflict there with the routes of another Gateway.
 pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<String> {
-    // A node of an earlier version does not name its listeners.
+    // Older nodes do not report their listeners.
     let table = client.get("/v1/table").await.ok()?;
     let names: Vec<&str> = table["listeners"]
         .as_array()?
@@ -95,18 +97,21 @@ pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<
     })
 }
 
-/// Which of two routes gets the requests.
+/// The outcome of a conflict between two routes, compared with Kubernetes.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
-    /// The same as in Kubernetes; or both are stored, and nothing changes.
+    /// The same route wins as in Kubernetes, or both are already stored and nothing changes.
     Same,
-    /// The one that is stored, and in Kubernetes the other one.
+    /// The stored route wins, although the other route wins in Kubernetes.
     Stored,
-    /// Both are new, and the one that comes second in Kubernetes would get them.
+    /// Both routes are new, and the route that loses in Kubernetes would win.
     Other,
 }
 
-async fn judge(client: &Client, Rivalry { first, second }: &Rivalry) -> Result<Verdict, CallError> {
+async fn compare_winners(
+    client: &Client,
+    Rivalry { first, second }: &Rivalry,
+) -> Result<Verdict, CallError> {
     let is_stored = async |route: &Created| {
         let plural = if route.kind == "GRPCRoute" {
             "grpcroutes"
@@ -125,8 +130,8 @@ async fn judge(client: &Client, Rivalry { first, second }: &Rivalry) -> Result<V
     })
 }
 
-/// `HTTPRoute shop/orders (created 2023-05-01T00:00:00Z)`
-fn shown(route: &Created) -> String {
+/// Formats a route as `HTTPRoute shop/orders (created 2023-05-01T00:00:00Z)`.
+fn describe(route: &Created) -> String {
     let (namespace, name) = route.origin();
     format!(
         "{} {namespace}/{name} (created {})",
@@ -135,23 +140,26 @@ fn shown(route: &Created) -> String {
     )
 }
 
-fn already(Rivalry { first, second }: &Rivalry) -> String {
+fn stored_route_warning(Rivalry { first, second }: &Rivalry) -> String {
     format!(
-        "{} and {} match the same requests: in Kubernetes the first one gets them, here the second one, because it is stored already",
-        shown(first),
-        shown(second)
+        "{} and {} match the same requests: the first wins in Kubernetes, but the second wins \
+         here because it is already stored",
+        describe(first),
+        describe(second)
     )
 }
 
-/// `gateways` are the `--gateway` options of the call, without which the route would serve elsewhere.
-fn refusal(Rivalry { first, second }: &Rivalry, gateways: &str) -> String {
+/// Builds the error for a conflict that the wrong route would win. The suggested command repeats
+/// the `--gateway` options in `gateways`, so that the route is served on the same listeners.
+fn conflict_error(Rivalry { first, second }: &Rivalry, gateways: &str) -> String {
     let (namespace, name) = first.origin();
     let kind = first.kind.to_ascii_lowercase();
     format!(
-        "{} and {} match the same requests: in Kubernetes the first one gets them, here the second one would, because both would be created \
-         at the same time and its name comes first. Apply the first one by itself before the others: `kubectl get {kind} {name} -n \
+        "{} and {} match the same requests: the first wins in Kubernetes, but the second would \
+         win here because both would be created at the same time and its name sorts first. \
+         Apply the first route separately before the others: `kubectl get {kind} {name} -n \
          {namespace} -o yaml | raftgate apply -f -{gateways}`",
-        shown(first),
-        shown(second)
+        describe(first),
+        describe(second)
     )
 }

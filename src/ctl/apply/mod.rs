@@ -1,10 +1,11 @@
-//! `apply`: files become one revision, so that they take effect as a whole or not at all.
+//! The `apply` command, which applies files atomically as one revision.
 //!
-//! What fits into one transaction is held, and sent as one. What is larger goes as the body of `PUT /v1/config` while it is read: the node
-//! stages it, and makes it live once it has all of it.
+//! Input that fits into one transaction is buffered and sent as that transaction. Larger input is
+//! streamed to `PUT /v1/config` while it is read. The node stages the upload and activates it once
+//! it is complete.
 
-mod answer;
 mod check;
+mod output;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -18,9 +19,9 @@ use futures_util::{Stream, stream};
 use reqwest::Method;
 use serde_json::Value;
 
-use answer::print_applied;
-pub(super) use answer::{check_live, print_written};
 use check::check;
+use output::print_applied;
+pub(super) use output::{check_live, print_written};
 
 use super::arguments::{ApplyArguments, DiffArguments};
 use super::changes::change_lines;
@@ -31,18 +32,18 @@ use super::print::{list, out, warning, warnings_of};
 use super::reading::{Reading, lock};
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 
-/// Makes the files' resources so.
+/// Creates or updates the resources in the files.
 pub(super) async fn run(client: &Client, arguments: &ApplyArguments) -> anyhow::Result<()> {
-    let answer = send(
+    let response = send(
         client,
         arguments,
         Reading::of(arguments.files.clone(), arguments.gateways.clone()),
     )
     .await?;
-    print_applied(&answer, arguments)
+    print_applied(&response, arguments)
 }
 
-/// Prints what `apply` would change, field by field. Gives whether that is anything.
+/// Prints the changes that `apply` would make, field by field. Returns true if there are any.
 pub(super) async fn diff(
     client: &Client,
     DiffArguments {
@@ -71,18 +72,19 @@ pub(super) async fn diff(
     Ok(omitted > 0 || !list(&response, "changes").is_empty())
 }
 
-/// Sends what is read. Gives the node's answer.
+/// Sends the resources from `reading` and returns the node's response.
 async fn send(
     client: &Client,
     arguments: &ApplyArguments,
     mut reading: Reading,
 ) -> anyhow::Result<Value> {
     let mut items = Vec::new();
-    let is_all = fill(&mut reading, &mut items).await?;
-    if is_all {
+    let is_complete = fill(&mut reading, &mut items).await?;
+    if is_complete {
         ensure!(
             !(items.is_empty() && arguments.prune),
-            "the files hold no resources, so --prune would delete all; nothing was applied"
+            "the files contain no resources, so --prune would delete everything; nothing was \
+             applied"
         );
         lock(&reading.files())
             .warnings()
@@ -95,7 +97,8 @@ async fn send(
     upload(client, arguments, items, reading).await
 }
 
-/// Takes resources up to a transaction's bounds. False: there are more.
+/// Reads resources until they exceed the limits of one transaction. Returns true if the input ended
+/// first.
 async fn fill(reading: &mut Reading, items: &mut Vec<Item>) -> Result<bool, DocumentError> {
     let mut byte_count = 0;
     while items.len() <= TRANSACTION_OPERATIONS_MAX && byte_count <= TRANSACTION_BYTES_MAX {
@@ -108,7 +111,7 @@ async fn fill(reading: &mut Reading, items: &mut Vec<Item>) -> Result<bool, Docu
     Ok(false)
 }
 
-/// Path and query of a write.
+/// Returns `path` with the query parameters that correspond to the flags.
 fn path_of(path: &str, arguments: &ApplyArguments) -> String {
     let flags = [
         (arguments.prune, "prune=true"),
@@ -134,8 +137,8 @@ async fn transact(
     items: &[Item],
     files: &Mutex<Files>,
 ) -> Result<Value, CallError> {
-    let (method, path, begin, before, longer) = if arguments.prune || items.is_empty() {
-        // What goes may be much more than what stands in the files.
+    let (method, path, begin, before, extra_time) = if arguments.prune || items.is_empty() {
+        // Pruning may delete far more resources than the files contain, so allow extra time.
         (Method::PUT, "/v1/config", BEGIN, "", ANSWER_TIME_MAX)
     } else {
         (
@@ -149,16 +152,16 @@ async fn transact(
     let mut body = begin.to_owned();
     write(items, before, &mut true, &mut body);
     body.push_str(END);
-    let answer = client
-        .write_text(method, &path_of(path, arguments), body, longer)
+    let response = client
+        .write_text(method, &path_of(path, arguments), body, extra_time)
         .await;
-    let answer = answer.map_err(|error| located(error, &lock(files), items))?;
-    Ok(reworded(answer, |text| {
+    let response = response.map_err(|error| located(error, &lock(files), items))?;
+    Ok(reworded(response, |text| {
         lock(files).locate_warning(text, items)
     }))
 }
 
-/// What stands before and after the items of a configuration.
+/// The JSON text before the items of a configuration. [`END`] follows them.
 const BEGIN: &str = r#"{"items":["#;
 const END: &str = "\n]}\n";
 
@@ -177,7 +180,7 @@ async fn upload(
 ) -> anyhow::Result<Value> {
     let server = client.choose().await?;
     let files = reading.files();
-    let fault = Arc::new(Mutex::new(None));
+    let failure = Arc::new(Mutex::new(None));
     let body = Upload {
         client: client.clone(),
         is_pruning: arguments.prune,
@@ -185,48 +188,49 @@ async fn upload(
         first,
         reading,
         is_first: true,
-        is_over: false,
-        fault: Arc::clone(&fault),
+        is_finished: false,
+        failure: Arc::clone(&failure),
     };
-    let answer = client
-        .upload(&server, &path_of("/v1/config", arguments), body.pieces())
+    let response = client
+        .upload(&server, &path_of("/v1/config", arguments), body.chunks())
         .await;
     lock(&files).warnings().for_each(|text| warning(&text));
-    if let Some(error) = lock(&fault).take() {
+    if let Some(error) = lock(&failure).take() {
         anyhow::bail!("{error}\n  {BROKEN_OFF}");
     }
-    let answer = answer.map_err(|error| again(located(error, &lock(&files), &[])))?;
-    Ok(reworded(answer, |text| {
+    let response =
+        response.map_err(|error| with_retry_advice(located(error, &lock(&files), &[])))?;
+    Ok(reworded(response, |text| {
         lock(&files).locate_warning(text, &[])
     }))
 }
 
-/// A body that is made of what is read.
+/// A request body that is produced while the files are read.
 struct Upload {
-    /// For what is checked at the end of the files.
+    /// The client for the checks that run at the end of the input.
     client: Client,
     is_pruning: bool,
     is_strict: bool,
-    /// What was read before it began.
+    /// The resources that were read before the upload started.
     first: Vec<Item>,
     reading: Reading,
-    /// Whether nothing was written yet.
+    /// True until the first item has been written.
     is_first: bool,
-    is_over: bool,
-    /// Takes why the files could not be read to their end, or cannot be applied.
-    fault: Arc<Mutex<Option<anyhow::Error>>>,
+    is_finished: bool,
+    /// Receives the error if the files cannot be read completely or cannot be applied.
+    failure: Arc<Mutex<Option<anyhow::Error>>>,
 }
 
 impl Upload {
-    /// The body piece by piece; `None` breaks it off.
-    fn pieces(self) -> impl Stream<Item = Option<Bytes>> + Send + 'static {
+    /// Returns the body as a stream of chunks. A `None` item aborts the upload.
+    fn chunks(self) -> impl Stream<Item = Option<Bytes>> + Send + 'static {
         stream::unfold(self, |mut upload| async {
-            upload.next().await.map(|piece| (piece, upload))
+            upload.next().await.map(|chunk| (chunk, upload))
         })
     }
 
     async fn next(&mut self) -> Option<Option<Bytes>> {
-        if self.is_over {
+        if self.is_finished {
             return None;
         }
         let mut text = if self.is_first {
@@ -237,19 +241,20 @@ impl Upload {
         match self.batch().await {
             Ok(Some(items)) => write(&items, "", &mut self.is_first, &mut text),
             Ok(None) => {
-                self.is_over = true;
+                self.is_finished = true;
                 text.push_str(END);
             }
             Err(error) => {
-                self.is_over = true;
-                *lock(&self.fault) = Some(error);
+                self.is_finished = true;
+                *lock(&self.failure) = Some(error);
                 return Some(None);
             }
         }
         Some(Some(text.into()))
     }
 
-    /// The next resources; none at the end of the files, once it is certain that they can be applied.
+    /// Returns the next batch of resources. At the end of the input, runs the final checks and
+    /// returns `None`.
     async fn batch(&mut self) -> anyhow::Result<Option<Vec<Item>>> {
         if !self.first.is_empty() {
             return Ok(Some(mem::take(&mut self.first)));
@@ -268,7 +273,7 @@ impl Upload {
     }
 }
 
-/// A refusal in the words of the files.
+/// Rewrites the request paths in a rejection as locations in the files.
 fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
     match error {
         CallError::Refused(mut problem) => {
@@ -283,7 +288,7 @@ fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
                 *path = files.locate(path, items);
             }
             if problem.errors.len() == 1 {
-                // It says the same as the one error, at a place of the request.
+                // The detail repeats the only error, but with a path into the request.
                 problem.detail.clear();
             }
             CallError::Refused(problem)
@@ -292,8 +297,8 @@ fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
     }
 }
 
-/// A refusal that leaves it open whether anything was applied, with what to do then.
-fn again(error: CallError) -> CallError {
+/// Adds advice on retrying to a rejection whose outcome is unknown.
+fn with_retry_advice(error: CallError) -> CallError {
     match error {
         CallError::Refused(mut problem) if problem.outcome.as_deref() == Some("unknown") => {
             let separator = if problem.detail.is_empty() { "" } else { "; " };

@@ -1,4 +1,4 @@
-//! What is sent, to a small server in this process.
+//! Tests the requests that `apply` sends, using a small in-process server.
 
 use std::io::{self, Cursor, Read};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,8 @@ use crate::ctl::documents::{Taker as _, read_file};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Answers `GET` with `{}`, and each write with what `write` makes of it; nothing, and the connection is closed.
+/// Starts a server that responds to `GET` with `{}` and passes writes to `write`. If `write`
+/// returns `None`, the connection is closed.
 async fn serve<A>(write: impl Fn(String, Incoming) -> A + Clone + Send + 'static) -> String
 where
     A: Future<Output = Option<(StatusCode, Value)>> + Send + 'static,
@@ -38,9 +39,10 @@ where
     .await
 }
 
-/// Answers each request with what `answer` makes of its method and target, and its body; nothing, and the connection is closed.
+/// Starts a server that passes each request's method, target and body to `handler`. If `handler`
+/// returns `None`, the connection is closed.
 pub(in crate::ctl) async fn serve_all<A>(
-    answer: impl Fn(String, Incoming) -> A + Clone + Send + 'static,
+    handler: impl Fn(String, Incoming) -> A + Clone + Send + 'static,
 ) -> String
 where
     A: Future<Output = Option<(StatusCode, Value)>> + Send + 'static,
@@ -50,12 +52,12 @@ where
     tokio::spawn(async move {
         loop {
             let (socket, _) = listener.accept().await.unwrap();
-            let answer = answer.clone();
+            let handler = handler.clone();
             let service = service_fn(move |request: Request<Incoming>| {
                 let target = format!("{} {}", request.method(), request.uri());
-                let answered = answer(target, request.into_body());
+                let response = handler(target, request.into_body());
                 async move {
-                    let (status, body) = answered
+                    let (status, body) = response
                         .await
                         .ok_or_else(|| io::Error::other("no answer"))?;
                     let body = Full::new(Bytes::from(body.to_string()));
@@ -104,19 +106,19 @@ fn arguments() -> ApplyArguments {
     }
 }
 
-/// A text that is made while it is read.
-struct Made<I> {
+/// A reader that generates its text on demand.
+struct GeneratedText<I> {
     parts: I,
     part: Cursor<String>,
-    given: Arc<AtomicUsize>,
+    bytes_read: Arc<AtomicUsize>,
 }
 
-impl<I: Iterator<Item = String>> Read for Made<I> {
+impl<I: Iterator<Item = String>> Read for GeneratedText<I> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.part.read(buffer)?;
             if count > 0 || buffer.is_empty() {
-                self.given.fetch_add(count, Ordering::Relaxed);
+                self.bytes_read.fetch_add(count, Ordering::Relaxed);
                 return Ok(count);
             }
             let Some(part) = self.parts.next() else {
@@ -127,7 +129,7 @@ impl<I: Iterator<Item = String>> Read for Made<I> {
     }
 }
 
-/// A file of `count` services and `end`, and how much of it was read.
+/// Returns a file of `count` services followed by `end`, and a counter of the bytes read from it.
 fn file(count: usize, pad: usize, end: &'static str) -> (Reading, Arc<AtomicUsize>) {
     let item = move |n| {
         let separator = if n == 0 { r#"{"items":["# } else { "," };
@@ -136,28 +138,28 @@ fn file(count: usize, pad: usize, end: &'static str) -> (Reading, Arc<AtomicUsiz
             "x".repeat(pad)
         )
     };
-    let given = Arc::new(AtomicUsize::new(0));
+    let bytes_read = Arc::new(AtomicUsize::new(0));
     let parts = (0..count).map(item).chain([end.to_owned()]);
-    let text = Made {
+    let text = GeneratedText {
         parts,
         part: Cursor::new(String::new()),
-        given: Arc::clone(&given),
+        bytes_read: Arc::clone(&bytes_read),
     };
     (
         Reading::by(move |batches| read_file("pipe", text, batches)),
-        given,
+        bytes_read,
     )
 }
 
-/// Waits until nothing more is read.
-async fn at_rest(given: &AtomicUsize) -> usize {
+/// Waits until reading stops, and returns the number of bytes read.
+async fn wait_until_idle(bytes_read: &AtomicUsize) -> usize {
     let end = Instant::now() + DEADLINE;
     let mut before = 0;
     let mut polls = 0;
     while polls < 50 {
-        assert!(Instant::now() < end, "it does not come to rest");
+        assert!(Instant::now() < end, "reading never stopped");
         sleep(Duration::from_millis(10)).await;
-        let now = given.load(Ordering::Relaxed);
+        let now = bytes_read.load(Ordering::Relaxed);
         polls = if now == before && now > 0 {
             polls + 1
         } else {
@@ -169,7 +171,7 @@ async fn at_rest(given: &AtomicUsize) -> usize {
 }
 
 #[tokio::test]
-async fn what_fits_into_one_transaction_is_one() {
+async fn small_input_is_sent_as_one_transaction() {
     let (seen, mut calls) = mpsc::unbounded_channel();
     let address = serve(move |target, body| {
         let seen = seen.clone();
@@ -199,10 +201,10 @@ async fn what_fits_into_one_transaction_is_one() {
             json!({"items": [{"kind": "Service", "name": "s0", "spec": spec}, {"kind": "Service", "name": "s1", "spec": spec}]}),
         ),
     ] {
-        let answer = send(&client(&[&address]), &arguments, file(2, 0, "]}").0)
+        let response = send(&client(&[&address]), &arguments, file(2, 0, "]}").0)
             .await
             .unwrap();
-        assert_eq!(answer["revision"], 7);
+        assert_eq!(response["revision"], 7);
         assert_eq!(calls.recv().await.unwrap(), (target.to_owned(), body));
     }
     let (limit, _) = file(TRANSACTION_OPERATIONS_MAX, 0, "]}");
@@ -221,9 +223,9 @@ async fn what_fits_into_one_transaction_is_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "large input: .ci/run runs it"]
-async fn a_larger_one_is_read_no_faster_than_it_is_taken() {
+async fn large_input_is_read_no_faster_than_the_server_accepts_it() {
     const COUNT: usize = 60_000;
-    // A transaction's worth, batches on their way, and what the sockets of this machine hold.
+    // Allows for one transaction, the batches in flight, and this machine's socket buffers.
     const AHEAD_BYTES_MAX: usize = 18 * 1024 * 1024;
     let (seen, mut calls) = mpsc::unbounded_channel();
     let (open, gate) = watch::channel(false);
@@ -241,7 +243,7 @@ async fn a_larger_one_is_read_no_faster_than_it_is_taken() {
         }
     })
     .await;
-    let (reading, given) = file(COUNT, 600, "]}");
+    let (reading, bytes_read) = file(COUNT, 600, "]}");
     let arguments = ApplyArguments {
         prune: true,
         ..arguments()
@@ -249,7 +251,7 @@ async fn a_larger_one_is_read_no_faster_than_it_is_taken() {
     let applied = tokio::spawn(async move {
         send(&client(&["127.0.0.1:1", &address]), &arguments, reading).await
     });
-    let ahead = at_rest(&given).await;
+    let ahead = wait_until_idle(&bytes_read).await;
     assert!(ahead < AHEAD_BYTES_MAX, "{ahead} bytes were read");
     open.send(true).unwrap();
     assert_eq!(
@@ -266,11 +268,11 @@ async fn a_larger_one_is_read_no_faster_than_it_is_taken() {
             .all(|(n, item)| item["name"] == format!("s{n}"))
             && items.len() == COUNT
     );
-    assert!(given.load(Ordering::Relaxed) > 2 * AHEAD_BYTES_MAX);
+    assert!(bytes_read.load(Ordering::Relaxed) > 2 * AHEAD_BYTES_MAX);
 }
 
 #[tokio::test]
-async fn a_bad_document_breaks_the_upload_off() {
+async fn a_bad_document_aborts_the_upload() {
     let (seen, mut calls) = mpsc::unbounded_channel();
     let address = serve(move |_, body| {
         let seen = seen.clone();
@@ -306,7 +308,7 @@ async fn a_bad_document_breaks_the_upload_off() {
 }
 
 #[tokio::test]
-async fn a_reader_that_dies_is_no_end_of_the_files() {
+async fn a_reader_panic_is_not_treated_as_end_of_input() {
     let address =
         serve(|_, body| async move { whole(body).await.map(|_| (StatusCode::OK, json!({}))) })
             .await;
@@ -314,11 +316,11 @@ async fn a_reader_that_dies_is_no_end_of_the_files() {
         assert!(n < 40_000, "this reader dies");
         format!("--- {{kind: Service, name: s{n}, spec: {{}}}}\n")
     });
-    let given = Arc::new(AtomicUsize::new(0));
-    let text = Made {
+    let bytes_read = Arc::new(AtomicUsize::new(0));
+    let text = GeneratedText {
         parts,
         part: Cursor::new(String::new()),
-        given,
+        bytes_read,
     };
     let reading = Reading::by(move |batches| read_file("pipe", text, batches));
     let error = send(&client(&[&address]), &arguments(), reading)
@@ -332,7 +334,7 @@ async fn a_reader_that_dies_is_no_end_of_the_files() {
 }
 
 #[tokio::test]
-async fn a_refusal_ends_the_upload_and_is_told_in_the_words_of_the_files() {
+async fn a_rejection_ends_the_upload_and_names_the_file_location() {
     let address = serve(|_, mut body| async move {
         body.frame().await?.ok()?;
         tokio::spawn(whole(body));
@@ -341,24 +343,24 @@ async fn a_refusal_ends_the_upload_and_is_told_in_the_words_of_the_files() {
         Some((StatusCode::UNPROCESSABLE_ENTITY, problem))
     })
     .await;
-    let (reading, given) = file(usize::MAX, 600, "");
+    let (reading, bytes_read) = file(usize::MAX, 600, "");
     let error = timeout(DEADLINE, send(&client(&[&address]), &arguments(), reading))
         .await
         .unwrap()
         .unwrap_err()
         .to_string();
     let expected = "The content is invalid (422)\n  pipe: document 1, /items/11000: /spec/pad: unknown field\n  nothing was applied";
-    // It may not have been read as far as that.
+    // The reader may not have reached that item yet.
     assert!(
         error == expected
             || error == expected.replace("pipe: document 1, /items/11000: ", "/items/11000"),
         "{error}"
     );
-    at_rest(&given).await;
+    wait_until_idle(&bytes_read).await;
 }
 
 #[tokio::test]
-async fn an_upload_without_an_answer_may_have_been_applied() {
+async fn an_upload_without_a_response_may_have_been_applied() {
     let address = serve(|_, body| async move {
         whole(body).await?;
         None
@@ -389,7 +391,7 @@ async fn an_upload_without_an_answer_may_have_been_applied() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_told_before_anything_is_sent() {
+async fn unreachable_servers_are_reported_before_anything_is_sent() {
     let error = send(
         &client(&["127.0.0.1:1"]),
         &arguments(),
@@ -401,8 +403,9 @@ async fn nobody_there_is_told_before_anything_is_sent() {
     assert!(error.starts_with("no server responded:"), "{error}");
 }
 
-/// Two routes of Kubernetes for the same requests, the older one first, behind `count` services.
-fn rivals(count: usize, older: &str, younger: &str) -> Reading {
+/// Returns a file of `count` services followed by two Kubernetes routes that match the same
+/// requests.
+fn conflicting_routes(count: usize, older: &str, younger: &str) -> Reading {
     let service = |n| format!("kind: Service\nname: s{n}\nspec: {{}}\n---\n");
     let route = |name: &str, year: u16| {
         format!(
@@ -419,7 +422,7 @@ fn rivals(count: usize, older: &str, younger: &str) -> Reading {
 
 #[tokio::test]
 async fn the_route_that_is_older_in_kubernetes_must_get_the_requests() {
-    // Applied in one revision the first by name serves, and what is stored before that.
+    // Within one revision the first route by name wins, but a stored route wins over both.
     for (stored, older, younger, is_refused) in [
         ("", "z-old", "a-new", true),
         ("", "a-old", "z-new", false),
@@ -441,7 +444,7 @@ async fn the_route_that_is_older_in_kubernetes_must_get_the_requests() {
             let sent = send(
                 &client(&[&address]),
                 &arguments(),
-                rivals(count, older, younger),
+                conflicting_routes(count, older, younger),
             )
             .await;
             let error = sent
@@ -466,7 +469,7 @@ async fn the_route_that_is_older_in_kubernetes_must_get_the_requests() {
 
 #[tokio::test]
 async fn a_gateway_on_several_listeners_is_a_warning() {
-    for (listeners, is_told) in [
+    for (listeners, expects_warning) in [
         (json!(["public", "private"]), true),
         (json!(["public"]), false),
         (json!(null), false),
@@ -480,7 +483,7 @@ async fn a_gateway_on_several_listeners_is_a_warning() {
         .await;
         let warning =
             super::check::serves_everywhere(&client(&[&server]), "default/internal").await;
-        assert_eq!(warning.is_some(), is_told, "{warning:?}");
+        assert_eq!(warning.is_some(), expects_warning, "{warning:?}");
         assert!(warning.is_none_or(|text| {
             text.contains("(public, private); --gateway default/internal=LISTENER")
         }));
@@ -488,7 +491,7 @@ async fn a_gateway_on_several_listeners_is_a_warning() {
 }
 
 #[tokio::test]
-async fn a_gateway_that_no_route_names_stops_a_prune() {
+async fn an_unreferenced_gateway_prevents_pruning() {
     let address = serve(|_, body| async move {
         whole(body)
             .await

@@ -1,4 +1,4 @@
-//! Commands that ask a running node, and where they ask.
+//! Arguments of the commands that connect to a running node.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::gateway::{GatewayArgument, gateway};
 
-/// Commands that ask a running node through its admin API.
+/// Commands that use the admin API of a running node.
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
     /// Create or update the resources in files, in one revision
@@ -17,23 +17,23 @@ pub enum ClientCommand {
         #[command(flatten)]
         apply: ApplyArguments,
     },
-    /// Show what `apply` would change; exit status 3 if that is anything
+    /// Show the changes that `apply` would make; exit with status 3 if there are any
     Diff(DiffArguments),
     /// Show resources
     Get {
         /// Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer; or all
         #[arg(value_parser = kinds)]
         kind: Kinds,
-        /// One resource; all without it
+        /// Resource name [default: all resources of the kind]
         name: Option<String>,
         /// Read this node's own data: may be stale, works without a quorum
         #[arg(long)]
         local: bool,
-        /// How to print
+        /// Output format
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
-    /// Make and revoke API keys of a consumer
+    /// Create and revoke a consumer's API keys
     #[command(subcommand)]
     Consumer(ConsumerCommand),
     /// Register endpoints with a service, or remove them
@@ -44,10 +44,10 @@ pub enum ClientCommand {
         /// Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer
         #[arg(value_parser = kind)]
         kind: Kind,
-        /// Which ones
+        /// Names of the resources to delete
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
-        /// Do not ask on a terminal
+        /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
     },
@@ -73,10 +73,10 @@ pub enum ClientCommand {
         /// Client IP address [default: 127.0.0.1]
         #[arg(long, value_name = "IP")]
         source_address: Option<IpAddr>,
-        /// Use the routes of this revision, if history still reaches back to it [default: current routes]
+        /// Use the routes of this revision, if it is still in the history [default: current routes]
         #[arg(long)]
         revision: Option<u64>,
-        /// How to print
+        /// Output format
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
@@ -85,16 +85,16 @@ pub enum ClientCommand {
         /// One revision, or the difference between two [default: the latest revisions]
         #[arg(value_name = "REVISION|FROM..TO", value_parser = revisions)]
         asked: Option<String>,
-        /// How many
+        /// Maximum number of revisions to show
         #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
-        /// How to print
+        /// Output format
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
     /// Restore all resources to an earlier revision, as one new revision
     Rollback {
-        /// Which revision
+        /// Revision to restore
         revision: u64,
         /// Dry run: validate and show the changes
         #[arg(long)]
@@ -108,16 +108,18 @@ pub enum ClientCommand {
         /// Start after this revision [default: the current one]
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
-        /// Only changes of this kind: Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer
+        /// Show only changes of this kind: Route, GRPCRoute, Service, Certificate, Discovery,
+        /// Policy or Consumer
         #[arg(long, value_parser = kind)]
         kind: Option<Kind>,
-        /// How to print; `json` is one revision a line
+        /// Output format; `json` prints one revision per line
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
     /// Write a backup of all resources and their history to a file, for `raftgate restore`
     Backup {
-        /// The file; one that is there is replaced once the new one is whole. `-` is the standard output
+        /// Output file, or `-` for standard output; an existing file is replaced once the backup is
+        /// complete
         file: PathBuf,
         /// Read this node's own data: may be stale, works without a quorum
         #[arg(long)]
@@ -142,61 +144,61 @@ pub enum RouteCommand {
 /// Commands under `cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the members, who leads, and what each serves
+    /// Show the members, the leader, and the revision that each member serves
     Status {
-        /// How to print
+        /// Output format
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
     /// Add a waiting node as a learner (a node started with --join adds itself)
     Add {
-        /// Where its peers reach it
+        /// Address at which other nodes reach the new node
         #[arg(value_name = "HOST:PORT")]
         peer_address: String,
-        /// The id that it gets; without it the next that was never used
+        /// ID to assign [default: the next unused ID]
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         id: Option<u64>,
     },
     /// Promote a learner to voter after it has caught up
     Promote {
-        /// Its id
+        /// Node ID
         id: u64,
     },
     /// Demote a voter to learner
     Demote {
-        /// Its id
+        /// Node ID
         id: u64,
     },
     /// Remove a member permanently; its ID is never reused
     Remove {
-        /// Its id
+        /// Node ID
         id: u64,
-        /// Do not ask on a terminal
+        /// Do not prompt for confirmation
         #[arg(long, short)]
         yes: bool,
     },
     /// Enable the features of a level that all nodes support; cannot be undone
     RaiseFeatureLevel {
-        /// The level
+        /// Feature level to enable
         level: u32,
     },
     /// Transfer leadership to a voter
     Transfer {
-        /// Its id
+        /// Node ID of the new leader
         id: u64,
     },
 }
 
-/// The ids of the options of [`Connection`].
+/// The clap IDs of the options in [`Connection`].
 pub(super) const CONNECTION_OPTIONS: [&str; 6] =
     ["server", "token", "timeout", "ca", "cert", "key"];
 
-/// Where to ask. Its options may stand before or after the command's name.
+/// Options for connecting to a node. They may appear before or after the command name.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Options of commands that ask a running node")]
+#[command(next_help_heading = "Connection options")]
 pub struct Connection {
-    /// Admin addresses of nodes, comma-separated; the first that answers is used. `https://HOST:PORT` where they speak TLS, which goes
-    /// without saying beside --ca and --cert
+    /// Admin addresses of nodes, comma-separated; the first that responds is used. Use
+    /// `https://HOST:PORT` for TLS (implied by --ca and --cert)
     #[arg(
         long,
         short,
@@ -216,7 +218,7 @@ pub struct Connection {
     /// Client certificate (PEM)
     #[arg(long, global = true, env = "RAFTGATE_CERT", value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// The certificate's key (PEM)
+    /// Private key of the client certificate (PEM)
     #[arg(long, global = true, env = "RAFTGATE_KEY", value_name = "FILE")]
     pub key: Option<PathBuf>,
     /// Request timeout, at most 30s
@@ -227,11 +229,13 @@ pub struct Connection {
 /// Flags of `apply`.
 #[derive(Debug, Args)]
 pub struct ApplyArguments {
-    /// YAML or JSON documents of {kind, name, spec}, or HTTPRoutes and GRPCRoutes of Kubernetes as they are; a directory stands for its files, `-` is the standard input; may be repeated
+    /// File or directory of YAML or JSON documents, either {kind, name, spec} or unmodified
+    /// Kubernetes HTTPRoutes and GRPCRoutes; `-` reads standard input; may be repeated
     #[arg(long = "file", short, value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
-    /// Take the Kubernetes routes of this Gateway, and serve them on these listeners; without `=LISTENER,...` on those that the routes name
-    /// by `sectionName`, or on all. May be repeated; needed if the files name more than one Gateway
+    /// Import the Kubernetes routes of this Gateway and serve them on these listeners; without
+    /// `=LISTENER,...`, routes use the listeners in their `sectionName`, or all listeners. May be
+    /// repeated; required if the files refer to more than one Gateway
     #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway)]
     pub gateways: Vec<GatewayArgument>,
     /// Dry run: validate and show the changes
@@ -246,7 +250,7 @@ pub struct ApplyArguments {
     /// Fail and change nothing if there is a warning
     #[arg(long)]
     pub strict: bool,
-    /// Print a line for every resource, however many there are
+    /// Print one line per resource, even for large changes
     #[arg(long, short)]
     pub verbose: bool,
 }
@@ -257,10 +261,10 @@ pub struct DiffArguments {
     /// Files or directories, as for `apply`; may be repeated
     #[arg(long = "file", short, value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
-    /// The Kubernetes Gateway whose routes count, as for `apply`
+    /// Kubernetes Gateway whose routes are imported, as for `apply`
     #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway)]
     pub gateways: Vec<GatewayArgument>,
-    /// Resources that are not in the files differ too
+    /// Also show resources that are not in the files as deleted
     #[arg(long)]
     pub prune: bool,
 }
@@ -275,10 +279,10 @@ pub enum CertificateCommand {
         /// The certificate, followed by its chain
         #[arg(long = "cert", value_name = "FILE")]
         chain: PathBuf,
-        /// Its private key, unencrypted
+        /// The certificate's private key, unencrypted
         #[arg(long = "key", value_name = "FILE")]
         private_key: PathBuf,
-        /// Use it for hosts that no other certificate covers [default: as before]
+        /// Use this certificate for hosts that no other certificate covers [default: unchanged]
         #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
         default: Option<bool>,
         /// Wait until all nodes serve the change
@@ -287,22 +291,23 @@ pub enum CertificateCommand {
     },
 }
 
-/// What `route set` makes or changes.
+/// Arguments of `route set`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("parts").args(["hosts", "any_host", "path", "to"]).required(true).multiple(true))]
 pub struct RouteArguments {
     /// The route's name
     pub name: String,
-    /// A host name; may be repeated. A new route without it is for every host
+    /// Host name to match; may be repeated. A new route matches every host by default
     #[arg(long = "host", value_name = "HOST")]
     pub hosts: Vec<String>,
-    /// Every host, in place of those that the route has
+    /// Match every host, removing the route's current host names
     #[arg(long, conflicts_with = "hosts")]
     pub any_host: bool,
-    /// The path's prefix, or a template if it has `{...}`; `/` for a new route
+    /// Path prefix, or a template if it contains `{...}`; defaults to `/` for a new route
     #[arg(long)]
     pub path: Option<String>,
-    /// A service's name; or an address, which becomes the only endpoint of the service with the route's name. A new route needs it
+    /// Service name, or an address that becomes the only endpoint of a service named after the
+    /// route. Required for a new route
     #[arg(long, value_name = "SERVICE|HOST:PORT")]
     pub to: Option<String>,
     /// Wait until all nodes serve the change
@@ -310,23 +315,23 @@ pub struct RouteArguments {
     pub wait: bool,
 }
 
-/// How to print.
+/// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Output {
-    /// For people
+    /// Human-readable text
     Table,
-    /// As the node answered
+    /// The node's response as JSON
     Json,
-    /// The same as YAML
+    /// The node's response as YAML
     Yaml,
 }
 
-/// A kind that can be asked for.
+/// A resource kind that commands accept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kind {
-    /// As documents name it.
+    /// The name used in documents, such as `Route`.
     pub name: &'static str,
-    /// As the admin API's paths name it.
+    /// The name used in admin API paths, such as `routes`.
     pub plural: &'static str,
 }
 
@@ -362,12 +367,12 @@ pub(in crate::ctl) const KINDS: [Kind; 7] = [
     },
 ];
 
-/// What `get` shows.
+/// The resource kinds that `get` shows.
 #[derive(Debug, Clone, Copy)]
 pub enum Kinds {
     /// Every kind.
     All,
-    /// This one.
+    /// A single kind.
     One(Kind),
 }
 
@@ -381,7 +386,7 @@ fn kinds(text: &str) -> Result<Kinds, String> {
     }
 }
 
-/// Takes a kind as people write it: `Route`, `route`, `routes`.
+/// Parses a kind in singular or plural, ignoring case: `Route`, `route`, `routes`.
 pub(in crate::ctl) fn kind(text: &str) -> Result<Kind, String> {
     let lower = text.to_ascii_lowercase();
     KINDS
@@ -393,17 +398,17 @@ pub(in crate::ctl) fn kind(text: &str) -> Result<Kind, String> {
         })
 }
 
-/// Takes a revision, or two with `..` between them.
+/// Validates a revision (`7`) or a range of revisions (`3..7`).
 fn revisions(text: &str) -> Result<String, String> {
     let is_number = |text: &str| text.parse::<u64>().is_ok();
-    let is_known = text.split_once("..").map_or_else(
+    let is_valid = text.split_once("..").map_or_else(
         || is_number(text),
         |(from, to)| is_number(from) && is_number(to),
     );
-    if is_known {
+    if is_valid {
         Ok(text.to_owned())
     } else {
-        Err("expected a revision (7), or two (3..7)".to_owned())
+        Err("expected a revision (7) or a range (3..7)".to_owned())
     }
 }
 
@@ -427,7 +432,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_and_headers_as_people_write_them() {
+    fn kinds_headers_revisions_and_timeouts_are_parsed() {
         for text in ["Route", "route", "routes", "ROUTES"] {
             assert_eq!(kind(text).unwrap().plural, "routes", "{text}");
         }
@@ -456,17 +461,17 @@ mod tests {
 /// Commands under `consumer`.
 #[derive(Debug, Subcommand)]
 pub enum ConsumerCommand {
-    /// Make a new API key and show it once; creates the consumer if there is none
+    /// Create an API key and show it once; also creates the consumer if it does not exist
     Key {
-        /// The consumer
+        /// Consumer name
         consumer: String,
-        /// What the key is called in logs [default: key-1, key-2 ...]
+        /// Key name, as shown in logs [default: key-1, key-2 ...]
         #[arg(long)]
         name: Option<String>,
     },
     /// Revoke an API key
     Revoke {
-        /// The consumer
+        /// Consumer name
         consumer: String,
         /// The key's name
         name: String,
@@ -476,22 +481,22 @@ pub enum ConsumerCommand {
 /// Commands under `endpoint`.
 #[derive(Debug, Subcommand)]
 pub enum EndpointCommand {
-    /// Register an endpoint, or renew its registration; a service does the same over HTTP
+    /// Register an endpoint or renew its registration; services can do the same over HTTP
     Set {
-        /// The service
+        /// Service name
         service: String,
-        /// The endpoint's id, unique within the service
+        /// Endpoint ID, unique within the service
         id: String,
-        /// Where it listens
+        /// Address that the endpoint listens on
         #[arg(long, value_name = "HOST:PORT")]
         address: String,
-        /// How long it stays without a renewal
+        /// Time until the registration expires unless it is renewed
         #[arg(long, value_name = "DURATION", default_value = "30s")]
         ttl: String,
-        /// Its share of the requests
+        /// Relative share of requests
         #[arg(long, value_name = "N", default_value_t = 1)]
         weight: u32,
-        /// Send no new requests
+        /// Send no new requests to the endpoint
         #[arg(long)]
         drain: bool,
         /// Wait until all nodes serve the change
@@ -500,17 +505,17 @@ pub enum EndpointCommand {
     },
     /// Remove a registration
     Delete {
-        /// The service
+        /// Service name
         service: String,
-        /// The endpoint's id
+        /// Endpoint ID
         id: String,
-        /// Wait until no node sends it new requests
+        /// Wait until no node sends new requests to the endpoint
         #[arg(long)]
         wait: bool,
     },
     /// Show all endpoints of a service as the node sees them
     List {
-        /// The service
+        /// Service name
         service: String,
     },
 }

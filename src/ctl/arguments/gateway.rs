@@ -1,22 +1,22 @@
-//! `--gateway [NAMESPACE/]NAME[=LISTENER,...]`
+//! Parses `--gateway [NAMESPACE/]NAME[=LISTENER,...]`.
 
 use std::fmt;
 
 use crate::model::Name;
 
-/// A Gateway of Kubernetes whose routes are taken, and where they serve.
+/// A Kubernetes Gateway whose routes are imported, and the listeners that serve them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GatewayArgument {
-    /// Its namespace. `None`: any.
+    /// The Gateway's namespace, or `None` to match any namespace.
     pub namespace: Option<String>,
-    /// Its name.
+    /// The Gateway's name.
     pub name: String,
-    /// The listeners of this gateway that its routes serve on. Empty: those that the routes name by `sectionName`.
+    /// The listeners that serve the Gateway's routes. If empty, each route's `sectionName` applies.
     pub listeners: Vec<String>,
 }
 
 impl GatewayArgument {
-    /// The option as it is typed.
+    /// Formats the option as it appears on the command line.
     pub(in crate::ctl) fn option(&self) -> String {
         let separator = if self.listeners.is_empty() { "" } else { "=" };
         format!("--gateway {self}{separator}{}", self.listeners.join(","))
@@ -32,7 +32,7 @@ impl fmt::Display for GatewayArgument {
     }
 }
 
-/// Reads the option's value.
+/// Parses the value of `--gateway`.
 pub(super) fn gateway(text: &str) -> Result<GatewayArgument, String> {
     let (gateway, listeners) = text
         .split_once('=')
@@ -47,7 +47,7 @@ pub(super) fn gateway(text: &str) -> Result<GatewayArgument, String> {
     }
     let listener = |text: &str| match Name::new(text) {
         Ok(_) => Ok(text.to_owned()),
-        Err(fault) => Err(format!("{text:?} is no listener's name: {fault}")),
+        Err(error) => Err(format!("{text:?} is not a valid listener name: {error}")),
     };
     let listeners = listeners
         .into_iter()
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gateways_as_they_are_typed() {
+    fn gateway_options_are_parsed() {
         let read =
             |text: &str| gateway(text).map(|read| (read.to_string(), read.listeners.join(" ")));
         for (text, name, listeners) in [

@@ -1,4 +1,4 @@
-//! What can be typed.
+//! The command-line arguments and their help texts.
 
 mod certs;
 mod client;
@@ -34,25 +34,28 @@ use crate::model::secret_text::HIDDEN;
     after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` found differences."
 )]
 pub struct Arguments {
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub command: Command,
-    /// Where to ask, for commands that ask.
+    /// The connection options, used by commands that connect to a node.
     #[command(flatten)]
     pub connection: Connection,
 }
 
 impl Arguments {
-    /// What the process was called with. Wrong usage, `--help` and `--version` end the process here, as clap has it.
+    /// Parses the arguments of this process. Exits on a usage error, `--help` or `--version`.
     pub fn of_process() -> Arguments {
         Arguments::read(std::env::args_os()).unwrap_or_else(|error| error.exit())
     }
 
-    /// The commands and their options. A command that has an option with the id of a global one keeps its own, and passes the value up.
+    /// Builds the clap definition of all commands and options.
+    ///
+    /// If a command defines an option with the ID of a global option, clap uses the command's
+    /// definition and propagates the value to the global option.
     pub(super) fn definition() -> clap::Command {
         let command = Arguments::command();
         let options: Vec<Arg> = command.get_arguments().cloned().collect();
-        // Known to local commands only for a clear refusal.
+        // Local commands accept these as hidden options only to reject them with a clear error.
         let hidden = || options.iter().map(|option| option.clone().hide(true));
         // `certificate set` has a --cert and a --key of its own.
         let renamed = options
@@ -85,7 +88,7 @@ impl Arguments {
                 .iter()
                 .find(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
         {
-            // From the environment it is meant for other calls, and harmless.
+            // Values from the environment are ignored, because they are meant for other commands.
             let message = format!(
                 "--{option} cannot be used with `{name}`, which does not connect to a node"
             );
@@ -113,18 +116,19 @@ fn without_secrets(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// What to do.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a node; without any configuration, a single one on loopback
+    /// Run a node; without a configuration, run a single node on loopback
     Serve(ServeArguments),
     /// Write commented configuration files for a new cluster
     Init(InitArguments),
-    /// Validate a node's configuration or files of resources, without a running node
+    /// Validate a node's configuration or resource files, without a running node
     Check(CheckArguments),
     /// Start three local nodes and an echo backend to try raftgate
     Demo(DemoArguments),
-    /// Recover from a permanent loss of the majority: start a new one-node cluster from the data of a stopped node
+    /// Recover from a permanent loss of the majority: start a new one-node cluster from the data of
+    /// a stopped node
     Recover(RecoverArguments),
     /// Create a new one-node cluster from a backup
     Restore(RestoreArguments),
@@ -134,12 +138,12 @@ pub enum Command {
     /// Create a CA and certificates for nodes and admin API clients
     #[command(subcommand)]
     Certs(CertsCommand),
-    /// Every command that asks a running node
+    /// Commands that connect to a running node
     #[command(flatten)]
     Client(ClientCommand),
     /// Print a completion script for a shell
     Completions {
-        /// Which shell
+        /// Shell to print the script for
         shell: Shell,
     },
 }
@@ -147,16 +151,16 @@ pub enum Command {
 /// Flags of `init`.
 #[derive(Debug, Args)]
 pub struct InitArguments {
-    /// How many nodes [default: 1, or one for each --host]
+    /// Number of nodes [default: 1, or one for each --host]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=9))]
     pub nodes: Option<u8>,
     /// Create certificates for the nodes and the admin API, and add an HTTPS listener
     #[arg(long)]
     pub tls: bool,
-    /// The machines of the nodes, one for each; implies --tls [default: all on this machine]
+    /// Host of each node; implies --tls [default: all nodes on this machine]
     #[arg(long = "host", value_name = "NAME|IP,...", value_delimiter = ',')]
     pub hosts: Vec<String>,
-    /// Where to write
+    /// Output directory
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub dir: PathBuf,
 }
@@ -164,10 +168,10 @@ pub struct InitArguments {
 /// Flags of `check`.
 #[derive(Debug, Args)]
 pub struct CheckArguments {
-    /// Configurations of nodes (TOML), or files and directories of resources; `-` is the standard input
+    /// Node configuration files (TOML), or resource files and directories; `-` reads standard input
     #[arg(value_name = "FILE", required_unless_present = "flagged")]
     pub files: Vec<PathBuf>,
-    /// The same, named as for `apply` and `serve`
+    /// Files to check, given with the same flags as for `apply` and `serve`
     #[arg(
         long = "file",
         short = 'f',
@@ -176,7 +180,7 @@ pub struct CheckArguments {
         hide = true
     )]
     pub flagged: Vec<PathBuf>,
-    /// The Kubernetes Gateway whose routes count, as for `apply`
+    /// Kubernetes Gateway whose routes are imported, as for `apply`
     #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway::gateway)]
     pub gateways: Vec<GatewayArgument>,
     /// Fail if there is a warning
@@ -184,13 +188,13 @@ pub struct CheckArguments {
     pub strict: bool,
 }
 
-/// Which node a command is about that runs or works on one.
+/// Options that select the local node that a command runs or operates on.
 #[derive(Debug, Args)]
 pub struct NodeArguments {
     /// The node's configuration (TOML)
     #[arg(long, short, value_name = "FILE", env = "RAFTGATE_CONFIG")]
     pub config: Option<PathBuf>,
-    /// This node's id (key `node_id`)
+    /// This node's ID (key `node_id`)
     #[arg(long, value_name = "N")]
     pub node_id: Option<u64>,
     /// Directory for persistent data (key `data_dir`)
@@ -199,7 +203,7 @@ pub struct NodeArguments {
 }
 
 impl NodeArguments {
-    /// The flags as the configuration takes them.
+    /// Converts the flags to configuration overrides.
     pub fn overrides(&self) -> Overrides {
         Overrides {
             node_id: self.node_id,
@@ -212,7 +216,7 @@ impl NodeArguments {
 /// Flags of `serve`. Each overrides the file and the environment.
 #[derive(Debug, Args)]
 pub struct ServeArguments {
-    /// Which node
+    /// The node to run
     #[command(flatten)]
     pub node: NodeArguments,
     /// Join the running cluster that has a member at this peer address (key `cluster.join`)
@@ -227,13 +231,14 @@ pub struct ServeArguments {
     /// Address of the first listener (key `listener[0].address`)
     #[arg(long, value_name = "IP:PORT")]
     pub address: Option<SocketAddr>,
-    /// Stop once the standard input is closed; for a program that starts nodes and may itself be killed
+    /// Stop when standard input is closed; for a parent process that may be killed before it can
+    /// stop its nodes
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
 }
 
 impl ServeArguments {
-    /// The flags as the configuration takes them.
+    /// Converts the flags to configuration overrides.
     pub fn overrides(&self) -> Overrides {
         Overrides {
             join: self.join.clone(),
@@ -248,10 +253,10 @@ impl ServeArguments {
 /// Flags of `recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArguments {
-    /// Which node
+    /// The node to recover
     #[command(flatten)]
     pub node: NodeArguments,
-    /// Do not ask
+    /// Do not prompt for confirmation
     #[arg(long)]
     pub yes: bool,
 }
@@ -259,12 +264,13 @@ pub struct RecoverArguments {
 /// Flags of `restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArguments {
-    /// Which node becomes the first member; its data directory must be empty
+    /// The node that becomes the first member; its data directory must be empty
     #[command(flatten)]
     pub node: NodeArguments,
-    /// What `raftgate backup` wrote
+    /// Backup file written by `raftgate backup`
     pub file: PathBuf,
-    /// A key of the secrets in it, as `raftgate secrets export` wrote it; may be repeated
+    /// Key that decrypts the backup's secrets, as written by `raftgate secrets export`; may be
+    /// repeated
     #[arg(long, value_name = "FILE")]
     pub key_file: Vec<PathBuf>,
 }
@@ -272,17 +278,17 @@ pub struct RestoreArguments {
 /// Commands under `secrets`.
 #[derive(Debug, Subcommand)]
 pub enum SecretsCommand {
-    /// Create a key file, for `secrets.key_file` of all nodes of a cluster
+    /// Create a key file to use as `secrets.key_file` on all nodes of a cluster
     NewKey {
-        /// The file; it must not exist
+        /// Output file; must not exist
         file: PathBuf,
     },
-    /// Write the key that the cluster made by itself to a file, to keep it with a backup's
+    /// Write the cluster's automatically generated key to a file, so that backups can be restored
     Export {
-        /// Whose data directory has it; any node's will do
+        /// The node whose data directory contains the key; any member works
         #[command(flatten)]
         node: NodeArguments,
-        /// The file; it must not exist
+        /// Output file; must not exist
         file: PathBuf,
     },
 }
@@ -312,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_of_the_command_line_are_no_keys_of_a_node() {
+    fn client_environment_variables_are_not_configuration_keys() {
         fn variables(command: &clap::Command, found: &mut Vec<String>) {
             let of_arguments = command
                 .get_arguments()
@@ -337,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn where_to_ask_may_stand_before_and_after_the_command() {
+    fn connection_options_may_precede_or_follow_the_command() {
         let lines = [
             "--server a:1,b:2 --token t --timeout 7s get routes",
             "get routes --server a:1,b:2 --token t --timeout 7s",
@@ -367,12 +373,12 @@ mod tests {
                 .connection
                 .server,
             ["b:1"],
-            "the nearer one counts"
+            "the option after the command takes precedence"
         );
     }
 
     #[test]
-    fn a_certificate_to_set_is_not_the_clients_own() {
+    fn certificate_set_does_not_use_its_cert_as_the_client_certificate() {
         for (before, after, own) in [
             ("", "", None),
             ("--cert own", "", Some("own")),
@@ -399,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_ask_nobody_refuse_to_be_told_whom() {
+    fn local_commands_reject_connection_options() {
         for command in [
             "serve",
             "init",

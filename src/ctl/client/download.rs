@@ -1,4 +1,4 @@
-//! An answer of any length, handed on while it comes.
+//! Streams a response of any length to the caller.
 
 use std::io;
 use std::time::Duration;
@@ -9,19 +9,20 @@ use tokio::time::timeout;
 
 use super::{Attempt, Client, innermost, receive};
 
-/// How long the server may send nothing.
+/// The maximum time to wait for more data from the server.
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 impl Client {
-    /// `GET` of what is in a form that `accept` names, from the first server that answers. Gives the revision that it was answered at.
+    /// Sends a `GET` for the media type `accept` to the first server that responds, and passes each
+    /// chunk to `on_chunk`. Returns the revision of the response.
     pub(in crate::ctl) async fn download(
         &self,
         path: &str,
         accept: &str,
-        mut take: impl FnMut(&[u8]) -> io::Result<()>,
+        mut on_chunk: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> anyhow::Result<String> {
         let server = self.choose().await?;
-        let broken_off =
+        let truncated =
             |message: String| anyhow::anyhow!("{server}: the response was truncated: {message}");
         let sent = self
             .request(&Method::GET, &server, path, self.timeout)
@@ -29,16 +30,16 @@ impl Client {
             .send();
         let sent = timeout(STALL_TIME_MAX, sent)
             .await
-            .map_err(|_| broken_off("nothing came for a minute".to_owned()))?;
-        let mut response = sent.map_err(|error| broken_off(innermost(&error)))?;
+            .map_err(|_| truncated("no data was received for a minute".to_owned()))?;
+        let mut response = sent.map_err(|error| truncated(innermost(&error)))?;
         if !response.status().is_success() {
             let (status, bytes) = receive(response)
                 .await
-                .map_err(|error| broken_off(innermost(&error)))?;
+                .map_err(|error| truncated(innermost(&error)))?;
             return match Attempt::of(&server, status, bytes)? {
                 Attempt::Refused(problem) => Err(super::CallError::Refused(problem).into()),
                 Attempt::Answered(_) | Attempt::Unreachable(_) => {
-                    Err(broken_off(status.to_string()))
+                    Err(truncated(status.to_string()))
                 }
             };
         }
@@ -48,10 +49,11 @@ impl Client {
             .and_then(|revision| revision.to_str().ok());
         let revision = revision.unwrap_or("?").to_owned();
         loop {
-            let came = timeout(STALL_TIME_MAX, response.chunk()).await;
-            let came = came.map_err(|_| broken_off("nothing more came for a minute".to_owned()))?;
-            match came.map_err(|error| broken_off(innermost(&error)))? {
-                Some(piece) => take(&piece)?,
+            let received = timeout(STALL_TIME_MAX, response.chunk()).await;
+            let received = received
+                .map_err(|_| truncated("no more data was received for a minute".to_owned()))?;
+            match received.map_err(|error| truncated(innermost(&error)))? {
+                Some(chunk) => on_chunk(&chunk)?,
                 None => return Ok(revision),
             }
         }

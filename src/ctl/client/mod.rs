@@ -1,8 +1,8 @@
-//! Calls of the admin API.
+//! The client of the admin API.
 //!
-//! Several servers may be named. A server that cannot be reached is passed over for the next; the first that answers is the one, and what
-//! it answers stands. A write carries an idempotency key, the same at every server: where an answer got lost on the way, the write is sent
-//! again elsewhere and takes effect once all the same.
+//! The client tries the configured servers in order and skips unreachable ones. The first response
+//! is final. A write carries the same idempotency key to every server, so it takes effect only once
+//! even if it is resent after a lost response.
 
 mod download;
 mod upload;
@@ -20,34 +20,34 @@ use super::arguments::Connection;
 use crate::tls::{ClientFiles, advice, client_config};
 pub(super) use upload::ANSWER_TIME_MAX;
 
-/// The longest answer that is read.
-const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The maximum size of a buffered response.
+const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What a call without a good answer comes to.
+/// An error from an admin API call.
 #[derive(Debug, Error)]
 pub(super) enum CallError {
-    /// No server answered.
+    /// No server responded.
     #[error("no server responded:{}", lines(.0))]
     Unreachable(Vec<String>),
-    /// A server refused the call.
+    /// A server rejected the call.
     #[error("{0}")]
     Refused(Problem),
-    /// An answer that is none of the admin API.
+    /// The response did not come from an admin API.
     #[error("{server}: {message}")]
-    NotAnAnswer {
-        /// Who answered.
+    InvalidResponse {
+        /// The server that responded.
         server: String,
-        /// What is wrong with it.
+        /// The problem with the response.
         message: String,
     },
-    /// An upload without an answer.
+    /// An upload ended without a response.
     #[error("{server}: {message}\n  {}", after_upload(*.is_sent))]
     BrokenOff {
-        /// Who should have answered.
+        /// The server that the upload was sent to.
         server: String,
-        /// What happened.
+        /// The cause of the failure.
         message: String,
-        /// Whether the server may have all of it.
+        /// Whether the server may have received the complete body.
         is_sent: bool,
     },
 }
@@ -60,12 +60,11 @@ fn after_upload(is_sent: bool) -> String {
     }
 }
 
-/// What came of an upload that did not get to its end.
-pub(super) const BROKEN_OFF: &str = "the upload was broken off, and nothing was applied";
+/// The message for an upload that did not complete.
+pub(super) const BROKEN_OFF: &str = "the upload was aborted, and nothing was applied";
 
-/// What to do about an upload that may have been applied.
-pub(super) const AGAIN: &str =
-    "the same command can be run again: what is so already is not changed";
+/// The advice for an upload that may have been applied.
+pub(super) const AGAIN: &str = "the same command can be run again: unchanged resources are skipped";
 
 fn lines(reasons: &[String]) -> String {
     reasons
@@ -74,27 +73,27 @@ fn lines(reasons: &[String]) -> String {
         .collect()
 }
 
-/// A refusal, as RFC 9457 has it.
+/// An error response in the format of RFC 9457.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Problem {
     pub(super) status: u16,
     pub(super) title: String,
     pub(super) detail: String,
-    /// Pointer and message of each fault.
+    /// The JSON pointer and message of each error.
     pub(super) errors: Vec<(String, String)>,
-    /// `notApplied` or `unknown`, of a write.
+    /// The outcome of a failed write: `notApplied` or `unknown`.
     pub(super) outcome: Option<String>,
 }
 
 impl Problem {
-    fn is_of_removed_node(&self) -> bool {
+    fn is_from_removed_node(&self) -> bool {
         self.status == 503 && self.detail.contains("was removed from the cluster")
     }
 
     fn read(status: StatusCode, body: &Value) -> Problem {
         let text =
             |value: &Value, key: &str| value.get(key).and_then(Value::as_str).map(str::to_owned);
-        let fault = |error: &Value| {
+        let field_error = |error: &Value| {
             (
                 text(error, "path").unwrap_or_default(),
                 text(error, "message").unwrap_or_default(),
@@ -108,7 +107,7 @@ impl Problem {
             errors: body
                 .get("errors")
                 .and_then(Value::as_array)
-                .map(|errors| errors.iter().map(fault).collect())
+                .map(|errors| errors.iter().map(field_error).collect())
                 .unwrap_or_default(),
             outcome: text(body, "outcome"),
         }
@@ -118,12 +117,12 @@ impl Problem {
 impl std::fmt::Display for Problem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} ({})", self.title, self.status)?;
-        // A node's detail says the first fault as well.
-        let is_said_below = self
+        // The detail usually repeats the first error, so avoid printing it twice.
+        let is_repeated = self
             .errors
             .first()
             .is_some_and(|(_, message)| self.detail.contains(message.as_str()));
-        if !self.detail.is_empty() && !is_said_below {
+        if !self.detail.is_empty() && !is_repeated {
             write!(
                 f,
                 ": {}",
@@ -144,7 +143,7 @@ impl std::fmt::Display for Problem {
     }
 }
 
-/// Calls servers of one cluster.
+/// A client for the servers of one cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Client {
     http: reqwest::Client,
@@ -153,14 +152,14 @@ pub(super) struct Client {
     timeout: Duration,
 }
 
-/// What is sent to one server after the other until one answers.
+/// A request that is sent to each server in turn until one responds.
 struct Call<'a> {
     method: &'a Method,
     path: &'a str,
     body: Option<Bytes>,
     key: Option<String>,
-    /// What the node may take beyond its deadline.
-    longer: Duration,
+    /// The extra time that the node may need beyond the request timeout.
+    extra_time: Duration,
 }
 
 impl<'a> Call<'a> {
@@ -170,7 +169,7 @@ impl<'a> Call<'a> {
             path,
             body,
             key: None,
-            longer: Duration::ZERO,
+            extra_time: Duration::ZERO,
         }
     }
 
@@ -182,16 +181,16 @@ impl<'a> Call<'a> {
     }
 }
 
-/// One attempt at one server.
+/// The result of sending a call to one server.
 enum Attempt {
     Answered(Value),
     Refused(Problem),
-    /// Nobody answered there; another server may.
+    /// The server did not respond, but another one may.
     Unreachable(String),
 }
 
 impl Client {
-    /// A client for the servers of `connection`.
+    /// Creates a client for the servers of `connection`.
     pub(super) fn new(connection: &Connection) -> anyhow::Result<Client> {
         let http = builder(&files(connection)?)?
             .connect_timeout(Duration::from_secs(2))
@@ -212,18 +211,18 @@ impl Client {
         })
     }
 
-    /// `GET` of a path and query.
+    /// Sends a `GET` request. `path` may include a query.
     pub(super) async fn get(&self, path: &str) -> Result<Value, CallError> {
         self.call(&Call::new(&Method::GET, path, None)).await
     }
 
-    /// A `POST` that only asks.
+    /// Sends a read-only `POST` request.
     pub(super) async fn ask(&self, path: &str, body: &Value) -> Result<Value, CallError> {
         self.call(&Call::new(&Method::POST, path, Some(json(body))))
             .await
     }
 
-    /// A write, applied once however often it has to be sent.
+    /// Sends a write, which is applied only once even if it has to be resent.
     pub(super) async fn write(
         &self,
         method: Method,
@@ -234,22 +233,22 @@ impl Client {
             .await
     }
 
-    /// A write whose JSON text is there already. `longer` is what the node may take beyond its deadline.
+    /// Sends a write whose body is already serialised. `extra_time` extends the request timeout.
     pub(super) async fn write_text(
         &self,
         method: Method,
         path: &str,
         body: String,
-        longer: Duration,
+        extra_time: Duration,
     ) -> Result<Value, CallError> {
         self.call(&Call {
-            longer,
+            extra_time,
             ..Call::new(&method, path, Some(body.into())).keyed()
         })
         .await
     }
 
-    /// A change of the cluster's members: sent again it finds what it wants done already.
+    /// Sends a membership change. It needs no idempotency key, because repeating it has no effect.
     pub(super) async fn change(
         &self,
         method: Method,
@@ -260,18 +259,18 @@ impl Client {
     }
 
     async fn call(&self, call: &Call<'_>) -> Result<Value, CallError> {
-        self.first_answer(call).await.map(|(_, answer)| answer)
+        self.first_answer(call).await.map(|(_, response)| response)
     }
 
-    /// The first server that answers, and its answer.
+    /// Returns the first server that responds, and its response.
     async fn first_answer(&self, call: &Call<'_>) -> Result<(&str, Value), CallError> {
         let mut unreachable = Vec::new();
         for server in &self.servers {
             match self.attempt(server, call).await? {
                 Attempt::Answered(body) => return Ok((server, body)),
-                // It did nothing, and never will again.
+                // A removed node has applied nothing and never will, so try the next server.
                 Attempt::Refused(problem)
-                    if problem.is_of_removed_node() && self.servers.len() > 1 =>
+                    if problem.is_from_removed_node() && self.servers.len() > 1 =>
                 {
                     unreachable.push(format!("{server}: {problem}"))
                 }
@@ -283,8 +282,8 @@ impl Client {
     }
 
     async fn attempt(&self, server: &str, call: &Call<'_>) -> Result<Attempt, CallError> {
-        // The node answers by its own deadline; the rest is the way there and back.
-        let time_max = self.timeout + call.longer + Duration::from_secs(2);
+        // The node enforces the timeout itself. The extra two seconds allow for the round trip.
+        let time_max = self.timeout + call.extra_time + Duration::from_secs(2);
         let mut request = self
             .request(call.method, server, call.path, self.timeout)
             .timeout(time_max);
@@ -326,19 +325,21 @@ impl Client {
 }
 
 impl Attempt {
-    /// What the answer of `server` is.
+    /// Classifies a response from `server`.
     fn of(server: &str, status: StatusCode, bytes: Option<Vec<u8>>) -> Result<Attempt, CallError> {
-        let strange = |message: String| CallError::NotAnAnswer {
+        let invalid_response = |message: String| CallError::InvalidResponse {
             server: server.to_owned(),
             message,
         };
         let Some(bytes) = bytes else {
-            return Err(strange(format!("a response over {ANSWER_BYTES_MAX} bytes")));
+            return Err(invalid_response(format!(
+                "the response is larger than {RESPONSE_BYTES_MAX} bytes"
+            )));
         };
         match serde_json::from_slice(&bytes) {
             Ok(body) if status.is_success() => Ok(Attempt::Answered(body)),
             Ok(body) => Ok(Attempt::Refused(Problem::read(status, &body))),
-            Err(_) => Err(strange(format!(
+            Err(_) => Err(invalid_response(format!(
                 "{status} without JSON; is this an admin address?"
             ))),
         }
@@ -349,21 +350,21 @@ fn json(value: &Value) -> Bytes {
     value.to_string().into()
 }
 
-/// The status and the body, unless it is too long.
+/// Reads the status and body of a response. The body is `None` if it is too large.
 async fn receive(
     mut response: reqwest::Response,
 ) -> Result<(StatusCode, Option<Vec<u8>>), reqwest::Error> {
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         body.extend_from_slice(&chunk);
-        if body.len() > ANSWER_BYTES_MAX {
+        if body.len() > RESPONSE_BYTES_MAX {
             return Ok((response.status(), None));
         }
     }
     Ok((response.status(), Some(body)))
 }
 
-/// Calls of HTTP, and of HTTPS with what the caller brings.
+/// Returns an HTTP client builder that uses the CA and client certificate in `files` for HTTPS.
 pub(super) fn builder(files: &ClientFiles) -> anyhow::Result<reqwest::ClientBuilder> {
     let config =
         client_config(files).map_err(|error| anyhow::anyhow!("--{}: {error}", error.key))?;
@@ -394,7 +395,8 @@ fn files(connection: &Connection) -> anyhow::Result<ClientFiles> {
     })
 }
 
-/// The base URL of a server given as `host:port` or as a URL. Whoever brings a CA or a certificate means TLS.
+/// Returns the base URL of a server given as `host:port` or as a URL. `is_secured` selects HTTPS if
+/// there is no scheme.
 fn base(server: &str, is_secured: bool) -> String {
     let server = server.trim().trim_end_matches('/');
     match (server.contains("://"), is_secured) {
@@ -404,11 +406,12 @@ fn base(server: &str, is_secured: bool) -> String {
     }
 }
 
-/// The cause that tells most: `connection refused` rather than `error sending request`; and what to do, where a certificate is the cause.
+/// Returns the root cause of `error`, such as `connection refused` instead of
+/// `error sending request`. Adds advice if the cause is related to TLS.
 fn innermost(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     loop {
-        // A library's error stands inside of one of input and output, which does not give it as its source.
+        // `io::Error::source` skips the wrapped error, so unwrap it explicitly.
         let inside = cause
             .downcast_ref::<std::io::Error>()
             .and_then(|error| error.get_ref());
@@ -453,8 +456,9 @@ mod tests {
         }
     }
 
-    /// Takes one request and gives `answer`, or hangs up without one. Gives what it read.
-    async fn serve_once(listener: TcpListener, answer: Option<String>) -> String {
+    /// Accepts one request and sends `response`, or closes the connection if there is none. Returns
+    /// the request text.
+    async fn serve_once(listener: TcpListener, response: Option<String>) -> String {
         let (mut socket, _) = listener.accept().await.unwrap();
         let mut seen = Vec::new();
         while !seen.ends_with(b"{\"a\":1}") {
@@ -462,8 +466,8 @@ mod tests {
             let count = socket.read(&mut chunk).await.unwrap();
             seen.extend_from_slice(&chunk[..count]);
         }
-        if let Some(answer) = answer {
-            socket.write_all(answer.as_bytes()).await.unwrap();
+        if let Some(response) = response {
+            socket.write_all(response.as_bytes()).await.unwrap();
         }
         String::from_utf8(seen).unwrap()
     }
@@ -490,9 +494,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_goes_on_to_the_next_server_under_the_same_key() {
-        let (nobody, closed) = listen().await;
-        drop(nobody);
+    async fn a_write_is_retried_on_the_next_server_with_the_same_key() {
+        let (unused, closed) = listen().await;
+        drop(unused);
         let (first, first_address) = listen().await;
         let (second, second_address) = listen().await;
         let first = tokio::spawn(serve_once(first, None));
@@ -501,11 +505,11 @@ mod tests {
             Some(http("200 OK", &json!({"revision": 7}))),
         ));
         let client = Client::new(&connection(vec![closed, first_address, second_address])).unwrap();
-        let answer = client
+        let response = client
             .write(Method::PUT, "/v1/routes/a", Some(&json!({"a": 1})))
             .await
             .unwrap();
-        assert_eq!(answer["revision"], 7);
+        assert_eq!(response["revision"], 7);
         let first = first.await.unwrap();
         let second = second.await.unwrap();
         assert_eq!(key_of(&first), key_of(&second));
@@ -517,7 +521,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_refusal_is_final_and_is_printed_whole() {
+    async fn a_rejection_is_final_and_printed_in_full() {
         let (listener, address) = listen().await;
         let problem = json!({"title": "The content is invalid", "status": 422, "detail": "d", "outcome": "notApplied",
             "errors": [{"path": "/rules/0/matchs", "message": "unknown field"}]});
@@ -536,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_list_of_faults_says_is_said_once() {
+    fn a_detail_that_repeats_an_error_is_omitted() {
         let problem = json!({"title": "The content is invalid", "detail": "/spec: \"a\" is unknown (and 1 more)",
             "errors": [{"path": "/spec", "message": "\"a\" is unknown"}, {"path": "", "message": "too long"}]});
         let problem = Problem::read(StatusCode::UNPROCESSABLE_ENTITY, &problem);
@@ -547,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_brings_a_ca_or_a_certificate_means_tls() {
+    fn a_ca_or_client_certificate_implies_tls() {
         let cases = [
             ("h:1", false, "http://h:1"),
             ("h:1", true, "https://h:1"),
@@ -579,11 +583,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_speaks_tls_is_told_by_what_it_answers() {
+    async fn a_tls_alert_produces_a_hint_to_use_https() {
         let (listener, address) = listen().await;
         tokio::spawn(async move {
             let (mut socket, _) = listener.accept().await.unwrap();
-            // An alert of TLS, to a request that is no handshake.
+            // Respond with a TLS alert, as a TLS server does to a plain HTTP request.
             assert!(socket.read(&mut [0; 1024]).await.unwrap() > 0);
             socket
                 .write_all(b"\x15\x03\x03\x00\x02\x02\x2f")
@@ -600,7 +604,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there_names_every_server() {
+    async fn the_error_lists_every_unreachable_server() {
         let client = Client::new(&connection(vec![
             "127.0.0.1:1".to_owned(),
             "http://127.0.0.1:2/".to_owned(),

@@ -1,7 +1,8 @@
-//! A body that is made while it is sent, and so cannot be sent twice.
+//! Uploads a streamed body, which cannot be resent.
 //!
-//! Its length is not known before its end, nor how long it takes. So no time bounds the whole call; what is bounded is how long the server
-//! takes nothing of what is ready for it, and how long it takes to answer once it has everything.
+//! The size and duration of an upload are not known in advance, so there is no overall timeout.
+//! Instead, one timeout limits how long the server may stop reading the body, and another limits
+//! how long it may take to respond after receiving all of it.
 
 use std::time::Duration;
 
@@ -16,35 +17,37 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{Attempt, Call, CallError, Client, innermost, receive};
 
-/// How long each step of an upload may take at the server, by `Raftgate-Timeout`, which is the longest that one takes: between two pieces
-/// of the body a file may have to be waited for.
+/// The server-side timeout for each step of an upload, sent as `Raftgate-Timeout`. This is the
+/// largest allowed value, because reading a file can delay the next chunk.
 const STEP_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// How long the server may take nothing of the body. It waits for a leader at each step.
+/// The maximum time that the server may stop reading the body. The server waits for a leader at
+/// each step.
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// How long the server may take for its answer once it has the body: all of a large configuration is then applied.
+/// The maximum time to wait for a response after sending the body. The server applies the whole
+/// configuration during this time.
 pub(in crate::ctl) const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// How far an upload is.
+/// The progress of an upload.
 #[derive(Debug, Clone, Copy)]
 enum Progress {
-    /// The server waits for more of the body.
+    /// The server is waiting for the client to produce the next chunk.
     Waiting,
-    /// More of the body is there since then.
+    /// A chunk has been ready for the server since this time.
     Sending(Instant),
-    /// All of the body is on its way since then.
+    /// The whole body was sent at this time.
     Sent(Instant),
 }
 
 impl Progress {
-    /// When it has taken too long, and what then is to be said.
+    /// Returns the deadline of the current state and the message to report if it passes.
     fn deadline(self) -> Option<(Instant, &'static str)> {
         match self {
             Progress::Waiting => None,
             Progress::Sending(since) => Some((
                 since + STALL_TIME_MAX,
-                "took nothing more of the body for a minute",
+                "stopped reading the body for a minute",
             )),
             Progress::Sent(since) => Some((
                 since + ANSWER_TIME_MAX,
@@ -55,7 +58,7 @@ impl Progress {
 }
 
 impl Client {
-    /// The first server that answers.
+    /// Returns the first server that responds.
     pub(in crate::ctl) async fn choose(&self) -> Result<String, CallError> {
         let (server, _) = self
             .first_answer(&Call::new(&Method::GET, "/v1/cluster", None))
@@ -63,20 +66,21 @@ impl Client {
         Ok(server.to_owned())
     }
 
-    /// `PUT` of JSON in pieces, to one server. A piece `None` breaks the body off, and the server does nothing.
+    /// Streams a JSON body to one server with `PUT`. A `None` chunk aborts the upload, and the
+    /// server applies nothing.
     pub(in crate::ctl) async fn upload(
         &self,
         server: &str,
         path: &str,
-        pieces: impl Stream<Item = Option<Bytes>> + Send + 'static,
+        chunks: impl Stream<Item = Option<Bytes>> + Send + 'static,
     ) -> Result<Value, CallError> {
         let (report, mut progress) = watch::channel(Progress::Waiting);
-        let body = Body::wrap_stream(reported(pieces, report));
+        let body = Body::wrap_stream(reported(chunks, report));
         let request = self.request(&Method::PUT, server, path, STEP_TIME_MAX.max(self.timeout));
         let request = request.header(CONTENT_TYPE, "application/json").body(body);
-        let answer = async { receive(request.send().await?).await };
+        let response = async { receive(request.send().await?).await };
         let received = tokio::select! {
-            received = answer => received.map_err(|error| innermost(&error)),
+            received = response => received.map_err(|error| innermost(&error)),
             message = stalled(progress.clone()) => Err(message.to_owned()),
         };
         let (status, bytes) = received.map_err(|message| CallError::BrokenOff {
@@ -85,43 +89,43 @@ impl Client {
             is_sent: matches!(*progress.borrow_and_update(), Progress::Sent(_)),
         })?;
         match Attempt::of(server, status, bytes)? {
-            Attempt::Answered(answer) => Ok(answer),
+            Attempt::Answered(response) => Ok(response),
             Attempt::Refused(problem) => Err(CallError::Refused(problem)),
             Attempt::Unreachable(reason) => Err(CallError::Unreachable(vec![reason])),
         }
     }
 }
 
-/// The pieces as a body, and how far it is.
+/// Converts `chunks` to a request body that publishes its progress to `report`.
 fn reported(
-    pieces: impl Stream<Item = Option<Bytes>> + Send + 'static,
+    chunks: impl Stream<Item = Option<Bytes>> + Send + 'static,
     report: watch::Sender<Progress>,
 ) -> impl Stream<Item = Result<Bytes, BrokenOff>> + Send + 'static {
     stream::unfold(
-        (Box::pin(pieces), report),
-        |(mut pieces, report)| async move {
+        (Box::pin(chunks), report),
+        |(mut chunks, report)| async move {
             if report.is_closed() {
-                // The answer came before the end of the body.
-                return Some((Err(BrokenOff), (pieces, report)));
+                // The response arrived before the end of the body.
+                return Some((Err(BrokenOff), (chunks, report)));
             }
             report.send_replace(Progress::Waiting);
-            let piece = pieces.next().await;
+            let chunk = chunks.next().await;
             let now = Instant::now();
-            report.send_replace(if piece.is_some() {
+            report.send_replace(if chunk.is_some() {
                 Progress::Sending(now)
             } else {
                 Progress::Sent(now)
             });
-            Some((piece?.ok_or(BrokenOff), (pieces, report)))
+            Some((chunk?.ok_or(BrokenOff), (chunks, report)))
         },
     )
 }
 
 #[derive(Debug, Error)]
-#[error("the body was broken off")]
+#[error("the upload was aborted")]
 struct BrokenOff;
 
-/// Ends once an upload has stood still for too long, and says how.
+/// Waits until the upload has stalled for too long, and returns the error message.
 async fn stalled(mut progress: watch::Receiver<Progress>) -> &'static str {
     loop {
         let deadline = progress.borrow_and_update().deadline();
@@ -136,7 +140,7 @@ async fn stalled(mut progress: watch::Receiver<Progress>) -> &'static str {
         };
         tokio::select! {
             message = too_long => return message,
-            // An error: the body is given up, and how far it was stays.
+            // An error means that the body was dropped. Its last deadline still applies.
             Ok(()) = progress.changed() => {}
         }
     }
@@ -146,8 +150,9 @@ async fn stalled(mut progress: watch::Receiver<Progress>) -> &'static str {
 mod tests {
     use super::*;
 
-    /// When an upload at `progress` is given up, in seconds; `None` where it is not within a day.
-    async fn given_up_after(progress: Progress) -> Option<(u64, &'static str)> {
+    /// Returns the seconds until an upload at `progress` times out, and the message. Returns `None`
+    /// if it does not time out within a day.
+    async fn time_until_stalled(progress: Progress) -> Option<(u64, &'static str)> {
         let (_report, seen) = watch::channel(progress);
         let begin = Instant::now();
         let message = tokio::time::timeout(Duration::from_secs(24 * 3600), stalled(seen))
@@ -159,30 +164,30 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_server_can_be_too_slow() {
         let now = Instant::now();
-        assert_eq!(given_up_after(Progress::Waiting).await, None);
+        assert_eq!(time_until_stalled(Progress::Waiting).await, None);
         let now = now.max(Instant::now());
         assert_eq!(
-            given_up_after(Progress::Sending(now)).await,
+            time_until_stalled(Progress::Sending(now)).await,
             Some((60, "took nothing more of the body for a minute"))
         );
         let now = now.max(Instant::now());
         assert_eq!(
-            given_up_after(Progress::Sent(now)).await,
+            time_until_stalled(Progress::Sent(now)).await,
             Some((600, "did not respond within ten minutes"))
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_piece_that_is_taken_begins_the_time_anew() {
+    async fn each_accepted_chunk_restarts_the_timeout() {
         let (report, seen) = watch::channel(Progress::Sending(Instant::now()));
         let begin = Instant::now();
-        let pieces = async move {
+        let chunks = async move {
             for _ in 0..10 {
                 tokio::time::sleep(Duration::from_secs(50)).await;
                 report.send_replace(Progress::Sending(Instant::now()));
             }
         };
-        let (message, ()) = tokio::join!(stalled(seen), pieces);
+        let (message, ()) = tokio::join!(stalled(seen), chunks);
         assert_eq!(
             (begin.elapsed().as_secs(), message),
             (560, "took nothing more of the body for a minute")

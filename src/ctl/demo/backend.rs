@@ -1,4 +1,4 @@
-//! A backend that answers every request with what it got.
+//! A backend that responds with a description of each request.
 
 use std::convert::Infallible;
 use std::io;
@@ -18,19 +18,19 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Connections at once.
+/// The maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 256;
 
-/// The running backend. It ends when this is dropped.
+/// The running backend, which stops when this value is dropped.
 #[derive(Debug)]
 pub(super) struct Backend {
-    /// Where it listens.
+    /// The address that the backend listens on.
     pub(super) address: SocketAddr,
     _tasks: JoinSet<()>,
 }
 
 impl Backend {
-    /// Starts it on a free port of loopback.
+    /// Starts the backend on a free loopback port.
     pub(super) async fn start() -> io::Result<Backend> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
@@ -44,9 +44,9 @@ impl Backend {
 }
 
 async fn accept(listener: TcpListener) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
-    while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         while connections.try_join_next().is_some() {}
         let Ok((stream, _)) = listener.accept().await else {
             continue;
@@ -56,7 +56,7 @@ async fn accept(listener: TcpListener) {
             server
                 .timer(TokioTimer::new())
                 .header_read_timeout(Duration::from_secs(60));
-            // A client that breaks off is its own affair.
+            // Client disconnects and protocol errors are irrelevant to the demo.
             let _ = server
                 .serve_connection(TokioIo::new(stream), service_fn(echo))
                 .await;

@@ -1,8 +1,9 @@
-//! The directory of a demo, among the system's temporary files.
+//! The temporary directory of a demo.
 //!
-//! A demo holds a lock (flock) on its directory for as long as its process lives, however that ends; a process id would say less, for the
-//! system gives it to others again. A directory whose lock is free was left by a demo that could not tidy up, and the next one removes it.
-//! The directory gets its name only once it is locked, so that no other demo finds it in between.
+//! A demo holds a lock (flock) on its directory until its process exits, for whatever reason. A
+//! process ID would be less reliable, because the system reuses IDs. An unlocked directory was left
+//! by a demo that could not clean up, and the next demo removes it. A directory gets its final name
+//! only after it is locked, so another demo cannot remove it in between.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -13,10 +14,10 @@ use rustix::fs::OFlags;
 use rustix::process::geteuid;
 use uuid::Uuid;
 
-/// What the names of directories begin with.
+/// The name prefix of demo directories.
 const PREFIX: &str = "raftgate-demo-";
 
-/// A locked directory that is removed with what is in it.
+/// A locked directory that is removed, with its contents, on drop.
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
@@ -24,7 +25,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Makes one in `parent`, after it removed those that demos of this user left there.
+    /// Creates a directory in `parent`, after removing this user's abandoned demo directories
+    /// there.
     pub(super) fn make(parent: &Path) -> io::Result<Directory> {
         sweep(parent)?;
         let id = Uuid::new_v4();
@@ -44,12 +46,13 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // Nobody could do anything about it; the next demo tries again.
+        // Ignore errors, because the next demo retries the removal.
         let _ = fs::remove_dir_all(&self.path);
     }
 }
 
-/// Removes the directories in `parent` whose demos are gone. What cannot be opened, locked or removed stays.
+/// Removes abandoned demo directories in `parent`. Skips directories that cannot be opened, locked
+/// or removed.
 fn sweep(parent: &Path) -> io::Result<()> {
     for entry in fs::read_dir(parent)? {
         let entry = entry?;
@@ -69,7 +72,7 @@ fn sweep(parent: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens a directory; a link to one is refused.
+/// Opens a directory without following a symbolic link.
 fn open(path: &Path) -> io::Result<File> {
     let flags = (OFlags::DIRECTORY | OFlags::NOFOLLOW).bits();
     OpenOptions::new()
@@ -85,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_killed_demo_left_is_removed_and_nothing_else() {
+    fn only_directories_of_killed_demos_are_removed() {
         let parent = tempfile::tempdir().unwrap();
         let alive = Directory::make(parent.path()).unwrap();
         // A killed process keeps its files and loses its locks.

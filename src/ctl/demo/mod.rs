@@ -1,9 +1,10 @@
-//! `demo`: three nodes and an echo backend on this machine, ready to try.
+//! The `demo` command, which runs three nodes and an echo backend on this machine.
 //!
-//! The nodes are real processes of this program ([`nodes`]), with their data in a [`directory`] that is removed at the end, or by the
-//! next demo where this one is killed; the backend ([`backend`]) runs in here. First [`proof`] shows that a change sent to each node is
-//! served by all three. Then the demo stays until Ctrl-C, and a node that somebody kills is started again after five seconds, so that one
-//! can watch it catch up.
+//! The [`nodes`] are child processes of this program, and the [`backend`] runs in this process. The
+//! nodes' data is stored in a [`directory`] that is removed on exit, or by the next demo if this
+//! one is killed. First, [`proof`] shows that a change sent to any node is served by all three. The
+//! demo then runs until Ctrl-C. It restarts a killed node after five seconds, so that the user can
+//! watch the node catch up.
 
 mod backend;
 mod directory;
@@ -24,18 +25,20 @@ use self::signals::Signals;
 use super::arguments::DemoArguments;
 use super::print::{BAD, DIM, GOOD, STRONG, WARN, styled};
 
-/// How long the nodes may take to form their cluster.
+/// The maximum time for the nodes to form a cluster.
 const START_DEADLINE: Duration = Duration::from_secs(30);
 
-/// How long a killed node stays down.
+/// The delay before a killed node is restarted.
 const RESTART_AFTER: Duration = Duration::from_secs(5);
 
-/// Runs the demo. True when the proof held.
+/// Runs the demo. Returns false if its check failed.
 pub(super) async fn run(arguments: &DemoArguments) -> anyhow::Result<bool> {
-    let screen = Screen::open().context("the standard output")?;
-    let mut signals = Signals::install().context("signals")?;
-    let backend = Backend::start().await.context("the echo backend")?;
-    let mut nodes = Nodes::prepare().await.context("three nodes")?;
+    let screen = Screen::open().context("cannot open standard output")?;
+    let mut signals = Signals::install().context("cannot install signal handlers")?;
+    let backend = Backend::start()
+        .await
+        .context("cannot start the echo backend")?;
+    let mut nodes = Nodes::prepare().await.context("cannot prepare the nodes")?;
     let outcome = tokio::select! {
         outcome = show(arguments, &screen, &mut nodes, &backend) => outcome,
         () = signals.wait() => {
@@ -62,20 +65,20 @@ async fn show(
         started.elapsed().as_millis()
     ));
     print_nodes(screen, nodes, backend);
-    let holds = proof::run(screen, nodes, backend).await?;
+    let passed = proof::run(screen, nodes, backend).await?;
     if arguments.once {
-        return Ok(holds);
+        return Ok(passed);
     }
     print_hints(screen, nodes);
     watch(screen, nodes).await?;
-    Ok(holds)
+    Ok(passed)
 }
 
 fn print_nodes(screen: &Screen, nodes: &Nodes, backend: &Backend) {
     for node in nodes.iter() {
-        let place = format!("proxy http://{}  admin http://{}", node.proxy, node.admin);
+        let urls = format!("proxy http://{}  admin http://{}", node.proxy, node.admin);
         screen.say(format!(
-            "  {}  {place}  {}",
+            "  {}  {urls}  {}",
             styled(STRONG, format!("node {}", node.id)),
             styled(DIM, format!("pid {}", node.pid()))
         ));
@@ -88,7 +91,7 @@ fn print_nodes(screen: &Screen, nodes: &Nodes, backend: &Backend) {
 }
 
 fn print_hints(screen: &Screen, nodes: &Nodes) {
-    // As it was called: nobody has to put it on the path first.
+    // Use the name that the program was invoked with, because it may not be on `PATH`.
     let program = std::env::args()
         .next()
         .unwrap_or_else(|| "raftgate".to_owned());
@@ -114,21 +117,21 @@ fn print_hints(screen: &Screen, nodes: &Nodes) {
             ),
         ),
         (
-            "who leads, who serves what",
+            "the leader, and the revision that each node serves",
             format!(
                 "{program} cluster status --server {},{},{}",
                 first.admin, second.admin, third.admin
             ),
         ),
         (
-            "kill a node: the others go on, and it comes back after 5 s",
+            "kill a node: the others keep serving, and it restarts after 5 s",
             format!("kill -9 {}", first.pid()),
         ),
     ];
-    for (what, command) in hints {
+    for (description, command) in hints {
         screen.say(format!(
             "  {}\n    {command}",
-            styled(DIM, format!("# {what}"))
+            styled(DIM, format!("# {description}"))
         ));
     }
     screen.say(format!(
@@ -138,13 +141,13 @@ fn print_hints(screen: &Screen, nodes: &Nodes) {
     ));
 }
 
-/// Starts nodes again that ended, for ever.
+/// Restarts nodes that exit. Returns only on an error.
 async fn watch(screen: &Screen, nodes: &mut Nodes) -> anyhow::Result<()> {
     loop {
         let (index, status) = nodes.wait_for_death().await?;
         let id = nodes.node(index).id;
         screen.say(format!(
-            "\n{} node {id} ended ({status}); the others go on. It starts again in 5 s",
+            "\n{} node {id} exited ({status}); the others keep serving. It restarts in 5 s",
             styled(WARN, "down:")
         ));
         sleep(RESTART_AFTER).await;
@@ -155,10 +158,10 @@ async fn watch(screen: &Screen, nodes: &mut Nodes) -> anyhow::Result<()> {
             .await
         {
             Ok(revision) => {
-                let took = started.elapsed().as_millis();
+                let elapsed_ms = started.elapsed().as_millis();
                 let pid = nodes.node(index).pid();
                 let up = styled(GOOD, "up:");
-                screen.say(format!("{up} node {id} serves revision {revision} again, {took} ms after its start (pid {pid})"));
+                screen.say(format!("{up} node {id} serves revision {revision} again, {elapsed_ms} ms after its start (pid {pid})"));
             }
             Err(error) => screen.say(format!(
                 "{} node {id} did not catch up: {error:#}",

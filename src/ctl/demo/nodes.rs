@@ -1,4 +1,4 @@
-//! Three nodes as processes of this program.
+//! Runs the demo's three nodes as child processes.
 
 use std::env;
 use std::fs;
@@ -18,16 +18,16 @@ use super::directory::Directory;
 use crate::ctl::arguments::Connection;
 use crate::ctl::client::Client;
 
-/// How many.
+/// The number of nodes.
 const COUNT: usize = 3;
 
-/// How long a node may take to stop by itself.
+/// The time that a node has to stop gracefully before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Between two looks at a node.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// The delay between checks of a node's state.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// One node.
+/// A demo node and its process.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) id: u64,
@@ -40,12 +40,12 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// Its process's id; 0 while it is down.
+    /// Returns the process ID, or 0 if the node is not running.
     pub(super) fn pid(&self) -> u32 {
         self.child.as_ref().and_then(Child::id).unwrap_or(0)
     }
 
-    /// A client of this node alone.
+    /// Creates a client that connects only to this node.
     pub(super) fn client(&self) -> anyhow::Result<Client> {
         let server = vec![self.admin.to_string()];
         let token = None;
@@ -64,7 +64,7 @@ impl Node {
     }
 }
 
-/// The nodes and their directory, which is removed with them.
+/// The nodes and their directory, which is removed on drop.
 #[derive(Debug)]
 pub(super) struct Nodes {
     nodes: Vec<Node>,
@@ -74,8 +74,8 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Chooses addresses and writes the configuration files.
     pub(super) async fn prepare() -> anyhow::Result<Nodes> {
-        let dir = Directory::make(&env::temp_dir()).context("a directory for their data")?;
-        let [peers, admins, proxies] = addresses().context("free ports on loopback")?;
+        let dir = Directory::make(&env::temp_dir()).context("cannot create a data directory")?;
+        let [peers, admins, proxies] = addresses().context("cannot find free loopback ports")?;
         let mut nodes = Vec::new();
         for index in 0..COUNT {
             let id = index as u64 + 1;
@@ -98,7 +98,7 @@ impl Nodes {
             .join(", ");
         for node in &nodes {
             fs::write(&node.config, configuration(node, dir.path(), &members))
-                .context("a configuration file")?;
+                .context("cannot write a configuration file")?;
         }
         Ok(Nodes { nodes, dir })
     }
@@ -115,7 +115,7 @@ impl Nodes {
         self.dir.path()
     }
 
-    /// Starts all of them.
+    /// Starts all nodes.
     pub(super) async fn start_all(&mut self) -> anyhow::Result<()> {
         for index in 0..COUNT {
             self.start(index).await?;
@@ -123,22 +123,24 @@ impl Nodes {
         Ok(())
     }
 
-    /// Starts one. Its log goes to a file beside its data.
+    /// Starts a node, which logs to a file next to its data.
     pub(super) async fn start(&mut self, index: usize) -> anyhow::Result<()> {
         let node = &mut self.nodes[index];
         let log = fs::OpenOptions::new()
             .create(true)
             .append(true)
             .open(&node.log)
-            .context("a log file")?;
-        let mut command = Command::new(env::current_exe().context("the path of this program")?);
+            .context("cannot open a log file")?;
+        let mut command =
+            Command::new(env::current_exe().context("cannot find the path of this program")?);
         for (name, _) in
             env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("RAFTGATE_"))
         {
             command.env_remove(name);
         }
-        // In a process group of its own, so that Ctrl-C reaches the demo alone, which then stops the nodes in order. The pipe at its
-        // standard input closes with this process, however that ends, and the node stops with it.
+        // Use a separate process group so that Ctrl-C reaches only the demo, which then stops the
+        // nodes gracefully. The stdin pipe closes even if the demo is killed, which also stops the
+        // node.
         command
             .arg("serve")
             .arg("--stop-with-stdin")
@@ -158,7 +160,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Waits until every node is ready and knows one leader with a quorum.
+    /// Waits until every node is ready and has a leader with a quorum.
     pub(super) async fn wait_for_leader(&mut self, deadline: Instant) -> anyhow::Result<()> {
         for index in 0..COUNT {
             let client = self.nodes[index].client()?;
@@ -171,50 +173,54 @@ impl Nodes {
                 }
                 if Instant::now() >= deadline {
                     bail!(
-                        "node {} is not ready in time{}",
+                        "node {} did not become ready in time{}",
                         self.nodes[index].id,
                         self.log_tail(index)
                     );
                 }
-                sleep(LOOK_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// Waits until a node serves the revision that the others stood at when this began. Gives what it serves.
+    /// Waits until a node serves the revision that the other nodes served when this call started.
+    /// Returns the node's revision.
     pub(super) async fn wait_until_caught_up(
         &mut self,
         index: usize,
         deadline: Instant,
     ) -> anyhow::Result<u64> {
-        let mut wanted = 0;
+        let mut target = 0;
         for other in (0..COUNT).filter(|other| *other != index) {
-            // One that is down as well knows nothing to wait for.
+            // A node that is also down counts as revision 0.
             let table = self.nodes[other]
                 .client()?
                 .get("/v1/table")
                 .await
                 .unwrap_or(Value::Null);
-            wanted = wanted.max(revision_of(&table));
+            target = target.max(revision_of(&table));
         }
         let client = self.nodes[index].client()?;
         loop {
             self.check_running(index)?;
             if client.get("/readyz/control").await.is_ok()
                 && let Ok(table) = client.get("/v1/table").await
-                && revision_of(&table) >= wanted
+                && revision_of(&table) >= target
             {
                 return Ok(revision_of(&table));
             }
             if Instant::now() >= deadline {
-                bail!("not at revision {wanted} in time{}", self.log_tail(index));
+                bail!(
+                    "it did not reach revision {target} in time{}",
+                    self.log_tail(index)
+                );
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Waits for the first node to end. Gives its place and how it ended.
+    /// Waits until any node exits, and returns its index and exit status.
     pub(super) async fn wait_for_death(&mut self) -> io::Result<(usize, ExitStatus)> {
         loop {
             for (index, node) in self.nodes.iter_mut().enumerate() {
@@ -226,16 +232,16 @@ impl Nodes {
                     return Ok((index, status));
                 }
             }
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Asks every node to stop, all at once, and kills what does not.
+    /// Sends SIGTERM to all nodes, then kills any that do not exit in time.
     pub(super) async fn stop(&mut self) {
         for node in &self.nodes {
             let pid = i32::try_from(node.pid()).ok().and_then(Pid::from_raw);
             if let Some(pid) = pid {
-                // It may have ended in this moment.
+                // The process may have just exited.
                 let _ = kill_process(pid, Signal::TERM);
             }
         }
@@ -266,7 +272,7 @@ impl Nodes {
             Some(status) => {
                 node.child = None;
                 bail!(
-                    "node {} ended at its start ({status}){}",
+                    "node {} exited during startup ({status}){}",
                     self.nodes[index].id,
                     self.log_tail(index)
                 )
@@ -306,23 +312,25 @@ fn configuration(node: &Node, dir: &Path, members: &str) -> String {
     )
 }
 
-/// Addresses for peers, admin and proxies: the well-known ports where they are all free, others where not.
+/// Returns the peer, admin and proxy addresses. Uses the default ports if all of them are free, and
+/// ephemeral ports otherwise.
 fn addresses() -> io::Result<[Vec<SocketAddr>; 3]> {
     let loopback = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let wished: Vec<SocketAddr> = [7081, 9081, 8081]
+    let preferred: Vec<SocketAddr> = [7081, 9081, 8081]
         .into_iter()
         .flat_map(|first| (first..first + 3).map(loopback))
         .collect();
-    let held: io::Result<Vec<TcpListener>> = wished.iter().map(TcpListener::bind).collect();
-    let found: Vec<SocketAddr> = match held {
-        Ok(_) => wished,
+    let listeners: io::Result<Vec<TcpListener>> = preferred.iter().map(TcpListener::bind).collect();
+    let found: Vec<SocketAddr> = match listeners {
+        Ok(_) => preferred,
         Err(_) => {
-            // All are held until the last is found, so that none is found twice.
-            let held: Vec<TcpListener> = wished
+            // Keep all sockets bound until the end, so that no port is chosen twice.
+            let listeners: Vec<TcpListener> = preferred
                 .iter()
                 .map(|_| TcpListener::bind(loopback(0)))
                 .collect::<io::Result<_>>()?;
-            held.iter()
+            listeners
+                .iter()
                 .map(TcpListener::local_addr)
                 .collect::<io::Result<_>>()?
         }
@@ -337,7 +345,7 @@ mod tests {
     use crate::config::{NodeConfig, Overrides};
 
     #[tokio::test]
-    async fn the_files_are_good_configurations_with_distinct_addresses_and_go_away() {
+    async fn configurations_are_valid_use_distinct_addresses_and_are_removed() {
         let nodes = Nodes::prepare().await.unwrap();
         let mut addresses: Vec<_> = nodes
             .iter()

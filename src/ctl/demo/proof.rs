@@ -1,4 +1,5 @@
-//! The proof: a change that is sent to each node is served by all three, and so is a backend that registers itself.
+//! The demo's check that all three nodes serve a change sent to any of them, and a backend that
+//! registers itself.
 
 use std::time::Duration;
 
@@ -14,15 +15,16 @@ use crate::ctl::client::{self, Client};
 use crate::ctl::print::{BAD, GOOD, STRONG, styled};
 use crate::tls::ClientFiles;
 
-/// What one proxy answered.
+/// The relevant parts of a proxy's response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct ProxyResponse {
     status: u16,
     revision: Option<u64>,
     path: Option<String>,
 }
 
-/// Sends one change to each node and asks all three proxies before and after it. True when every answer was right.
+/// Sends one change to each node, and queries all three proxies before and after it. Returns true
+/// if every response was correct.
 pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> anyhow::Result<bool> {
     let http = client::builder(&ClientFiles::default())?
         .timeout(Duration::from_secs(5))
@@ -32,7 +34,7 @@ pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> an
     first
         .write(Method::PUT, "/v1/services/echo?wait=live", Some(&service))
         .await
-        .context("making the service")?;
+        .context("cannot create the service")?;
     screen.say(format!(
         "\n{}",
         styled(
@@ -40,21 +42,21 @@ pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> an
             "One change sent to each node, and the responses of the three proxies:"
         )
     ));
-    let mut all_hold = true;
+    let mut all_passed = true;
     for node in nodes.iter() {
-        all_hold &= change(screen, &http, nodes, node).await?;
+        all_passed &= change(screen, &http, nodes, node).await?;
     }
-    all_hold &= register(screen, &http, nodes, backend).await?;
-    let verdict = if all_hold {
+    all_passed &= register(screen, &http, nodes, backend).await?;
+    let verdict = if all_passed {
         styled(GOOD, "every change is served by all three nodes")
     } else {
         styled(BAD, "a change is missing")
     };
     screen.say(format!("  {verdict}"));
-    Ok(all_hold)
+    Ok(all_passed)
 }
 
-/// One change, sent to `node`.
+/// Sends a new route to `node`, and returns true if all proxies start serving it.
 async fn change(
     screen: &Screen,
     http: &reqwest::Client,
@@ -62,25 +64,25 @@ async fn change(
     node: &Node,
 ) -> anyhow::Result<bool> {
     let path = format!("/from-node-{}", node.id);
-    let before = ask_all(http, nodes, &path).await?;
-    let was_absent = before.iter().all(|seen| seen.status == 404);
+    let before = query_proxies(http, nodes, &path).await?;
+    let was_absent = before.iter().all(|response| response.status == 404);
     let started = Instant::now();
-    let answer = put_route(&node.client()?, node.id, &path)
+    let written = put_route(&node.client()?, node.id, &path)
         .await
         .with_context(|| format!("the change at node {}", node.id))?;
     let took = started.elapsed();
-    let revision = answer.get("revision").and_then(Value::as_u64);
-    let live = answer.get("live").and_then(Value::as_bool) == Some(true);
-    let after = ask_all(http, nodes, &path).await?;
-    let right = |seen: &Seen| {
-        seen.status == 200
-            && seen.revision == revision
-            && seen.path.as_deref() == Some(path.as_str())
+    let revision = written.get("revision").and_then(Value::as_u64);
+    let live = written.get("live").and_then(Value::as_bool) == Some(true);
+    let after = query_proxies(http, nodes, &path).await?;
+    let is_correct = |response: &ProxyResponse| {
+        response.status == 200
+            && response.revision == revision
+            && response.path.as_deref() == Some(path.as_str())
     };
     let cells: Vec<String> = after
         .iter()
         .zip(nodes.iter())
-        .map(|(seen, at)| cell(seen, at, right(seen)))
+        .map(|(response, at)| cell(response, at, is_correct(response)))
         .collect();
     let revision = revision.map_or_else(|| "-".to_owned(), |revision| revision.to_string());
     let spent = format!("live everywhere in {:.1} ms", took.as_secs_f64() * 1000.0);
@@ -89,10 +91,10 @@ async fn change(
         node.id,
         cells.join("  ")
     ));
-    Ok(was_absent && live && after.iter().all(right))
+    Ok(was_absent && live && after.iter().all(is_correct))
 }
 
-/// The backend says itself where it runs, at the second node.
+/// Registers the backend at the second node, and returns true if all proxies start using it.
 async fn register(
     screen: &Screen,
     http: &reqwest::Client,
@@ -121,7 +123,7 @@ async fn register(
     let registration = json!({"address": backend.address.to_string(), "ttl": "24h"});
     let deadline = Instant::now() + Duration::from_secs(5);
     let mut started = Instant::now();
-    // A cluster that has just begun may take a moment to allow everything that its version can do.
+    // A new cluster may need a moment to enable all features that its version supports.
     while let Err(error) = client
         .change(
             Method::PUT,
@@ -140,13 +142,13 @@ async fn register(
     }
     let mut are_served = false;
     while !are_served && Instant::now() < deadline {
-        are_served = ask_all(http, nodes, path)
+        are_served = query_proxies(http, nodes, path)
             .await?
             .iter()
-            .all(|seen| seen.status == 200);
+            .all(|response| response.status == 200);
     }
     let took = started.elapsed().as_secs_f64() * 1000.0;
-    let (style, what) = if are_served {
+    let (style, mark) = if are_served {
         (GOOD, "ok")
     } else {
         (BAD, "MISSING")
@@ -154,7 +156,7 @@ async fn register(
     screen.say(format!(
         "  a backend that registers itself at node {}: used by all proxies after {took:.1} ms {}",
         node.id,
-        styled(style, what)
+        styled(style, mark)
     ));
     Ok(are_served)
 }
@@ -173,8 +175,8 @@ async fn put_route(client: &Client, id: u64, path: &str) -> anyhow::Result<Value
         .await?)
 }
 
-fn cell(seen: &Seen, at: &Node, is_right: bool) -> String {
-    let revision = seen
+fn cell(response: &ProxyResponse, at: &Node, is_right: bool) -> String {
+    let revision = response
         .revision
         .map_or_else(|| "-".to_owned(), |revision| revision.to_string());
     let (style, mark) = if is_right {
@@ -185,13 +187,17 @@ fn cell(seen: &Seen, at: &Node, is_right: bool) -> String {
     format!(
         "proxy {}: {} rev {revision} {}",
         at.id,
-        seen.status,
+        response.status,
         styled(style, mark)
     )
 }
 
-async fn ask_all(http: &reqwest::Client, nodes: &Nodes, path: &str) -> anyhow::Result<Vec<Seen>> {
-    let mut answers = Vec::new();
+async fn query_proxies(
+    http: &reqwest::Client,
+    nodes: &Nodes,
+    path: &str,
+) -> anyhow::Result<Vec<ProxyResponse>> {
+    let mut responses = Vec::new();
     for node in nodes.iter() {
         let url = format!("http://{}{path}", node.proxy);
         let response = http
@@ -205,11 +211,11 @@ async fn ask_all(http: &reqwest::Client, nodes: &Nodes, path: &str) -> anyhow::R
             .and_then(|value| value.to_str().ok()?.parse().ok());
         let status = response.status().as_u16();
         let body: Value = response.json().await.unwrap_or(Value::Null);
-        answers.push(Seen {
+        responses.push(ProxyResponse {
             status,
             revision,
             path: body.get("path").and_then(Value::as_str).map(str::to_owned),
         });
     }
-    Ok(answers)
+    Ok(responses)
 }

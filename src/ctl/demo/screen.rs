@@ -1,4 +1,5 @@
-//! What the demo prints. It goes on whether somebody reads that or not: it has nodes to stop in the end.
+//! The demo's output. Printing never blocks, because the demo must still stop its nodes if the
+//! output is not being read.
 
 use std::io;
 
@@ -7,7 +8,7 @@ use anstream::{AutoStream, ColorChoice};
 
 use crate::observe::Background;
 
-/// The standard output.
+/// A non-blocking writer for standard output.
 #[derive(Debug)]
 pub(super) struct Screen {
     lines: Background,
@@ -23,7 +24,7 @@ impl Screen {
         })
     }
 
-    /// Prints a line, or several.
+    /// Prints `text` followed by a newline.
     pub(super) fn say(&self, text: impl std::fmt::Display) {
         let text = format!("{text}\n");
         self.lines.push(

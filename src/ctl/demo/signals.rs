@@ -1,10 +1,10 @@
-//! The wish to end: Ctrl-C or SIGTERM.
+//! The signals that stop the demo: Ctrl-C and SIGTERM.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Waits for either.
+/// Listeners for SIGINT and SIGTERM.
 #[derive(Debug)]
 pub(super) struct Signals {
     interrupt: Signal,
@@ -12,7 +12,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// From here on neither ends the process by itself.
+    /// Installs the handlers, after which neither signal terminates the process.
     pub(super) fn install() -> io::Result<Signals> {
         Ok(Signals {
             interrupt: signal(SignalKind::interrupt())?,
@@ -20,7 +20,7 @@ impl Signals {
         })
     }
 
-    /// Done at the first one.
+    /// Waits for either signal.
     pub(super) async fn wait(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,15 +1,16 @@
-//! Which Gateways of Kubernetes routes belong to, and which listeners of this gateway those are.
+//! Maps the Kubernetes Gateways that routes belong to onto this gateway's listeners.
 //!
-//! In Kubernetes a route serves at the Gateways that its `parentRefs` name. This gateway is one, so routes of several would all be served on the
-//! same listeners, and internal pages become public. Therefore routes of more than one Gateway are taken only if `--gateway` names each of
-//! them; `=LISTENER,...` says where its routes serve. Routes of other Gateways are left out then.
+//! In Kubernetes, a route is served by the Gateways in its `parentRefs`. If routes of several
+//! Gateways were imported onto the same listeners, internal pages could become public. Routes of
+//! more than one Gateway are therefore accepted only if `--gateway` selects each Gateway, and
+//! `=LISTENER,...` assigns its listeners. Routes of Gateways that are not selected are skipped.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::ctl::arguments::GatewayArgument;
 
-/// Which Gateway, as Kubernetes tells them apart.
+/// The identity of a Kubernetes Gateway.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Gateway {
     pub(super) namespace: String,
@@ -22,90 +23,94 @@ impl fmt::Display for Gateway {
     }
 }
 
-/// Where a route serves because of one of its parents.
+/// The listeners that one parent reference attaches a route to.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Binding {
-    /// On these listeners.
+    /// The named listeners.
     Listeners(Vec<String>),
-    /// On all listeners.
+    /// All listeners.
     All,
-    /// Nowhere: the parent is none of the Gateways that are taken.
+    /// No listeners, because the parent is not a selected Gateway.
     Nowhere,
 }
 
-/// The Gateways of all documents of a call.
+/// The Gateways referenced by all documents of a command.
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
-    /// Those that `--gateway` names. Without any the routes of one Gateway are taken, whichever it is.
-    taken: Vec<Taken>,
-    /// That one, and where it was named first.
+    /// The Gateways selected with `--gateway`. If empty, the routes of any single Gateway are
+    /// accepted.
+    selected: Vec<Selection>,
+    /// The single Gateway used without `--gateway`, and the location of its first reference.
     only: Option<(Gateway, String)>,
-    /// Whose routes serve on all listeners because neither they nor `--gateway` name any.
+    /// The Gateway whose routes use all listeners, because neither they nor `--gateway` name one.
     everywhere: Option<Gateway>,
-    /// Which Gateway has a section that is taken for the listener of the same name.
+    /// The Gateway that owns each section name that is used as a listener name.
     sections: BTreeMap<String, Gateway>,
 }
 
 #[derive(Debug)]
-struct Taken {
+struct Selection {
     argument: GatewayArgument,
-    /// The Gateway that it turned out to mean.
-    met: Option<Gateway>,
+    /// The Gateway that the option matched, if any.
+    matched: Option<Gateway>,
 }
 
 impl Gateways {
-    /// Takes the routes of these alone; of one Gateway, if there are none.
+    /// Selects the Gateways in `arguments`, or any single Gateway if `arguments` is empty.
     pub(super) fn of(arguments: Vec<GatewayArgument>) -> Gateways {
-        let mut taken: Vec<Taken> = Vec::new();
+        let mut selected: Vec<Selection> = Vec::new();
         for argument in arguments {
-            let is_same = |taken: &&mut Taken| taken.argument.to_string() == argument.to_string();
-            match taken.iter_mut().find(is_same) {
-                Some(taken) => taken.argument.listeners.extend(argument.listeners),
-                None => taken.push(Taken {
+            let is_same =
+                |selected: &&mut Selection| selected.argument.to_string() == argument.to_string();
+            match selected.iter_mut().find(is_same) {
+                Some(selected) => selected.argument.listeners.extend(argument.listeners),
+                None => selected.push(Selection {
                     argument,
-                    met: None,
+                    matched: None,
                 }),
             }
         }
         Gateways {
-            taken,
+            selected,
             ..Gateways::default()
         }
     }
 
-    /// Whether `--gateway` says which routes are taken.
+    /// Returns true if any `--gateway` option was given.
     pub(super) fn are_named(&self) -> bool {
-        !self.taken.is_empty()
+        !self.selected.is_empty()
     }
 
-    /// Whether routes of several may serve here.
+    /// Returns true if more than one Gateway is selected.
     pub(super) fn are_several(&self) -> bool {
-        self.taken.len() > 1
+        self.selected.len() > 1
     }
 
-    /// The options that say which routes are taken, each behind a space.
+    /// Formats the `--gateway` options, each preceded by a space.
     pub(super) fn options(&self) -> String {
-        self.taken
+        self.selected
             .iter()
-            .map(|taken| format!(" {}", taken.argument.option()))
+            .map(|selected| format!(" {}", selected.argument.option()))
             .collect()
     }
 
-    /// The Gateway whose routes serve on all listeners without anybody having said so.
+    /// Returns the Gateway whose routes are served on all listeners by default, if any.
     pub(super) fn everywhere(&self) -> Option<&Gateway> {
         self.everywhere.as_ref()
     }
 
-    /// Those of `--gateway` that no route named.
+    /// Returns the `--gateway` options that no route referred to.
     pub(super) fn not_met(&self) -> impl Iterator<Item = &GatewayArgument> {
-        self.taken
+        self.selected
             .iter()
-            .filter(|taken| taken.met.is_none())
-            .map(|taken| &taken.argument)
+            .filter(|selected| selected.matched.is_none())
+            .map(|selected| &selected.argument)
     }
 
-    /// Where a route serves that `gateway` is a parent of, by its listener `section`. `place` is the place of the parent.
-    /// Errors: the Gateway, or the listener, may be another one of the same name.
+    /// Returns the listeners for a route attached to `section` of `gateway`. `place` is the
+    /// location of the parent reference.
+    ///
+    /// Fails if the Gateway or the listener is ambiguous.
     pub(super) fn bind(
         &mut self,
         gateway: Gateway,
@@ -118,8 +123,10 @@ impl Gateways {
                 .get_or_insert_with(|| (gateway.clone(), place.to_owned()));
             if *only != gateway {
                 return Err(format!(
-                    "Gateway {gateway}, and Gateway {only} at {first}: here the routes of both would serve on the same listeners. Say which \
-                     listeners are whose: `--gateway {only}=LISTENER,... --gateway {gateway}=LISTENER,...`; one that is not named is left out"
+                    "Gateway {gateway} conflicts with Gateway {only} at {first}: the routes of \
+                     both would be served on the same listeners. Assign listeners with \
+                     `--gateway {only}=LISTENER,... --gateway {gateway}=LISTENER,...`; routes \
+                     of other Gateways are then skipped"
                 ));
             }
             return Ok(match section {
@@ -134,7 +141,7 @@ impl Gateways {
             return Ok(Binding::Nowhere);
         };
         match section {
-            // A section that is one of the listeners means that one.
+            // A section that names one of the assigned listeners selects only that listener.
             Some(section) if argument.listeners.contains(&section) => {
                 Ok(Binding::Listeners(vec![section]))
             }
@@ -144,49 +151,55 @@ impl Gateways {
         }
     }
 
-    /// The option that `gateway` is meant by: one with its namespace before one without.
+    /// Returns the `--gateway` option that matches `gateway`, preferring an option with a
+    /// namespace.
     fn find(&mut self, gateway: &Gateway) -> Result<Option<GatewayArgument>, String> {
-        let is_meant = |taken: &Taken, namespace: Option<&str>| {
-            taken.argument.name == gateway.name && taken.argument.namespace.as_deref() == namespace
+        let is_match = |selected: &Selection, namespace: Option<&str>| {
+            selected.argument.name == gateway.name
+                && selected.argument.namespace.as_deref() == namespace
         };
         let position = [Some(gateway.namespace.as_str()), None]
             .into_iter()
             .find_map(|namespace| {
-                self.taken
+                self.selected
                     .iter()
-                    .position(|taken| is_meant(taken, namespace))
+                    .position(|selected| is_match(selected, namespace))
             });
-        let Some(taken) = position.and_then(|position| self.taken.get_mut(position)) else {
+        let Some(selected) = position.and_then(|position| self.selected.get_mut(position)) else {
             return Ok(None);
         };
-        let met = taken.met.get_or_insert_with(|| gateway.clone());
-        if met != gateway {
+        let matched = selected.matched.get_or_insert_with(|| gateway.clone());
+        if matched != gateway {
             return Err(format!(
-                "`--gateway {}` means Gateway {met} and Gateway {gateway}: name each with its namespace",
+                "`--gateway {}` matches both Gateway {matched} and Gateway {gateway}: name each \
+                 with its namespace",
                 gateway.name
             ));
         }
-        Ok(Some(taken.argument.clone()))
+        Ok(Some(selected.argument.clone()))
     }
 
-    /// The listener that has the name of a Gateway's section. Sections of one name in two Gateways are two.
+    /// Binds a section to the listener of the same name. Fails if another Gateway uses that
+    /// listener, because equally named sections of two Gateways are distinct.
     fn own_section(&mut self, gateway: Gateway, section: String) -> Result<Binding, String> {
-        let is_of_other = |taken: &&Taken| {
-            taken.met.as_ref() != Some(&gateway) && taken.argument.listeners.contains(&section)
+        let is_of_other = |selected: &&Selection| {
+            selected.matched.as_ref() != Some(&gateway)
+                && selected.argument.listeners.contains(&section)
         };
         let other = self
-            .taken
+            .selected
             .iter()
             .find(is_of_other)
-            .map(|taken| taken.argument.to_string());
+            .map(|selected| selected.argument.to_string());
         let owner = self
             .sections
             .entry(section.clone())
             .or_insert_with(|| gateway.clone());
         match other.or_else(|| (*owner != gateway).then(|| owner.to_string())) {
             Some(other) => Err(format!(
-                "listener {section:?} of Gateway {gateway}, and Gateway {other} has one of that name too: `--gateway {gateway}=LISTENER,...` \
-                 says which listener is meant"
+                "listener {section:?} of Gateway {gateway} is ambiguous, because Gateway \
+                 {other} has one of that name too: choose listeners with `--gateway \
+                 {gateway}=LISTENER,...`"
             )),
             None => Ok(Binding::Listeners(vec![section])),
         }

@@ -1,27 +1,30 @@
-//! Documents of Kubernetes, taken as they are.
+//! Imports unmodified Kubernetes manifests.
 //!
-//! An `HTTPRoute` of the Gateway API becomes a `Route`, a `GRPCRoute` the resource of that kind. What only means something inside Kubernetes is left out and told in a warning: each
-//! field once, with its first place. What would change where requests go is an error that names the field. All else goes on as it stands,
-//! for the node to judge: it knows the fields of the standard. Documents of other kinds that stand beside routes, a Gateway or a Deployment, are left
-//! out in the same way; other kinds of routes are errors.
+//! A Gateway API `HTTPRoute` becomes a `Route`, and a `GRPCRoute` becomes a `GRPCRoute`. Fields
+//! that only matter inside Kubernetes are dropped, with one warning per field that names its first
+//! location. A field that cannot be dropped without changing the routing is an error. All other
+//! fields are passed to the node, which validates them against the standard. Documents of other
+//! kinds, such as a Gateway or a Deployment, are skipped with a warning, but unsupported route
+//! kinds are errors.
 //!
-//! Two things of Kubernetes are known to all documents of a call: which Gateways there are ([`gateways`]), and which of the routes that match the
-//! same requests was created first ([`rivals`]).
+//! Two things are tracked across all documents of a command: the Gateways that routes refer to
+//! ([`gateways`]), and the creation order of routes that match the same requests ([`conflicts`]).
 //!
-//! Names: `name` of the namespace `default`, or of no namespace, stays `name`; any other becomes `namespace_name`. Kubernetes has no `_` in
-//! names, so no two resources get one name. A backend's name is mapped in the same way.
+//! A resource in the `default` namespace, or without a namespace, keeps its name. Any other
+//! resource is named `namespace_name`. Kubernetes names cannot contain `_`, so the names stay
+//! unique. Backend names are mapped in the same way.
 
+mod conflicts;
 mod gateways;
 mod parents;
-mod rivals;
 
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
+use self::conflicts::Rivals;
+pub(super) use self::conflicts::{Created, Rivalry};
 use self::gateways::Gateways;
-use self::rivals::Rivals;
-pub(super) use self::rivals::{Created, Rivalry};
 use super::arguments::GatewayArgument;
 use super::formats::other_gateway;
 use crate::model::Name;
@@ -31,19 +34,19 @@ type Fields = Map<String, Value>;
 /// The API group of the routes.
 const GROUP: &str = "gateway.networking.k8s.io";
 
-/// Version and kind of the documents that are taken, and the kind that they become.
-const TAKEN: [(&str, &str, &str); 3] = [
+/// The version and kind of each supported document, and the resource kind that it becomes.
+const SUPPORTED_KINDS: [(&str, &str, &str); 3] = [
     ("v1", "HTTPRoute", "Route"),
     ("v1beta1", "HTTPRoute", "Route"),
     ("v1", "GRPCRoute", "GRPCRoute"),
 ];
 
-/// Kinds of the group that say nothing of where requests go here.
-const LEFT_OUT: [&str; 3] = ["Gateway", "GatewayClass", "ReferenceGrant"];
+/// Gateway API kinds that are skipped, because they do not affect routing here.
+const SKIPPED_KINDS: [&str; 3] = ["Gateway", "GatewayClass", "ReferenceGrant"];
 
 const NAMESPACE_DEFAULT: &str = "default";
 
-/// Fields of `metadata` (ObjectMeta) beside name and namespace.
+/// The fields of `metadata` (ObjectMeta) other than the name and namespace.
 const METADATA: [&str; 13] = [
     "annotations",
     "creationTimestamp",
@@ -60,43 +63,44 @@ const METADATA: [&str; 13] = [
     "uid",
 ];
 
-/// What was met in all documents of a call.
+/// The state collected from all Kubernetes documents of a command.
 #[derive(Debug, Default)]
 pub(super) struct Kubernetes {
     ignored: Vec<Ignored>,
-    /// The port that a service is asked for by, and where it was first.
+    /// The port that each service is referenced with, and the location of its first reference.
     ports: BTreeMap<String, (Value, String)>,
     gateways: Gateways,
-    rivals: Rivals,
-    /// Routes that were left out because `--gateway` names none of their Gateways.
+    conflicts: Rivals,
+    /// The number of routes skipped because `--gateway` selects none of their Gateways.
     others_count: usize,
 }
 
-/// A field without meaning here.
+/// A field or kind that was ignored.
 #[derive(Debug)]
 struct Ignored {
-    /// Its path without the places in lists.
+    /// The field's path without list indices.
     field: String,
-    /// Its first place, and why it is left out.
+    /// The warning, with the first location and the reason.
     text: String,
     more: usize,
 }
 
-/// One document while it is read.
+/// The context for converting one document.
 struct Reading<'a> {
-    met: &'a mut Kubernetes,
-    /// `file: document 2 (HTTPRoute shop/orders)`
+    state: &'a mut Kubernetes,
+    /// The document's location, such as `file: document 2 (HTTPRoute shop/orders)`.
     place: String,
     namespace: String,
 }
 
-/// Whether a document is one of Kubernetes.
+/// Returns true if a document is a Kubernetes manifest.
 pub(super) fn is_document(fields: &Fields) -> bool {
     fields.contains_key("apiVersion")
 }
 
 impl Kubernetes {
-    /// Kind, name and spec that the document at `place` comes to; `None`: it is left out. Errors: what is wrong, with its JSON pointer.
+    /// Converts the document at `place` to a kind, name and spec. Returns `None` if the document is
+    /// skipped. An error message includes the JSON pointer of the problem.
     pub(super) fn resource(
         &mut self,
         place: &str,
@@ -107,18 +111,18 @@ impl Kubernetes {
         let version = text(&mut fields, "", "apiVersion")?.unwrap_or_default();
         let kind = text(&mut fields, "", "kind")?.ok_or("/kind is missing")?;
         let (group, number) = version.split_once('/').unwrap_or(("", &version));
-        let taken = TAKEN
+        let supported = SUPPORTED_KINDS
             .iter()
             .find(|(known, of, _)| (group, *known, *of) == (GROUP, number, kind.as_str()));
-        let Some((_, kind_there, served)) = taken else {
+        let Some((_, source_kind, served)) = supported else {
             let is_list = kind == "List" || kind.ends_with("Route");
-            if !is_list && (group != GROUP || LEFT_OUT.contains(&kind.as_str())) {
+            if !is_list && (group != GROUP || SKIPPED_KINDS.contains(&kind.as_str())) {
                 match foreign {
                     Some(message) => self.note(
                         kind.clone(),
                         format!("{place}: {kind} was skipped: {message}"),
                     ),
-                    None => self.leave_out(place, &kind),
+                    None => self.skip_kind(place, &kind),
                 }
                 return Ok(None);
             }
@@ -126,67 +130,69 @@ impl Kubernetes {
                 return Err(message);
             }
             return Err(format!(
-                "/kind: {kind} of {version}: of Kubernetes, HTTPRoute of {GROUP}/v1 and v1beta1 and GRPCRoute of {GROUP}/v1 are taken"
+                "/kind: {kind} of {version} is not supported; supported Kubernetes kinds are \
+                 HTTPRoute of {GROUP}/v1 and v1beta1, and GRPCRoute of {GROUP}/v1"
             ));
         };
         let mut metadata = object(&mut fields, "", "metadata")?.ok_or("/metadata is missing")?;
         let name = text(&mut metadata, "/metadata", "name")?.ok_or("/metadata/name is missing")?;
         let namespace = text(&mut metadata, "/metadata", "namespace")?
             .unwrap_or_else(|| NAMESPACE_DEFAULT.to_owned());
-        let who = format!("{kind} {namespace}/{name}");
+        let object_name = format!("{kind} {namespace}/{name}");
         let mut reading = Reading {
-            met: self,
-            place: format!("{place} ({who})"),
+            state: self,
+            place: format!("{place} ({object_name})"),
             namespace,
         };
         let Some((name, spec)) = reading
             .route(&name, &metadata, fields)
-            .map_err(|fault| format!("{who}: {fault}"))?
+            .map_err(|error| format!("{object_name}: {error}"))?
         else {
             self.others_count += 1;
             return Ok(None);
         };
         let created = metadata.get("creationTimestamp").and_then(Value::as_str);
         if let Some(at) = created.and_then(|text| humantime::parse_rfc3339_weak(text).ok()) {
-            self.rivals.add(kind_there, &name, at, &spec);
+            self.conflicts.add(source_kind, &name, at, &spec);
         }
         Ok(Some(((*served).to_owned(), name, spec)))
     }
 
-    /// Takes the routes of these Gateways alone. To be called before anything is read.
+    /// Imports only the routes of these Gateways. Must be called before reading.
     pub(super) fn take_gateways(&mut self, arguments: Vec<GatewayArgument>) {
         self.gateways = Gateways::of(arguments);
     }
 
-    /// The `--gateway` options of the call, each behind a space.
+    /// Formats the command's `--gateway` options, each preceded by a space.
     pub(super) fn gateway_options(&self) -> String {
         self.gateways.options()
     }
 
-    /// The Gateway whose routes serve on all listeners without anybody having said so.
+    /// Returns the Gateway whose routes are served on all listeners by default, if any.
     pub(super) fn gateway_everywhere(&self) -> Option<String> {
         self.gateways.everywhere().map(ToString::to_string)
     }
 
-    /// The Gateways of `--gateway` that no route named so far.
+    /// Returns the `--gateway` names that no route has referred to so far.
     pub(super) fn gateways_not_met(&self) -> Vec<String> {
         self.gateways.not_met().map(ToString::to_string).collect()
     }
 
-    /// How many routes were left out because they are of other Gateways.
+    /// Returns the number of routes skipped because they belong to other Gateways.
     pub(super) fn others_count(&self) -> usize {
         self.others_count
     }
 
-    /// Pairs of routes that match the same requests and have dates of creation; and whether there may be more.
+    /// Returns the pairs of timestamped routes that match the same requests, and whether the list
+    /// may be incomplete.
     pub(super) fn rivalries(&self) -> (Vec<Rivalry>, bool) {
-        (self.rivals.found().to_vec(), self.rivals.is_cut())
+        (self.conflicts.found().to_vec(), self.conflicts.is_cut())
     }
 
-    /// Notes a document of a kind that has no meaning here.
-    fn leave_out(&mut self, place: &str, kind: &str) {
+    /// Records a warning for a document of an unused kind.
+    fn skip_kind(&mut self, place: &str, kind: &str) {
         let hint = if kind == "Service" {
-            ": give its endpoints as a Service of this gateway"
+            ": define its endpoints in a raftgate Service"
         } else {
             ""
         };
@@ -195,7 +201,7 @@ impl Kubernetes {
         self.note(kind.to_owned(), text);
     }
 
-    /// Notes a thing once, with how often it was met.
+    /// Records one warning per `field`, and counts further occurrences.
     fn note(&mut self, field: String, text: String) {
         match self
             .ignored
@@ -211,7 +217,7 @@ impl Kubernetes {
         }
     }
 
-    /// What was left out, each field once.
+    /// Returns one warning for each ignored field or kind.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.ignored.iter().map(|ignored| match ignored.more {
             0 => ignored.text.clone(),
@@ -222,7 +228,7 @@ impl Kubernetes {
 }
 
 impl Reading<'_> {
-    /// Name and spec of a route; `None`: it is of another Gateway.
+    /// Returns the name and spec of a route, or `None` if it belongs to another Gateway.
     fn route(
         &mut self,
         name: &str,
@@ -230,19 +236,19 @@ impl Reading<'_> {
         mut fields: Fields,
     ) -> Result<Option<(String, Value)>, String> {
         let name =
-            resource_name(&self.namespace, name).map_err(|fault| format!("/metadata: {fault}"))?;
+            resource_name(&self.namespace, name).map_err(|error| format!("/metadata: {error}"))?;
         for field in metadata.keys() {
             let path = format!("/metadata/{field}");
             if !METADATA.contains(&field.as_str()) {
                 return Err(format!("{path}: unknown field"));
             }
             if field != "creationTimestamp" {
-                self.ignore(&path, "is not kept");
+                self.ignore(&path, "it is not stored");
             }
         }
         let mut spec = object(&mut fields, "", "spec")?.ok_or("/spec is missing")?;
         if fields.remove("status").is_some() {
-            self.ignore("/status", "is not kept");
+            self.ignore("/status", "it is not stored");
         }
         if let Some(unknown) = fields.keys().next() {
             return Err(format!("/{unknown}: unknown field"));
@@ -250,13 +256,13 @@ impl Reading<'_> {
         if spec.remove("useDefaultGateways").is_some() {
             self.ignore(
                 "/spec/useDefaultGateways",
-                "every route is one of this gateway",
+                "every route belongs to this gateway",
             );
         }
         if !self.parents(&mut spec)? {
             return Ok(None);
         }
-        // The standard's default: one rule for every path.
+        // The standard defaults to one rule that matches every path.
         let rules = spec.entry("rules").or_insert_with(|| json!([{}]));
         for (rule, path) in objects(Some(rules), "/spec/rules") {
             self.rule(rule, &path)?;
@@ -291,7 +297,8 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Manifests set `Connection` and `Upgrade` for WebSockets, as nginx needs it.
+    /// Removes `Connection` and `Upgrade` from a header modifier. Manifests often set them because
+    /// nginx needs them for WebSockets.
     fn drop_connection_headers(&mut self, modifier: &mut Fields, path: &str) {
         for (list, headers) in modifier
             .iter_mut()
@@ -311,13 +318,14 @@ impl Reading<'_> {
         }
     }
 
-    /// The name of a service; its other fields stay for the node to judge.
+    /// Maps a backend reference to a service name. Other fields are left for the node to validate.
     fn backend(&mut self, backend: &mut Fields, path: &str) -> Result<(), String> {
         for (field, served) in [("group", ""), ("kind", "Service")] {
             match text(backend, path, field)? {
                 Some(other) if other != served => {
                     return Err(format!(
-                        "{path}/{field}: {other:?}; a backend is a Service of the core group"
+                        "{path}/{field}: {other:?} is not supported; a backend must be a \
+                         Service of the core group"
                     ));
                 }
                 Some(_) => self.ignore(&format!("{path}/{field}"), "a backend is always a Service"),
@@ -333,7 +341,7 @@ impl Reading<'_> {
             );
         }
         let service =
-            resource_name(&namespace, &name).map_err(|fault| format!("{path}: {fault}"))?;
+            resource_name(&namespace, &name).map_err(|error| format!("{path}: {error}"))?;
         if let Some(port) = backend.remove("port") {
             self.port(&service, port, &format!("{path}/port"))?;
         }
@@ -341,25 +349,27 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// A service has its endpoints' ports: one that is asked for by two ports would be two services.
+    /// Checks that `service` is always referenced with the same port. Ports belong to endpoints
+    /// here, so two ports would need two services.
     fn port(&mut self, service: &str, port: Value, path: &str) -> Result<(), String> {
         let here = format!("{}: {path}", self.place);
         let (known, at) = self
-            .met
+            .state
             .ports
             .entry(service.to_owned())
             .or_insert_with(|| (port.clone(), here));
         if *known != port {
             return Err(format!(
-                "{path}: {port}, and {known} at {at}; Service {service} has one set of endpoints, so give each port a Service"
+                "{path}: port {port} conflicts with port {known} at {at}; Service {service} has \
+                 one set of endpoints, so create a Service for each port"
             ));
         }
-        self.ignore(path, "the endpoints of a Service have their ports");
+        self.ignore(path, "each endpoint of a Service has its own port");
         Ok(())
     }
 
-    fn ignore(&mut self, path: &str, why: &str) {
-        self.note(path, &format!("{path} is not used here: {why}"));
+    fn ignore(&mut self, path: &str, reason: &str) {
+        self.note(path, &format!("{path} is not used here: {reason}"));
     }
 
     fn note(&mut self, path: &str, text: &str) {
@@ -367,11 +377,11 @@ impl Reading<'_> {
             .split('/')
             .filter(|step| step.parse::<usize>().is_err());
         let field = steps.collect::<Vec<_>>().join("/");
-        self.met.note(field, format!("{}: {text}", self.place));
+        self.state.note(field, format!("{}: {text}", self.place));
     }
 }
 
-/// The name here of what Kubernetes calls `namespace`/`name`.
+/// Returns the resource name for the Kubernetes object `namespace`/`name`.
 fn resource_name(namespace: &str, name: &str) -> Result<String, String> {
     let plain = |text: &str, others: &[u8]| {
         text.bytes().all(|byte| {
@@ -391,18 +401,18 @@ fn resource_name(namespace: &str, name: &str) -> Result<String, String> {
             "name {name:?}: expected letters a-z, digits, `-` and `.` (RFC 1123 subdomain)"
         ));
     }
-    let whole = if namespace == NAMESPACE_DEFAULT {
+    let full_name = if namespace == NAMESPACE_DEFAULT {
         name.to_owned()
     } else {
         format!("{namespace}_{name}")
     };
-    match Name::new(name).and_then(|_| Name::new(&whole)) {
-        Ok(_) => Ok(whole),
-        Err(fault) => Err(format!("name {whole:?}: {fault}")),
+    match Name::new(name).and_then(|_| Name::new(&full_name)) {
+        Ok(_) => Ok(full_name),
+        Err(error) => Err(format!("name {full_name:?}: {error}")),
     }
 }
 
-/// Takes a string out.
+/// Removes and returns a string field.
 fn text(fields: &mut Fields, path: &str, field: &str) -> Result<Option<String>, String> {
     match fields.remove(field) {
         None => Ok(None),
@@ -411,7 +421,7 @@ fn text(fields: &mut Fields, path: &str, field: &str) -> Result<Option<String>, 
     }
 }
 
-/// Takes an object out.
+/// Removes and returns an object field.
 fn object(fields: &mut Fields, path: &str, field: &str) -> Result<Option<Fields>, String> {
     match fields.remove(field) {
         None => Ok(None),
@@ -420,7 +430,8 @@ fn object(fields: &mut Fields, path: &str, field: &str) -> Result<Option<Fields>
     }
 }
 
-/// The objects of a list, with their pointers. What is none is left for the node to refuse.
+/// Returns the objects in a list with their JSON pointers. Other values are left for the node to
+/// reject.
 fn objects<'v>(list: Option<&'v mut Value>, path: &str) -> Vec<(&'v mut Fields, String)> {
     let values = list
         .and_then(Value::as_array_mut)
@@ -437,7 +448,7 @@ fn drop_nulls_of(fields: &mut Fields) {
     fields.values_mut().for_each(drop_nulls);
 }
 
-/// Fields that are null count as not there, as Kubernetes has it. Parsers bound how deep a value is.
+/// Removes null fields, which Kubernetes treats as absent. The parsers limit the recursion depth.
 fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(fields) => drop_nulls_of(fields),

@@ -1,4 +1,4 @@
-//! `parentRefs` of a route: the Gateways that it belongs to, and so the listeners that it serves on.
+//! Converts a route's `parentRefs` to the listeners that serve it.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,8 @@ use super::{Fields, GROUP, Reading, objects, text};
 use crate::model::Name;
 
 impl Reading<'_> {
-    /// `parentRefs` becomes `listeners`: those of its Gateways, or all. False: its Gateways are others than those that are taken.
+    /// Replaces `parentRefs` with `listeners`, which is omitted if all listeners serve the route.
+    /// Returns false if the route belongs only to Gateways that were not selected.
     pub(super) fn parents(&mut self, spec: &mut Fields) -> Result<bool, String> {
         if spec.contains_key("listeners") {
             return Err(
@@ -30,7 +31,7 @@ impl Reading<'_> {
             .map(|name| format!("{name:?}"))
             .collect::<Vec<_>>()
             .join(", ");
-        let (mut listeners, mut of_all): (Vec<String>, bool) = (Vec::new(), false);
+        let (mut listeners, mut uses_all_listeners): (Vec<String>, bool) = (Vec::new(), false);
         for (parent, path) in objects(parents.as_mut(), "/spec/parentRefs") {
             match self.binding(parent, &path)? {
                 Binding::Listeners(names) => names.into_iter().for_each(|name| {
@@ -38,33 +39,33 @@ impl Reading<'_> {
                         listeners.push(name);
                     }
                 }),
-                Binding::All => of_all = true,
+                Binding::All => uses_all_listeners = true,
                 Binding::Nowhere => {}
             }
         }
-        if of_all {
+        if uses_all_listeners {
             return Ok(true);
         }
         if !listeners.is_empty() {
             spec.insert("listeners".to_owned(), json!(listeners));
-        } else if self.met.gateways.are_named() {
+        } else if self.state.gateways.are_named() {
             let text = format!(
-                "/spec/parentRefs: none of [{names}] is a Gateway that --gateway names; the route is left out"
+                "/spec/parentRefs: --gateway selects none of [{names}]; the route was skipped"
             );
             self.note("/spec/parentRefs", &text);
             return Ok(false);
         } else {
             self.note(
                 "/spec/parentRefs",
-                "/spec/parentRefs: there are none; the route serves on all listeners",
+                "/spec/parentRefs: there are none; the route is served on all listeners",
             );
         }
         Ok(true)
     }
 
-    /// Where the route serves because of a parent.
+    /// Returns the listeners that one parent reference attaches the route to.
     fn binding(&mut self, parent: &mut Fields, path: &str) -> Result<Binding, String> {
-        let is_named = self.met.gateways.are_named();
+        let is_named = self.state.gateways.are_named();
         let group = text(parent, path, "group")?;
         let kind = text(parent, path, "kind")?;
         if group.as_deref().is_some_and(|group| group != GROUP)
@@ -80,12 +81,13 @@ impl Reading<'_> {
                 return Ok(Binding::Nowhere);
             }
             return Err(format!(
-                "{path}: a parent of kind {kind} in group {group:?}; only a Gateway of {GROUP} can be one"
+                "{path}: a parent of kind {kind} in group {group:?} is not supported; a parent \
+                 must be a Gateway of {GROUP}"
             ));
         }
         let section = text(parent, path, "sectionName")?;
-        if let Some(Err(fault)) = section.as_deref().map(Name::new) {
-            return Err(format!("{path}/sectionName: {fault}"));
+        if let Some(Err(error)) = section.as_deref().map(Name::new) {
+            return Err(format!("{path}/sectionName: {error}"));
         }
         let mut gateway = None;
         if let Some(name) = text(parent, path, "name")? {
@@ -100,10 +102,10 @@ impl Reading<'_> {
         let binding = match (gateway, &section) {
             (Some(gateway), _) => {
                 let place = format!("{}: {path}", self.place);
-                self.met
+                self.state
                     .gateways
                     .bind(gateway, section.clone(), &place)
-                    .map_err(|fault| format!("{path}: {fault}"))?
+                    .map_err(|error| format!("{path}: {error}"))?
             }
             (None, _) if is_named => Binding::Nowhere,
             (None, Some(section)) => Binding::Listeners(vec![section.clone()]),
@@ -115,26 +117,27 @@ impl Reading<'_> {
                     "{path}/port: listeners are not chosen by port; name one by sectionName"
                 ));
             }
-            (Binding::All, _) if self.met.gateways.are_several() => {
-                let text = "there is no sectionName, and the route serves on all listeners, those of other Gateways too; --gateway \
-                            NAME=LISTENER,... says on which";
+            (Binding::All, _) if self.state.gateways.are_several() => {
+                let text = "there is no sectionName, so the route is served on all listeners, \
+                     including those of other Gateways; restrict it with --gateway \
+                     NAME=LISTENER,...";
                 self.note(path, &format!("{path}: {text}"));
             }
             (Binding::Listeners(names), Some(section))
                 if !names.contains(&section) && names.len() > 1 =>
             {
-                let why = format!(
-                    "the route serves on all listeners that --gateway names ({})",
+                let reason = format!(
+                    "the route is served on all listeners that --gateway names ({})",
                     names.join(", ")
                 );
-                self.ignore(&format!("{path}/sectionName"), &why);
+                self.ignore(&format!("{path}/sectionName"), &reason);
             }
             _ => {}
         }
         if has_port && binding != Binding::Nowhere {
             self.ignore(
                 &format!("{path}/port"),
-                "the listener that is named has its own port",
+                "the named listener has its own port",
             );
         }
         Ok(binding)

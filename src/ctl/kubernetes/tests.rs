@@ -1,4 +1,4 @@
-//! Documents of Kubernetes: what they become, what is told, and what is refused.
+//! Tests the conversion of Kubernetes documents, including warnings and errors.
 
 use clap::Parser as _;
 
@@ -12,7 +12,7 @@ fn read(text: &str) -> Result<(Vec<Value>, Vec<String>), String> {
     Ok((kept.values(), kept.files.warnings().collect()))
 }
 
-/// The spec of `rules`, with the rest of a document around it.
+/// Wraps `rules` in an HTTPRoute and returns the converted spec.
 fn spec(rules: &str) -> Result<Value, String> {
     let text = format!(
         "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: r, namespace: shop}}\nspec: {{rules: {rules}}}"
@@ -20,7 +20,7 @@ fn spec(rules: &str) -> Result<Value, String> {
     read(&text).map(|(operations, _)| operations[0]["spec"].clone())
 }
 
-/// As `kubectl get httproute -o yaml` prints one, defaults and status included.
+/// Output of `kubectl get httproute -o yaml`, including defaults and status.
 const PRINTED: &str = "\
 apiVersion: v1
 kind: List
@@ -82,13 +82,13 @@ fn a_printed_list_becomes_routes() {
         ]
     );
     for operation in &operations {
-        // What comes out is a spec that a node takes.
+        // A node must accept the converted spec.
         assert!(parse_route(&operation["spec"]).is_ok(), "{operation}");
     }
 }
 
 #[test]
-fn what_has_no_meaning_is_told_once_with_its_place() {
+fn each_ignored_field_is_reported_once_with_its_location() {
     let (_, warnings) = read(PRINTED).unwrap();
     let expected = [
         "/metadata/annotations is not used here: is not kept (and in one more place)",
@@ -125,7 +125,7 @@ fn what_has_no_meaning_is_told_once_with_its_place() {
 }
 
 #[test]
-fn a_grpc_route_stays_one() {
+fn a_grpc_route_keeps_its_kind() {
     let text = "\
 apiVersion: gateway.networking.k8s.io/v1
 kind: GRPCRoute
@@ -159,7 +159,7 @@ spec:
 }
 
 #[test]
-fn a_mirror_goes_to_a_service_as_backends_do() {
+fn mirror_backends_are_mapped_like_other_backends() {
     let mirror =
         "{type: RequestMirror, requestMirror: {backendRef: {name: s, port: 1}, percent: 5}}";
     let spec = spec(&format!(
@@ -175,7 +175,7 @@ fn a_mirror_goes_to_a_service_as_backends_do() {
 }
 
 #[test]
-fn what_would_change_where_requests_go_is_refused() {
+fn unsupported_fields_that_affect_routing_are_rejected() {
     let rules = [
         (
             "[{backendRefs: [{name: a, kind: ServiceImport}]}]",
@@ -285,11 +285,11 @@ fn what_would_change_where_requests_go_is_refused() {
 }
 
 #[test]
-fn what_stands_beside_routes_is_left_out_and_told() {
+fn other_kinds_are_skipped_with_a_warning() {
     let document = |kind: &str, name: &str| {
         format!("apiVersion: {kind}\nmetadata: {{name: {name}}}\nspec: {{}}\n---\n")
     };
-    let beside = [
+    let other_documents = [
         document("gateway.networking.k8s.io/v1\nkind: GatewayClass", "class"),
         document("gateway.networking.k8s.io/v1\nkind: Gateway", "edge"),
         document("v1\nkind: Service", "orders"),
@@ -297,8 +297,12 @@ fn what_stands_beside_routes_is_left_out_and_told() {
         document("apps/v1\nkind: Deployment", "orders"),
     ];
     let route = document("gateway.networking.k8s.io/v1\nkind: HTTPRoute", "orders");
-    let (operations, warnings) =
-        read(&[&beside.concat(), &route].map(String::as_str).concat()).unwrap();
+    let (operations, warnings) = read(
+        &[&other_documents.concat(), &route]
+            .map(String::as_str)
+            .concat(),
+    )
+    .unwrap();
     assert_eq!(
         (operations.len(), &operations[0]["name"]),
         (1, &json!("orders"))
@@ -314,19 +318,19 @@ fn what_stands_beside_routes_is_left_out_and_told() {
             "{expected} in {warnings:#?}"
         );
     }
-    // By themselves they are nothing to apply, and nothing that --prune could be meant by.
+    // Skipped documents alone count as empty input, so --prune cannot delete everything.
     let lines = warnings[..4]
         .iter()
         .map(|warning| format!("\n  {warning}"))
         .collect::<String>();
     assert_eq!(
-        read(&beside.concat()).unwrap_err(),
+        read(&other_documents.concat()).unwrap_err(),
         format!("f.yaml: no documents{lines}")
     );
 }
 
 #[test]
-fn no_two_resources_of_kubernetes_get_one_name() {
+fn kubernetes_names_map_to_unique_resource_names() {
     let cases = [
         ("default", "a.b", Some("a.b")),
         ("a", "b", Some("a_b")),
@@ -347,11 +351,12 @@ fn no_two_resources_of_kubernetes_get_one_name() {
             "{namespace}/{name}"
         );
     }
-    let fault = resource_name("shop", &"a".repeat(250)).unwrap_err();
-    assert!(fault.contains("at most 253 characters"), "{fault}");
+    let error = resource_name("shop", &"a".repeat(250)).unwrap_err();
+    assert!(error.contains("at most 253 characters"), "{error}");
 }
 
-/// What is read of routes, each with its namespace, name and parents: the listeners by name (`-` for all), and the warnings.
+/// Reads routes given as namespace, name and parents. Returns each route's name with its listeners
+/// (`-` for all), and the warnings.
 fn bound(
     gateways: &[&str],
     routes: &[(&str, &str, &str)],
@@ -371,7 +376,7 @@ fn bound(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: \
              {{parentRefs: [{parents}]}}"
         );
-        // Each in a file of its own: a call's files are read as one.
+        // Use one file per route, because state is shared across the files of a command.
         read_file(&format!("{name}.yaml"), text.as_bytes(), &mut kept)
             .map_err(|error| error.to_string())?;
     }
@@ -409,7 +414,7 @@ fn routes_of_several_gateways_need_a_listener_each() {
     ] {
         assert!(error.contains(part), "{part}\n  not in {error}");
     }
-    // In one route, and of one name in two namespaces.
+    // Two Gateways are also rejected within one route, or with one name in two namespaces.
     assert!(bound(&[], &[("a", "r", "{name: x}, {name: y}")]).is_err());
     assert!(bound(&[], &[("a", "r", "{name: x}"), ("b", "s", "{name: x}")]).is_err());
     let (listeners, _) = bound(
@@ -424,7 +429,7 @@ fn routes_of_several_gateways_need_a_listener_each() {
 }
 
 #[test]
-fn the_gateways_that_are_named_bind_their_routes() {
+fn selected_gateways_bind_their_routes_to_listeners() {
     let bind =
         |gateways: &[&str], routes: &[(&str, &str, &str)]| bound(gateways, routes).unwrap().0;
     assert_eq!(
@@ -443,7 +448,7 @@ fn the_gateways_that_are_named_bind_their_routes() {
         "{warnings:?}"
     );
 
-    // Sections of one name are two listeners.
+    // Equally named sections of two Gateways are different listeners.
     let sections = [
         ("a", "r", "{name: x, sectionName: https}"),
         ("b", "s", "{name: y, sectionName: https}"),
@@ -468,7 +473,7 @@ fn the_gateways_that_are_named_bind_their_routes() {
         );
     }
 
-    // Namespaces tell Gateways of one name apart.
+    // Namespaces distinguish Gateways with the same name.
     let namespaces = [
         ("a", "r", "{name: x}"),
         ("b", "s", "{name: x}"),
@@ -489,7 +494,7 @@ fn the_gateways_that_are_named_bind_their_routes() {
             .contains("means Gateway a/x and Gateway b/x: name each with its namespace")
     );
 
-    // Several parents, one of which is no Gateway; and all listeners.
+    // A route has several parents, including one that is not a Gateway.
     let several = [(
         "a",
         "r",

@@ -1,4 +1,4 @@
-//! What `route set` makes of a spec: only what is named changes.
+//! Edits a spec for `route set`, changing only the parts named by flags.
 
 use anyhow::bail;
 use serde_json::{Map, Value, json};
@@ -7,15 +7,16 @@ use crate::ctl::arguments::RouteArguments;
 
 type Fields = Map<String, Value>;
 
-/// The path of a new route.
+/// The default path of a new route.
 const PATH_DEFAULT: &str = "/";
 
-/// The spec of a route after the change. `stored` is the present one, `service` where requests are to go. Adds to `parts` a line for each part
-/// of a stored route: its hosts, its path and its service.
+/// Returns the new spec of a route. `stored` is the current spec, and `service` is the new backend.
+/// For an existing route, appends one line each for its hosts, path and service to `parts`.
 ///
 /// # Errors
 ///
-/// The route is new or without a rule and `service` is missing, or it has more than one rule or match.
+/// Returns an error if the route is new or has no rule and `service` is missing, or if it has more
+/// than one rule or match.
 pub(super) fn change_route(
     stored: Option<&Value>,
     arguments: &RouteArguments,
@@ -56,12 +57,12 @@ pub(super) fn change_route(
     let rule = only(&mut spec, "rules", name)?;
     let path_before = path(rule);
     let backends_before = backends(rule);
-    let of_match = only(rule, "matches", name)?;
+    let route_match = only(rule, "matches", name)?;
     if let Some(value) = &arguments.path {
-        change_path(of_match, value, name)?;
+        change_path(route_match, value, name)?;
     }
-    if of_match.is_empty() {
-        // As it was: a rule without matches.
+    if route_match.is_empty() {
+        // The rule had no matches, so remove the empty one that was just added.
         rule.remove("matches");
     }
     if let Some(service) = service {
@@ -72,7 +73,8 @@ pub(super) fn change_route(
     Ok(Value::Object(spec))
 }
 
-/// The spec of the service `name` after the change: `address` is its only endpoint, and all else stays.
+/// Returns the spec of service `name` with `address` as its only endpoint. Other fields are
+/// preserved.
 pub(super) fn change_service(
     stored: Option<&Value>,
     name: &str,
@@ -95,7 +97,7 @@ pub(super) fn change_service(
     spec
 }
 
-/// The one object of a list, which is made if the list has none.
+/// Returns the only object in `list`, inserting one if the list is empty.
 fn only<'a>(owner: &'a mut Fields, list: &str, name: &str) -> anyhow::Result<&'a mut Fields> {
     let values = owner.entry(list).or_insert_with(|| json!([]));
     let values = values.as_array_mut().filter(|values| values.len() <= 1);
@@ -107,8 +109,8 @@ fn only<'a>(owner: &'a mut Fields, list: &str, name: &str) -> anyhow::Result<&'a
     });
     fields.ok_or_else(|| {
         anyhow::anyhow!(
-            "route {name} has several {list}, and `route set` changes a route with one: change it in a file, with `raftgate get route {name} \
-             -o yaml > FILE` and `raftgate apply -f FILE`"
+            "route {name} has several {list}, but `route set` supports only one: edit it in a \
+             file with `raftgate get route {name} -o yaml > FILE` and `raftgate apply -f FILE`"
         )
     })
 }
@@ -122,10 +124,13 @@ fn path_match(value: &str) -> Value {
     json!({"type": path_type, "value": value})
 }
 
-/// An exact path stays exact.
-fn change_path(of_match: &mut Fields, value: &str, name: &str) -> anyhow::Result<()> {
+/// Sets the path of a match. An exact match remains exact.
+fn change_path(route_match: &mut Fields, value: &str, name: &str) -> anyhow::Result<()> {
     let mut path = path_match(value);
-    match of_match.get("path").and_then(|path| path["type"].as_str()) {
+    match route_match
+        .get("path")
+        .and_then(|path| path["type"].as_str())
+    {
         Some("Exact") if path["type"] == "PathPrefix" => path["type"] = json!("Exact"),
         Some("RegularExpression") => {
             bail!(
@@ -134,11 +139,12 @@ fn change_path(of_match: &mut Fields, value: &str, name: &str) -> anyhow::Result
         }
         _ => {}
     }
-    of_match.insert("path".to_owned(), path);
+    route_match.insert("path".to_owned(), path);
     Ok(())
 }
 
-/// Puts `service` in the place of all backends. The other fields of a backend stay if it is the only one or has that name.
+/// Replaces all backends with `service`. Keeps the other fields of an existing backend if it is the
+/// only one or has the same name.
 fn change_backends(rule: &mut Fields, service: &str) {
     let stored = rule
         .get("backendRefs")
@@ -149,7 +155,7 @@ fn change_backends(rule: &mut Fields, service: &str) {
         several => several.iter().find(|backend| backend["name"] == service),
     };
     let mut backend = kept.and_then(Value::as_object).cloned().unwrap_or_default();
-    // A weight only has a meaning among several backends, and with 0 the service would get no requests.
+    // Weights only matter among several backends, and a weight of 0 would block all requests.
     if stored.len() > 1 || backend.get("weight").is_some_and(|weight| weight == 0) {
         backend.remove("weight");
     }
@@ -157,12 +163,12 @@ fn change_backends(rule: &mut Fields, service: &str) {
     rule.insert("backendRefs".to_owned(), json!([backend]));
 }
 
-/// `path: /a -> /b`, or `path: /a (unchanged)`.
-fn part(what: &str, before: &str, after: &str) -> String {
+/// Formats a change as `path: /a -> /b` or `path: /a (unchanged)`.
+fn part(label: &str, before: &str, after: &str) -> String {
     if before == after {
-        format!("{what}: {after} (unchanged)")
+        format!("{label}: {after} (unchanged)")
     } else {
-        format!("{what}: {before} -> {after}")
+        format!("{label}: {before} -> {after}")
     }
 }
 
@@ -204,7 +210,7 @@ fn addresses(service: &Value) -> String {
     .unwrap_or_else(|| "none".to_owned())
 }
 
-/// The words of a list; `None`: it is empty.
+/// Joins the formatted elements of a list with commas. Returns `None` if there are none.
 fn joined(list: Option<&Value>, word: impl Fn(&Value) -> Option<String>) -> Option<String> {
     let words: Vec<String> = list?.as_array()?.iter().filter_map(word).collect();
     (!words.is_empty()).then(|| words.join(", "))
@@ -238,7 +244,7 @@ mod tests {
         )
     }
 
-    /// A route with everything that `route set` has no flag for.
+    /// Returns a route that uses fields for which `route set` has no flags.
     fn stored() -> Value {
         json!({
             "hostnames": ["shop.example.com"],
@@ -255,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_named_changes() {
+    fn only_the_named_parts_change() {
         let (spec, parts) = changed(&stored(), &arguments(None, &[]), Some("py"));
         let mut expected = stored();
         expected["rules"][0]["backendRefs"][0]["name"] = json!("py");
@@ -302,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_without_matches_and_an_exact_path_stay_what_they_are() {
+    fn a_rule_without_matches_and_an_exact_path_are_preserved() {
         for rule in [
             json!({"backendRefs": [{"name": "a"}]}),
             json!({"matches": [{"method": "GET"}], "backendRefs": [{"name": "a"}]}),
@@ -337,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn one_service_takes_the_place_of_several() {
+    fn one_service_replaces_several() {
         let mut route = stored();
         route["rules"][0]["backendRefs"] = json!([{"name": "a", "weight": 9}, {"name": "b", "weight": 0, "filters": [{"type": "x"}]}]);
         let (spec, parts) = changed(&route, &arguments(None, &[]), Some("b"));
@@ -351,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_said_by_flags_is_refused() {
+    fn changes_that_flags_cannot_express_are_rejected() {
         let rule = json!({"backendRefs": [{"name": "a"}]});
         let regular =
             json!({"matches": [{"path": {"type": "RegularExpression", "value": "/a.*"}}]});
@@ -389,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_route_is_for_every_host_and_path() {
+    fn a_new_route_matches_every_host_and_path() {
         let new = |arguments: &RouteArguments| {
             change_route(None, arguments, Some("s"), &mut Vec::new()).unwrap()
         };

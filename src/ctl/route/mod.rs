@@ -1,7 +1,7 @@
-//! `route set`: makes a route with one rule without a file, or changes the named parts of one.
+//! The `route set` command, which creates or edits a single-rule route without a file.
 //!
-//! The stored route is read, changed, and written back on condition that it is still at the revision that was read. If somebody else changed
-//! it in between, all of that is done again, so that no change is lost.
+//! The command reads the route, edits it, and writes it back on condition that its revision has not
+//! changed. After a concurrent change it starts again, so no update is lost.
 
 mod change;
 
@@ -17,10 +17,10 @@ use super::node_warning::in_flags;
 use super::print::out;
 use super::stored::find;
 
-/// How often the route is read and written before the command gives up.
+/// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
 
-/// The flags that fields come from.
+/// Maps fields in a node's errors and warnings to the flags that set them.
 const FLAGS: [(&str, &str); 5] = [
     ("/hostnames", "--host"),
     ("/path", "--path"),
@@ -29,16 +29,16 @@ const FLAGS: [(&str, &str); 5] = [
     ("gets no request", "--host, --path"),
 ];
 
-/// Where a route's requests go.
+/// The destination given with `--to`.
 enum Target<'a> {
-    /// A service that has this name.
+    /// The name of a service.
     Service(&'a str),
-    /// An endpoint of the service that is named as the route is.
+    /// The address of the only endpoint of a service named after the route.
     Endpoint(&'a str),
 }
 
 impl Target<'_> {
-    /// A service's name has no colon, an address always has one.
+    /// Parses `--to`. An address always contains a colon, and a service name never does.
     fn of(text: &str) -> anyhow::Result<Target<'_>> {
         ensure!(
             !text.contains("://"),
@@ -52,7 +52,7 @@ impl Target<'_> {
     }
 }
 
-/// Makes the route, or changes what `arguments` name of it; and the service too, if an address is given. All in one transaction.
+/// Creates or edits the route, and also its service if an address is given, in one transaction.
 pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::Result<()> {
     let target = arguments.to.as_deref().map(Target::of).transpose()?;
     let path = format!(
@@ -67,7 +67,8 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
                 let name = &arguments.name;
                 ensure!(
                     attempt < ATTEMPTS_MAX,
-                    "route {name}: others changed it {ATTEMPTS_MAX} times while this command ran; nothing was applied"
+                    "route {name} was changed concurrently on all {ATTEMPTS_MAX} attempts; \
+                     nothing was applied"
                 );
                 attempt += 1;
             }
@@ -80,7 +81,7 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
     }
 }
 
-/// A transaction, and what it does to the parts of a route.
+/// A transaction, and the lines that describe its changes.
 struct Write {
     body: Value,
     parts: Vec<String>,
@@ -123,7 +124,7 @@ impl Write {
         Ok(write)
     }
 
-    /// Puts `spec` in the place of what is `stored`, and of nothing else.
+    /// Adds a write of `spec`, on condition that the resource is still at the `stored` revision.
     fn put(&mut self, kind: &str, name: &str, stored: Option<&Value>, spec: &Value) {
         let revision = stored.map_or(json!(0), |resource| resource["revision"].clone());
         let add = |list: &mut Value, item: Value| {
@@ -152,8 +153,9 @@ mod tests {
     use super::*;
     use crate::ctl::apply::tests::{client, serve_all, whole};
 
-    /// A route that others change before each of the first `others` writes.
-    async fn contested(others: u64) -> (anyhow::Result<()>, Vec<Value>) {
+    /// Runs `route set` against a server that reports a concurrent change for the first `conflicts`
+    /// writes.
+    async fn set_with_conflicts(conflicts: u64) -> (anyhow::Result<()>, Vec<Value>) {
         let revision = Arc::new(AtomicU64::new(1));
         let written = Arc::new(Mutex::new(Vec::new()));
         let seen = Arc::clone(&revision);
@@ -170,7 +172,7 @@ let writes = Arc::clone(&writes);
                 let body = whole(body).await?;
                 writes.lock().unwrap().push(serde_json::from_slice(&body).unwrap());
                 let present = revision.fetch_add(1, Ordering::SeqCst);
-                Some(match present <= others {
+                Some(match present <= conflicts {
                     true => (StatusCode::PRECONDITION_FAILED, json!({"title": "A precondition failed"})),
                     false => (StatusCode::OK, json!({"revision": 99, "results": []})),
                 })
@@ -191,8 +193,8 @@ let writes = Arc::clone(&writes);
     }
 
     #[tokio::test]
-    async fn a_change_of_somebody_else_is_kept() {
-        let (set, writes) = contested(2).await;
+    async fn a_concurrent_change_is_preserved() {
+        let (set, writes) = set_with_conflicts(2).await;
         set.unwrap();
         assert_eq!(writes.len(), 3);
         assert_eq!(
@@ -204,7 +206,7 @@ let writes = Arc::clone(&writes);
             writes[2]["operations"],
             json!([{"op": "put", "kind": "Route", "name": "orders", "spec": {"rules": [rule]}}])
         );
-        let (set, writes) = contested(u64::MAX).await;
+        let (set, writes) = set_with_conflicts(u64::MAX).await;
         assert!(
             set.unwrap_err()
                 .to_string()

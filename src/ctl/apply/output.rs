@@ -1,4 +1,4 @@
-//! What a node answers to a write, printed.
+//! Prints a node's response to a write.
 
 use std::collections::BTreeMap;
 use std::iter;
@@ -9,18 +9,20 @@ use serde_json::Value;
 use crate::ctl::arguments::ApplyArguments;
 use crate::ctl::print::{DIM, GOOD, WARN, list, out, plain, styled, text, warning, warnings_of};
 
-/// Resources that are told one by one; of more, how many they are.
+/// The maximum number of resources to list individually. Larger changes are printed as counts.
 const LINES_MAX: usize = 20;
 
-/// Prints the answer to a write. Fails where `waited` for every member to serve it and one that responds does not.
-pub(in crate::ctl) fn print_written(answer: &Value, waited: bool) -> anyhow::Result<()> {
-    print(answer, usize::MAX, waited)
+/// Prints the response to a write.
+///
+/// If the write `waited` for all members, fails if a reachable member does not serve it yet.
+pub(in crate::ctl) fn print_written(response: &Value, waited: bool) -> anyhow::Result<()> {
+    print(response, usize::MAX, waited)
 }
 
-/// Prints the answer to what `apply` sent: of many resources their counts, unless all of them are asked for.
-pub(super) fn print_applied(answer: &Value, arguments: &ApplyArguments) -> anyhow::Result<()> {
+/// Prints the response to `apply`. Large changes are summarised unless `--verbose` is set.
+pub(super) fn print_applied(response: &Value, arguments: &ApplyArguments) -> anyhow::Result<()> {
     print(
-        answer,
+        response,
         if arguments.verbose {
             usize::MAX
         } else {
@@ -30,29 +32,32 @@ pub(super) fn print_applied(answer: &Value, arguments: &ApplyArguments) -> anyho
     )
 }
 
-fn print(answer: &Value, lines_max: usize, waited: bool) -> anyhow::Result<()> {
-    warnings_of(answer).iter().for_each(|text| warning(text));
-    lines(answer, lines_max).iter().for_each(out);
+fn print(response: &Value, lines_max: usize, waited: bool) -> anyhow::Result<()> {
+    warnings_of(response).iter().for_each(|text| warning(text));
+    lines(response, lines_max).iter().for_each(out);
     if waited {
-        check_live(answer, &format!("revision {}", plain(answer, "revision")))
+        check_live(
+            response,
+            &format!("revision {}", plain(response, "revision")),
+        )
     } else {
         Ok(())
     }
 }
 
-fn lines(answer: &Value, lines_max: usize) -> Vec<String> {
-    if answer.get("dryRun").and_then(Value::as_bool) == Some(true) {
-        return changes(answer, lines_max);
+fn lines(response: &Value, lines_max: usize) -> Vec<String> {
+    if response.get("dryRun").and_then(Value::as_bool) == Some(true) {
+        return changes(response, lines_max);
     }
-    let revision = plain(answer, "revision");
-    let changed = answer
+    let revision = plain(response, "revision");
+    let changed = response
         .get("changed")
         .and_then(Value::as_bool)
         .unwrap_or(true);
     let word = |result| word(result, changed.then_some(revision.as_str()));
-    let results = list(answer, "results");
-    // Resources of a configuration that are as they were have no results.
-    let unchanged = answer
+    let results = list(response, "results");
+    // Unchanged resources of a full configuration are only counted, not listed in `results`.
+    let unchanged = response
         .get("unchanged")
         .and_then(Value::as_u64)
         .and_then(|count| usize::try_from(count).ok())
@@ -77,19 +82,19 @@ fn lines(answer: &Value, lines_max: usize) -> Vec<String> {
                 coloured(word(result))
             )
         };
-        let rest = (unchanged > 0 && answer.get("operations").is_none())
+        let rest = (unchanged > 0 && response.get("operations").is_none())
             .then(|| format!("{unchanged} resources unchanged"));
         results.iter().map(line).chain(rest).collect()
     };
-    // Of a large change, which has no results.
-    if let Some(operations) = answer.get("operations") {
+    // A large change reports operation counts instead of `results`.
+    if let Some(operations) = response.get("operations") {
         let rest = if unchanged > 0 {
             format!(", {unchanged} unchanged")
         } else {
             String::new()
         };
         lines.push(format!(
-            "{} resources put, {} deleted{rest}",
+            "{} resources written, {} deleted{rest}",
             plain(operations, "put"),
             plain(operations, "delete")
         ));
@@ -98,8 +103,10 @@ fn lines(answer: &Value, lines_max: usize) -> Vec<String> {
         "revision {revision}{}",
         if changed { "" } else { " (nothing changed)" }
     ));
-    // With `members` the request waited for all of them, and what they said is told apart.
-    if answer.get("live").and_then(Value::as_bool) == Some(false) && answer.get("members").is_none()
+    // If `members` is present, the request waited for all members, and `check_live` reports on
+    // them.
+    if response.get("live").and_then(Value::as_bool) == Some(false)
+        && response.get("members").is_none()
     {
         lines.push(styled(
             WARN,
@@ -109,20 +116,21 @@ fn lines(answer: &Value, lines_max: usize) -> Vec<String> {
     lines
 }
 
-/// What became of a resource by a write that made the revision `made`, if it made one.
-fn word<'a>(result: &'a Value, made: Option<&str>) -> &'a str {
+/// Returns the word that describes how a write affected a resource. `new_revision` is the revision
+/// that the write created, if any.
+fn word<'a>(result: &'a Value, new_revision: Option<&str>) -> &'a str {
     match result.get("change").and_then(Value::as_str) {
         Some("updated") => "changed",
         Some(change) => change,
-        // From a node of an earlier version, which does not tell a delete from an update.
+        // Older nodes omit `change`, so a delete cannot be distinguished from an update.
         None if result.get("created").and_then(Value::as_bool) == Some(true) => "created",
-        None if made == Some(plain(result, "revision").as_str()) => "changed",
+        None if new_revision == Some(plain(result, "revision").as_str()) => "changed",
         None => "unchanged",
     }
 }
 
-fn changes(answer: &Value, lines_max: usize) -> Vec<String> {
-    let changes = list(answer, "changes");
+fn changes(response: &Value, lines_max: usize) -> Vec<String> {
+    let changes = list(response, "changes");
     let mut lines: Vec<String> = if changes.len() > lines_max {
         let words = changes.iter().map(|change| text(change, "change"));
         vec![format!(
@@ -141,7 +149,7 @@ fn changes(answer: &Value, lines_max: usize) -> Vec<String> {
         };
         changes.iter().map(line).collect()
     };
-    match answer.get("changesOmitted").and_then(Value::as_u64) {
+    match response.get("changesOmitted").and_then(Value::as_u64) {
         Some(more) if more > 0 => lines.push(format!("and {more} more would change")),
         _ if lines.is_empty() => lines.push("nothing would change".to_owned()),
         _ => {}
@@ -149,7 +157,7 @@ fn changes(answer: &Value, lines_max: usize) -> Vec<String> {
     lines
 }
 
-/// `3 changed, 12 created`
+/// Counts each word and formats the totals, such as `3 changed, 12 created`.
 fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
     let mut counts = BTreeMap::new();
     words.for_each(|word| *counts.entry(word).or_insert(0) += 1);
@@ -160,9 +168,10 @@ fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
         .join(", ")
 }
 
-/// Prints which members serve a write that waited for them; an error if one that responds does not. `what` names the write.
-pub(in crate::ctl) fn check_live(answer: &Value, what: &str) -> anyhow::Result<()> {
-    let members = list(answer, "members");
+/// Prints how many members serve a write, and fails if a reachable member does not serve it yet.
+/// `subject` names the write in the error.
+pub(in crate::ctl) fn check_live(response: &Value, subject: &str) -> anyhow::Result<()> {
+    let members = list(response, "members");
     let behind: Vec<String> = members
         .iter()
         .filter(|member| member.get("live").and_then(Value::as_bool) != Some(true))
@@ -175,7 +184,7 @@ pub(in crate::ctl) fn check_live(answer: &Value, what: &str) -> anyhow::Result<(
             )
         })
         .collect();
-    if answer.get("live").and_then(Value::as_bool) == Some(true) {
+    if response.get("live").and_then(Value::as_bool) == Some(true) {
         out(format!(
             "live on {} of {} members",
             members.len(),
@@ -188,9 +197,11 @@ pub(in crate::ctl) fn check_live(answer: &Value, what: &str) -> anyhow::Result<(
         .filter(|member| text(member, "reason").starts_with("no response"))
         .count();
     if down > 0 && down == behind.len() {
-        behind
-            .iter()
-            .for_each(|member| warning(&format!("{member}; it gets the change when it is back")));
+        behind.iter().for_each(|member| {
+            warning(&format!(
+                "{member}; it will receive the change when it recovers"
+            ))
+        });
         out(format!(
             "live on {} of {} members",
             members.len() - down,
@@ -199,7 +210,7 @@ pub(in crate::ctl) fn check_live(answer: &Value, what: &str) -> anyhow::Result<(
         return Ok(());
     }
     bail!(
-        "{what} was made, but not every member serves it yet\n  {}",
+        "{subject} was committed, but not every member serves it yet\n  {}",
         behind.join("\n  ")
     )
 }
@@ -211,11 +222,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_of_any_size_are_told() {
+    fn responses_of_any_size_are_printed() {
         let result = |name, revision, created| json!({"kind": "Route", "name": name, "revision": revision, "created": created});
         let changed = |name, change| json!({"kind": "Route", "name": name, "revision": 7, "created": false, "change": change});
         let change = json!({"kind": "Route", "name": "a", "change": "created"});
-        for (answer, expected) in [
+        for (response, expected) in [
             (
                 json!({"revision": 7, "results": [result("a", 7, true), result("b", 7, false), result("c", 3, false)]}),
                 "Route a created\nRoute b changed\nRoute c unchanged\nrevision 7",
@@ -262,7 +273,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                anstream::adapter::strip_str(&lines(&answer, LINES_MAX).join("\n")).to_string(),
+                anstream::adapter::strip_str(&lines(&response, LINES_MAX).join("\n")).to_string(),
                 expected
             );
         }
@@ -271,21 +282,21 @@ mod tests {
     #[test]
     fn many_resources_are_counted() {
         let result = |number| json!({"kind": "Route", "name": format!("r{number}"), "revision": 7 - number % 3, "created": number == 3});
-        let answer = |count: usize| json!({"revision": 7, "results": (0..count).map(result).collect::<Vec<_>>()});
-        assert_eq!(lines(&answer(LINES_MAX), LINES_MAX).len(), LINES_MAX + 1);
+        let response = |count: usize| json!({"revision": 7, "results": (0..count).map(result).collect::<Vec<_>>()});
+        assert_eq!(lines(&response(LINES_MAX), LINES_MAX).len(), LINES_MAX + 1);
         let summary = "21 resources: 6 changed, 1 created, 14 unchanged";
         assert_eq!(
-            lines(&answer(LINES_MAX + 1), LINES_MAX),
+            lines(&response(LINES_MAX + 1), LINES_MAX),
             [summary, "revision 7"]
         );
         assert_eq!(
-            lines(&answer(LINES_MAX + 1), usize::MAX).len(),
+            lines(&response(LINES_MAX + 1), usize::MAX).len(),
             LINES_MAX + 2
         );
-        let mut of_more = answer(LINES_MAX + 1);
-        of_more["unchanged"] = json!(2_000);
+        let mut with_unchanged = response(LINES_MAX + 1);
+        with_unchanged["unchanged"] = json!(2_000);
         assert_eq!(
-            lines(&of_more, LINES_MAX)[0],
+            lines(&with_unchanged, LINES_MAX)[0],
             "2021 resources: 6 changed, 1 created, 2014 unchanged"
         );
         let change = |number| json!({"kind": "Route", "name": "r", "change": if number == 0 { "deleted" } else { "created" }});
@@ -297,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_behind_fails_the_wait_and_only_that() {
+    fn a_lagging_member_is_an_error_only_with_wait() {
         let behind = json!({"revision": 7, "live": false, "results": [], "members": [
             {"id": 1, "revision": 7, "live": true, "reason": null},
             {"id": 3, "revision": 5, "live": false, "reason": "no answer for 1 s"}]});

@@ -1,10 +1,12 @@
-//! Files of resources: YAML or JSON documents of `{kind, name, spec}`, or of [Kubernetes](super::kubernetes).
+//! Reads resource files: YAML or JSON documents of `{kind, name, spec}`, or
+//! [Kubernetes](super::kubernetes) manifests.
 //!
-//! Only the outer form is checked here; content is the node's to judge. What the node finds wrong it names by the resource's place in the
-//! request, and [`Files::locate`] turns that back into a file and a place in it.
+//! This module checks only the outer structure, and the node validates the specs. The node reports
+//! errors by a resource's position in the request, which [`Files::locate`] maps back to a file and
+//! a location in it.
 //!
-//! Resources are given away one by one. What is kept of them is in [`Files`]: where they stood, in a few bytes for each row of them that
-//! stand one after the other.
+//! Resources are passed on one at a time. [`Files`] keeps only their locations, using a few bytes
+//! for each run of consecutive resources.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -20,56 +22,58 @@ use super::kubernetes::{self, Kubernetes};
 use super::node_warning::NodeWarning;
 use crate::documents::{Form, Limits, ReadError, ResourceLocation, Sink, read_json, read_yaml};
 
-/// Keys that a node adds to what it shows, and that may come back.
-const ADDED: [&str; 3] = ["createdRevision", "revision", "updatedAt"];
+/// Fields that a node adds to its output. They are ignored on input, so that output can be
+/// reapplied.
+const SERVER_FIELDS: [&str; 3] = ["createdRevision", "revision", "updatedAt"];
 
-/// What is held of a file at one time. A node takes a resource of 1 MiB in its canonical form; the rest is for how it may be written.
+/// Limits on how much of a file is buffered. A node accepts a resource of 1 MiB in canonical form,
+/// and the margin allows for more verbose formatting.
 const LIMITS: Limits = Limits {
     resource_bytes_max: 8 * 1024 * 1024,
     values_max: 1_000_000,
     document_bytes_max: 16 * 1024 * 1024,
 };
 
-/// Why files cannot be sent.
+/// An error from reading resource files.
 #[derive(Debug, Error)]
 pub(super) enum DocumentError {
     /// A file cannot be read.
     #[error("{name}: {source}")]
     Read {
-        /// The file.
+        /// The file name.
         name: String,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A document has not the form of one.
+    /// A document is malformed.
     #[error("{name}: {place}: {message}")]
     Form {
-        /// The file.
+        /// The file name.
         name: String,
-        /// The document, counted from 1, and the place in its list.
+        /// The document number, counted from 1, and the index in its list.
         place: String,
-        /// What is wrong.
+        /// The description of the problem.
         message: String,
     },
-    /// Nothing to send.
+    /// The input contains no resources.
     #[error("{name}: no documents{}", left_out.iter().map(|text| format!("\n  {text}")).collect::<String>())]
     Empty {
-        /// The file.
+        /// The file name.
         name: String,
-        /// What was left out.
+        /// Warnings about the documents that were skipped.
         left_out: Vec<String>,
     },
-    /// Whoever the resources were for wants no more of them; or whoever read them is gone.
-    #[error("the files were not read to their end")]
+    /// The receiver of the resources or the reader thread stopped early.
+    #[error("the files were not read completely")]
     GivenUp,
 }
 
-/// A resource to be made so.
+/// A resource to create or update.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Item {
     kind: String,
     name: String,
-    /// JSON.
+    /// The spec as JSON text.
     spec: String,
 }
 
@@ -82,18 +86,19 @@ impl Item {
         }
     }
 
-    /// As `{kind, name, spec}`. Its spec is taken out, so that only what locates it stays.
+    /// Returns the item as `{kind, name, spec}`. Moves the spec out, and keeps the kind and name
+    /// for error messages.
     pub(super) fn take_value(&mut self) -> Value {
         let spec: Value = serde_json::from_str(&std::mem::take(&mut self.spec)).unwrap_or_default();
         json!({"kind": self.kind, "name": self.name, "spec": spec})
     }
 
-    /// Bytes that count against a transaction's.
+    /// Returns the size that counts towards a transaction's byte limit.
     pub(super) fn byte_count(&self) -> usize {
         self.name.len() + self.spec.len()
     }
 
-    /// Writes it as a JSON object that begins with the fields `before`.
+    /// Appends the item to `text` as a JSON object that starts with the fields in `before`.
     pub(super) fn write(&self, before: &str, text: &mut String) {
         let kind = json!(self.kind);
         let name = json!(self.name);
@@ -104,28 +109,28 @@ impl Item {
     }
 }
 
-/// The files of one call, as far as they were read.
+/// The state of the files that a command has read so far.
 #[derive(Debug, Default)]
 pub(super) struct Files {
     names: Vec<String>,
-    rows: Vec<Row>,
-    /// Resources that were read.
+    runs: Vec<Run>,
+    /// The number of resources read.
     count: usize,
-    /// Lists without items, as `kubectl` prints if there are no routes.
+    /// The number of empty lists, which `kubectl` prints if there are no routes.
     empty_lists: usize,
     kubernetes: Kubernetes,
 }
 
-/// Resources that stand one after the other: elements of one list, or documents of one file.
+/// A run of consecutive resources: elements of one list, or documents of one file.
 #[derive(Debug)]
-struct Row {
-    /// Which resource of all is the first.
+struct Run {
+    /// The index of the run's first resource among all resources.
     first: usize,
     file: usize,
     place: ResourceLocation,
 }
 
-impl Row {
+impl Run {
     fn place_of(&self, index: usize) -> ResourceLocation {
         let ResourceLocation { document, item } = self.place;
         let after = index - self.first;
@@ -142,8 +147,8 @@ impl Row {
     }
 }
 
-/// A place in the words of people, who count documents from 1.
-fn words(place: ResourceLocation) -> String {
+/// Formats a location for users, counting documents from 1.
+fn format_location(place: ResourceLocation) -> String {
     let document = format!("document {}", place.document + 1);
     place.item.map_or(document.clone(), |item| {
         format!("{document}, /items/{item}")
@@ -151,15 +156,16 @@ fn words(place: ResourceLocation) -> String {
 }
 
 impl Files {
-    /// Makes the resource at `place` of the last file one of those that were read. `None`: it is one of Kubernetes that has no meaning here.
+    /// Records the resource at `place` in the current file and converts it to an item. Returns
+    /// `None` for a Kubernetes document that is skipped.
     fn take(&mut self, place: ResourceLocation, value: Value) -> Result<Option<Item>, String> {
         let item = match value {
             Value::Object(fields) if kubernetes::is_document(&fields) => {
                 let name = self.names.last().map_or("", String::as_str);
-                let taken = self
+                let converted = self
                     .kubernetes
-                    .resource(&format!("{name}: {}", words(place)), fields)?;
-                let Some((kind, name, spec)) = taken else {
+                    .resource(&format!("{name}: {}", format_location(place)), fields)?;
+                let Some((kind, name, spec)) = converted else {
                     return Ok(None);
                 };
                 Item::of(kind, name, &spec)
@@ -168,11 +174,11 @@ impl Files {
         };
         let file = self.names.len().saturating_sub(1);
         let follows = self
-            .rows
+            .runs
             .last()
-            .is_some_and(|row| row.file == file && row.place_of(self.count) == place);
+            .is_some_and(|run| run.file == file && run.place_of(self.count) == place);
         if !follows {
-            self.rows.push(Row {
+            self.runs.push(Run {
                 first: self.count,
                 file,
                 place,
@@ -182,28 +188,29 @@ impl Files {
         Ok(Some(item))
     }
 
-    /// Takes only routes of Kubernetes that belong to these Gateways. To be called before anything is read.
+    /// Imports only the Kubernetes routes of these Gateways. Must be called before reading.
     pub(super) fn take_gateways(&mut self, gateways: Vec<GatewayArgument>) {
         self.kubernetes.take_gateways(gateways);
     }
 
-    /// What is known of the documents of Kubernetes.
+    /// Returns the state collected from Kubernetes documents.
     pub(super) fn kubernetes(&self) -> &Kubernetes {
         &self.kubernetes
     }
 
-    /// How much was read that is no reason to call a file empty: resources, empty lists, and routes of other Gateways than those that are taken.
+    /// Counts everything that makes a file non-empty: resources, empty lists, and routes of
+    /// Gateways that were not selected.
     fn read_count(&self) -> usize {
         self.count + self.empty_lists + self.kubernetes.others_count()
     }
 
-    /// What of the files' content is left out.
+    /// Returns warnings about skipped documents and fields.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.kubernetes.warnings()
     }
 
-    /// Says a place of the request (`/operations/3/spec/rules/0`, `/items/3/name`) in the words of the files. `items` are those that are
-    /// still held.
+    /// Converts a pointer into the request (`/operations/3/spec/rules/0`, `/items/3/name`) to a
+    /// file location. Includes the kind and name if the resource is still in `items`.
     pub(super) fn locate(&self, pointer: &str, items: &[Item]) -> String {
         let found = ["/operations/", "/items/"].iter().find_map(|list| {
             let rest = pointer.strip_prefix(list)?;
@@ -212,17 +219,17 @@ impl Files {
                 .parse::<usize>()
                 .ok()
                 .filter(|index| *index < self.count)?;
-            let row = self.rows.get(
-                self.rows
-                    .partition_point(|row| row.first <= index)
+            let run = self.runs.get(
+                self.runs
+                    .partition_point(|run| run.first <= index)
                     .checked_sub(1)?,
             )?;
-            Some((index, self.names.get(row.file)?, row.place_of(index), rest))
+            Some((index, self.names.get(run.file)?, run.place_of(index), rest))
         });
         let Some((index, file, place, rest)) = found else {
             return pointer.to_owned();
         };
-        let who = items.get(index).map_or_else(String::new, |item| {
+        let resource = items.get(index).map_or_else(String::new, |item| {
             format!(" ({} {})", item.kind, item.name)
         });
         let rest = if rest.is_empty() {
@@ -230,10 +237,11 @@ impl Files {
         } else {
             format!(": /{rest}")
         };
-        format!("{file}: {}{who}{rest}", words(place))
+        format!("{file}: {}{resource}{rest}", format_location(place))
     }
 
-    /// Begins a node's warning with the file and document that it is about. One without a pointer is found by its resource, among `items`.
+    /// Prefixes a node's warning with the file and document that it refers to. A warning without a
+    /// pointer is located by looking up its resource in `items`.
     pub(super) fn locate_warning(&self, text: &str, items: &[Item]) -> String {
         let Some(NodeWarning {
             resource,
@@ -261,20 +269,23 @@ impl Files {
     }
 }
 
-/// Where the resources of files go.
+/// A receiver for the resources read from files.
 pub(super) trait Taker {
-    /// Works on what is known of the files.
+    /// Calls `work` with the shared [`Files`] state.
     fn with_files<T>(&mut self, work: impl FnOnce(&mut Files) -> T) -> T;
 
-    /// Takes the next resource; false to have no more.
+    /// Receives the next resource. Returns false to stop reading.
     fn take(&mut self, item: Item) -> bool;
 }
 
-/// Reads files and directories one after the other; `-` is the standard input.
-pub(super) fn read_files(paths: &[PathBuf], taker: &mut impl Taker) -> Result<(), DocumentError> {
+/// Reads files and directories in order. The path `-` means standard input.
+pub(super) fn read_files(
+    paths: &[PathBuf],
+    receiver: &mut impl Taker,
+) -> Result<(), DocumentError> {
     for path in paths {
         if path == Path::new("-") {
-            read_file("standard input", io::stdin().lock(), taker)?;
+            read_file("standard input", io::stdin().lock(), receiver)?;
             continue;
         }
         let unreadable = |path: &Path, source| DocumentError::Read {
@@ -287,36 +298,36 @@ pub(super) fn read_files(paths: &[PathBuf], taker: &mut impl Taker) -> Result<()
         } else {
             vec![path.clone()]
         };
-        let before = taker.with_files(|files| files.read_count());
+        let before = receiver.with_files(|files| files.read_count());
         for file in files {
             let text = File::open(&file).map_err(|source| unreadable(&file, source))?;
-            match read_file(&file.display().to_string(), text, taker) {
-                // A directory of manifests has files without routes.
+            match read_file(&file.display().to_string(), text, receiver) {
+                // A directory of manifests may contain files without routes.
                 Err(DocumentError::Empty { .. }) if is_directory => {}
                 read => read?,
             }
         }
-        if taker.with_files(|files| files.read_count()) == before {
-            return Err(empty(path.display().to_string(), taker));
+        if receiver.with_files(|files| files.read_count()) == before {
+            return Err(empty(path.display().to_string(), receiver));
         }
     }
-    // Each file had routes, and all are of other Gateways.
+    // The input is also empty if all of its routes belong to other Gateways.
     let is_empty = !paths.is_empty()
-        && taker.with_files(|files| files.count == 0 && files.kubernetes.others_count() > 0);
+        && receiver.with_files(|files| files.count == 0 && files.kubernetes.others_count() > 0);
     if is_empty {
         Err(empty(
             paths.iter().map(|path| path.display()).join(", "),
-            taker,
+            receiver,
         ))
     } else {
         Ok(())
     }
 }
 
-fn empty(name: String, taker: &mut impl Taker) -> DocumentError {
+fn empty(name: String, receiver: &mut impl Taker) -> DocumentError {
     DocumentError::Empty {
         name,
-        left_out: taker.with_files(|files| files.warnings().collect()),
+        left_out: receiver.with_files(|files| files.warnings().collect()),
     }
 }
 
@@ -324,9 +335,9 @@ fn empty(name: String, taker: &mut impl Taker) -> DocumentError {
 pub(super) fn read_file(
     name: &str,
     text: impl Read,
-    taker: &mut impl Taker,
+    receiver: &mut impl Taker,
 ) -> Result<(), DocumentError> {
-    let before = taker.with_files(|files| {
+    let before = receiver.with_files(|files| {
         files.names.push(name.to_owned());
         files.read_count()
     });
@@ -336,7 +347,7 @@ pub(super) fn read_file(
         Err(source) => return Err(DocumentError::Read { name, source }),
     };
     let mut sink = Resources {
-        taker,
+        taker: receiver,
         last_document: None,
     };
     let read = if is_json {
@@ -345,14 +356,16 @@ pub(super) fn read_file(
         read_yaml(text, &mut sink, &LIMITS)
     };
     match read {
-        Ok(_) if taker.with_files(|files| files.read_count()) == before => Err(empty(name, taker)),
+        Ok(_) if receiver.with_files(|files| files.read_count()) == before => {
+            Err(empty(name, receiver))
+        }
         Ok(_) => Ok(()),
         Err(ReadError::Io(source)) => Err(DocumentError::Read { name, source }),
         Err(
             ReadError::Syntax { document, message } | ReadError::TooLarge { document, message },
         ) => Err(DocumentError::Form {
             name,
-            place: words(ResourceLocation {
+            place: format_location(ResourceLocation {
                 document,
                 item: None,
             }),
@@ -360,21 +373,21 @@ pub(super) fn read_file(
         }),
         Err(ReadError::Sink(Stop::Form(place, message))) => Err(DocumentError::Form {
             name,
-            place: words(place),
+            place: format_location(place),
             message,
         }),
         Err(ReadError::Sink(Stop::GivenUp)) => Err(DocumentError::GivenUp),
     }
 }
 
-/// Makes [`Item`]s of what a file holds.
+/// A sink that converts a file's resources to [`Item`]s.
 struct Resources<'a, T> {
     taker: &'a mut T,
-    /// The document of the last resource.
+    /// The index of the document that contained the last resource.
     last_document: Option<usize>,
 }
 
-/// Why a file is read no further.
+/// The reason for stopping before the end of a file.
 enum Stop {
     Form(ResourceLocation, String),
     GivenUp,
@@ -389,18 +402,19 @@ impl<T: Taker> Sink for Resources<'_, T> {
             return self.envelope(place.document, Form::Items, Map::new());
         }
         self.last_document = Some(place.document);
-        let taken = self
+        let converted = self
             .taker
             .with_files(|files| files.take(place, value))
             .map_err(|message| Stop::Form(place, message))?;
-        if taken.is_none_or(|item| self.taker.take(item)) {
+        if converted.is_none_or(|item| self.taker.take(item)) {
             Ok(())
         } else {
             Err(Stop::GivenUp)
         }
     }
 
-    /// A list as a node shows a configuration, or a `List` of Kubernetes, whose metadata is that of the answer it came in.
+    /// Checks the fields next to `items`. Only a Kubernetes `List` may have any, and its metadata
+    /// is ignored because it describes the API response.
     fn envelope(
         &mut self,
         document: usize,
@@ -419,7 +433,7 @@ impl<T: Taker> Sink for Resources<'_, T> {
                     document,
                     item: None,
                 },
-                format!("unknown field `{field}` beside `items`"),
+                format!("unknown field `{field}` next to `items`"),
             )),
             None => Ok(()),
         }
@@ -450,13 +464,16 @@ fn resource_of(resource: Value) -> Result<Item, String> {
     let spec = fields
         .remove("spec")
         .ok_or_else(|| format!("{kind} {name}: `spec` is missing"))?;
-    match fields.keys().find(|key| !ADDED.contains(&key.as_str())) {
+    match fields
+        .keys()
+        .find(|key| !SERVER_FIELDS.contains(&key.as_str()))
+    {
         Some(unknown) => Err(format!("{kind} {name}: unknown field `{unknown}`")),
         None => Ok(Item::of(kind, name, &spec)),
     }
 }
 
-/// Keeps everything.
+/// A receiver that collects all resources, for tests.
 #[cfg(test)]
 #[derive(Debug, Default)]
 pub(super) struct Kept {
@@ -478,13 +495,13 @@ impl Taker for Kept {
 
 #[cfg(test)]
 impl Kept {
-    /// What one text holds.
+    /// Reads all resources from `text`.
     pub(super) fn of_text(name: &str, text: &str) -> Result<Kept, DocumentError> {
         let mut kept = Kept::default();
         read_file(name, text.as_bytes(), &mut kept).map(|()| kept)
     }
 
-    /// The resources as values.
+    /// Returns the resources as JSON values.
     pub(super) fn values(&self) -> Vec<Value> {
         let mut values = Vec::new();
         for item in &self.items {
@@ -497,153 +514,4 @@ impl Kept {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn read(text: &str) -> Result<Kept, DocumentError> {
-        Kept::of_text("f.yaml", text)
-    }
-
-    #[test]
-    fn all_forms_give_the_same_resource() {
-        let forms = [
-            "kind: Route\nname: a\nspec: {rules: []}\n",
-            "---\nkind: Route\nname: a\nspec:\n  rules: []\n---\n",
-            "{\"kind\": \"Route\",\n\t\"name\": \"a\", \"spec\": {\"rules\": []}}",
-            "\u{feff}\n{\"kind\": \"Route\",\n\t\"name\": \"a\", \"spec\": {\"rules\": []}}",
-            "[{\"kind\": \"Route\", \"name\": \"a\", \"spec\": {\"rules\": []}}]",
-            "items:\n- {kind: Route, name: a, revision: 3, createdRevision: 1, updatedAt: x, spec: {rules: []}}\n",
-        ];
-        for form in forms {
-            assert_eq!(
-                read(form).unwrap().values(),
-                [json!({"kind": "Route", "name": "a", "spec": {"rules": []}})],
-                "{form}"
-            );
-        }
-        let mut text = String::new();
-        read("kind: \"\\\"\"\nname: é\nspec: null").unwrap().items[0]
-            .write("\"op\":\"put\",", &mut text);
-        assert_eq!(text, r#"{"op":"put","kind":"\"","name":"é","spec":null}"#);
-    }
-
-    #[test]
-    fn a_bad_document_is_named_by_file_and_place() {
-        let good = "kind: Route\nname: a\nspec: {}\n---\n";
-        let script = [
-            ("kind: Route\nspec: {}", "document 2: `name` is missing"),
-            (
-                "kind: Route\nname: b",
-                "document 2: Route b: `spec` is missing",
-            ),
-            (
-                "kind: Route\nname: 3\nspec: {}",
-                "document 2: `name`: expected a string",
-            ),
-            (
-                "kind: Route\nname: b\nspecs: {}\nspec: {}",
-                "document 2: Route b: unknown field `specs`",
-            ),
-            ("just text", "document 2: expected an object"),
-            (
-                "kind: Route\nkind: Service\nname: b\nspec: {}",
-                "document 2: duplicate key \"kind\" in an object",
-            ),
-            (
-                "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute",
-                "document 2: /metadata is missing",
-            ),
-            ("kind: [", "document 2: did not find expected node content"),
-            (
-                "items:\n- {kind: Route, name: b, spec: {}}\n- {kind: Route}",
-                "document 2, /items/1: `name` is missing",
-            ),
-            (
-                "items: []\ncontinue: x",
-                "document 2: unknown field `continue` beside `items`",
-            ),
-            (
-                "items: []\nkind: RouteList",
-                "document 2: unknown field `kind` beside `items`",
-            ),
-            ("items: {}", "document 2: `kind` is missing"),
-        ];
-        for (text, expected) in script {
-            let message = read(&format!("{good}{text}")).unwrap_err().to_string();
-            assert!(
-                message.starts_with(&format!("f.yaml: {expected}")),
-                "{text}\n  gave {message}"
-            );
-        }
-        let message = read("{\"kind\": \"Route\", \"kind\": \"Route\"}")
-            .unwrap_err()
-            .to_string();
-        assert!(
-            message
-                .starts_with("f.yaml: document 1: duplicate key \"kind\" in an object at line 1"),
-            "{message}"
-        );
-        assert_eq!(
-            read("# nothing\n").unwrap_err().to_string(),
-            "f.yaml: no documents"
-        );
-        let missing = read_files(&["/no/such/file".into()], &mut Kept::default())
-            .unwrap_err()
-            .to_string();
-        assert!(missing.starts_with("/no/such/file: "), "{missing}");
-    }
-
-    #[test]
-    fn places_of_the_request_become_places_of_the_files() {
-        let mut kept = Kept::default();
-        let resource = |name| format!("{{kind: Route, name: {name}, spec: {{}}}}");
-        let a = resource("a");
-        let b = resource("b");
-        for (name, text) in [
-            (
-                "f.yaml",
-                format!("---\n{a}\n---\n---\n{b}\n---\nitems:\n- {a}\n- {b}\n---\n{a}"),
-            ),
-            (
-                "g.json",
-                format!("[{a}, {b}]")
-                    .replace("kind", "\"kind\"")
-                    .replace("name", "\"name\"")
-                    .replace("spec", "\"spec\"")
-                    .replace("Route", "\"Route\"")
-                    .replace(" a", "\"a\"")
-                    .replace(" b", "\"b\""),
-            ),
-        ] {
-            read_file(name, text.as_bytes(), &mut kept).unwrap();
-        }
-        let Kept { files, items } = kept;
-        let script = [
-            (
-                "/operations/1/spec/rules/0/matchs",
-                "f.yaml: document 2 (Route b): /spec/rules/0/matchs",
-            ),
-            ("/items/0", "f.yaml: document 1 (Route a)"),
-            (
-                "/items/2/name",
-                "f.yaml: document 3, /items/0 (Route a): /name",
-            ),
-            ("/items/3", "f.yaml: document 3, /items/1 (Route b)"),
-            ("/items/4", "f.yaml: document 4 (Route a)"),
-            (
-                "/items/6/spec",
-                "g.json: document 1, /items/1 (Route b): /spec",
-            ),
-            ("/items/7", "/items/7"),
-            ("/preconditions/0", "/preconditions/0"),
-        ];
-        for (pointer, expected) in script {
-            assert_eq!(files.locate(pointer, &items), expected);
-        }
-        assert_eq!(
-            files.locate("/items/6/spec", &[]),
-            "g.json: document 1, /items/1: /spec"
-        );
-        assert_eq!(files.rows.len(), 4);
-    }
-}
+mod tests;

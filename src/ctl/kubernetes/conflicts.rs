@@ -1,10 +1,11 @@
-//! Routes of Kubernetes that match the same requests, and which of them was created first.
+//! Finds Kubernetes routes that match the same requests, and determines which was created first.
 //!
-//! In Kubernetes the oldest of them gets the requests (`metadata.creationTimestamp`), then the first by namespace and name. Here it is the one
-//! with the lowest `createdRevision`, then the first by name, and routes of one `apply` are created in one revision. So traffic may go to
-//! another service than in Kubernetes, which [`super::super::apply`] prevents with the [`Rivalry`]s that are found here.
+//! In Kubernetes the oldest route wins (`metadata.creationTimestamp`), then the first by namespace
+//! and name. Here the route with the lowest `createdRevision` wins, then the first by name, and all
+//! routes of one `apply` share a revision. Traffic could therefore go to a different service than
+//! in Kubernetes. [`super::super::apply`] prevents this by checking each [`Rivalry`] found here.
 //!
-//! Files may be longer than memory, so no more than [`MATCHES_MAX`] matches are remembered.
+//! The files may not fit in memory, so at most [`MATCHES_MAX`] matches are tracked.
 
 use std::collections::HashMap;
 use std::collections::hash_map::RandomState;
@@ -15,42 +16,42 @@ use serde_json::{Value, json};
 
 use super::NAMESPACE_DEFAULT;
 
-/// Matches that are remembered, and with each its host: some 20 MB.
+/// The maximum number of tracked combinations of host and match, which use about 20 MB.
 const MATCHES_MAX: usize = 100_000;
 
-/// Pairs of routes that are reported.
-const RIVALRIES_MAX: usize = 100;
+/// The maximum number of conflicts to report.
+const CONFLICTS_MAX: usize = 100;
 
-/// Routes of one match that are remembered: one for each set of listeners.
-const OF_ONE_MATCH_MAX: usize = 16;
+/// The maximum number of routes tracked per match. One route is kept for each set of listeners.
+const ROUTES_PER_MATCH_MAX: usize = 16;
 
-/// A route that was created in Kubernetes.
+/// A Kubernetes route with a creation timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::ctl) struct Created {
-    /// `HTTPRoute` or `GRPCRoute`.
+    /// The Kubernetes kind: `HTTPRoute` or `GRPCRoute`.
     pub(in crate::ctl) kind: &'static str,
-    /// Its name here.
+    /// The resource name in raftgate.
     pub(in crate::ctl) name: String,
-    /// When it was created there.
+    /// The creation time in Kubernetes.
     pub(in crate::ctl) at: SystemTime,
-    /// The listeners that it serves on; none: all.
+    /// The listeners that serve the route, or empty for all listeners.
     listeners: Vec<String>,
 }
 
 impl Created {
-    /// Namespace and name in Kubernetes.
+    /// Returns the route's namespace and name in Kubernetes.
     pub(in crate::ctl) fn origin(&self) -> (&str, &str) {
         self.name
             .split_once('_')
             .unwrap_or((NAMESPACE_DEFAULT, &self.name))
     }
 
-    /// Whether it comes before `other` in Kubernetes.
+    /// Returns true if this route takes precedence over `other` in Kubernetes.
     fn is_before(&self, other: &Created) -> bool {
         (self.at, self.origin()) < (other.at, other.origin())
     }
 
-    fn meets(&self, other: &Created) -> bool {
+    fn shares_listener_with(&self, other: &Created) -> bool {
         let is_shared = |listener| other.listeners.contains(listener);
         self.listeners.is_empty()
             || other.listeners.is_empty()
@@ -61,26 +62,26 @@ impl Created {
 /// Two routes with an equal match for the same host on the same listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::ctl) struct Rivalry {
-    /// The one that gets the requests in Kubernetes.
+    /// The route that wins in Kubernetes.
     pub(in crate::ctl) first: Created,
-    /// The other one.
+    /// The route that loses in Kubernetes.
     pub(in crate::ctl) second: Created,
 }
 
-/// The routes of a call.
+/// An index of a command's routes, used to find conflicts.
 #[derive(Debug, Default)]
 pub(super) struct Rivals {
     routes: Vec<Created>,
-    /// By the hash of a host and a match, the routes that come first there.
+    /// The winning routes, keyed by the hash of a host and a match.
     by_match: HashMap<u64, Vec<usize>>,
     hasher: RandomState,
     found: Vec<Rivalry>,
-    /// Whether there were more matches than are remembered, or more rivalries than are reported.
+    /// Whether a limit on tracked matches or reported conflicts was reached.
     is_cut: bool,
 }
 
 impl Rivals {
-    /// Adds a route with its spec as this gateway takes it.
+    /// Adds a route. `spec` must already be converted to this gateway's format.
     pub(super) fn add(&mut self, kind: &'static str, name: &str, at: SystemTime, spec: &Value) {
         let listeners = strings(&spec["listeners"])
             .into_iter()
@@ -97,27 +98,28 @@ impl Rivals {
             hosts.push("");
         }
         let index = self.routes.len();
-        let mut is_remembered = false;
-        for of_match in spec["rules"]
+        let mut is_tracked = false;
+        for route_match in spec["rules"]
             .as_array()
             .into_iter()
             .flatten()
             .flat_map(matches_of)
         {
             for host in &hosts {
-                let key = self.hasher.hash_one((kind, host, &of_match));
-                is_remembered |= self.enter(key, &route, index);
+                let key = self.hasher.hash_one((kind, host, &route_match));
+                is_tracked |= self.enter(key, &route, index);
             }
         }
-        if is_remembered {
+        if is_tracked {
             self.routes.push(route);
         }
     }
 
-    /// Compares a route with those of the same host and match. True: it is the first of them, and remembered under `index`.
+    /// Compares a route with others that have the same host and match. Returns true if the route
+    /// wins for its listeners and is now tracked under `index`.
     fn enter(&mut self, key: u64, route: &Created, index: usize) -> bool {
         let others = self.by_match.get(&key).map_or(&[][..], Vec::as_slice);
-        // Two of its own matches may be equal.
+        // A route may contain the same match twice.
         if others.contains(&index) {
             return true;
         }
@@ -127,7 +129,9 @@ impl Rivals {
             .enumerate()
             .filter_map(|(position, other)| Some((position, self.routes.get(*other)?)))
         {
-            if !route.meets(other) || (other.kind, &other.name) == (route.kind, &route.name) {
+            if !route.shares_listener_with(other)
+                || (other.kind, &other.name) == (route.kind, &route.name)
+            {
                 continue;
             }
             let (first, second) = if route.is_before(other) {
@@ -135,13 +139,13 @@ impl Rivals {
             } else {
                 (other, route)
             };
-            let rivalry = Rivalry {
+            let conflict = Rivalry {
                 first: first.clone(),
                 second: second.clone(),
             };
-            if self.found.len() < RIVALRIES_MAX && !self.found.contains(&rivalry) {
-                self.found.push(rivalry);
-            } else if self.found.len() >= RIVALRIES_MAX {
+            if self.found.len() < CONFLICTS_MAX && !self.found.contains(&conflict) {
+                self.found.push(conflict);
+            } else if self.found.len() >= CONFLICTS_MAX {
                 self.is_cut = true;
             }
             if route.listeners == other.listeners {
@@ -153,7 +157,7 @@ impl Rivals {
         }
         let is_full = index >= MATCHES_MAX
             || self.by_match.len() >= MATCHES_MAX
-            || others.len() >= OF_ONE_MATCH_MAX;
+            || others.len() >= ROUTES_PER_MATCH_MAX;
         if is_full {
             self.is_cut = true;
             return false;
@@ -166,12 +170,12 @@ impl Rivals {
         true
     }
 
-    /// The pairs that were found.
+    /// Returns the conflicts found so far.
     pub(super) fn found(&self) -> &[Rivalry] {
         &self.found
     }
 
-    /// Whether there may be more of them.
+    /// Returns true if a limit was reached, so more conflicts may exist.
     pub(super) fn is_cut(&self) -> bool {
         self.is_cut
     }
@@ -185,29 +189,30 @@ fn strings(list: &Value) -> Vec<&str> {
         .collect()
 }
 
-/// The matches of a rule in one spelling each: defaults are written out, and the order of headers and parameters does not count.
+/// Returns a rule's matches in canonical form, with defaults filled in and headers and query
+/// parameters sorted.
 fn matches_of(rule: &Value) -> Vec<String> {
     let matches = rule["matches"]
         .as_array()
         .filter(|matches| !matches.is_empty());
     matches.map_or_else(
-        || vec![spelled(&json!({}))],
-        |matches| matches.iter().map(spelled).collect(),
+        || vec![canonical(&json!({}))],
+        |matches| matches.iter().map(canonical).collect(),
     )
 }
 
-fn spelled(of_match: &Value) -> String {
+fn canonical(route_match: &Value) -> String {
     let text =
         |value: &Value, key: &str, default: &str| value[key].as_str().unwrap_or(default).to_owned();
-    let path = &of_match["path"];
+    let path = &route_match["path"];
     let path_type = text(path, "type", "PathPrefix");
     let mut path = text(path, "value", "/");
     if path_type == "PathPrefix" {
-        // Whole elements count: `/a/` is `/a`.
+        // Prefixes match whole segments, so `/a/` equals `/a`.
         path.truncate(path.trim_end_matches('/').len());
     }
-    let method = match &of_match["method"] {
-        // Of a GRPCRoute.
+    let method = match &route_match["method"] {
+        // In a GRPCRoute, `method` is an object.
         method @ Value::Object(_) => json!([
             text(method, "type", "Exact"),
             method["service"],
@@ -216,7 +221,7 @@ fn spelled(of_match: &Value) -> String {
         method => method.clone(),
     };
     let named = |list: &str| {
-        let values = of_match[list].as_array().into_iter().flatten();
+        let values = route_match[list].as_array().into_iter().flatten();
         let mut values: Vec<_> = values
             .map(|value| {
                 let name = text(value, "name", "");
@@ -251,55 +256,59 @@ mod tests {
         UNIX_EPOCH + Duration::from_secs((year - 1970) * 31_556_952)
     }
 
-    fn spec(hosts: &[&str], listeners: &[&str], of_match: &Value) -> Value {
-        json!({"hostnames": hosts, "listeners": listeners, "rules": [{"matches": [{"path": {"value": "/else"}}, of_match]}]})
+    fn spec(hosts: &[&str], listeners: &[&str], route_match: &Value) -> Value {
+        json!({"hostnames": hosts, "listeners": listeners, "rules": [{"matches": [{"path": {"value": "/else"}}, route_match]}]})
     }
 
-    /// Names of the pairs, the first in Kubernetes first.
-    fn pairs(rivals: &Rivals) -> Vec<(&str, &str)> {
-        rivals
+    /// Returns the names in each conflict, with the Kubernetes winner first.
+    fn pairs(finder: &Rivals) -> Vec<(&str, &str)> {
+        finder
             .found()
             .iter()
-            .map(|rivalry| (rivalry.first.name.as_str(), rivalry.second.name.as_str()))
+            .map(|conflict| (conflict.first.name.as_str(), conflict.second.name.as_str()))
             .collect()
     }
 
     #[test]
-    fn equal_matches_of_one_host_and_listener_meet() {
+    fn equal_matches_on_the_same_host_and_listener_conflict() {
         let orders = json!({"path": {"type": "PathPrefix", "value": "/orders"}, "headers": [{"name": "A", "value": "1"}, {"name": "b", "value": "2"}]});
-        let spelled = json!({"path": {"value": "/orders/"}, "headers": [{"name": "B", "value": "2"}, {"name": "a", "type": "Exact", "value": "1"}]});
+        let canonical = json!({"path": {"value": "/orders/"}, "headers": [{"name": "B", "value": "2"}, {"name": "a", "type": "Exact", "value": "1"}]});
         let exact = json!({"path": {"type": "Exact", "value": "/orders"}});
         let old = year(2023);
         let young = year(2026);
-        for (other, is_met) in [
-            (spec(&["a.com"], &[], &spelled), true),
-            (spec(&["b.com", "a.com"], &["public"], &spelled), true),
-            (spec(&["a.com"], &["private"], &spelled), false),
-            (spec(&["b.com"], &[], &spelled), false),
-            (spec(&[], &[], &spelled), false),
+        for (other, expects_conflict) in [
+            (spec(&["a.com"], &[], &canonical), true),
+            (spec(&["b.com", "a.com"], &["public"], &canonical), true),
+            (spec(&["a.com"], &["private"], &canonical), false),
+            (spec(&["b.com"], &[], &canonical), false),
+            (spec(&[], &[], &canonical), false),
             (spec(&["a.com"], &[], &exact), false),
         ] {
             let mut other = other;
             // Only the second match is equal.
             other["rules"][0]["matches"][0] = json!({"path": {"value": "/other"}});
             for (first, second) in [(old, young), (young, old)] {
-                let mut rivals = Rivals::default();
-                rivals.add(
+                let mut finder = Rivals::default();
+                finder.add(
                     "HTTPRoute",
                     "a",
                     first,
                     &spec(&["a.com"], &["public"], &orders),
                 );
-                rivals.add("HTTPRoute", "b", second, &other);
-                rivals.add("GRPCRoute", "c", second, &spec(&["a.com"], &[], &orders));
+                finder.add("HTTPRoute", "b", second, &other);
+                finder.add("GRPCRoute", "c", second, &spec(&["a.com"], &[], &orders));
                 let expected = if first < second {
                     ("a", "b")
                 } else {
                     ("b", "a")
                 };
                 assert_eq!(
-                    pairs(&rivals),
-                    if is_met { vec![expected] } else { vec![] },
+                    pairs(&finder),
+                    if expects_conflict {
+                        vec![expected]
+                    } else {
+                        vec![]
+                    },
                     "{other}"
                 );
             }
@@ -307,8 +316,8 @@ mod tests {
     }
 
     #[test]
-    fn each_route_is_compared_with_the_first_one() {
-        let mut rivals = Rivals::default();
+    fn each_route_is_compared_with_the_current_winner() {
+        let mut finder = Rivals::default();
         let all = json!({"rules": [{}]});
         for (name, at) in [
             ("b", 2024),
@@ -317,44 +326,44 @@ mod tests {
             ("shop_d", 2026),
             ("d", 2026),
         ] {
-            rivals.add("HTTPRoute", name, year(at), &all);
+            finder.add("HTTPRoute", name, year(at), &all);
         }
         assert_eq!(
-            pairs(&rivals),
+            pairs(&finder),
             [("b", "c"), ("a", "b"), ("a", "shop_d"), ("a", "d")]
         );
-        // Of one second: by namespace and name, as Kubernetes knows them.
-        let mut rivals = Rivals::default();
+        // Equal timestamps are ordered by Kubernetes namespace and name.
+        let mut finder = Rivals::default();
         for name in ["shop_a", "z", "a_a"] {
-            rivals.add("HTTPRoute", name, year(2023), &all);
+            finder.add("HTTPRoute", name, year(2023), &all);
         }
-        assert_eq!(pairs(&rivals), [("z", "shop_a"), ("a_a", "z")]);
+        assert_eq!(pairs(&finder), [("z", "shop_a"), ("a_a", "z")]);
     }
 
     #[test]
     fn memory_is_bounded() {
-        let mut rivals = Rivals::default();
+        let mut finder = Rivals::default();
         for number in 0..MATCHES_MAX + 10 {
             let rule = json!({"rules": [{"matches": [{"path": {"value": format!("/{number}")}}]}]});
-            rivals.add("HTTPRoute", "a", year(2023), &rule);
+            finder.add("HTTPRoute", "a", year(2023), &rule);
         }
-        assert!(rivals.is_cut() && rivals.found().is_empty());
+        assert!(finder.is_cut() && finder.found().is_empty());
         assert_eq!(
-            (rivals.routes.len(), rivals.by_match.len()),
+            (finder.routes.len(), finder.by_match.len()),
             (MATCHES_MAX, MATCHES_MAX)
         );
         let all = json!({"rules": [{}]});
-        let mut rivals = Rivals::default();
+        let mut finder = Rivals::default();
         (0..1000)
-            .for_each(|number| rivals.add("HTTPRoute", &format!("r{number:04}"), year(2023), &all));
+            .for_each(|number| finder.add("HTTPRoute", &format!("r{number:04}"), year(2023), &all));
         assert_eq!(
-            (rivals.found().len(), rivals.routes.len(), rivals.is_cut()),
-            (RIVALRIES_MAX, 1, true)
+            (finder.found().len(), finder.routes.len(), finder.is_cut()),
+            (CONFLICTS_MAX, 1, true)
         );
-        // Each is the first one when it comes.
-        let mut rivals = Rivals::default();
+        // Each new route is older than all previous ones, so it becomes the winner.
+        let mut finder = Rivals::default();
         for number in 0..MATCHES_MAX as u64 + 10 {
-            rivals.add(
+            finder.add(
                 "HTTPRoute",
                 &format!("r{number}"),
                 year(2026) - Duration::from_secs(number),
@@ -362,7 +371,7 @@ mod tests {
             );
         }
         assert_eq!(
-            (rivals.routes.len(), rivals.by_match.len()),
+            (finder.routes.len(), finder.by_match.len()),
             (MATCHES_MAX, 1)
         );
     }
