@@ -1,4 +1,4 @@
-//! JSON from a reader.
+//! A streaming reader for JSON documents.
 
 use std::io::{self, BufReader, Cursor, Read};
 
@@ -7,19 +7,19 @@ use serde_json::Deserializer;
 use super::resources::{Budget, Reading};
 use super::{Limits, ReadError, Sink};
 
-/// Bytes that are read at one time.
+/// The size of the read buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// U+FEFF, as editors of some systems put it before a text.
-const MARK: &[u8] = "\u{feff}".as_bytes();
+/// The byte order mark (U+FEFF), which some editors put at the start of a file.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Reads every document of a text; gives their number.
+/// Passes the resources of all JSON documents to `sink`, and returns the number of documents.
 pub(crate) fn read_json<R: Read, S: Sink>(
     reader: R,
     sink: &mut S,
     limits: &Limits,
 ) -> Result<usize, ReadError<S::Error>> {
-    // There are no aliases: no text has more values than bytes.
+    // JSON has no aliases, so the total number of values needs no separate limit.
     let budget = Budget::new(*limits, usize::MAX);
     let reader = without_mark(reader).map_err(ReadError::Io)?;
     let mut deserializer = Deserializer::from_reader(Metered {
@@ -29,7 +29,7 @@ pub(crate) fn read_json<R: Read, S: Sink>(
     let mut reading = Reading::new(sink, &budget);
     loop {
         budget.renew();
-        // What is left after white space is the next document.
+        // Any input after white space starts the next document.
         let read = match deserializer.end() {
             Ok(()) => return Ok(reading.document),
             Err(error) if error.is_io() => Err(error),
@@ -38,7 +38,7 @@ pub(crate) fn read_json<R: Read, S: Sink>(
         if let Err(error) = read {
             let document = reading.document;
             return Err(match reading.broken_off() {
-                Some(why) => why,
+                Some(reason) => reason,
                 None if error.is_io() => ReadError::Io(error.into()),
                 None => ReadError::Syntax {
                     document,
@@ -49,14 +49,14 @@ pub(crate) fn read_json<R: Read, S: Sink>(
     }
 }
 
-/// The text behind a byte order mark.
+/// Returns a buffered reader that skips a leading byte order mark.
 pub(super) fn without_mark<R: Read>(mut reader: R) -> io::Result<BufReader<impl Read>> {
     let mut first = Vec::new();
     reader
         .by_ref()
-        .take(MARK.len() as u64)
+        .take(BYTE_ORDER_MARK.len() as u64)
         .read_to_end(&mut first)?;
-    if first == MARK {
+    if first == BYTE_ORDER_MARK {
         first.clear();
     }
     Ok(BufReader::with_capacity(
@@ -65,22 +65,22 @@ pub(super) fn without_mark<R: Read>(mut reader: R) -> io::Result<BufReader<impl 
     ))
 }
 
-/// A reader that gives what the budget has left.
+/// A reader that fails once the byte budget is exhausted.
 struct Metered<'a, R> {
     reader: BufReader<R>,
     budget: &'a Budget,
 }
 
 impl<R: Read> Read for Metered<'_, R> {
-    // serde_json asks for one byte at a time.
+    // Inlined because serde_json reads one byte at a time.
     #[inline]
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let left = self.budget.bytes.get();
         if left == 0 {
             return Err(io::Error::other("over the limit"));
         }
-        let room = buffer.len().min(left);
-        let count = self.reader.read(&mut buffer[..room])?;
+        let length = buffer.len().min(left);
+        let count = self.reader.read(&mut buffer[..length])?;
         self.budget.bytes.set(left - count);
         Ok(count)
     }

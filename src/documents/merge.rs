@@ -1,4 +1,4 @@
-//! Merge keys of YAML (`<<: *defaults`).
+//! Resolves YAML merge keys (`<<: *defaults`).
 
 use serde_json::{Map, Value};
 
@@ -6,7 +6,7 @@ use super::{Form, ResourceLocation, Sink};
 
 const MERGE_KEY: &str = "<<";
 
-/// Passes resources on with their merge keys resolved.
+/// A sink that resolves merge keys before passing each resource on.
 pub(super) struct Merging<'a, S>(pub(super) &'a mut S);
 
 impl<S: Sink> Sink for Merging<'_, S> {
@@ -27,7 +27,10 @@ impl<S: Sink> Sink for Merging<'_, S> {
     }
 }
 
-/// A mapping's own keys win, then those of earlier merged mappings. A merge key with another value stays, and is refused as an unknown field.
+/// Resolves merge keys recursively. A mapping's own keys take precedence, then those of earlier
+/// merged mappings.
+///
+/// A merge key whose value is not a mapping is kept, and is later rejected as an unknown field.
 fn merge(value: &mut Value) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(merge),

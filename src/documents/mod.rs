@@ -1,23 +1,26 @@
-//! Resources out of JSON or YAML text of any length, one at a time.
+//! Streams resources from JSON or YAML input of any length.
 //!
-//! Files of the command line and bodies of `PUT /v1/config` are texts of one or more *documents*. A document is a resource; or a list of
-//! them, `[...]`; or `{"items": [...]}` with other fields around the list, as a node shows a configuration and Kubernetes a `List`. What
-//! is read goes to a [`Sink`] as soon as it is complete, so that a million resources take the memory of one:
+//! Command-line files and the body of `PUT /v1/config` consist of one or more *documents*. A
+//! document is a single resource, a list `[...]`, or an object `{"items": [...]}` with optional
+//! other fields, such as a node's configuration or a Kubernetes `List`. Each resource is passed to
+//! a [`Sink`] as soon as it is complete, so memory use does not depend on the number of resources:
 //!
-//! - [`read_json`] reads documents that follow one another, with or without white space between them, and gives the elements of a list
-//!   while it reads the list.
-//! - [`read_yaml`] cuts the text at document markers and holds one document. YAML cannot be read in smaller pieces: an alias at its end
-//!   may stand for what its beginning names.
+//! - [`read_json`] reads consecutive documents, with or without white space between them, and
+//!   streams the elements of a list.
+//! - [`read_yaml`] splits the input at document markers and buffers one document. Smaller pieces
+//!   are not possible, because an alias may refer to an anchor anywhere earlier in the document.
 //!
-//! A document that is empty (`null`; in YAML also nothing but comments) is passed over and has no number. A byte order mark at the
-//! beginning of a text is no part of it.
+//! An empty document (`null`, or only comments in YAML) is skipped and not numbered. A leading byte
+//! order mark is ignored.
 //!
-//! # What is refused
+//! # Rejected input
 //!
-//! Values are taken by [`StrictValue`], the one reader of outside text, which every other JSON body goes through as well: `serde_json`
-//! keeps the last of two equal keys, so that two readers of one document could see two different routes. Here a repeated key is an error.
-//! Depth is bounded by the parsers (128 levels; lists and mappings in brackets of YAML are counted before its parser sees them), the rest
-//! by [`Limits`]. Whether fields mean anything is for the sink to judge.
+//! Values are built by [`StrictValue`], which is also used for every other JSON body. It rejects
+//! duplicate keys. `serde_json` would keep the last one, so two programs could read different
+//! routes from the same document.
+//!
+//! The parsers limit the depth to 128 levels, and YAML flow collections are checked before parsing.
+//! [`Limits`] bounds the size. The sink validates the fields.
 
 mod flow;
 mod json;
@@ -37,33 +40,35 @@ pub(crate) use json::read_json;
 pub(crate) use strict::StrictValue;
 pub(crate) use yaml::read_yaml;
 
-/// Where a resource stands in a text.
+/// The location of a resource in the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ResourceLocation {
-    /// Its document, counted from 0.
+    /// The zero-based index of the document.
     pub(crate) document: usize,
-    /// Its place in the document's list, counted from 0; `None` where the document itself is the resource.
+    /// The zero-based index in the document's list, or `None` if the document itself is the
+    /// resource.
     pub(crate) item: Option<usize>,
 }
 
-/// How a document is a list.
+/// The syntax of a document that contains a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
-    /// `{"items": [...]}`
+    /// An object of the form `{"items": [...]}`.
     Items,
-    /// `[...]`
+    /// An array, `[...]`.
     List,
 }
 
-/// Takes what is read, in the order of the text. After its first error nothing more is read.
+/// A receiver of resources, in input order. Reading stops at its first error.
 pub(crate) trait Sink {
-    /// Why it does not want to go on.
+    /// The error with which the sink stops reading.
     type Error;
 
-    /// A resource. Any value that is no list: what has `items` that are none comes here as well.
+    /// Receives a resource. This may be any value that is not a list, including an object whose
+    /// `items` is not an array.
     fn resource(&mut self, place: ResourceLocation, value: Value) -> Result<(), Self::Error>;
 
-    /// The end of a document that was a list, with the fields beside `items`, wherever in the document they stood.
+    /// Called at the end of a list document with all of its fields other than `items`.
     fn envelope(
         &mut self,
         document: usize,
@@ -72,41 +77,42 @@ pub(crate) trait Sink {
     ) -> Result<(), Self::Error>;
 }
 
-/// How much is held at one time.
+/// Limits on the amount of input held in memory at one time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
-    /// Bytes of the JSON text of one resource, the white space before it included; and of all that stands around one document's list.
+    /// The maximum size of one JSON resource, including preceding white space. Also limits the
+    /// total size of the fields around a document's list.
     pub(crate) resource_bytes_max: usize,
-    /// Values (of any type, at any depth) of one resource. In YAML, whose aliases name one value many times, also how many more values
-    /// than bytes a text may have.
+    /// The maximum number of values in one resource, of any type and depth. In YAML, it also limits
+    /// how many more values than bytes the input may expand to through aliases.
     pub(crate) values_max: usize,
-    /// Bytes of one YAML document.
+    /// The maximum size of one YAML document, in bytes.
     pub(crate) document_bytes_max: usize,
 }
 
-/// Why a text was not read to its end. Documents are counted from 0.
+/// An error that stopped reading. Documents are counted from 0.
 #[derive(Debug, Error)]
 pub(crate) enum ReadError<E> {
-    /// It could not be read.
+    /// The input could not be read.
     #[error("{0}")]
     Io(#[source] io::Error),
-    /// It is no such text, or broke off.
+    /// The input is malformed or truncated.
     #[error("{message}")]
     Syntax {
-        /// Which document.
+        /// The index of the document.
         document: usize,
-        /// What is wrong, with line and column.
+        /// The description of the error, with line and column.
         message: String,
     },
-    /// More than [`Limits`].
+    /// The input exceeds the [`Limits`].
     #[error("{message}")]
     TooLarge {
-        /// Which document.
+        /// The index of the document.
         document: usize,
-        /// What is too large, and what helps.
+        /// The exceeded limit, and how to avoid it.
         message: String,
     },
-    /// The sink does not want to go on.
+    /// The sink returned an error.
     #[error("{0}")]
     Sink(E),
 }

@@ -1,4 +1,4 @@
-//! The resources of one document, given away while it is read.
+//! Passes the resources of one document to a sink while the document is parsed.
 
 use std::cell::Cell;
 use std::fmt;
@@ -11,19 +11,19 @@ use serde_json::{Map, Value};
 use super::strict::{Key, StrictValue, repeated};
 use super::{Form, Limits, ReadError, ResourceLocation, Sink};
 
-/// The field of a document that holds its list.
+/// The name of the field that contains a document's list.
 const ITEMS: &str = "items";
 
-/// What the resource that is read may still take.
+/// The remaining limits for the resource that is being read.
 #[derive(Debug)]
 pub(super) struct Budget {
     limits: Limits,
-    /// Bytes of text, of which whoever reads the source takes. 0 also once nothing more shall be read.
+    /// The remaining bytes, which the reader decrements. Also set to 0 to stop reading.
     pub(super) bytes: Cell<usize>,
     values: Cell<usize>,
-    /// What [`Budget::values`] began with.
+    /// The initial value of [`Budget::values`] for the current resource.
     values_granted: Cell<usize>,
-    /// Values that the rest of the text may have.
+    /// The number of values allowed in the rest of the input.
     values_left: Cell<usize>,
 }
 
@@ -44,12 +44,12 @@ impl Budget {
         budget
     }
 
-    /// For the next resource.
+    /// Resets the budget for the next resource.
     pub(super) fn renew(&self) {
         self.grant(self.limits.resource_bytes_max, self.limits.values_max);
     }
 
-    /// Of all values of a text one more may be taken for each of `bytes`.
+    /// Raises the total value limit by one for each of `bytes`, and renews the budget.
     pub(super) fn allow(&self, bytes: usize) {
         self.values_left
             .set(self.values_left.get().saturating_add(bytes));
@@ -66,7 +66,7 @@ impl Budget {
         self.bytes.set(bytes);
     }
 
-    /// What was asked for and not there.
+    /// Describes the exceeded limit, if any.
     fn exceeded(&self) -> Option<String> {
         let Limits {
             resource_bytes_max,
@@ -78,7 +78,7 @@ impl Budget {
         }
         match self.values.get() {
             0 if self.values_granted.get() < values_max => {
-                Some("aliases that stand for too many values".to_owned())
+                Some("too large after expanding its aliases".to_owned())
             }
             0 => Some(format!("over the limit of {values_max} values")),
             _ => None,
@@ -86,15 +86,15 @@ impl Budget {
     }
 }
 
-/// One reading of a text.
+/// The state of reading one input.
 pub(super) struct Reading<'a, S: Sink> {
     sink: &'a mut S,
     pub(super) budget: &'a Budget,
-    /// The document that is read.
+    /// The index of the current document.
     pub(super) document: usize,
-    /// The element of its list that is read.
+    /// The index of the current list element.
     item: Option<usize>,
-    refused: Option<S::Error>,
+    sink_error: Option<S::Error>,
 }
 
 impl<'a, S: Sink> Reading<'a, S> {
@@ -104,11 +104,12 @@ impl<'a, S: Sink> Reading<'a, S> {
             budget,
             document: 0,
             item: None,
-            refused: None,
+            sink_error: None,
         }
     }
 
-    /// Reads one document. Errors of the source and of its language are the caller's to tell, after [`Reading::broken_off`].
+    /// Reads one document. On an error, the caller checks [`Reading::broken_off`] first, and
+    /// otherwise reports an I/O or syntax error.
     pub(super) fn read<'de, D: Deserializer<'de>>(
         &mut self,
         deserializer: D,
@@ -132,33 +133,34 @@ impl<'a, S: Sink> Reading<'a, S> {
         taken.map_err(|error| self.stop(error))
     }
 
-    /// Why [`Reading::read`] failed, unless for an error of the text or its source.
+    /// Returns the sink error or exceeded limit that made [`Reading::read`] fail. Returns `None`
+    /// for I/O and syntax errors.
     pub(super) fn broken_off(&mut self) -> Option<ReadError<S::Error>> {
-        if let Some(error) = self.refused.take() {
+        if let Some(error) = self.sink_error.take() {
             return Some(ReadError::Sink(error));
         }
-        let what = self.budget.exceeded()?;
+        let problem = self.budget.exceeded()?;
         let place = self.item.map_or_else(
             || "the document".to_owned(),
             |item| format!("the resource at /{ITEMS}/{item}"),
         );
         Some(ReadError::TooLarge {
             document: self.document,
-            message: format!("{place} is {what}"),
+            message: format!("{place} is {problem}"),
         })
     }
 
     fn stop<E: serde::de::Error>(&mut self, error: S::Error) -> E {
-        self.refused = Some(error);
-        // Parsers look for the end of a list whose reader failed.
+        self.sink_error = Some(error);
+        // Exhaust the budget, because a parser would otherwise keep reading to the end of the list.
         self.budget.bytes.set(0);
         E::custom("refused")
     }
 
-    /// Gives the elements away, each on a budget of its own.
+    /// Passes each list element to the sink, with a fresh budget for each.
     fn items<'de, A: SeqAccess<'de>>(&mut self, mut items: A) -> Result<(), A::Error> {
         let budget = self.budget;
-        let around = (budget.bytes.get(), budget.values.get());
+        let outer_budget = (budget.bytes.get(), budget.values.get());
         for item in 0.. {
             budget.renew();
             self.item = Some(item);
@@ -177,19 +179,19 @@ impl<'a, S: Sink> Reading<'a, S> {
                 .map_err(|error| self.stop(error))?;
         }
         self.item = None;
-        budget.grant(around.0, around.1);
+        budget.grant(outer_budget.0, outer_budget.1);
         Ok(())
     }
 }
 
-/// What a document or its `items` came to.
+/// The result of parsing a document or its `items` field.
 enum Found {
     Value(Value),
-    /// A list, given away, and what stood around it.
+    /// A list whose elements were already passed to the sink, and the fields next to it.
     List(Form, Map<String, Value>),
 }
 
-/// A document, or what stands under its `items`.
+/// A visitor for a document or for the value of its `items` field.
 struct Part<'r, 'a, S: Sink> {
     reading: &'r mut Reading<'a, S>,
     is_document: bool,

@@ -1,4 +1,4 @@
-//! Any value, without repeated keys, and no more of them than were granted.
+//! Deserialises JSON values while rejecting duplicate keys and limiting the number of values.
 
 use std::cell::Cell;
 use std::fmt;
@@ -8,10 +8,10 @@ use serde::{Deserialize as _, Deserializer};
 use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
 
-/// Takes any value without repeated keys.
+/// A deserialiser for any JSON value that rejects duplicate keys.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StrictValue<'a> {
-    /// How many more values there may be; 0 after an error for too many.
+    /// The number of values still allowed. It is 0 after a "too many values" error.
     pub(crate) budget: &'a Cell<usize>,
 }
 
@@ -40,7 +40,7 @@ impl<'de> Visitor<'de> for StrictValue<'_> {
         Ok(Value::Null)
     }
 
-    // So serde_norway calls a text without a document.
+    // serde_norway calls this for input that contains no document.
     fn visit_none<E>(self) -> Result<Value, E> {
         Ok(Value::Null)
     }
@@ -87,12 +87,12 @@ impl<'de> Visitor<'de> for StrictValue<'_> {
     }
 }
 
-/// The error for a key that its object had already.
+/// Returns the error for a duplicate key.
 pub(super) fn repeated<E: serde::de::Error>(key: &str) -> E {
     E::custom(format_args!("duplicate key {key:?} in an object"))
 }
 
-/// A key as text; YAML's numbers and booleans are taken as they are written.
+/// A deserialiser for object keys. YAML numbers and booleans are read as strings, as written.
 pub(super) struct Key;
 
 impl<'de> DeserializeSeed<'de> for Key {

@@ -1,9 +1,10 @@
-//! YAML from a reader, cut into documents.
+//! A streaming reader that splits YAML input into documents.
 //!
-//! The cuts are the markers of YAML 1.2, 9.1.2: a line that begins with `---` or `...`, followed by white space or nothing. No such line
-//! can stand inside a document, not even in a quoted string or a block scalar, so that nothing else has to be understood to find them.
+//! The input is split at the markers of YAML 1.2, section 9.1.2: lines that start with `---` or
+//! `...` followed by white space or the end of the line. Such a line cannot occur inside a
+//! document, even in a quoted string or block scalar, so markers can be found without parsing.
 //!
-//! Before the parser looks at a document, [`too_deep_at`] does: what nests too deep would take it hours.
+//! [`too_deep_at`] checks each document first, because deep nesting could take the parser hours.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
@@ -15,7 +16,8 @@ use super::merge::Merging;
 use super::resources::{Budget, Reading};
 use super::{Limits, ReadError, Sink};
 
-/// Reads every document of a text; gives their number, without those that are empty.
+/// Passes the resources of all YAML documents to `sink`, and returns the number of non-empty
+/// documents.
 pub(crate) fn read_yaml<R: Read, S: Sink>(
     reader: R,
     sink: &mut S,
@@ -25,7 +27,7 @@ pub(crate) fn read_yaml<R: Read, S: Sink>(
     let mut sink = Merging(sink);
     let mut reading = Reading::new(&mut sink, &budget);
     let reader = without_mark(reader).map_err(ReadError::Io)?;
-    let mut cutter = Cutter {
+    let mut splitter = Splitter {
         reader,
         text: Vec::new(),
         has_begun: false,
@@ -34,11 +36,11 @@ pub(crate) fn read_yaml<R: Read, S: Sink>(
     };
     let mut lines_before = 0;
     loop {
-        let text = match cutter.next() {
+        let text = match splitter.next() {
             Ok(Some(text)) => text,
             Ok(None) => return Ok(reading.document),
-            Err(CutError::Io(error)) => return Err(ReadError::Io(error)),
-            Err(CutError::TooLarge(message)) => {
+            Err(SplitError::Io(error)) => return Err(ReadError::Io(error)),
+            Err(SplitError::TooLarge(message)) => {
                 return Err(ReadError::TooLarge {
                     document: reading.document,
                     message,
@@ -48,7 +50,8 @@ pub(crate) fn read_yaml<R: Read, S: Sink>(
         if let Some(line) = too_deep_at(&text) {
             let line = lines_before + line + 1;
             let message = format!(
-                "the YAML document has more than {DEPTH_MAX} lists and mappings in brackets in one another at line {line}"
+                "the YAML document has more than {DEPTH_MAX} levels of nested brackets at line \
+                 {line}"
             );
             return Err(ReadError::TooLarge {
                 document: reading.document,
@@ -56,7 +59,7 @@ pub(crate) fn read_yaml<R: Read, S: Sink>(
             });
         }
         budget.allow(text.len());
-        // More than one where a carriage return alone ends a line.
+        // `text` contains several documents if its lines end with a bare carriage return.
         for deserializer in Deserializer::from_slice(&text) {
             budget.renew();
             let document = reading.document;
@@ -72,7 +75,7 @@ pub(crate) fn read_yaml<R: Read, S: Sink>(
     }
 }
 
-/// A message about lines of one document, for the whole text.
+/// Adds `lines` to each line number in `message`, making it relative to the whole input.
 fn shifted(message: &str, lines: usize) -> String {
     let mut parts = message.split(AT_LINE);
     let mut whole = parts.next().unwrap_or_default().to_owned();
@@ -91,47 +94,48 @@ fn shifted(message: &str, lines: usize) -> String {
 
 const AT_LINE: &str = " at line ";
 
-/// A byte order mark.
-const MARK: &[u8] = "\u{feff}".as_bytes();
+/// The byte order mark.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-enum CutError {
+enum SplitError {
     Io(io::Error),
     TooLarge(String),
 }
 
-/// Cuts a text.
-struct Cutter<R> {
+/// A reader that splits its input at document markers.
+struct Splitter<R> {
     reader: BufReader<R>,
-    /// Of the next document, what was read already.
+    /// The part of the next document that has been read so far.
     text: Vec<u8>,
-    /// Whether that is more than directives and comments, which belong to the marker that follows them.
+    /// Whether `text` contains more than directives and comments, which belong to the following
+    /// marker.
     has_begun: bool,
-    /// Whether it is more than those and a marker.
+    /// Whether `text` contains more than directives, comments and a marker.
     has_content: bool,
     bytes_max: usize,
 }
 
-/// What a line is to the cutter.
+/// The classification of an input line.
 enum Line {
-    /// `has_content`: the document starts on the line of its marker.
+    /// A `---` marker. `has_content` is true if the document's content starts on the same line.
     Begin {
         has_content: bool,
     },
     End,
-    /// Nothing, a comment or a directive.
+    /// An empty line, a comment or a directive.
     Prefix,
     Content,
 }
 
-impl<R: Read> Cutter<R> {
-    /// The next document with its markers.
-    fn next(&mut self) -> Result<Option<Vec<u8>>, CutError> {
+impl<R: Read> Splitter<R> {
+    /// Returns the next document, including its markers.
+    fn next(&mut self) -> Result<Option<Vec<u8>>, SplitError> {
         loop {
             let start = self.text.len();
             if start > self.bytes_max {
-                return Err(CutError::TooLarge(format!(
-                    "the YAML document is over the limit of {} bytes; separate the resources by lines of ---, or send JSON, \
-                     whose items are read one at a time",
+                return Err(SplitError::TooLarge(format!(
+                    "the YAML document is over the limit of {} bytes; separate the resources \
+                     with --- lines, or send JSON, whose items are read one at a time",
                     self.bytes_max
                 )));
             }
@@ -141,16 +145,17 @@ impl<R: Read> Cutter<R> {
                 .by_ref()
                 .take(line_bytes_max)
                 .read_until(b'\n', &mut self.text)
-                .map_err(CutError::Io)?;
+                .map_err(SplitError::Io)?;
             if count == 0 {
                 let rest = std::mem::take(&mut self.text);
                 return Ok(Some(rest).filter(|rest| !rest.is_empty()));
             }
-            // The parser knows it at the beginning of a text alone. Files that were joined have it before each of them.
-            if let Some(line) = self.text[start..].strip_prefix(MARK)
+            // The parser accepts a byte order mark only at the start of its input, but concatenated
+            // files have one before each file.
+            if let Some(line) = self.text[start..].strip_prefix(BYTE_ORDER_MARK)
                 && (!self.has_content || line.starts_with(b"---"))
             {
-                self.text.drain(start..start + MARK.len());
+                self.text.drain(start..start + BYTE_ORDER_MARK.len());
             }
             match line_of(&self.text[start..]) {
                 Line::Begin { has_content } if self.has_begun => {
@@ -158,7 +163,7 @@ impl<R: Read> Cutter<R> {
                     let next = self.text.split_off(start);
                     return Ok(Some(std::mem::replace(&mut self.text, next)));
                 }
-                // An end after an end; the parser would take it for a document.
+                // Drop a repeated end marker, which the parser would treat as a document.
                 Line::End if !self.has_begun => {
                     self.text.truncate(start);
                     self.text.push(b'\n');
@@ -187,19 +192,19 @@ fn line_of(line: &[u8]) -> Line {
         })
     };
     // A byte order mark may begin any line (libyaml; YAML 1.2 has it before each document).
-    let is_nothing = |text: &[u8]| {
-        let text = text.strip_prefix(MARK).unwrap_or(text);
+    let is_blank = |text: &[u8]| {
+        let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
         text.trim_ascii_start()
             .first()
             .is_none_or(|first| *first == b'#')
     };
     if let Some(rest) = after(b"---") {
         Line::Begin {
-            has_content: !is_nothing(rest),
+            has_content: !is_blank(rest),
         }
-    } else if after(b"...").is_some_and(is_nothing) {
+    } else if after(b"...").is_some_and(is_blank) {
         Line::End
-    } else if is_nothing(line) || line.starts_with(b"%") {
+    } else if is_blank(line) || line.starts_with(b"%") {
         Line::Prefix
     } else {
         Line::Content

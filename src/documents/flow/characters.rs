@@ -1,14 +1,17 @@
-//! The characters of a text as libyaml tells them apart, and steps over them.
+//! Classifies and skips characters in the same way as libyaml.
 
 use super::{Scanner, TextPosition};
 
 impl Scanner<'_> {
-    /// The byte that is `after` bytes behind this place; 0 behind the end.
+    /// Returns the byte at offset `after` from the current position, or 0 past the end.
     pub(super) fn at(&self, after: usize) -> u8 {
-        self.text.get(self.place.byte + after).copied().unwrap_or(0)
+        self.text
+            .get(self.position.byte + after)
+            .copied()
+            .unwrap_or(0)
     }
 
-    /// The bytes of the line break that is `after` bytes behind this place; 0 where there is none.
+    /// Returns the length of the line break at offset `after`, or 0 if there is none.
     pub(super) fn break_at(&self, after: usize) -> usize {
         match (self.at(after), self.at(after + 1), self.at(after + 2)) {
             (b'\r', b'\n', _) | (0xC2, 0x85, _) => 2,
@@ -30,12 +33,12 @@ impl Scanner<'_> {
         self.at(0) == 0
     }
 
-    /// Whether white space or the end is `after` bytes behind this place.
+    /// Returns true if white space or the end of the text is at offset `after`.
     pub(super) fn is_space_at(&self, after: usize) -> bool {
         matches!(self.at(after), b' ' | b'\t' | 0) || self.break_at(after) > 0
     }
 
-    /// One character on.
+    /// Advances by one character.
     pub(super) fn skip(&mut self) {
         let width = match self.at(0) {
             0xC0..=0xDF => 2,
@@ -43,15 +46,15 @@ impl Scanner<'_> {
             0xF0..=0xF7 => 4,
             _ => 1,
         };
-        self.place.byte += width;
-        self.place.column += 1;
+        self.position.byte += width;
+        self.position.column += 1;
     }
 
-    /// One line break on.
+    /// Advances past one line break.
     pub(super) fn skip_break(&mut self) {
-        self.place = TextPosition {
-            byte: self.place.byte + self.break_at(0),
-            line: self.place.line + 1,
+        self.position = TextPosition {
+            byte: self.position.byte + self.break_at(0),
+            line: self.position.line + 1,
             column: 0,
         };
     }
@@ -62,7 +65,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// To the end of the line.
+    /// Advances to the end of the line.
     pub(super) fn skip_line(&mut self) {
         while !self.is_break() && !self.is_end() {
             self.skip();
@@ -75,9 +78,9 @@ impl Scanner<'_> {
         }
     }
 
-    /// Whether a document begins or ends here.
+    /// Returns true at a document start (`---`) or end (`...`) marker.
     pub(super) fn is_marker(&self) -> bool {
         let three = [self.at(0), self.at(1), self.at(2)];
-        self.place.column == 0 && matches!(&three, b"---" | b"...") && self.is_space_at(3)
+        self.position.column == 0 && matches!(&three, b"---" | b"...") && self.is_space_at(3)
     }
 }

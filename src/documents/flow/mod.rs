@@ -1,33 +1,36 @@
-//! How deep the flow collections of a YAML document stand in one another, before a parser looks at it.
+//! Measures the nesting depth of YAML flow collections before the document is parsed.
 //!
-//! libyaml looks at every collection that is open with each token, and goes through a whole document before its depth is refused: 128 KiB of
-//! `{a: ` take it seconds, 8 MiB would take hours. So the depth has to be known without it, and a bracket is one of a flow collection or
-//! part of a text (in block scalars, quotes, plain scalars, comments) by what stands before it. [`Scanner`] goes through a text as libyaml's
-//! scanner does: the same tokens begin and end at the same places (YAML 1.1 as libyaml has it; its `yaml_parser_fetch_next_token` and what
-//! that calls). Where the two parted, brackets could be hidden, so nothing is simplified but this: it keeps no values, and what libyaml gives
-//! up at is passed over, for it reads nothing of what follows.
+//! libyaml visits every open collection for each token, and scans a whole document before its depth
+//! is rejected. 128 KiB of `{a: ` takes seconds, and 8 MiB would take hours, so the depth must be
+//! checked without libyaml.
+//!
+//! Whether a bracket opens a collection or is part of a scalar or comment depends on the preceding
+//! text. [`Scanner`] therefore finds exactly the same token boundaries as libyaml's scanner
+//! (`yaml_parser_fetch_next_token` and its callees, for YAML 1.1). Any difference could be used to
+//! hide brackets, so there are only two simplifications: the scanner stores no values, and it skips
+//! invalid input, because libyaml reads nothing after an error.
 
 mod characters;
 mod scalars;
 
-/// Collections that may be open at one time. The parser takes no deeper values; here it costs no time to refuse them.
+/// The maximum number of open collections. The parser rejects deeper values too, but slowly.
 pub(super) const DEPTH_MAX: usize = 128;
 
-/// After how many bytes a text is no simple key any more.
+/// The maximum length of a simple key, in bytes.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// The line, counted from 0, where more than [`DEPTH_MAX`] flow collections are open.
+/// Returns the zero-based line on which the flow depth first exceeds [`DEPTH_MAX`], if any.
 pub(super) fn too_deep_at(text: &[u8]) -> Option<usize> {
     let mut scanner = Scanner::new(text);
     while scanner.token() {
         if scanner.depth > DEPTH_MAX {
-            return Some(scanner.place.line);
+            return Some(scanner.position.line);
         }
     }
     None
 }
 
-/// The places of all brackets that open flow collections.
+/// Returns the byte offsets of all brackets that open flow collections.
 #[cfg(test)]
 pub(super) fn openings(text: &[u8]) -> Vec<usize> {
     let mut scanner = Scanner::new(text);
@@ -35,7 +38,7 @@ pub(super) fn openings(text: &[u8]) -> Vec<usize> {
     let mut depth = 0;
     while scanner.token() {
         if scanner.depth > depth {
-            found.push(scanner.place.byte - 1);
+            found.push(scanner.position.byte - 1);
         }
         depth = scanner.depth;
     }
@@ -46,35 +49,35 @@ pub(super) fn openings(text: &[u8]) -> Vec<usize> {
 struct TextPosition {
     byte: usize,
     line: usize,
-    /// In characters.
+    /// The column, counted in characters.
     column: usize,
 }
 
-/// Where tokens begin and end.
+/// A scanner that finds token boundaries and tracks the flow depth.
 struct Scanner<'a> {
     text: &'a [u8],
-    place: TextPosition,
-    /// Flow collections that are open.
+    position: TextPosition,
+    /// The number of open flow collections.
     depth: usize,
-    /// The column of the block collection that is open, plus one; 0: none is.
+    /// The column of the current block collection plus one, or 0 if there is none.
     indent: usize,
-    /// Those around it.
+    /// The `indent` values of the enclosing block collections.
     indents: Vec<usize>,
-    /// What may turn out to be a key, outside of flow collections.
+    /// The start of a possible simple key outside flow collections.
     key: Option<TextPosition>,
     is_key_allowed: bool,
 }
 
 impl<'a> Scanner<'a> {
     fn new(text: &'a [u8]) -> Scanner<'a> {
-        let place = TextPosition {
+        let position = TextPosition {
             byte: 0,
             line: 0,
             column: 0,
         };
         Scanner {
             text,
-            place,
+            position,
             depth: 0,
             indent: 0,
             indents: Vec::new(),
@@ -83,18 +86,18 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Passes the next token; false: there is none.
+    /// Advances past the next token. Returns false at the end of the text.
     fn token(&mut self) -> bool {
         self.skip_to_token();
-        let place = self.place;
+        let position = self.position;
         self.key = self
             .key
-            .filter(|key| key.line == place.line && key.byte + KEY_BYTES_MAX >= place.byte);
-        self.unroll(place.column + 1);
+            .filter(|key| key.line == position.line && key.byte + KEY_BYTES_MAX >= position.byte);
+        self.unroll(position.column + 1);
         let in_flow = self.depth > 0;
         match self.at(0) {
             0 => return false,
-            b'%' if place.column == 0 => self.directive(),
+            b'%' if position.column == 0 => self.directive(),
             _ if self.is_marker() => {
                 self.unroll(0);
                 self.refuse_key();
@@ -118,13 +121,13 @@ impl<'a> Scanner<'a> {
                 self.skip();
             }
             b'-' if self.is_space_at(1) => {
-                self.roll(place.column);
+                self.roll(position.column);
                 self.remove_key();
                 self.is_key_allowed = true;
                 self.skip();
             }
             b'?' if in_flow || self.is_space_at(1) => {
-                self.roll(place.column);
+                self.roll(position.column);
                 self.remove_key();
                 self.is_key_allowed = !in_flow;
                 self.skip();
@@ -139,7 +142,7 @@ impl<'a> Scanner<'a> {
             b'!' => self.tag(),
             b'|' | b'>' if !in_flow => self.block_scalar(),
             quote @ (b'\'' | b'"') => self.quoted(quote),
-            // Here libyaml gives up.
+            // libyaml stops with an error at these characters.
             b'|' | b'>' | b'%' | b'@' | b'`' | b'\t' => self.skip(),
             _ => self.plain(),
         }
@@ -148,7 +151,8 @@ impl<'a> Scanner<'a> {
 
     fn skip_to_token(&mut self) {
         loop {
-            if self.place.column == 0 && [self.at(0), self.at(1), self.at(2)] == [0xEF, 0xBB, 0xBF]
+            if self.position.column == 0
+                && [self.at(0), self.at(1), self.at(2)] == [0xEF, 0xBB, 0xBF]
             {
                 self.skip();
             }
@@ -168,7 +172,8 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Begins a block collection at `column`, unless one of that column is open.
+    /// Opens a block collection at `column`, unless one is already open at that column or further
+    /// right.
     fn roll(&mut self, column: usize) {
         if self.depth == 0 && self.indent < column + 1 {
             self.indents.push(self.indent);
@@ -176,7 +181,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Ends the block collections that stand further in.
+    /// Closes the block collections that are indented by more than `indent`.
     fn unroll(&mut self, indent: usize) {
         while self.depth == 0 && self.indent > indent {
             self.indent = self.indents.pop().unwrap_or(0);
@@ -185,7 +190,7 @@ impl<'a> Scanner<'a> {
 
     fn save_key(&mut self) {
         if self.depth == 0 && self.is_key_allowed {
-            self.key = Some(self.place);
+            self.key = Some(self.position);
         }
     }
 
@@ -207,9 +212,9 @@ impl<'a> Scanner<'a> {
                 self.roll(key.column);
                 self.is_key_allowed = false;
             }
-            // In a flow collection this changes nothing but errors.
+            // Inside a flow collection, this case only affects libyaml's errors.
             None => {
-                self.roll(self.place.column);
+                self.roll(self.position.column);
                 self.is_key_allowed = self.depth == 0;
             }
         }

@@ -1,9 +1,10 @@
-//! Where texts end: scalars of every style, tags and directives.
+//! Finds the ends of scalars, tags and directives.
 
 use super::Scanner;
 
 impl Scanner<'_> {
-    /// A directive is a line, whatever it says; one that is not well-formed is given up at.
+    /// Skips a directive line without validating it, because libyaml stops at a malformed
+    /// directive.
     pub(super) fn directive(&mut self) {
         self.unroll(0);
         self.refuse_key();
@@ -13,7 +14,8 @@ impl Scanner<'_> {
         }
     }
 
-    /// Its characters are those that libyaml takes, so that a bracket behind it is seen where it is one.
+    /// Skips a tag. Accepts exactly the same characters as libyaml, so that a following bracket is
+    /// classified correctly.
     pub(super) fn tag(&mut self) {
         self.save_key();
         self.is_key_allowed = false;
@@ -22,9 +24,11 @@ impl Scanner<'_> {
         if is_verbatim {
             self.skip();
         }
-        let is_of_uri =
+        let is_uri_character =
             |byte: u8| byte.is_ascii_alphanumeric() || b"_-;/?:@&=+$.%!~*'()".contains(&byte);
-        while is_of_uri(self.at(0)) || is_verbatim && matches!(self.at(0), b',' | b'[' | b']') {
+        while is_uri_character(self.at(0))
+            || is_verbatim && matches!(self.at(0), b',' | b'[' | b']')
+        {
             self.skip();
         }
         if is_verbatim && self.at(0) == b'>' {
@@ -55,28 +59,29 @@ impl Scanner<'_> {
             return;
         }
         self.skip_break();
-        // The column of the block around it, which has one less than `self.indent`, and the increment.
+        // An explicit indent is relative to the enclosing block, whose column is `self.indent - 1`.
         let mut indent = if increment > 0 {
             self.indent.saturating_sub(1) + increment
         } else {
             0
         };
         self.skip_indents(&mut indent);
-        while self.place.column == indent && !self.is_end() {
+        while self.position.column == indent && !self.is_end() {
             self.skip_line();
             self.skip_break();
             self.skip_indents(&mut indent);
         }
     }
 
-    /// Passes what stands before the next text of a block scalar; finds its indent, if that is 0.
+    /// Skips indentation and empty lines in a block scalar. Detects the scalar's indent if `indent`
+    /// is 0.
     fn skip_indents(&mut self, indent: &mut usize) {
         let mut column_max = 0;
         loop {
-            while self.at(0) == b' ' && (*indent == 0 || self.place.column < *indent) {
+            while self.at(0) == b' ' && (*indent == 0 || self.position.column < *indent) {
                 self.skip();
             }
-            column_max = column_max.max(self.place.column);
+            column_max = column_max.max(self.position.column);
             if !self.is_break() {
                 break;
             }
@@ -103,7 +108,7 @@ impl Scanner<'_> {
                     self.skip();
                 }
                 _ if self.is_break() => self.skip_break(),
-                // Here libyaml gives up.
+                // libyaml stops with an error at a document marker inside quotes.
                 _ if self.is_marker() => return,
                 _ => self.skip(),
             }
@@ -119,7 +124,7 @@ impl Scanner<'_> {
             if self.is_marker() || self.at(0) == b'#' {
                 break;
             }
-            let begin = self.place.byte;
+            let begin = self.position.byte;
             while !self.is_space_at(0) {
                 let ends_here = self.at(0) == b':' && self.is_space_at(1)
                     || in_flow && matches!(self.at(0), b',' | b'[' | b']' | b'{' | b'}');
@@ -128,7 +133,7 @@ impl Scanner<'_> {
                 }
                 self.skip();
             }
-            is_new_line &= self.place.byte == begin;
+            is_new_line &= self.position.byte == begin;
             if !self.is_blank() && !self.is_break() {
                 break;
             }
@@ -140,7 +145,7 @@ impl Scanner<'_> {
                     self.skip();
                 }
             }
-            if !in_flow && self.place.column < self.indent {
+            if !in_flow && self.position.column < self.indent {
                 break;
             }
         }
