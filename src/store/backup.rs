@@ -1,7 +1,8 @@
-//! Backups: a State in the form of a snapshot, and a new cluster that begins with one.
+//! Writes backups, and restores them as a new cluster.
 //!
-//! The file is a snapshot ([`super::snapshot`]) that covers no log and has no members, so that it is checked as one: every chunk by its
-//! checksum, the whole by State's digests. Secrets stand in it as they are stored, sealed.
+//! A backup is a [snapshot](super::snapshot) without a log ID or members. It is verified in the
+//! same way: each chunk by its checksum, and the whole by the state's digests. Secrets remain
+//! sealed.
 
 use std::fs;
 use std::io::{self, Write};
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use super::new_cluster::found;
+use super::new_cluster::create_cluster;
 use super::path_error::PathError;
 use super::sidecar::{DirectoryLock, Identity};
 use super::snapshot::{SnapshotFile, write_to};
@@ -17,67 +18,72 @@ use super::types::{ClusterId, Incarnation, LeaderId, LogId, Member, SnapshotMeta
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{NodeId, State};
 
-/// Why nothing was restored.
+/// An error from restoring a backup.
 #[derive(Debug, Error)]
 pub enum BackupError {
-    /// The file cannot be read, is cut short or damaged, or is none.
+    /// The file is unreadable, truncated, damaged or not a backup.
     #[error("backup {path}: {source}")]
     Backup {
-        /// The file.
+        /// The path of the backup.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The underlying error.
         source: io::Error,
     },
-    /// A later version wrote it.
+    /// The backup was written by a newer version.
     #[error(
-        "backup {path}: it is at feature level {found}, this version knows up to {known}: restore it with a later version"
+        "backup {path}: it is at feature level {found}, but this version supports up to \
+         {known}: restore it with a newer version"
     )]
     FeatureLevel {
-        /// The file.
+        /// The path of the backup.
         path: PathBuf,
-        /// The backup's level.
+        /// The backup's feature level.
         found: u32,
-        /// The highest level that this version knows.
+        /// The highest feature level that this version supports.
         known: u32,
     },
-    /// Something is there that would be lost.
-    #[error("data directory {path}: it is not empty, and a backup is restored into an empty one")]
+    /// The data directory contains files that would be lost.
+    #[error(
+        "data directory {path}: it is not empty; a backup can only be restored into an empty \
+         directory"
+    )]
     NotEmpty {
         /// The data directory.
         path: PathBuf,
     },
-    /// Another process restores into it.
-    #[error("data directory {path}: another process restores a backup into it")]
+    /// Another process is restoring into the data directory.
+    #[error("data directory {path}: another process is restoring a backup into it")]
     Locked {
         /// The data directory.
         path: PathBuf,
     },
-    /// The disk failed, or does not allow it.
+    /// A file system operation failed.
     #[error(transparent)]
     File(#[from] PathError),
 }
 
-/// Writes what a new cluster can begin with of `state` ([`State::backup`]). Blocks.
+/// Writes a backup of `state` (see [`State::backup`]) to `output`. Blocks.
 ///
 /// # Errors
 ///
-/// Those of `output`.
+/// Returns an error if writing to `output` fails.
 pub fn write_backup(state: &State, output: impl Write) -> io::Result<()> {
     write_to(output, &SnapshotMeta::default(), &state.backup())?.flush()
 }
 
-/// A backup that was read, and found whole.
+/// A backup that has been read and verified.
 #[derive(Debug)]
 pub struct Backup {
     state: State,
 }
 
 impl Backup {
-    /// Reads and checks the backup at `path`. Blocks.
+    /// Reads and verifies the backup at `path`. Blocks.
     ///
     /// # Errors
     ///
-    /// No file, one that is no backup, that is cut short or damaged, or one of a later version.
+    /// Returns an error if the file is missing, truncated, damaged, not a backup, or from a newer
+    /// version.
     pub fn read(path: &Path) -> Result<Backup, BackupError> {
         let loaded = SnapshotFile::open(path).and_then(|file| file.load());
         let state = loaded.map_err(|source| BackupError::Backup {
@@ -93,23 +99,27 @@ impl Backup {
                 known,
             });
         }
-        // A node's own snapshot is read as well: what it knows of members and calls belongs to its cluster.
+        // A node's snapshot file is accepted too, so strip the member and request records that are
+        // specific to its cluster.
         Ok(Backup {
             state: state.backup(),
         })
     }
 
-    /// What a cluster that begins with it begins with.
+    /// Returns the initial state of a cluster restored from this backup.
     pub fn state(&self) -> &State {
         &self.state
     }
 
-    /// Makes `dir` the data directory of a new cluster whose only member is `node_id` under these addresses. It may be there already, and be
-    /// empty: then it stays what it is, be it a mount point. Blocks; durable when this returns.
+    /// Initialises `dir` as the data directory of a new cluster whose only member is `node_id`.
+    /// Blocks until the result is durable.
+    ///
+    /// An existing empty directory is used in place, so it may be a mount point.
     ///
     /// # Errors
     ///
-    /// Something is there, or the disk failed. Then it is as it was; where the process was killed, the next call goes on.
+    /// Returns an error if the directory is not empty or the disk fails, and leaves the directory
+    /// unchanged. If the process is killed, the call can be repeated.
     pub fn restore(
         &self,
         dir: &Path,
@@ -119,7 +129,7 @@ impl Backup {
         admin_address: String,
     ) -> Result<ClusterId, BackupError> {
         let failed = |source| PathError::of("data directory", dir)(source);
-        let was_there = dir.exists();
+        let existed = dir.exists();
         fs::create_dir_all(dir).map_err(failed)?;
         check_unused(dir)?;
         let lock =
@@ -128,7 +138,7 @@ impl Backup {
                 .ok_or_else(|| BackupError::Locked {
                     path: dir.to_path_buf(),
                 })?;
-        // Who had the lock until now may have used it.
+        // Check again, because the previous lock holder may have filled the directory.
         check_unused(dir)?;
         let identity = Identity {
             cluster_id: ClusterId::random(),
@@ -143,11 +153,12 @@ impl Backup {
             incarnation: identity.incarnation,
         };
         let log_id = LogId::new(LeaderId { term: 1, node_id }, 0);
-        let written = clear(dir).and_then(|()| found(dir, identity, member, &self.state, log_id));
+        let written =
+            clear(dir).and_then(|()| create_cluster(dir, identity, member, &self.state, log_id));
         if let Err(source) = written {
-            // What cannot be removed either is removed by the next call.
+            // If the cleanup fails too, the next call removes the leftovers.
             let _ = clear(dir).and_then(|()| fs::remove_file(dir.join(LOCK)));
-            if !was_there {
+            if !existed {
                 let _ = fs::remove_dir(dir);
             }
             return Err(failed(source).into());
@@ -159,17 +170,18 @@ impl Backup {
 
 const LOCK: &str = "lock";
 
-/// What is written before the identity, and the identity while it is written.
-const BEGINNINGS: [&str; 4] = ["snapshots", "vote", "mark", "identity.tmp"];
+/// The files that an interrupted restore can leave behind, before the identity is complete.
+const LEFTOVERS: [&str; 4] = ["snapshots", "vote", "mark", "identity.tmp"];
 
-/// Refuses a directory with anything in it but what a file system puts there, and what a call that was killed left. A node's own has a log.
+/// Fails unless `dir` contains only `lost+found` and leftovers of an interrupted restore. A node's
+/// directory always fails, because it contains a log.
 fn check_unused(dir: &Path) -> Result<(), BackupError> {
     let failed = |source| PathError::of("data directory", dir)(source);
     for entry in fs::read_dir(dir).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
         if ![LOCK, "lost+found"]
             .into_iter()
-            .chain(BEGINNINGS)
+            .chain(LEFTOVERS)
             .any(|known| name == known)
         {
             return Err(BackupError::NotEmpty {
@@ -180,9 +192,9 @@ fn check_unused(dir: &Path) -> Result<(), BackupError> {
     Ok(())
 }
 
-/// Removes what a call left that did not come to its end.
+/// Removes the leftovers of an interrupted restore.
 fn clear(dir: &Path) -> io::Result<()> {
-    for path in BEGINNINGS.map(|name| dir.join(name)) {
+    for path in LEFTOVERS.map(|name| dir.join(name)) {
         let removed = if path.is_dir() {
             fs::remove_dir_all(&path)
         } else {

@@ -1,20 +1,21 @@
-//! Where work runs that waits for a disk.
+//! Selects where blocking disk work runs.
 
 use std::io;
 
 use tokio::task::spawn_blocking;
 
-/// Where work runs that waits for a disk.
+/// The place where blocking disk work runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Blocking {
-    /// On the runtime's threads for it.
+    /// On the runtime's blocking threads.
     Threads,
-    /// In the task that asks: a simulation has one thread, and an order that its seed alone gives.
+    /// In the calling task. Simulations use this, so that their seed alone determines the order of
+    /// events.
     Here,
 }
 
 impl Blocking {
-    /// Runs `work` and waits for it. A panic in it is an error.
+    /// Runs `work` and waits for its result. A panic on a blocking thread is returned as an error.
     pub(crate) async fn run<T: Send + 'static>(
         self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,

@@ -1,10 +1,12 @@
-//! Bytes that outlive a version of this program.
+//! Versioned encodings for data that must remain readable across releases.
 //!
-//! A *command* in the log and on the wire: a version byte, then bincode of [`Command`]. An unknown version is an error, and since
-//! every node would have to apply the command, it stops the node that meets it (etcd and CockroachDB do the same).
+//! A *command*, in the log and on the wire, is a version byte followed by a bincode [`Command`]. An
+//! unknown version stops the node, because every node must apply every command. etcd and
+//! CockroachDB do the same.
 //!
-//! A *sealed* value on disk: a version byte, the CRC-32C of everything else, then bincode of a plain struct of [`super::format`].
-//! bincode appends nothing and skips nothing: a changed struct is a new version, read by a branch of its own.
+//! A *sealed* value on disk is a version byte, a CRC-32C of everything else, and a bincode struct
+//! from [`super::format`]. bincode cannot add or skip fields, so a changed struct needs a new
+//! version and its own decoding branch.
 
 use bincode::config::{Configuration, standard};
 use bytes::Bytes;
@@ -14,35 +16,35 @@ use thiserror::Error;
 
 use crate::model::Command;
 
-/// The version of [`Command`]'s encoding that this node writes and the only one that it reads.
+/// The version of the [`Command`] encoding that this node writes. No other version is accepted.
 const COMMAND_VERSION: u8 = 1;
 
-/// Bytes before the body of a sealed value: version and checksum.
+/// The size of a sealed value's header: the version and the checksum.
 pub(crate) const SEAL_BYTES: usize = 5;
 
-/// Why bytes are not what they should be.
+/// An error from encoding or decoding a stored value.
 #[derive(Debug, Error)]
 pub enum CodecError {
-    /// Fewer bytes than the smallest value has.
-    #[error("cut short: {0} bytes")]
+    /// The input is shorter than the smallest valid value.
+    #[error("truncated to {0} bytes")]
     Short(usize),
-    /// Written by a later version of this program.
-    #[error("version {found} is not known here, only {known}")]
+    /// The value was written by a newer version of this program.
+    #[error("version {found} is not known; only version {known} is supported")]
     Version {
-        /// What the bytes say.
+        /// The version in the input.
         found: u8,
-        /// What this node knows.
+        /// The version that this node supports.
         known: u8,
     },
-    /// Damaged.
+    /// The checksum does not match, so the data is damaged.
     #[error("checksum {found:08x} differs from {expected:08x}")]
     Checksum {
-        /// The checksum of the bytes.
+        /// The computed checksum.
         found: u32,
-        /// What it was when they were written.
+        /// The stored checksum.
         expected: u32,
     },
-    /// The checksum is right and the content is not.
+    /// The body is not a valid encoding of the value.
     #[error("not decodable: {0}")]
     Body(String),
 }
@@ -53,14 +55,14 @@ impl From<CodecError> for std::io::Error {
     }
 }
 
-/// A command as the log carries it.
+/// Encodes a command for the log.
 pub fn encode_command(command: &Command) -> Result<Bytes, CodecError> {
     let mut bytes = vec![COMMAND_VERSION];
     encode_into(command, &mut bytes)?;
     Ok(Bytes::from(bytes))
 }
 
-/// The command in `bytes`.
+/// Decodes a command from the log.
 pub fn decode_command(bytes: &[u8]) -> Result<Command, CodecError> {
     let (&version, body) = bytes.split_first().ok_or(CodecError::Short(0))?;
     if version != COMMAND_VERSION {
@@ -72,8 +74,10 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, CodecError> {
     decode_body(body)
 }
 
-/// `value` with a version and checksum before it. `context` goes into the checksum and is not stored: a value that turns up in
-/// another place than it was written to does not pass.
+/// Encodes `value` with a version and a checksum.
+///
+/// `context` is included in the checksum but not stored, so a value that is read from the wrong
+/// place fails verification.
 pub(crate) fn seal(
     version: u8,
     context: &[u8],
@@ -84,7 +88,7 @@ pub(crate) fn seal(
     Ok(seal_bytes(version, context, &body))
 }
 
-/// [`seal`] for bytes that are encoded already.
+/// Works like [`seal`] for a body that is already encoded.
 pub(crate) fn seal_bytes(version: u8, context: &[u8], body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(SEAL_BYTES + body.len());
     bytes.push(version);
@@ -93,7 +97,7 @@ pub(crate) fn seal_bytes(version: u8, context: &[u8], body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The value that [`seal`] wrote.
+/// Verifies and decodes a value written by [`seal`].
 pub(crate) fn unseal<T: DeserializeOwned>(
     version: u8,
     context: &[u8],
@@ -102,7 +106,7 @@ pub(crate) fn unseal<T: DeserializeOwned>(
     decode_body(unseal_bytes(version, context, bytes)?)
 }
 
-/// The bytes that [`seal_bytes`] wrote.
+/// Verifies a value written by [`seal_bytes`] and returns its body.
 pub(crate) fn unseal_bytes<'a>(
     version: u8,
     context: &[u8],
@@ -128,14 +132,14 @@ pub(crate) fn unseal_bytes<'a>(
     Ok(body)
 }
 
-/// Appends bincode of `value`.
+/// Appends the bincode encoding of `value` to `bytes`.
 pub(crate) fn encode_into(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
     bincode::serde::encode_into_std_write(value, bytes, configuration())
         .map(|_| ())
         .map_err(|e| CodecError::Body(e.to_string()))
 }
 
-/// The value whose bincode is exactly `body`.
+/// Decodes a bincode value, and fails if any bytes are left over.
 pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
     let (value, used) = bincode::serde::borrow_decode_from_slice(body, configuration())
         .map_err(|error| CodecError::Body(error.to_string()))?;
@@ -148,7 +152,8 @@ pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecEr
     Ok(value)
 }
 
-/// Little-endian, integers of variable length. Part of every format here: it must not change.
+/// Returns the bincode configuration: little-endian, with variable-length integers. It is part of
+/// every stored format and must not change.
 fn configuration() -> Configuration {
     standard()
 }
@@ -174,10 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn a_command_comes_back_and_its_bytes_stay() {
+    fn a_command_round_trips_with_a_stable_encoding() {
         let bytes = encode_command(&command()).unwrap();
         assert_eq!(decode_command(&bytes).unwrap(), command());
-        // The disk format: a change of these bytes is a new version.
+        // These bytes are the disk format. Changing them requires a new version.
         assert_eq!(&bytes[..], b"\x01\x07\x03ops\x01\x03");
 
         let key = |name| ResourceKey::new(Kind::Route, Name::new(name).unwrap());
@@ -222,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_value_shows_every_flipped_bit_and_every_other_place() {
+    fn unsealing_detects_any_flipped_bit_and_a_wrong_context() {
         let sealed = seal(1, b"here", &42u64).unwrap();
         assert_eq!(unseal::<u64>(1, b"here", &sealed).unwrap(), 42);
         assert!(unseal::<u64>(1, b"there", &sealed).is_err());

@@ -1,4 +1,4 @@
-//! The end of the Raft side: a storage error that this process does not come back from.
+//! Reports a fatal storage error, after which this process no longer takes part in Raft.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use crate::observe::Metrics;
 
-/// Where a storage error is published, once. Cloning shares it.
+/// A shared handle that publishes the first fatal storage error.
 #[derive(Debug, Clone)]
 pub struct Failure {
     reason: Arc<watch::Sender<Option<String>>>,
@@ -21,7 +21,7 @@ impl Failure {
         }
     }
 
-    /// Publishes the reason; the first one stands. The log takes no more work from here on.
+    /// Publishes `reason` unless a failure is already set. The log rejects all further work.
     pub fn set(&self, reason: &str) {
         self.metrics.storage_failed.set(1);
         self.reason.send_if_modified(|present| {
@@ -31,7 +31,7 @@ impl Failure {
         });
     }
 
-    /// Why storage failed, if it did.
+    /// Returns the reason for the storage failure, if any.
     pub(crate) fn reason(&self) -> Option<String> {
         self.reason.borrow().clone()
     }

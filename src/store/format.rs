@@ -1,7 +1,7 @@
-//! Plain structs that stand for openraft's types on disk.
+//! The on-disk representations of openraft's types.
 //!
-//! openraft's own serde derives are not a stable format (its docs say so). These are ours: nothing here is ever reordered or changed,
-//! a different shape is a new struct under a new version number.
+//! openraft documents that its serde derives are not a stable format. The structs here must never
+//! be reordered or changed. A different layout needs a new struct and a new version number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ use super::types::{
 };
 use crate::model::NodeId;
 
-/// A log id.
+/// The disk format of a log ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskLogId {
     term: u64,
@@ -45,7 +45,7 @@ impl From<DiskLogId> for LogId {
     }
 }
 
-/// A vote.
+/// The disk format of a vote.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct DiskVote {
     term: u64,
@@ -75,14 +75,14 @@ impl From<DiskVote> for Vote {
     }
 }
 
-/// The low-water mark: what the log held at its last sync.
+/// The low-water mark, which records the log's range at its last sync.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DiskMark {
     pub(crate) last: Option<DiskLogId>,
     pub(crate) purged: Option<DiskLogId>,
 }
 
-/// A member of a membership.
+/// The disk format of a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct DiskMember {
     peer_address: String,
@@ -90,7 +90,8 @@ struct DiskMember {
     incarnation: [u8; 16],
 }
 
-/// A membership: voter sets (two while it is joint) and everybody's addresses.
+/// The disk format of a membership: its voter sets (two during a joint change) and all members'
+/// addresses.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct DiskMembership {
     configurations: Vec<BTreeSet<NodeId>>,
@@ -138,7 +139,7 @@ impl TryFrom<DiskMembership> for Membership {
     }
 }
 
-/// A membership and where it stands in the log.
+/// A membership with the log ID of its entry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct DiskStoredMembership {
     log_id: Option<DiskLogId>,
@@ -165,14 +166,14 @@ impl TryFrom<DiskStoredMembership> for StoredMembership {
     }
 }
 
-/// An entry of the log.
+/// The disk format of a log entry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct DiskEntry {
     log_id: DiskLogId,
     payload: DiskPayload,
 }
 
-/// What an entry carries. Variants are appended, never reordered.
+/// The payload of an entry. Variants may be appended but never reordered.
 #[derive(Debug, Serialize, Deserialize)]
 enum DiskPayload {
     Blank,
@@ -195,7 +196,8 @@ impl From<&Entry> for DiskEntry {
 }
 
 impl DiskEntry {
-    /// openraft's entry. Not a `TryFrom`: its entry type is generic, which makes that a conflict.
+    /// Converts to openraft's entry. A `TryFrom` implementation would conflict, because that type
+    /// is generic.
     pub(crate) fn into_entry(self) -> Result<Entry, CodecError> {
         let payload = match self.payload {
             DiskPayload::Blank => EntryPayload::Blank,

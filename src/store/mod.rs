@@ -1,21 +1,24 @@
-//! The data directory of one node: log, vote, identity and snapshots. Everything that must survive a crash.
+//! The data directory of one node, with everything that must survive a crash: log, vote, identity
+//! and snapshots.
 //!
-//! | path | content | module |
+//! | path | contents | module |
 //! |---|---|---|
 //! | `lock`, `identity`, `vote`, `mark` | small files | [`sidecar`] |
 //! | `log/` | the Raft log and the committed log ID, in sled | [`log`]; all keys are in `log/keys.rs` |
 //! | `snapshots/` | the newest snapshot and the one before it | [`snapshot`] |
 //!
-//! openraft calls `append`; the entries are kept in memory, one thread writes and syncs all that are pending, updates the
-//! low-water mark, and reports to openraft that they are durable. Committed entries go to [`StateMachine`], which publishes the
-//! new state. After any storage error the Raft side of the process stops permanently ([`Opened::failed`]), and everything else
+//! When openraft calls `append`, the entries are kept in memory. One thread writes and syncs all
+//! pending entries, updates the low-water mark, and reports to openraft that they are durable.
+//! Committed entries go to [`StateMachine`], which publishes the new state. After any storage error
+//! the Raft side of the process stops permanently ([`Opened::failed`]), and everything else
 //! continues.
 //!
-//! [`recovery`] starts a new cluster from the data of a lone survivor, which must be stopped. [`backup`] starts one from a
-//! backup. Both create the directory with [`new_cluster`].
+//! [`recovery`] starts a new cluster from the data of a lone survivor, which must be stopped.
+//! [`backup`] starts one from a backup. Both create the directory with [`new_cluster`].
 //!
-//! Absent on purpose: repair. A directory that lost something it once acknowledged is rejected, with the steps to replace the
-//! member: a voter that forgets can split the cluster (Raft 5.4; see [`sidecar`]).
+//! Repair is deliberately not supported. A directory that lost acknowledged data is rejected with
+//! instructions for replacing the member, because a voter that forgets data can split the cluster
+//! (Raft 5.4; see [`sidecar`]).
 
 mod backup;
 mod blocking;

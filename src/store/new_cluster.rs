@@ -1,6 +1,7 @@
-//! Creates the data directory of a new cluster's first and only member, from a backup or from a survivor's data.
+//! Creates the data directory of a new cluster's only member, from a backup or a survivor's data.
 //!
-//! It contains one snapshot whose membership is that node alone; the log starts after it.
+//! The directory contains one snapshot whose membership is only that node. The log starts after the
+//! snapshot.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,9 +14,11 @@ use super::state_machine::AppliedState;
 use super::types::{LogId, Member, Membership, StoredMembership, Vote};
 use crate::model::State;
 
-/// Writes into the empty directory `dir`, whole and synced: the cluster of `identity` and `member`, whose log has `state` at `log_id`. The
-/// identity comes last: without it no node starts on the rest. Blocks.
-pub(super) fn found(
+/// Initialises the empty directory `dir` for a cluster of one `member`, with `state` at `log_id`.
+/// Blocks until everything is synced.
+///
+/// The identity is written last, because no node starts from the other files without it.
+pub(super) fn create_cluster(
     dir: &Path,
     identity: Identity,
     member: Member,
@@ -32,7 +35,7 @@ pub(super) fn found(
         membership,
     };
     let snapshots = SnapshotDirectory::open(&dir.join("snapshots"))?;
-    // A directory that was just made has no damaged snapshot.
+    // A new directory cannot contain damaged snapshots.
     let snapshots = snapshots
         .map_err(|damaged| io::Error::other(damaged.reasons.join("; ")))?
         .directory;

@@ -1,4 +1,4 @@
-//! Opening a data directory: everything is read and checked before anything is served.
+//! Opens a data directory, reading and verifying all of it before anything is served.
 
 use std::fs;
 use std::io;
@@ -29,18 +29,20 @@ use super::types::{LogId, Vote};
 use crate::model::{NodeId, State};
 use crate::observe::Metrics;
 
-/// What to open.
+/// Options for opening a store.
 #[derive(Debug)]
 pub struct StoreOptions {
-    /// The data directory; made where it is missing.
+    /// The data directory, which is created if it is missing.
     pub dir: PathBuf,
-    /// The configured node id; without one the directory's identity says it, or the cluster that the node joins.
+    /// The configured node ID. If absent, the ID comes from the directory's identity or from the
+    /// cluster that the node joins.
     pub node_id: Option<NodeId>,
     /// The configured name of the cluster.
     pub cluster_name: String,
-    /// The highest feature level that this version knows ([`FEATURE_LEVEL_MAX`](crate::model::limits::FEATURE_LEVEL_MAX)).
+    /// The highest feature level that this version supports
+    /// ([`FEATURE_LEVEL_MAX`](crate::model::limits::FEATURE_LEVEL_MAX)).
     pub feature_level_max: u32,
-    /// Where the store's metrics go.
+    /// The metrics that the store updates.
     pub metrics: Metrics,
 }
 
@@ -49,41 +51,43 @@ pub struct StoreOptions {
 pub struct Opened {
     /// openraft's log storage.
     pub log: LogStore,
-    /// openraft's state machine; it holds the newest snapshot's State already.
+    /// openraft's state machine, already loaded with the newest snapshot.
     pub state_machine: StateMachine,
-    /// Who this directory is.
+    /// The file that identifies this directory's cluster and node.
     pub identity: IdentityFile,
-    /// State with its log id, after each batch.
+    /// The state and its log ID, updated after each batch.
     pub applied: watch::Receiver<AppliedState>,
-    /// State alone, after each batch.
+    /// The state without its log ID, updated after each batch.
     pub states: watch::Receiver<State>,
-    /// The reason of a storage error, after which this process takes no part in Raft any more.
+    /// The reason for a storage failure, after which this process no longer takes part in Raft.
     pub failed: watch::Receiver<Option<String>>,
-    /// Where others than the store report that the Raft side has ended for good.
+    /// The handle with which other components report that Raft has stopped permanently.
     pub failure: Failure,
-    /// Where received snapshots go.
+    /// The directory that stores local and received snapshots.
     pub snapshots: SnapshotDirectory,
-    /// When to make a snapshot, and how much of the log may be purged.
+    /// The trigger that decides when to take a snapshot and how much of the log to purge.
     pub advisor: SnapshotTrigger,
-    /// Closes the log at the end.
+    /// The handle that closes the log at shutdown.
     pub closer: LogCloser,
-    /// What State was at recent log ids.
+    /// Digests of the state at recent log IDs.
     pub samples: Samples,
-    /// Makes this node's State another than the others'.
+    /// A flag that makes this node's state diverge from the other nodes.
     #[cfg(test)]
     pub(crate) tamper: super::Tamper,
-    /// Holds this node's State back.
+    /// A switch that pauses applying entries on this node.
     #[cfg(test)]
     pub(crate) brake: watch::Sender<bool>,
-    /// Where work runs that waits for the disk.
+    /// The place where blocking disk work runs.
     pub blocking: Blocking,
-    /// Whether nothing of Raft stands on this disk: no vote, no log, no snapshot.
+    /// Whether the directory contains no Raft data: no vote, log or snapshot.
     pub is_empty: bool,
-    /// Whether its cluster is formed: a log begins with the first membership.
+    /// Whether the cluster has formed. Any log entry or snapshot implies this, because a log starts
+    /// with the first membership.
     pub is_formed: bool,
 }
 
-/// Opens the data directory, loads State from the newest good snapshot and starts the log's thread. Blocks.
+/// Opens the data directory, loads the newest valid snapshot and starts the log writer thread.
+/// Blocks.
 pub fn open(options: StoreOptions) -> Result<Opened, OpenError> {
     let dir = options.dir.as_path();
     let file_error = |what: &'static str| {
@@ -123,22 +127,22 @@ fn make_directory(dir: &Path) -> io::Result<()> {
     fs::create_dir_all(dir).map_err(|error| match dir.exists() && !dir.is_dir() {
         true => io::Error::new(
             io::ErrorKind::NotADirectory,
-            "it is a file; data_dir is a directory that belongs to this node alone",
+            "it is a file; data_dir must be a directory used only by this node",
         ),
         false => error,
     })
 }
 
-/// What a simulation brings in place of sled and of threads.
+/// The settings with which a simulation replaces sled and threads.
 #[derive(Debug)]
 pub struct Simulated {
-    /// Where the log stands.
+    /// The file that stores the log.
     pub file: Arc<dyn LogFile>,
-    /// A log that is no longer is not worth a snapshot.
+    /// The log size that must be exceeded before a snapshot is taken.
     pub snapshot_log_bytes: u64,
 }
 
-/// As [`open`], for a simulation: everything happens in tasks of the present runtime.
+/// Works like [`open`], but runs everything in tasks of the current runtime, for simulations.
 pub fn open_simulated(options: StoreOptions, simulated: Simulated) -> Result<Opened, OpenError> {
     let dir = options.dir.as_path();
     make_directory(dir).map_err(|source| OpenError::File {
@@ -158,11 +162,11 @@ pub fn open_simulated(options: StoreOptions, simulated: Simulated) -> Result<Ope
     Ok(opened)
 }
 
-/// A data directory that was found whole, and what is in it.
+/// The contents of a data directory that passed verification.
 pub(super) struct Examined {
     pub(super) identity: IdentityFile,
     pub(super) vote: Option<Vote>,
-    /// State of the newest good snapshot.
+    /// The state of the newest valid snapshot.
     pub(super) current: AppliedState,
     pub(super) database: Database,
     pub(super) log: LoadedLog,
@@ -171,14 +175,15 @@ pub(super) struct Examined {
     mark: DiskMark,
 }
 
-/// Takes the directory's lock, reads and checks everything in it. Blocks.
+/// Locks the data directory, then reads and verifies its contents. Blocks.
 pub(super) fn examine(options: &StoreOptions) -> Result<Examined, OpenError> {
     examine_with(options, Blocking::Threads, || {
         Ok(Arc::new(SledFile::open(&options.dir.join("log"))?))
     })
 }
 
-/// Snapshot and log are read side by side, where there may be threads: at a million routes each takes a second.
+/// Implements [`examine`] for any log file. If threads are allowed, the snapshot and the log are
+/// read in parallel, because each takes a second with a million routes.
 fn examine_with(
     options: &StoreOptions,
     blocking: Blocking,
@@ -274,7 +279,7 @@ fn examine_with(
     })
 }
 
-/// A small file that is damaged is as good as lost: what it said is not known any more.
+/// Converts an error from a sidecar file. A damaged file counts as lost data.
 fn small_file_error(
     dir: &Path,
     node_id: Option<NodeId>,
@@ -318,7 +323,7 @@ fn open_identity(options: &StoreOptions) -> Result<IdentityFile, OpenError> {
                 configured,
             });
         }
-        // They are made before the identity is written: without them the directory forgot what it promised.
+        // These files are created before the identity, so a missing file means that data was lost.
         if let Some(missing) = ["vote", "mark"]
             .iter()
             .find(|name| !path.join(name).exists())
@@ -334,17 +339,17 @@ fn open_identity(options: &StoreOptions) -> Result<IdentityFile, OpenError> {
     Ok(identity)
 }
 
-/// What the log holds.
+/// The result of reading the whole log.
 pub(super) struct LoadedLog {
     pub(super) tail: Tail,
-    /// Bytes of each entry, in order.
+    /// The size of each entry, in log order.
     byte_counts: Vec<u64>,
-    /// The first entry of each leader, which tell the log id at any index.
+    /// The first log ID of each leader, from which the log ID at any index can be derived.
     log_ids: Vec<LogId>,
 }
 
 impl LoadedLog {
-    /// Bytes of the entries that a snapshot up to `last` does not cover.
+    /// Returns the total size of the entries that a snapshot up to `last` does not cover.
     fn bytes_after(&self, last: Option<LogId>) -> u64 {
         let first = self.tail.first_index().unwrap_or_default();
         let covered = last.map_or(0, |last| (last.index + 1).saturating_sub(first));
@@ -355,7 +360,7 @@ impl LoadedLog {
     }
 }
 
-/// Opens and reads the log. Errors: what it was doing, and why that failed.
+/// Opens and reads the log. An error is returned with a message prefix for the step that failed.
 fn read_log(
     open_log: impl FnOnce() -> io::Result<Arc<dyn LogFile>>,
     vote: Option<Vote>,
@@ -366,7 +371,7 @@ fn read_log(
     Ok((database, log))
 }
 
-/// Reads every entry: what is damaged shows now and not when it is needed.
+/// Reads every entry, so that damage is detected at startup and not when the entry is needed.
 fn load_log(database: &Database, vote: Option<Vote>) -> io::Result<LoadedLog> {
     let purged = database.log_id(PURGED)?;
     let mut tail = Tail::new(purged, database.log_id(COMMITTED)?, vote);
@@ -393,7 +398,9 @@ fn load_log(database: &Database, vote: Option<Vote>) -> io::Result<LoadedLog> {
     })
 }
 
-/// Whether vote, mark, snapshot and log agree. What is missing was promised to others, so that any doubt ends the node.
+/// Checks that the vote, mark, snapshot and log are consistent.
+///
+/// Missing data may have been acknowledged to other nodes, so any inconsistency prevents startup.
 fn check(
     log: &LoadedLog,
     vote: Option<Vote>,
@@ -408,7 +415,7 @@ fn check(
     let mark_purged = mark.purged.map(LogId::from);
     if mark_purged > purged {
         return Err(format!(
-            "the log says that it was purged up to {}, its mark says {}",
+            "the log is purged up to {}, but its mark says {}",
             show(purged),
             show(mark_purged)
         ));
@@ -417,13 +424,13 @@ fn check(
         && purged.is_none_or(|purged| purged.index < mark.index)
     {
         let first = first.unwrap_or(u64::MAX);
-        let holder = log
+        let leader_start = log
             .log_ids
             .iter()
             .rev()
             .find(|start| start.index <= mark.index);
-        let holds = last.is_some_and(|last| last.index >= mark.index) && first <= mark.index;
-        if !holds || holder.is_none_or(|start| start.leader_id != mark.leader_id) {
+        let is_in_range = last.is_some_and(|last| last.index >= mark.index) && first <= mark.index;
+        if !is_in_range || leader_start.is_none_or(|start| start.leader_id != mark.leader_id) {
             return Err(format!(
                 "the log ends at {}, but its mark says that it held {mark}",
                 show(last)
@@ -434,12 +441,12 @@ fn check(
         && first != purged.index + 1
     {
         return Err(format!(
-            "the log begins at {first}, it was purged up to {purged}"
+            "the log begins at {first}, but it was purged up to {purged}"
         ));
     }
     if purged.map(|purged| purged.index) > snapshot.map(|snapshot| snapshot.index) {
         return Err(format!(
-            "the log is purged up to {}, the snapshot covers {}",
+            "the log is purged up to {}, but the snapshot only covers {}",
             show(purged),
             show(snapshot)
         ));
@@ -448,7 +455,7 @@ fn check(
     let last_term = last.map_or(0, |last| last.leader_id.term);
     if vote_term < last_term {
         return Err(format!(
-            "the vote is of term {vote_term}, the log of term {last_term}"
+            "the vote is from term {vote_term}, but the log reaches term {last_term}"
         ));
     }
     Ok(())
@@ -474,7 +481,7 @@ fn assemble(
     let is_formed = log.tail.last().is_some() || current.log_id.is_some();
     let is_empty = vote.is_none() && !is_formed;
     let failure = Failure::new(metrics.clone());
-    let advisor = SnapshotTrigger::new(
+    let trigger = SnapshotTrigger::new(
         log.bytes_after(current.log_id),
         snapshot_log_bytes,
         &directory,
@@ -488,11 +495,11 @@ fn assemble(
         failure.clone(),
         metrics.clone(),
     ));
-    let writer = Writer::new(Arc::clone(&shared), database, files, mark, advisor.clone());
+    let writer = Writer::new(Arc::clone(&shared), database, files, mark, trigger.clone());
     let failed = failure.subscribe();
     let snapshots = Snapshots {
         directory: directory.clone(),
-        advisor: advisor.clone(),
+        trigger: trigger.clone(),
         failure: failure.clone(),
         metrics,
         blocking,
@@ -515,7 +522,7 @@ fn assemble(
         failed,
         failure,
         snapshots: directory,
-        advisor,
+        advisor: trigger,
         blocking,
         is_empty,
         is_formed,
@@ -529,7 +536,7 @@ mod tests {
     use crate::model::limits::FEATURE_LEVEL_MAX;
 
     #[test]
-    fn a_disk_that_is_full_asks_for_space_and_for_no_other_node() {
+    fn a_full_disk_advises_freeing_space_instead_of_replacing_the_node() {
         let directory = tempfile::tempdir().unwrap();
         let options = StoreOptions {
             dir: directory.path().to_path_buf(),

@@ -1,4 +1,4 @@
-//! Why a data directory cannot be used, and what its operator does about it.
+//! Errors from opening a data directory, with instructions for the operator.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,91 +7,95 @@ use thiserror::Error;
 
 use crate::model::NodeId;
 
-/// Why a data directory cannot be used.
+/// An error from opening a data directory.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// Another process has it.
-    #[error("data directory {path}: another process uses it")]
+    /// Another process has locked the directory.
+    #[error("data directory {path}: another process is using it")]
     Locked {
         /// The data directory.
         path: PathBuf,
     },
-    /// It belongs to another node.
-    #[error("data directory {path}: it belongs to node {found}, node_id is {configured}")]
+    /// The directory belongs to another node.
+    #[error("data directory {path}: it belongs to node {found}, but node_id is {configured}")]
     OtherNode {
         /// The data directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The node ID stored in the directory.
         found: NodeId,
-        /// The configured id.
+        /// The configured node ID.
         configured: NodeId,
     },
-    /// It belongs to a node of another cluster.
+    /// The directory belongs to another cluster.
     #[error(
-        "data directory {path}: it belongs to cluster {found:?}, cluster.name is {configured:?}"
+        "data directory {path}: it belongs to cluster {found:?}, but cluster.name is \
+         {configured:?}"
     )]
     OtherCluster {
         /// The data directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The cluster name stored in the directory.
         found: String,
-        /// The configured name.
+        /// The configured cluster name.
         configured: String,
     },
-    /// A recovery was cut off while it replaced the content.
+    /// A recovery was interrupted while it replaced the directory's contents.
     #[error(
-        "data directory {path}: its recovery was interrupted: run `raftgate recover` again, which finishes it"
+        "data directory {path}: its recovery was interrupted: run `raftgate recover` again to \
+         finish it"
     )]
     Interrupted {
         /// The data directory.
         path: PathBuf,
     },
-    /// The disk failed or is full. What stands on it may be whole.
-    #[error("data directory {path}: {what}: {source}{}", repair(.source))]
+    /// The disk failed or is full. The stored data may still be intact.
+    #[error("data directory {path}: {what}: {source}{}", advice(.source))]
     File {
         /// The data directory.
         path: PathBuf,
-        /// What was read or written.
+        /// The file or resource that was being accessed.
         what: &'static str,
-        /// Why that failed.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// A later version wrote it.
+    /// The directory was written by a newer version.
     #[error(
-        "data directory {path}: the cluster is at feature level {found}, this version knows up to {known}: run a later version"
+        "data directory {path}: the cluster is at feature level {found}, but this version \
+         supports up to {known}: run a later version"
     )]
     FeatureLevel {
         /// The data directory.
         path: PathBuf,
-        /// The level of its State.
+        /// The feature level of the stored state.
         found: u32,
-        /// What this version knows.
+        /// The highest feature level that this version supports.
         known: u32,
     },
-    /// The log, or a small file beside it, is damaged.
+    /// The log or a sidecar file is damaged.
     #[error("data directory {path}: {reason}; {}", replace(*.node_id))]
     Log {
         /// The data directory.
         path: PathBuf,
-        /// Whose it is, where that is known.
+        /// The ID of the directory's node, if known.
         node_id: Option<NodeId>,
-        /// What is wrong.
+        /// The description of the damage.
         reason: String,
     },
-    /// No snapshot is good.
+    /// All snapshots are damaged.
     #[error("data directory {path}: no snapshot can be read ({}); {}", .reasons.join("; "), replace(*.node_id))]
     Snapshots {
         /// The data directory.
         path: PathBuf,
-        /// Whose it is, where that is known.
+        /// The ID of the directory's node, if known.
         node_id: Option<NodeId>,
-        /// What is wrong with each.
+        /// The error for each snapshot.
         reasons: Vec<String>,
     },
 }
 
-/// What the operator does about a data directory that lost something. A voter never repairs itself under its old id: what it forgot, it
-/// may have promised to others.
+/// Returns instructions for replacing a node whose directory lost data.
+///
+/// A voter never repairs itself under its old ID, because it may have acknowledged the lost data.
 pub(crate) fn replace(node_id: Option<NodeId>) -> String {
     let id = node_id.map_or_else(|| "with its node_id".to_owned(), |id| id.to_string());
     format!(
@@ -101,19 +105,22 @@ pub(crate) fn replace(node_id: Option<NodeId>) -> String {
     )
 }
 
-/// What the operator does about a disk that cannot be used at present, where the error tells.
-fn repair(error: &io::Error) -> &'static str {
+/// Returns advice for a disk error that the operator can fix, or an empty string.
+fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "; nothing is lost by that: free space on this disk and start the node again with this directory"
+            "; no data is lost: free space on this disk and start the node again with this \
+             directory"
         }
-        io::ErrorKind::PermissionDenied => "; let the user that runs this node read and write it",
-        io::ErrorKind::ReadOnlyFilesystem => "; mount it for writing",
+        io::ErrorKind::PermissionDenied => {
+            "; grant read and write access to the user that runs this node"
+        }
+        io::ErrorKind::ReadOnlyFilesystem => "; remount the file system read-write",
         _ => "",
     }
 }
 
-/// Whether an error says nothing of what stands on the disk.
+/// Returns true if `error` is caused by the environment and does not indicate damaged data.
 pub(super) fn is_passing(error: &io::Error) -> bool {
-    !repair(error).is_empty()
+    !advice(error).is_empty()
 }

@@ -1,24 +1,24 @@
-//! What the system refuses, and of which file or directory.
+//! An I/O error that names the affected file or directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-/// The disk failed, or does not allow it.
+/// A failed file system operation, with its path.
 #[derive(Debug, Error)]
 #[error("{what} {path}: {source}")]
 pub struct PathError {
-    /// What was being done.
+    /// The operation or the role of the path, for the message.
     what: &'static str,
-    /// With which path.
+    /// The affected path.
     path: PathBuf,
-    /// Why that failed.
+    /// The underlying I/O error.
     source: io::Error,
 }
 
 impl PathError {
-    /// Says of an error what was being done with which path.
+    /// Returns a function that adds the operation and path to an I/O error.
     pub(super) fn of(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> PathError {
         move |source| PathError {
             what,

@@ -1,20 +1,26 @@
-//! A new cluster of one node, made from a survivor of a cluster that has lost its majority for good.
+//! Creates a one-node cluster from a survivor of a cluster that has permanently lost its majority.
 //!
-//! Only for when the majority's disks are gone: what they committed and this node had not received is lost, and what this node had
-//! received and nobody committed becomes committed. So the result is *another cluster*: it has an id of its own, and this data directory
-//! a new incarnation, so that no old member ever talks to it as to its like.
+//! Use this only if the majority's disks are lost. Committed entries that this node had not
+//! received are lost, and uncommitted entries that it had received become committed. The result is
+//! therefore a *different cluster*. It gets a new cluster ID and the data directory gets a new
+//! incarnation, so old members never accept it as a peer.
 //!
-//! The steps. A crash between any two leaves a state that the next call goes on from, and nothing is ever removed that a node wrote:
+//! After a crash between any two of these steps, the next call resumes. Data that a node wrote is
+//! never deleted.
 //!
-//! 1. Take the lock, read and check everything, fold the whole log over State ([`Survivor::examine`]).
-//! 2. Write the new content into the data directory, beside the old one, and sync it ([`super::new_cluster`]).
-//! 3. Replace the old content by it, file by file ([`super::replacement`]), and keep the old one as `before-recovery-CLUSTER`. Cut off in
-//!    this step, the directory belongs to no node: none starts ([`super::OpenError::Interrupted`]), and [`finish_interrupted`] goes on.
+//! 1. Lock, read and verify the directory, and apply the whole log to the state
+//!    ([`Survivor::examine`]).
+//! 2. Write the new contents inside the data directory, next to the old ones, and sync them
+//!    ([`super::new_cluster`]).
+//! 3. Replace the old contents file by file ([`super::replacement`]), and keep them as
+//!    `before-recovery-CLUSTER`. If this step is interrupted, no node can start
+//!    ([`super::OpenError::Interrupted`]) until [`finish_interrupted`] completes it.
 //!
-//! Earlier versions wrote the new content into `NAME.recovering` beside the data directory `NAME`, and renamed both. Where they were cut off
-//! between the two renames, `NAME` is missing; [`finish_interrupted`] makes up for that too.
+//! Earlier versions wrote the new contents to `NAME.recovering` next to the data directory `NAME`,
+//! and renamed both. If they were interrupted between the renames, `NAME` is missing.
+//! [`finish_interrupted`] handles that case too.
 //!
-//! The new cluster's term is later than anything in the old log.
+//! The new cluster's term is higher than any term in the old log.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -24,11 +30,11 @@ use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use super::new_cluster::found;
+use super::new_cluster::create_cluster;
 use super::open::{Examined, StoreOptions, examine};
 use super::open_error::OpenError;
 use super::path_error::PathError;
-use super::replacement::{self, Step, beside, parent, rename};
+use super::replacement::{self, Step, parent, rename, sibling};
 use super::sidecar::{DirectoryLock, Identity, IdentityFile};
 use super::state_machine::AppliedState;
 use super::types::{ClusterId, Incarnation, LeaderId, LogId, Member, Vote};
@@ -36,104 +42,107 @@ use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{NodeId, Revision};
 use crate::observe::Metrics;
 
-/// Of the new directory that earlier versions made beside the old one.
+/// The suffix of the directory that earlier versions created next to the data directory.
 const NEW_SUFFIX: &str = "recovering";
 
-/// Why nothing was recovered. The data directory is as it was.
+/// An error from a recovery. The existing data is preserved.
 #[derive(Debug, Error)]
 pub enum RecoveryError {
-    /// There is nothing.
-    #[error("data directory {path}: there is none")]
+    /// The data directory does not exist.
+    #[error("data directory {path}: it does not exist")]
     Missing {
         /// The data directory.
         path: PathBuf,
     },
-    /// It never belonged to a cluster.
-    #[error("data directory {path}: it belongs to no cluster, so that there is nothing to recover")]
+    /// The directory never belonged to a cluster.
+    #[error("data directory {path}: it belongs to no cluster, so there is nothing to recover")]
     NoCluster {
         /// The data directory.
         path: PathBuf,
     },
-    /// Its node has its majority in itself.
+    /// The node is the only voter, so it needs no recovery.
     #[error(
-        "data directory {path}: node {node_id} is the only voter of its cluster and needs no other: start it with `raftgate serve`"
+        "data directory {path}: node {node_id} is the only voter of its cluster and needs no \
+         recovery: start it with `raftgate serve`"
     )]
     OnlyVoter {
         /// The data directory.
         path: PathBuf,
-        /// The node.
+        /// The node's ID.
         node_id: NodeId,
     },
-    /// It is in use, belongs to another node, or is damaged.
+    /// The directory is in use, belongs to another node, or is damaged.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// An entry of its log cannot be applied.
+    /// A log entry cannot be applied.
     #[error("data directory {path}: {source}; recover from another survivor")]
     Apply {
         /// The data directory.
         path: PathBuf,
-        /// Why not.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The disk failed, or does not allow it.
+    /// A file system operation failed.
     #[error(transparent)]
     File(#[from] PathError),
 }
 
-/// What stands on a survivor's disk.
+/// A summary of a survivor's data directory.
 #[derive(Debug, Clone)]
 pub struct SurvivorReport {
-    /// Which node, of which cluster.
+    /// The identity of the node and its old cluster.
     pub identity: Identity,
-    /// The voters that this node knows last, by id.
+    /// The voters in the node's latest membership, by ID.
     pub voters: BTreeMap<NodeId, Member>,
-    /// The last log id that this disk says was committed.
+    /// The last log ID that this node recorded as committed.
     pub committed: Option<LogId>,
-    /// State's revision there.
+    /// The revision at `committed`.
     pub committed_revision: Revision,
-    /// The last entry of the log.
+    /// The ID of the last log entry.
     pub last: Option<LogId>,
-    /// State's revision there: what the new cluster begins with.
+    /// The revision at `last`, with which the new cluster starts.
     pub revision: Revision,
-    /// Resources at that revision.
+    /// The number of resources at `revision`.
     pub resource_count: usize,
 }
 
 impl SurvivorReport {
-    /// Entries that nobody may have committed, and that become committed.
+    /// Returns the number of possibly uncommitted entries that the recovery would commit.
     pub fn uncommitted_count(&self) -> u64 {
         let index = |log_id: Option<LogId>| log_id.map_or(0, |log_id| log_id.index + 1);
         index(self.last).saturating_sub(index(self.committed))
     }
 }
 
-/// A survivor's data directory, locked and found whole. Nothing is changed until [`Survivor::found_cluster`].
+/// A survivor's data directory, locked and verified. It is not modified until
+/// [`Survivor::found_cluster`].
 #[derive(Debug)]
 pub struct Survivor {
     dir: PathBuf,
     report: SurvivorReport,
-    /// State after the whole log.
+    /// The state after applying the whole log.
     applied: AppliedState,
     vote: Option<Vote>,
     own: Option<Member>,
     _lock: DirectoryLock,
 }
 
-/// What became of it.
+/// The result of a recovery.
 #[derive(Debug, Clone)]
 pub struct Recovered {
-    /// The new cluster.
+    /// The ID of the new cluster.
     pub cluster_id: ClusterId,
-    /// Where the old content of the data directory is kept.
+    /// The directory that preserves the old contents.
     pub kept: PathBuf,
 }
 
 impl Survivor {
-    /// Reads and checks the data directory of a stopped node. Blocks.
+    /// Reads and verifies the data directory of a stopped node. Blocks.
     ///
     /// # Errors
     ///
-    /// A directory that is in use, damaged, of another node, or without anything to recover.
+    /// Returns an error if the directory is in use, is damaged, belongs to another node, or has
+    /// nothing to recover.
     pub fn examine(
         dir: &Path,
         node_id: Option<NodeId>,
@@ -186,7 +195,7 @@ impl Survivor {
             .cloned()
             .ok_or_else(|| RecoveryError::NoCluster { path: dir.clone() })?;
         let last = log.tail.last().max(current.log_id);
-        // Without a sync of its own it may be behind the snapshot.
+        // The committed ID is synced lazily, so it may lag behind the snapshot.
         let committed = log.tail.committed().max(current.log_id);
         let mut applied = current;
         let mut committed_revision = applied.state.revision();
@@ -244,21 +253,22 @@ impl Survivor {
         })
     }
 
-    /// What was found.
+    /// Returns the summary of the data directory.
     pub fn report(&self) -> &SurvivorReport {
         &self.report
     }
 
-    /// Where this node's membership says that it is reached; `None` where it is no member any more.
+    /// Returns this node's entry in its latest membership, or `None` if it is no longer a member.
     pub fn own(&self) -> Option<&Member> {
         self.own.as_ref()
     }
 
-    /// Makes the new cluster, of this node alone, under these addresses. Blocks; durable when this returns.
+    /// Creates the new cluster, with this node as its only member at the given addresses. Blocks
+    /// until the result is durable.
     ///
     /// # Errors
     ///
-    /// The disk failed. Calling it all again goes on.
+    /// Returns an error if the disk fails. Running the recovery again resumes it.
     pub fn found_cluster(
         self,
         peer_address: String,
@@ -272,7 +282,7 @@ impl Survivor {
         })
     }
 
-    /// Writes the new content, and begins to replace the old one by it.
+    /// Writes the new contents and starts replacing the old ones.
     pub(super) fn begin(
         &self,
         peer_address: String,
@@ -310,18 +320,19 @@ impl Survivor {
             last_index + 1,
         );
         let begun = replacement::begin(&self.dir, |new| {
-            found(new, identity, member, &self.applied.state, log_id)
+            create_cluster(new, identity, member, &self.applied.state, log_id)
         });
         begun.map_err(PathError::of("writing into the data directory", &self.dir))?;
         Ok(cluster_id)
     }
 }
 
-/// Does all that is left of a replacement. Gives where the old content is kept; `None` if there was nothing to do.
+/// Completes a replacement. Returns the location of the old contents, or `None` if no replacement
+/// was in progress.
 fn finish_replacement(dir: &Path) -> Result<Option<PathBuf>, PathError> {
     loop {
         match replacement::advance(dir).map_err(PathError::of(
-            "replacing the content of the data directory",
+            "replacing the contents of the data directory",
             dir,
         ))? {
             Some(Step::More) => {}
@@ -331,11 +342,11 @@ fn finish_replacement(dir: &Path) -> Result<Option<PathBuf>, PathError> {
     }
 }
 
-/// Does what is left of a recovery of `dir` that was cut off; `None` if there is none. Blocks.
+/// Completes an interrupted recovery of `dir`. Returns `None` if there is none. Blocks.
 ///
 /// # Errors
 ///
-/// The disk failed, or another process is at it.
+/// Returns an error if the disk fails or another process holds the lock.
 pub fn finish_interrupted(dir: &Path) -> Result<Option<Recovered>, RecoveryError> {
     let failed = |source| PathError::of("data directory", dir)(source);
     if !is_interrupted(dir).map_err(failed)? {
@@ -344,7 +355,7 @@ pub fn finish_interrupted(dir: &Path) -> Result<Option<Recovered>, RecoveryError
     let dir = resolve(dir).map_err(failed)?;
     let is_renamed = !dir.exists();
     let place = if is_renamed {
-        beside(&dir, NEW_SUFFIX)
+        sibling(&dir, NEW_SUFFIX)
     } else {
         dir.clone()
     };
@@ -354,7 +365,7 @@ pub fn finish_interrupted(dir: &Path) -> Result<Option<Recovered>, RecoveryError
     })?;
     let kept = if is_renamed {
         rename(&place, &dir).map_err(PathError::of("renaming the new data directory to", &dir))?;
-        last_kept_beside(&dir).map_err(PathError::of("kept directory beside", &dir))?
+        newest_kept_sibling(&dir).map_err(PathError::of("kept directory next to", &dir))?
     } else {
         finish_replacement(&dir)?
     };
@@ -366,21 +377,21 @@ pub fn finish_interrupted(dir: &Path) -> Result<Option<Recovered>, RecoveryError
     }))
 }
 
-/// Whether a recovery of the data directory began to replace it and did not end.
+/// Returns true if a recovery started replacing the data directory but did not finish.
 pub(super) fn is_interrupted(dir: &Path) -> io::Result<bool> {
     if dir.exists() {
         return Ok(replacement::is_begun(dir));
     }
     match resolve(dir) {
-        Ok(dir) => Ok(!dir.exists() && beside(&dir, NEW_SUFFIX).exists()),
-        // Its parent is not there either.
+        Ok(dir) => Ok(!dir.exists() && sibling(&dir, NEW_SUFFIX).exists()),
+        // The parent directory does not exist either.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
 }
 
-/// The directory that an earlier version renamed last.
-fn last_kept_beside(dir: &Path) -> io::Result<Option<PathBuf>> {
+/// Returns the most recent `before-recovery` directory that an earlier version left next to `dir`.
+fn newest_kept_sibling(dir: &Path) -> io::Result<Option<PathBuf>> {
     let [prefix, _] = replacement::kept_names(dir, "");
     let mut kept = Vec::new();
     for entry in fs::read_dir(parent(dir))? {
@@ -397,7 +408,8 @@ fn last_kept_beside(dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(kept.into_iter().max().map(|(_, path)| path))
 }
 
-/// The directory itself, also where it is missing: a link to it stays as it is.
+/// Resolves symbolic links in `dir`, even if the target is missing, so that a link is never
+/// replaced.
 fn resolve(dir: &Path) -> io::Result<PathBuf> {
     match fs::canonicalize(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}

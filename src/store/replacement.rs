@@ -1,16 +1,18 @@
-//! The content of a data directory, replaced by another one: in steps that can be interrupted anywhere, and then go on.
+//! Replaces the contents of a data directory in steps that can be resumed after any interruption.
 //!
-//! A data directory may be a mount point, or its parent may belong to another user, so that neither can be renamed. Therefore the files are
-//! moved one by one, within the directory `recovering` of the data directory. What is there says which step comes next:
+//! The directory itself may not be renamable, because it can be a mount point or its parent can
+//! belong to another user. Files are therefore moved one by one through its `recovering`
+//! subdirectory, whose contents determine the next step:
 //!
 //! | in `recovering` | next step |
 //! |---|---|
-//! | no `old` | nothing was replaced yet; what an interrupted attempt has written is removed by the next one |
-//! | `old`, `new` | move a file of the data directory to `old`; after the last one, rename `new` to `moving` |
-//! | `old`, `moving` | move a file of `moving` to the data directory; after the last one, remove `moving` |
-//! | `old` | give `old` its final name, beside the data directory if it can be moved there, else in it |
+//! | no `old` | nothing was replaced yet; the next attempt removes any leftovers |
+//! | `old`, `new` | move a file from the data directory to `old`; after the last one, rename `new` to `moving` |
+//! | `old`, `moving` | move a file from `moving` to the data directory; after the last one, remove `moving` |
+//! | `old` | give `old` its final name, next to the data directory if possible, otherwise inside it |
 //!
-//! While there is an `old`, no node starts ([`is_begun`]). Files that no store writes, such as certificates, stay where they are.
+//! No node starts while `old` exists ([`is_begun`]). Files that the store does not own, such as
+//! certificates, are left in place.
 
 use std::fs;
 use std::io;
@@ -18,31 +20,32 @@ use std::path::{Path, PathBuf};
 
 use super::sidecar::{IdentityFile, sync_directory};
 
-/// What a store writes into its data directory, apart from the lock. Without an identity no node starts on the rest: it comes last.
+/// The store's files, except for the lock. The identity is last, because no node starts from the
+/// other files without it.
 pub(super) const CONTENT: [&str; 5] = ["log", "snapshots", "vote", "mark", "identity"];
 
 const KEPT: &str = "before-recovery";
 
-/// What a step did.
+/// The result of one replacement step.
 #[derive(Debug)]
 pub(super) enum Step {
-    /// There is another one.
+    /// More steps remain.
     More,
-    /// It was the last one. The old content is kept here.
+    /// The replacement is complete, and the old contents are at this path.
     Last(PathBuf),
 }
 
-struct Places {
+struct Paths {
     work: PathBuf,
     new: PathBuf,
     moving: PathBuf,
     old: PathBuf,
 }
 
-impl Places {
-    fn of(dir: &Path) -> Places {
+impl Paths {
+    fn of(dir: &Path) -> Paths {
         let work = dir.join("recovering");
-        Places {
+        Paths {
             new: work.join("new"),
             moving: work.join("moving"),
             old: work.join("old"),
@@ -51,14 +54,15 @@ impl Places {
     }
 }
 
-/// Whether the content of `dir` is partly the old one and partly the new one.
+/// Returns true if a replacement is in progress, so `dir` may mix old and new contents.
 pub(super) fn is_begun(dir: &Path) -> bool {
-    Places::of(dir).old.exists()
+    Paths::of(dir).old.exists()
 }
 
-/// Begins a replacement by what `write` writes into an empty directory, synced. Blocks.
+/// Starts a replacement. `write` must write and sync the new contents in the empty directory that
+/// it receives. Blocks.
 pub(super) fn begin(dir: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    let Places { work, new, old, .. } = Places::of(dir);
+    let Paths { work, new, old, .. } = Paths::of(dir);
     if old.exists() {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
@@ -76,14 +80,14 @@ pub(super) fn begin(dir: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> 
     sync_directory(&work)
 }
 
-/// Takes the next step, durably; `None` if no replacement was begun. Blocks.
+/// Performs the next step durably. Returns `None` if no replacement is in progress. Blocks.
 pub(super) fn advance(dir: &Path) -> io::Result<Option<Step>> {
-    let Places {
+    let Paths {
         work,
         new,
         moving,
         old,
-    } = Places::of(dir);
+    } = Paths::of(dir);
     let first_in = |place: &Path| CONTENT.into_iter().find(|name| place.join(name).exists());
     if !old.exists() {
         return Ok(None);
@@ -106,32 +110,33 @@ pub(super) fn advance(dir: &Path) -> io::Result<Option<Step>> {
     Ok(Some(Step::More))
 }
 
-/// Moves the old content to where it stays.
+/// Moves the old contents to their final location and returns it.
 fn keep(dir: &Path, old: &Path) -> io::Result<PathBuf> {
     let identity = IdentityFile::open(old)?;
     let cluster_id = identity
         .get()
         .map(|identity| identity.cluster_id.to_string())
         .unwrap_or_default();
-    let [beside, within] = kept_names(dir, &cluster_id);
-    // A mount point cannot be left, and the parent may belong to another user.
-    if !beside.exists() && fs::rename(old, &beside).is_ok() {
-        sync_directory(parent(&beside))?;
+    let [sibling, within] = kept_names(dir, &cluster_id);
+    // This fails if `dir` is a mount point or its parent belongs to another user.
+    if !sibling.exists() && fs::rename(old, &sibling).is_ok() {
+        sync_directory(parent(&sibling))?;
         sync_directory(parent(old))?;
-        return Ok(beside);
+        return Ok(sibling);
     }
     rename(old, &within)?;
     Ok(within)
 }
 
-/// Where the content of a member of that cluster may be kept: beside the data directory, and in it.
+/// Returns the two possible locations for the old contents: next to the data directory, and inside
+/// it.
 pub(super) fn kept_names(dir: &Path, cluster_id: &str) -> [PathBuf; 2] {
     let name = format!("{KEPT}-{cluster_id}");
-    [beside(dir, &name), dir.join(name)]
+    [sibling(dir, &name), dir.join(name)]
 }
 
-/// `NAME.suffix` beside `NAME`.
-pub(super) fn beside(dir: &Path, suffix: &str) -> PathBuf {
+/// Returns the sibling path `NAME.suffix` of the directory `NAME`.
+pub(super) fn sibling(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_os_string();
     name.push(".");
     name.push(suffix);
@@ -144,7 +149,7 @@ pub(super) fn parent(path: &Path) -> &Path {
         .unwrap_or(Path::new("."))
 }
 
-/// Renames, durably, what has no other name yet.
+/// Renames `from` to `to` and syncs both parent directories.
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     sync_directory(parent(to))?;

@@ -1,4 +1,4 @@
-//! The runtime that openraft runs on: tokio's, with a random generator that a simulation can seed.
+//! The async runtime for openraft: tokio, with a random generator that simulations can seed.
 
 use std::future::Future;
 use std::time::Duration;
@@ -8,7 +8,8 @@ use openraft::{AsyncRuntime, OptionalSend};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
-/// tokio, with randomness (election timeouts) from fastrand's generator of the thread, which `fastrand::seed` sets.
+/// The tokio runtime, with election timeouts drawn from fastrand's thread-local generator, which
+/// `fastrand::seed` controls.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 

@@ -1,9 +1,10 @@
-//! What State was at recent log ids, in digests: what nodes compare to find a divergence.
+//! Digests of the state at recent log IDs, which nodes compare to detect divergence.
 //!
-//! Every node applies in batches of its own and is asked at a time of its own, so that under a stream of writes the newest log ids of
-//! two nodes seldom meet. So a node also keeps samples at indexes that all nodes have in common, the multiples of each of [`STEPS`]: at
-//! a low rate the small steps meet, at a high rate the large ones reach back far enough. A sample is a fact about the past of this
-//! process and stays true, whatever happens to State later.
+//! Nodes apply entries in different batches and are queried at different times, so their newest log
+//! IDs rarely match under continuous writes. Each node therefore also samples at the multiples of
+//! each of [`STEPS`], which all nodes have in common. Small steps provide a match at low write
+//! rates, and large steps reach back far enough at high rates. A sample records the past, so later
+//! changes to the state do not invalidate it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,30 +13,30 @@ use super::state_machine::AppliedState;
 use super::types::LogId;
 use crate::model::{Digest, Revision};
 
-/// Between the indexes that all nodes sample.
+/// The intervals between the log indexes that all nodes sample.
 const STEPS: [u64; 3] = [16, 256, 4096];
-/// Samples that are kept of each step.
-const KEPT_A_STEP: usize = 64;
-/// Samples that are kept of the ends of batches.
+/// The number of samples kept for each step.
+const KEPT_PER_STEP: usize = 64;
+/// The number of samples kept from the ends of batches.
 const KEPT_ENDS: usize = 256;
-/// Samples of each step that are told to the peers.
-const TOLD_A_STEP: usize = 8;
+/// The number of samples per step that are reported to peers.
+const REPORTED_PER_STEP: usize = 8;
 
-/// State in digests, at one log id.
+/// The digests of the state at one log ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Sample {
-    /// The last entry that went into it.
+    /// The last applied entry.
     pub log_id: LogId,
-    /// The digest of all of State.
+    /// The digest of the entire state.
     pub state_digest: Digest,
-    /// State's revision.
+    /// The state's revision.
     pub revision: Revision,
     /// The digest of the resources at that revision.
     pub digest: Digest,
 }
 
 impl Sample {
-    /// The sample of `applied`; `None` before the first entry.
+    /// Returns the sample of `applied`, or `None` before the first entry.
     pub fn of(applied: &AppliedState) -> Option<Sample> {
         let state = &applied.state;
         let sample = |log_id| Sample {
@@ -48,7 +49,7 @@ impl Sample {
     }
 }
 
-/// This node's samples, bounded. Cloning shares them.
+/// A bounded collection of this node's samples. Clones share the same collection.
 #[derive(Debug, Clone, Default)]
 pub struct Samples {
     kept: Arc<Mutex<Kept>>,
@@ -56,9 +57,9 @@ pub struct Samples {
 
 #[derive(Debug, Default)]
 struct Kept {
-    /// At the end of every batch, oldest first.
+    /// Samples from the end of each batch, oldest first.
     ends: VecDeque<Sample>,
-    /// At the multiples of each step, oldest first.
+    /// Samples at the multiples of each step, oldest first.
     steps: [VecDeque<Sample>; STEPS.len()],
 }
 
@@ -67,7 +68,7 @@ impl Samples {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The sample at `log_id`, where one was kept.
+    /// Returns the sample at `log_id`, if it is still kept.
     pub fn at(&self, log_id: LogId) -> Option<Sample> {
         let kept = self.kept();
         let found = |samples: &VecDeque<Sample>| {
@@ -80,24 +81,25 @@ impl Samples {
         found(&kept.ends).or_else(|| kept.steps.iter().find_map(found))
     }
 
-    /// The newest samples at common indexes, each once, oldest first.
+    /// Returns the samples to report to peers: the newest at common indexes, oldest first and
+    /// without duplicates.
     pub fn told(&self) -> Vec<Sample> {
         let kept = self.kept();
         let newest = |samples: &VecDeque<Sample>| {
             samples
                 .iter()
                 .rev()
-                .take(TOLD_A_STEP)
+                .take(REPORTED_PER_STEP)
                 .copied()
                 .collect::<Vec<_>>()
         };
-        let mut told: Vec<Sample> = kept.steps.iter().flat_map(newest).collect();
-        told.sort_by_key(|sample| sample.log_id);
-        told.dedup_by_key(|sample| sample.log_id);
-        told
+        let mut reported: Vec<Sample> = kept.steps.iter().flat_map(newest).collect();
+        reported.sort_by_key(|sample| sample.log_id);
+        reported.dedup_by_key(|sample| sample.log_id);
+        reported
     }
 
-    /// Takes a sample after one entry, if its index is a common one.
+    /// Takes a sample if the last applied index is a multiple of a step.
     pub(crate) fn after_entry(&self, applied: &AppliedState) {
         let is_multiple = |step: u64| {
             applied
@@ -117,7 +119,7 @@ impl Samples {
             .zip(STEPS)
             .filter(|(_, step)| is_multiple(*step))
         {
-            push(samples, sample, KEPT_A_STEP);
+            push(samples, sample, KEPT_PER_STEP);
         }
     }
 
@@ -155,7 +157,7 @@ mod tests {
         }
     }
 
-    /// A node that applied `count` entries, in batches of `batch`.
+    /// Returns the samples of a node that applied `count` entries in batches of `batch`.
     fn after(count: u64, batch: u64) -> Samples {
         let samples = Samples::default();
         for index in 1..=count {
@@ -168,9 +170,9 @@ mod tests {
     }
 
     #[test]
-    fn nodes_that_are_asked_at_different_times_meet_at_every_rate() {
+    fn nodes_queried_at_different_times_share_a_sample_at_every_rate() {
         for rate in [1, 7, 40, 900, 8_000] {
-            // The one was asked some time before the other, and they apply in other batches.
+            // One node is queried earlier than the other, and they use different batch sizes.
             let earlier = after(100 + 3 * rate, 3);
             let later = after(100 + 4 * rate, 5);
             let shared = earlier
@@ -178,30 +180,35 @@ mod tests {
                 .into_iter()
                 .filter(|sample| later.at(sample.log_id).is_some())
                 .count();
-            assert!(shared > 0, "{rate} entries from one question to the other");
+            assert!(
+                shared > 0,
+                "no shared sample with {rate} entries between the queries"
+            );
         }
     }
 
     #[test]
-    fn what_is_kept_and_told_is_bounded() {
+    fn kept_and_reported_samples_are_bounded() {
         let samples = after(30_000, 1);
         let kept = samples.kept();
         assert_eq!(kept.ends.len(), KEPT_ENDS);
         assert!(
             kept.steps
                 .iter()
-                .all(|samples| samples.len() <= KEPT_A_STEP)
+                .all(|samples| samples.len() <= KEPT_PER_STEP)
         );
         drop(kept);
-        let told = samples.told();
+        let reported = samples.told();
         assert!(
-            told.len() <= STEPS.len() * TOLD_A_STEP
-                && told.windows(2).all(|pair| pair[0].log_id < pair[1].log_id),
-            "{told:?}"
+            reported.len() <= STEPS.len() * REPORTED_PER_STEP
+                && reported
+                    .windows(2)
+                    .all(|pair| pair[0].log_id < pair[1].log_id),
+            "{reported:?}"
         );
         assert!(
             samples.at(applied(16).log_id.unwrap()).is_none(),
-            "long ago"
+            "old samples are dropped"
         );
         assert_eq!(
             samples.at(applied(29_999).log_id.unwrap()),

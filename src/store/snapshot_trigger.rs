@@ -1,8 +1,9 @@
 //! Decides when to write a snapshot, and how much of the log may be purged.
 //!
-//! A snapshot is due when the log has grown by the size of the last snapshot, and by at least [`LOG_BYTES_MIN`]. Writing
-//! snapshots then costs at most as many bytes as writing the log, however large the state is. The log may be purged up to the
-//! snapshot *before* the newest, so that a damaged newest snapshot loses nothing (see [`super::snapshot`]).
+//! A snapshot is due when the log has grown by the size of the last snapshot, and by at least
+//! [`LOG_BYTES_MIN`]. Writing snapshots then costs at most as many bytes as writing the log,
+//! however large the state is. The log may be purged up to the snapshot *before* the newest, so
+//! that a damaged newest snapshot loses nothing (see [`super::snapshot`]).
 
 use std::sync::Arc;
 
@@ -12,19 +13,19 @@ use super::snapshot::SnapshotDirectory;
 use super::types::LogId;
 use crate::observe::Metrics;
 
-/// A log that is shorter is not worth a snapshot, outside of simulations.
+/// The minimum log growth before a snapshot is taken, except in simulations.
 pub(super) const LOG_BYTES_MIN: u64 = 4 * 1024 * 1024;
 
-/// What should be done about the log's length.
+/// The recommended actions for keeping the log short.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Advice {
-    /// A snapshot should be made. Stays true until one is complete.
+    /// Whether a snapshot should be taken. Remains true until one is complete.
     pub snapshot_due: bool,
-    /// The log may be purged up to here, inclusive.
+    /// The last log ID that may be purged.
     pub purge_upto: Option<LogId>,
 }
 
-/// Watches the log's growth. Cloning shares it.
+/// A tracker of the log's growth. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct SnapshotTrigger {
     state: Arc<watch::Sender<Sizes>>,
@@ -33,7 +34,7 @@ pub struct SnapshotTrigger {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Sizes {
-    /// Bytes of the log since the newest snapshot began.
+    /// The log's growth in bytes since the newest snapshot was started.
     log_bytes: u64,
     snapshot_bytes: u64,
     log_bytes_min: u64,
@@ -50,7 +51,8 @@ impl Sizes {
 }
 
 impl SnapshotTrigger {
-    /// Starts with a log that has grown by `log_bytes` since the newest snapshot. One of `log_bytes_min` or less is not worth a snapshot.
+    /// Creates a trigger for a log that has grown by `log_bytes` since the newest snapshot. No
+    /// snapshot is due until the growth exceeds `log_bytes_min`.
     pub(crate) fn new(
         log_bytes: u64,
         log_bytes_min: u64,
@@ -61,41 +63,42 @@ impl SnapshotTrigger {
             log_bytes_min,
             ..Sizes::default()
         };
-        let advisor = SnapshotTrigger {
+        let trigger = SnapshotTrigger {
             state: Arc::new(watch::Sender::new(sizes)),
             metrics,
         };
-        advisor.snapshot_complete(0, snapshots);
-        advisor.add_log_bytes(log_bytes);
-        advisor
+        trigger.snapshot_complete(0, snapshots);
+        trigger.add_log_bytes(log_bytes);
+        trigger
     }
 
-    /// The present advice.
+    /// Returns the current advice.
     pub fn advice(&self) -> Advice {
         self.state.borrow().advice()
     }
 
-    /// Waits until the advice differs from `known`, and gives it.
+    /// Waits until the advice differs from `known`, and returns it.
     pub async fn changed(&self, known: Advice) -> Advice {
         let mut receiver = self.state.subscribe();
         match receiver.wait_for(|sizes| sizes.advice() != known).await {
             Ok(sizes) => sizes.advice(),
-            // The sender lives in `self`.
+            // Unreachable, because `self` keeps the sender alive.
             Err(_) => known,
         }
     }
 
-    /// Bytes of the log since the newest snapshot.
+    /// Returns the log's growth in bytes since the newest snapshot.
     pub fn log_bytes(&self) -> u64 {
         self.state.borrow().log_bytes
     }
 
-    /// The log has grown.
+    /// Records that the log has grown by `count` bytes.
     pub(crate) fn add_log_bytes(&self, count: u64) {
         self.update(|sizes| sizes.log_bytes += count);
     }
 
-    /// A snapshot is durable that was begun when the log had grown by `covered_bytes`.
+    /// Records that a snapshot is durable. `covered_bytes` is the log's growth at the time that the
+    /// snapshot was started.
     pub(crate) fn snapshot_complete(&self, covered_bytes: u64, snapshots: &SnapshotDirectory) {
         let snapshot_bytes = snapshots.newest().map_or(0, |newest| newest.byte_count());
         let purge_upto = snapshots
@@ -111,7 +114,7 @@ impl SnapshotTrigger {
         });
     }
 
-    /// Changes the sizes; who waits is woken only when the advice is another.
+    /// Updates the sizes, and wakes waiters only if the advice changes.
     fn update(&self, change: impl FnOnce(&mut Sizes)) {
         self.state.send_if_modified(|sizes| {
             let before = sizes.advice();
@@ -145,38 +148,38 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_due_by_bytes_and_frees_the_log_up_to_the_one_before() {
+    fn a_snapshot_is_due_by_size_and_allows_purging_up_to_the_previous_one() {
         let directory = tempfile::tempdir().unwrap();
         let snapshots = SnapshotDirectory::open(directory.path())
             .unwrap()
             .ok()
             .unwrap()
             .directory;
-        let advisor = SnapshotTrigger::new(0, LOG_BYTES_MIN, &snapshots, Metrics::new());
-        advisor.add_log_bytes(LOG_BYTES_MIN);
-        assert_eq!(advisor.advice(), Advice::default());
-        advisor.add_log_bytes(1);
-        assert!(advisor.advice().snapshot_due);
+        let trigger = SnapshotTrigger::new(0, LOG_BYTES_MIN, &snapshots, Metrics::new());
+        trigger.add_log_bytes(LOG_BYTES_MIN);
+        assert_eq!(trigger.advice(), Advice::default());
+        trigger.add_log_bytes(1);
+        assert!(trigger.advice().snapshot_due);
 
-        let covered = advisor.log_bytes();
+        let covered = trigger.log_bytes();
         snapshots.write(&meta(10), &State::default()).unwrap();
-        advisor.add_log_bytes(5);
-        advisor.snapshot_complete(covered, &snapshots);
+        trigger.add_log_bytes(5);
+        trigger.snapshot_complete(covered, &snapshots);
         assert_eq!(
-            advisor.log_bytes(),
+            trigger.log_bytes(),
             5,
-            "what came while the snapshot was written counts for the next"
+            "entries appended during a snapshot count towards the next one"
         );
         assert_eq!(
-            advisor.advice(),
+            trigger.advice(),
             Advice::default(),
             "the only snapshot still needs the log before it"
         );
 
         snapshots.write(&meta(20), &State::default()).unwrap();
-        advisor.snapshot_complete(5, &snapshots);
+        trigger.snapshot_complete(5, &snapshots);
         assert_eq!(
-            advisor.advice(),
+            trigger.advice(),
             Advice {
                 snapshot_due: false,
                 purge_upto: meta(10).last_log_id

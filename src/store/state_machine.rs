@@ -1,9 +1,12 @@
-//! The state machine: commands become State.
+//! The Raft state machine, which applies commands to the state.
 //!
-//! Applied log id, membership and State change together and are published together (etcd#13766 is what happens otherwise), after each
-//! batch and before anybody is answered: whoever got an answer finds it in the published State. `apply` works in memory alone; State
-//! comes back from the newest snapshot and the log after it. A command that cannot be decoded stops the node, since skipping it would
-//! make this node's State another than the others'.
+//! The applied log ID, membership and state are updated and published together (see etcd#13766 for
+//! the consequences otherwise). They are published after each batch and before any response is
+//! sent, so a client always finds its write in the published state.
+//!
+//! `apply` works only in memory. After a restart, the state is rebuilt from the newest snapshot and
+//! the following log entries. A command that cannot be decoded stops the node, because skipping it
+//! would make this node diverge.
 
 use std::io;
 use std::time::Instant;
@@ -26,14 +29,14 @@ use super::types::{
 use crate::model::{Command, CommandBody, State};
 use crate::observe::{KnownBug, Metrics, crash_point};
 
-/// State at an applied log id.
+/// The state at an applied log ID.
 #[derive(Debug, Clone, Default)]
 pub struct AppliedState {
-    /// State.
+    /// The replicated state.
     pub state: State,
-    /// The last entry that went into it.
+    /// The last applied entry.
     pub log_id: Option<LogId>,
-    /// The last membership up to there.
+    /// The last applied membership.
     pub membership: StoredMembership,
 }
 
@@ -54,7 +57,7 @@ impl AppliedState {
     }
 
     fn fold(&mut self, entry: Decoded) -> Answer {
-        let answer = match entry.payload {
+        let outcome = match entry.payload {
             DecodedPayload::Blank => None,
             DecodedPayload::Membership(membership) => {
                 for (&id, member) in self.membership.nodes() {
@@ -71,11 +74,11 @@ impl AppliedState {
             DecodedPayload::Command(command) => Some(self.state.apply(&command)),
         };
         self.log_id = Some(entry.log_id);
-        answer
+        outcome
     }
 }
 
-/// An entry that this version understands.
+/// A log entry whose command has been decoded.
 struct Decoded {
     log_id: LogId,
     payload: DecodedPayload,
@@ -107,7 +110,8 @@ impl Decoded {
         })
     }
 
-    /// Whether it may take seconds: a million operations at once.
+    /// Returns true if applying the entry may take seconds, because it can contain a million
+    /// operations.
     fn is_long(&self) -> bool {
         matches!(
             &self.payload,
@@ -119,18 +123,18 @@ impl Decoded {
     }
 }
 
-/// What the state machine and its snapshot builders share.
+/// The context shared by the state machine and its snapshot builders.
 #[derive(Debug, Clone)]
 pub(crate) struct Snapshots {
     pub(crate) directory: SnapshotDirectory,
-    pub(crate) advisor: SnapshotTrigger,
+    pub(crate) trigger: SnapshotTrigger,
     pub(crate) failure: Failure,
     pub(crate) metrics: Metrics,
     pub(crate) blocking: Blocking,
 }
 
 impl Snapshots {
-    /// Runs disk work. Its failure is the end of the Raft side, openraft's as well as ours.
+    /// Runs blocking disk work. An error is fatal to both openraft and the store.
     async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
@@ -157,7 +161,7 @@ pub struct StateMachine {
     brake: watch::Sender<bool>,
 }
 
-/// Where a test asks for a State that is another than the log makes: it takes effect with the next batch.
+/// A test flag that makes the state diverge from the log when the next batch is applied.
 #[cfg(test)]
 pub(crate) type Tamper = std::sync::Arc<std::sync::atomic::AtomicBool>;
 
@@ -185,17 +189,17 @@ impl StateMachine {
         }
     }
 
-    /// State with its log id, after each batch.
+    /// Subscribes to the state and its log ID, which are published after each batch.
     pub fn applied(&self) -> watch::Receiver<AppliedState> {
         self.applied.subscribe()
     }
 
-    /// State alone, after each batch.
+    /// Subscribes to the state, which is published after each batch.
     pub fn states(&self) -> watch::Receiver<State> {
         self.states.subscribe()
     }
 
-    /// What State was at recent log ids.
+    /// Returns the digests of the state at recent log IDs.
     pub fn samples(&self) -> Samples {
         self.samples.clone()
     }
@@ -210,13 +214,13 @@ impl StateMachine {
         Tamper::clone(&self.tamper)
     }
 
-    /// While it is true, nothing more is applied.
+    /// Returns a switch that pauses applying entries while it is true.
     #[cfg(test)]
     pub(crate) fn brake(&self) -> watch::Sender<bool> {
         self.brake.clone()
     }
 
-    /// What a later version agreed on cannot be followed by this one.
+    /// Fails if the cluster's feature level is higher than this version supports.
     fn check_level(&self, state: &State) -> io::Result<()> {
         let level = state.feature_level();
         let known = self.feature_level_max;
@@ -224,12 +228,14 @@ impl StateMachine {
             return Ok(());
         }
         let reason = format!(
-            "the cluster is at feature level {level}, this version knows up to {known}: run a later version"
+            "the cluster is at feature level {level}, but this version supports up to {known}: \
+             run a later version"
         );
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 
-    /// Applies an entry: here, or where it takes long on a thread of its own, for heartbeats share this one.
+    /// Applies an entry. Slow entries run on a blocking thread, because this thread also sends
+    /// heartbeats.
     async fn apply_entry(&mut self, entry: Entry) -> io::Result<Answer> {
         let entry = Decoded::read(entry)?;
         if !entry.is_long() {
@@ -237,12 +243,12 @@ impl StateMachine {
         }
         let mut current = std::mem::take(&mut self.current);
         let applied = self.snapshots.blocking.run(move || {
-            let answer = current.fold(entry);
-            Ok((current, answer))
+            let outcome = current.fold(entry);
+            Ok((current, outcome))
         });
-        let (current, answer) = applied.await?;
+        let (current, outcome) = applied.await?;
         self.current = current;
-        Ok(answer)
+        Ok(outcome)
     }
 
     fn publish(&self) {
@@ -264,7 +270,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut answers = Vec::new();
+        let mut outcomes = Vec::new();
         #[cfg(test)]
         self.brake
             .subscribe()
@@ -281,26 +287,26 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         crash_point("apply-begun");
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let answer = self.apply_entry(entry).await;
-            let answer =
-                answer.and_then(|answer| self.check_level(&self.current.state).map(|()| answer));
-            let answer =
-                answer.inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
+            let outcome = self.apply_entry(entry).await;
+            let outcome =
+                outcome.and_then(|outcome| self.check_level(&self.current.state).map(|()| outcome));
+            let outcome =
+                outcome.inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
             self.samples.after_entry(&self.current);
-            answers.extend(responder.map(|responder| (responder, answer)));
+            outcomes.extend(responder.map(|responder| (responder, outcome)));
         }
         self.publish();
         crash_point("apply-published");
-        answers
+        outcomes
             .into_iter()
-            .for_each(|(responder, answer)| responder.send(answer));
+            .for_each(|(responder, outcome)| responder.send(outcome));
         Ok(())
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let covered_bytes = self.snapshots.advisor.log_bytes();
+        let covered_bytes = self.snapshots.trigger.log_bytes();
         SnapshotBuilder {
-            of: self.current.clone(),
+            applied_state: self.current.clone(),
             covered_bytes,
             snapshots: self.snapshots.clone(),
         }
@@ -311,7 +317,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: SnapshotFile,
     ) -> Result<(), io::Error> {
-        let covered_bytes = self.snapshots.advisor.log_bytes();
+        let covered_bytes = self.snapshots.trigger.log_bytes();
         let directory = self.snapshots.directory.clone();
         let expected = meta.clone();
         crash_point("install-begun");
@@ -324,7 +330,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .inspect_err(|error| self.snapshots.failure.set(&error.to_string()))?;
         self.snapshots.metrics.raft_snapshots_installed.inc();
         self.snapshots
-            .advisor
+            .trigger
             .snapshot_complete(covered_bytes, &self.snapshots.directory);
         info!(last_log_id = ?meta.last_log_id, revision = %state.revision(), "snapshot installed");
         self.current = AppliedState {
@@ -344,10 +350,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Writes a snapshot of the State that it was made with, while the state machine goes on.
+/// A builder that writes a snapshot of a fixed state while the state machine continues.
 #[derive(Debug)]
 pub struct SnapshotBuilder {
-    of: AppliedState,
+    applied_state: AppliedState,
     covered_bytes: u64,
     snapshots: Snapshots,
 }
@@ -357,7 +363,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let started = Instant::now();
-        let meta = self.of.meta();
+        let meta = self.applied_state.meta();
         let newest = self
             .snapshots
             .directory
@@ -367,23 +373,23 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             Some(newest) => newest,
             None => {
                 let directory = self.snapshots.directory.clone();
-                let of = self.of.clone();
+                let applied_state = self.applied_state.clone();
                 let meta = meta.clone();
                 let file = self
                     .snapshots
-                    .blocking(move || directory.write(&meta, &of.state))
+                    .blocking(move || directory.write(&meta, &applied_state.state))
                     .await?;
                 self.snapshots.metrics.raft_snapshots_built.inc();
                 self.snapshots
                     .metrics
                     .raft_snapshot_duration
                     .observe(started.elapsed().as_secs_f64());
-                info!(last_log_id = ?self.of.log_id, bytes = file.byte_count(), "snapshot built");
+                info!(last_log_id = ?self.applied_state.log_id, bytes = file.byte_count(), "snapshot built");
                 file
             }
         };
         self.snapshots
-            .advisor
+            .trigger
             .snapshot_complete(self.covered_bytes, &self.snapshots.directory);
         Ok(Snapshot {
             meta,

@@ -1,4 +1,4 @@
-//! The types that openraft works with here, and the names by which the rest of the program calls them.
+//! The openraft type configuration, and aliases for use in the rest of the program.
 
 use std::fmt;
 
@@ -20,29 +20,30 @@ openraft::declare_raft_types!(
         AsyncRuntime = Runtime,
 );
 
-/// Term, leader and index of an entry.
+/// The term, leader and index of a log entry.
 pub type LogId = alias::LogIdOf<TypeConfig>;
-/// Whom a node voted for, and whether a quorum did.
+/// The candidate that a node voted for, and whether a quorum granted the vote.
 pub type Vote = alias::VoteOf<TypeConfig>;
 /// One entry of the log.
 pub type Entry = alias::EntryOf<TypeConfig>;
-/// Who leads, as log ids name it.
+/// The term and node ID of a leader, as used in log IDs.
 pub type LeaderId = alias::LeaderIdOf<TypeConfig>;
-/// What an entry carries.
+/// The payload of a log entry.
 pub type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
-/// Voters and learners.
+/// The voters and learners of a cluster.
 pub type Membership = openraft::Membership<NodeId, Member>;
-/// A membership with the log id of its entry.
+/// A membership with the log ID of its entry.
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
-/// What a snapshot covers.
+/// The last log ID and the membership that a snapshot covers.
 pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-/// A snapshot: what it covers, and its file.
+/// A snapshot's metadata and file.
 pub type Snapshot = alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
-/// What applying an entry answers: an outcome for a command, nothing for a blank or membership entry.
+/// The result of applying an entry: an outcome for a command, or `None` for a blank or membership
+/// entry.
 pub type Answer = Option<Outcome>;
 
-/// An encoded command (see [`super::encode_command`]). openraft and the log carry it without looking inside.
+/// An encoded command (see [`super::encode_command`]), which is opaque to openraft and the log.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal(pub Bytes);
 
@@ -58,29 +59,29 @@ impl fmt::Debug for Proposal {
     }
 }
 
-/// What a membership records of one node.
+/// A node's entry in the membership.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Member {
-    /// Where its peers reach it, `host:port`.
+    /// The address that peers connect to, as `host:port`.
     pub peer_address: String,
-    /// Where its admin API is reached, `host:port`.
+    /// The address of the node's admin API, as `host:port`.
     pub admin_address: String,
-    /// Which data directory it runs on: a wiped node that comes back has another one.
+    /// The ID of the node's data directory, which changes if the node is wiped.
     pub incarnation: Incarnation,
 }
 
-/// The random name of a cluster, made once at its bootstrap.
+/// The random ID of a cluster, generated at bootstrap.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct ClusterId(pub [u8; 16]);
 
-/// The random name of a data directory, made at a node's first start.
+/// The random ID of a data directory, generated at a node's first start.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Incarnation(pub [u8; 16]);
 
-macro_rules! random_name {
+macro_rules! random_id {
     ($name:ident) => {
         impl $name {
-            /// A new one (UUID version 4).
+            /// Generates a random ID (UUID version 4).
             pub fn random() -> $name {
                 $name(uuid::Uuid::new_v4().into_bytes())
             }
@@ -100,5 +101,5 @@ macro_rules! random_name {
     };
 }
 
-random_name!(ClusterId);
-random_name!(Incarnation);
+random_id!(ClusterId);
+random_id!(Incarnation);

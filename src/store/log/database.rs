@@ -1,4 +1,4 @@
-//! The log's file, in the terms of the log.
+//! Reads entries and log IDs from a [`LogFile`], and writes batches to it.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -8,17 +8,17 @@ use super::file::{Batch, Key, LogFile, Pairs};
 use super::keys::{EntryAssembler, decode_log_id, index_of, part_keys};
 use crate::store::types::{Entry, LogId};
 
-/// The log's file, open.
+/// An open log file with typed access to its contents.
 #[derive(Debug)]
 pub(crate) struct Database {
     file: Arc<dyn LogFile>,
-    /// Makes every sync fail, as a broken disk does.
+    /// Makes every sync fail, to simulate a broken disk.
     #[cfg(test)]
     pub(crate) broken: std::sync::atomic::AtomicBool,
 }
 
 impl Database {
-    /// On a file.
+    /// Wraps an open log file.
     pub(crate) fn new(file: Arc<dyn LogFile>) -> Database {
         Database {
             file,
@@ -27,12 +27,12 @@ impl Database {
         }
     }
 
-    /// Writes `batch`, atomically; durable after [`Database::sync`].
+    /// Writes `batch` atomically. It becomes durable after [`Database::sync`].
     pub(crate) fn apply(&self, batch: Batch) -> io::Result<()> {
         self.file.apply(batch)
     }
 
-    /// Makes all that was applied durable. Never to be tried again after an error.
+    /// Makes all applied batches durable. Must not be retried after an error.
     pub(crate) async fn sync(&self) -> io::Result<()> {
         #[cfg(test)]
         if self.broken.load(std::sync::atomic::Ordering::Relaxed) {
@@ -41,13 +41,14 @@ impl Database {
         self.file.sync().await
     }
 
-    /// The log id under `key`.
+    /// Returns the log ID stored under `key`.
     pub(crate) fn log_id(&self, key: &[u8]) -> io::Result<Option<LogId>> {
         let value = self.file.get(key)?;
         Ok(value.map(|value| decode_log_id(key, &value)).transpose()?)
     }
 
-    /// The entries `indexes` in order, each with its size. Goes over holes; what is damaged is an error that names the index.
+    /// Iterates over the entries in `indexes` with their sizes. Skips missing entries, and yields
+    /// an error with the index for a damaged one.
     pub(crate) fn entries(&self, indexes: RangeInclusive<u64>) -> Entries {
         Entries {
             parts: self.file.pairs(part_keys(indexes), false),
@@ -56,7 +57,8 @@ impl Database {
         }
     }
 
-    /// At most `count` keys of the entries `indexes`, the first ones or the last ones.
+    /// Returns the first `count` keys of the entries in `indexes`, or the last ones if `from_end`
+    /// is set.
     pub(crate) fn keys(
         &self,
         indexes: RangeInclusive<u64>,
@@ -70,13 +72,13 @@ impl Database {
             .collect()
     }
 
-    /// Bytes that the database takes on disk.
+    /// Returns the size of the database on disk.
     pub(crate) fn disk_bytes(&self) -> io::Result<u64> {
         self.file.disk_bytes()
     }
 }
 
-/// Iterator over entries; see [`Database::entries`].
+/// The iterator returned by [`Database::entries`].
 pub(crate) struct Entries {
     parts: Pairs,
     assembler: Option<(u64, EntryAssembler)>,
@@ -110,7 +112,7 @@ impl Iterator for Entries {
 impl Entries {
     fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<Option<Entry>> {
         let index = index_of(key)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "log: a key that is none"))?;
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "log: malformed key"))?;
         let (index, assembler) = self
             .assembler
             .get_or_insert_with(|| (index, EntryAssembler::new(index)));
@@ -125,7 +127,7 @@ impl Entries {
     }
 }
 
-/// The error for a damaged entry.
+/// Returns the error for a damaged entry.
 pub(crate) fn damaged(index: u64, reason: &dyn std::fmt::Display) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,

@@ -1,4 +1,4 @@
-//! What the log needs of the file that it stands in. sled is one such file; the simulation has a model of another.
+//! The storage interface of the log, implemented by sled and by the simulation's disk model.
 
 use std::fmt::Debug;
 use std::io;
@@ -6,15 +6,15 @@ use std::ops::RangeInclusive;
 
 use futures_util::future::BoxFuture;
 
-/// Keys of the log are short.
+/// A key in the log file. Keys are only a few bytes long.
 pub type Key = Vec<u8>;
-/// Pairs in the order of their keys, or in the opposite one.
+/// An iterator over key-value pairs in ascending or descending key order.
 pub type Pairs = Box<dyn Iterator<Item = io::Result<(Key, Vec<u8>)>> + Send>;
 
-/// Changes that take effect together.
+/// A set of changes that are applied atomically.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// Each key with its value; without one it is removed. The last change of a key stands.
+    /// The new value of each key, or `None` to remove it. The last change to a key wins.
     pub changes: Vec<(Key, Option<Vec<u8>>)>,
 }
 
@@ -30,34 +30,35 @@ impl Batch {
 
 /// An ordered map from keys to values in a file.
 pub trait LogFile: Debug + Send + Sync + 'static {
-    /// Makes the changes of a batch, all or none. What is not synced may be lost in a crash, from the last batch backwards.
+    /// Applies a batch atomically. A crash may lose the most recent batches that were not synced.
     ///
     /// # Errors
     ///
-    /// The file is not to be used any more.
+    /// Returns an error if the write fails. The file must not be used afterwards.
     fn apply(&self, batch: Batch) -> io::Result<()>;
 
-    /// Makes durable all that was applied. It may block.
+    /// Makes all applied batches durable. May block.
     ///
     /// # Errors
     ///
-    /// Nothing is known of what was applied since the last sync; the file is not to be used any more.
+    /// Returns an error if the sync fails. Batches since the last sync may be lost, and the file
+    /// must not be used afterwards.
     fn sync(&self) -> BoxFuture<'_, io::Result<()>>;
 
-    /// The value of a key.
+    /// Returns the value of `key`.
     ///
     /// # Errors
     ///
-    /// The file cannot be read, or is damaged.
+    /// Returns an error if the file is unreadable or damaged.
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
-    /// The pairs of a range of keys, from its end where `backwards`.
+    /// Iterates over the pairs in a key range, in descending order if `backwards` is set.
     fn pairs(&self, keys: RangeInclusive<Key>, backwards: bool) -> Pairs;
 
-    /// Bytes that the file takes on the disk.
+    /// Returns the size of the file on disk.
     ///
     /// # Errors
     ///
-    /// They cannot be told.
+    /// Returns an error if the size cannot be determined.
     fn disk_bytes(&self) -> io::Result<u64>;
 }

@@ -1,16 +1,18 @@
-//! Every key space of the log's sled database, on one page. There is one tree, the default one.
+//! The key layout of the log's sled database, which uses only the default tree.
 //!
 //! | key | value | written |
 //! |---|---|---|
 //! | `e` index:u64 part:u32 (big-endian) | one part of an entry | by append, synced before its callback |
-//! | `m` `committed` | the committed log id | in order with the appends, at the latest 50 ms after the last one |
-//! | `m` `purged` | the last purged log id | synced before any entry up to it is removed |
+//! | `m` `committed` | the committed log ID | in order with the appends, at most 50 ms after the last one |
+//! | `m` `purged` | the last purged log ID | synced before any entry up to it is removed |
 //!
-//! A value is sealed (version, CRC-32C, body), its key being part of the checksum. An entry's bytes are cut into parts of at most
-//! [`PART_BYTES_MAX`]; each part's body begins with the number of parts, so that a lost tail of parts shows.
+//! Each value is sealed (version, CRC-32C, body), with its key included in the checksum. An entry
+//! is split into parts of at most [`PART_BYTES_MAX`]. Each part starts with the total number of
+//! parts, so that missing trailing parts are detected.
 //!
-//! Why parts are so small: sled keeps up to 17 items in a page, and a page over 128 KiB goes to a blob file *which sled never syncs*.
-//! Seventeen full parts make 70 KiB, so that no page ever does; a test looks for blob files.
+//! Parts are small because sled keeps up to 17 items in a page, and moves a page over 128 KiB to a
+//! blob file, *which sled never syncs*. Seventeen full parts take 70 KiB, so no page reaches that
+//! size. A test checks that no blob files exist.
 
 use std::ops::RangeInclusive;
 
@@ -23,12 +25,12 @@ use super::super::format::{DiskEntry, DiskLogId};
 use super::super::types::{Entry, LogId};
 use super::file::Key;
 
-/// Where the committed log id stands.
+/// The key of the committed log ID.
 pub(crate) const COMMITTED: &[u8] = b"mcommitted";
-/// Where the last purged log id stands.
+/// The key of the last purged log ID.
 pub(crate) const PURGED: &[u8] = b"mpurged";
 
-/// Bytes of an entry in one value, at most.
+/// The maximum number of entry bytes in one value.
 pub(crate) const PART_BYTES_MAX: usize = 4096;
 
 const VERSION: u8 = 1;
@@ -38,7 +40,7 @@ const COUNT_BYTES: usize = 4;
 /// The key of an entry's part.
 pub(crate) type PartKey = [u8; 13];
 
-/// The key of part `part` of the entry at `index`.
+/// Returns the key of part `part` of the entry at `index`.
 pub(crate) fn part_key(index: u64, part: u32) -> PartKey {
     let mut key = [ENTRY_PREFIX; 13];
     key[1..9].copy_from_slice(&index.to_be_bytes());
@@ -46,26 +48,26 @@ pub(crate) fn part_key(index: u64, part: u32) -> PartKey {
     key
 }
 
-/// The keys of all parts of the entries `indexes`.
+/// Returns the key range that covers all parts of the entries in `indexes`.
 pub(crate) fn part_keys(indexes: RangeInclusive<u64>) -> RangeInclusive<Key> {
     part_key(*indexes.start(), 0).to_vec()..=part_key(*indexes.end(), u32::MAX).to_vec()
 }
 
-/// The index in the key of a part.
+/// Extracts the entry index from a part's key.
 pub(crate) fn index_of(key: &[u8]) -> Option<u64> {
     key.get(1..9)
         .and_then(|bytes| bytes.try_into().ok())
         .map(u64::from_be_bytes)
 }
 
-/// An entry as keys and values.
+/// Encodes an entry as the keys and values of its parts.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<(PartKey, Vec<u8>)>, CodecError> {
     let mut bytes = Vec::new();
     encode_into(&DiskEntry::from(entry), &mut bytes)?;
     let index = entry.log_id.index;
     let parts = bytes.chunks(PART_BYTES_MAX);
     let count = u32::try_from(parts.len())
-        .map_err(|_| CodecError::Body("an entry of over 16 TiB".to_owned()))?;
+        .map_err(|_| CodecError::Body("an entry is larger than 16 TiB".to_owned()))?;
     let encode_part = |(part, chunk): (u32, &[u8])| {
         let key = part_key(index, part);
         let mut body = Vec::with_capacity(COUNT_BYTES + chunk.len());
@@ -76,7 +78,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<(PartKey, Vec<u8>)>, Cod
     Ok((0..count).zip(parts).map(encode_part).collect())
 }
 
-/// Puts an entry together again, part by part.
+/// Reassembles an entry from its parts.
 #[derive(Debug)]
 pub(crate) struct EntryAssembler {
     index: u64,
@@ -85,7 +87,7 @@ pub(crate) struct EntryAssembler {
 }
 
 impl EntryAssembler {
-    /// For the entry at `index`.
+    /// Creates an assembler for the entry at `index`.
     pub(crate) fn new(index: u64) -> EntryAssembler {
         EntryAssembler {
             index,
@@ -94,7 +96,7 @@ impl EntryAssembler {
         }
     }
 
-    /// Takes the next part; gives the entry with its last one.
+    /// Adds the next part, and returns the entry once it is complete.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<Option<Entry>, CodecError> {
         if key != part_key(self.index, self.parts_seen) {
             return Err(CodecError::Body(format!(
@@ -113,18 +115,21 @@ impl EntryAssembler {
         }
         let entry = decode_body::<DiskEntry>(&self.bytes)?.into_entry()?;
         if entry.index() != self.index {
-            return Err(CodecError::Body(format!("it says index {}", entry.index())));
+            return Err(CodecError::Body(format!(
+                "it contains index {}",
+                entry.index()
+            )));
         }
         Ok(Some(entry))
     }
 }
 
-/// A log id as the value of `key`.
+/// Encodes a log ID for storage under `key`.
 pub(crate) fn encode_log_id(key: &[u8], log_id: LogId) -> Result<Vec<u8>, CodecError> {
     seal(VERSION, key, &DiskLogId::from(log_id))
 }
 
-/// The log id in the value of `key`.
+/// Decodes a log ID that was stored under `key`.
 pub(crate) fn decode_log_id(key: &[u8], value: &[u8]) -> Result<LogId, CodecError> {
     unseal::<DiskLogId>(VERSION, key, value).map(LogId::from)
 }

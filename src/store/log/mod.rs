@@ -1,8 +1,10 @@
-//! The Raft log: openraft's view of it.
+//! The Raft log, as openraft's log storage.
 //!
-//! [`LogStore`] changes what stands in memory ([`tail`]) at once and queues the same change ([`queue`]) for the one thread that writes
-//! ([`writer`]) into sled ([`sled_file`], behind [`database`]) under the keys of [`keys`]. `append` returns as soon as the entries stand
-//! in memory; its callback comes once they are durable. [`LogReader`] reads from memory, and older entries from disk.
+//! [`LogStore`] applies each change to the in-memory [`tail`] immediately and adds it to a
+//! [`queue`]. A single [`writer`] thread stores it in sled ([`sled_file`], behind [`database`]),
+//! using the layout in [`keys`]. `append` returns once the entries are in memory, and its callback
+//! runs once they are durable. [`LogReader`] reads recent entries from memory and older ones from
+//! disk.
 
 pub(crate) mod database;
 mod file;
@@ -31,18 +33,20 @@ use super::failure::Failure;
 use super::types::{Entry, LogId, Payload, TypeConfig, Vote};
 use crate::observe::{Metrics, crash_point};
 
-/// KiB of appended entries that may wait for the disk. Beyond it `append` itself waits, and with it this node's heartbeats: a disk that
-/// is stuck costs the node its leadership.
+/// The maximum size of appended entries waiting to be written, in KiB.
+///
+/// Beyond this, `append` blocks, which also delays heartbeats. A node with a stuck disk therefore
+/// loses its leadership.
 const WAITING_KIB_MAX: usize = 64 * 1024;
 
-/// Bytes that an entry takes beside its command.
+/// The estimated size of an entry without its command.
 const ENTRY_BYTES: usize = 64;
 
-/// What the log store, its readers and its thread share.
+/// The state shared by the log store, its readers and the writer.
 pub(crate) struct LogShared {
     tail: Mutex<Tail>,
     queue: Queue,
-    /// `None` once the log is closed.
+    /// The database, or `None` once the log is closed.
     database: Mutex<Option<Arc<Database>>>,
     failure: Failure,
     budget: Arc<Semaphore>,
@@ -51,7 +55,7 @@ pub(crate) struct LogShared {
     ended: watch::Sender<bool>,
     #[cfg(test)]
     syncs_held: watch::Sender<bool>,
-    /// Where a known bug publishes too early.
+    /// The channel on which the `PublishOnAppend` known bug publishes uncommitted state.
     #[cfg(feature = "known-bugs")]
     early: std::sync::OnceLock<watch::Sender<crate::model::State>>,
 }
@@ -100,7 +104,7 @@ impl LogShared {
             .take();
     }
 
-    /// The error for work that comes after the end.
+    /// Returns the error for work submitted after the log has closed or failed.
     fn stopped(&self) -> io::Error {
         let reason = self
             .failure
@@ -114,7 +118,7 @@ impl LogShared {
         let _ = self.early.set(states);
     }
 
-    /// The known bug: State as if these entries were committed.
+    /// Injects a known bug by publishing the state as if `entries` were committed.
     #[cfg(feature = "known-bugs")]
     fn publish_early(&self, entries: &[Entry]) {
         let Some(states) = self
@@ -135,14 +139,14 @@ impl LogShared {
         states.send_replace(state);
     }
 
-    /// Queues a job, unless the log is closed or anything of this store has failed.
+    /// Queues a job, unless the log is closed or any part of the store has failed.
     fn push(&self, job: Job) -> io::Result<()> {
-        let refused = if self.failure.reason().is_some() {
+        let queued = if self.failure.reason().is_some() {
             Err(job)
         } else {
             self.queue.push(job)
         };
-        refused.map_err(|job| {
+        queued.map_err(|job| {
             let error = self.stopped();
             job.fail(&error.to_string());
             error
@@ -150,7 +154,7 @@ impl LogShared {
     }
 }
 
-/// The log. Dropping it closes the log, as [`LogCloser::close`] does.
+/// openraft's log storage. Dropping it closes the log, like [`LogCloser::close`].
 pub struct LogStore {
     shared: Arc<LogShared>,
 }
@@ -168,7 +172,7 @@ impl LogStore {
         LogStore { shared }
     }
 
-    /// Waits for what `job` makes of the waiter.
+    /// Queues the job built by `job` and waits until it is durable.
     async fn wait_for(&self, job: impl FnOnce(Waiter) -> Job) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.shared.push(job(Waiter::Done(sender)))?;
@@ -184,7 +188,7 @@ impl Drop for LogStore {
     }
 }
 
-/// Closes the log and waits for it.
+/// A handle that closes the log and waits for the writer to finish.
 #[derive(Clone)]
 pub struct LogCloser {
     shared: Arc<LogShared>,
@@ -217,11 +221,11 @@ impl LogCloser {
         self.shared.syncs_held.send_replace(is_held);
     }
 
-    /// Takes no more work, writes what waits, syncs log and mark, closes the database and gives the data directory free. Call it once
-    /// Raft has stopped.
+    /// Stops accepting work, writes pending jobs, syncs the log and the mark, closes the database
+    /// and unlocks the data directory. Call this after Raft has stopped.
     pub async fn close(&self) {
         self.shared.queue.close();
-        // The sender lives in `shared`, which `self` holds.
+        // This cannot fail, because `self.shared` keeps the sender alive.
         let _ = self.shared.ended.subscribe().wait_for(|ended| *ended).await;
     }
 }
@@ -319,7 +323,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-/// The memory that an entry takes, about.
+/// Estimates the memory used by an entry.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     let payload = match &entry.payload {
         Payload::Normal(proposal) => proposal.0.len(),
@@ -328,7 +332,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     payload + ENTRY_BYTES
 }
 
-/// What a panic said.
+/// Returns the message of a panic payload.
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
     panic
         .downcast_ref::<&str>()

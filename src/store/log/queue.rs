@@ -1,4 +1,4 @@
-//! What waits for the writer, in order.
+//! The ordered queue of jobs for the log writer.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,48 +10,48 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::store::types::{Entry, LogId, TypeConfig, Vote};
 
-/// One thing to do.
+/// A unit of work for the writer.
 pub(crate) enum Job {
-    /// Append entries. The permit bounds what waits, by bytes.
+    /// Appends entries. The permit limits the total size of queued entries.
     Append {
         entries: Vec<Entry>,
         waiter: Waiter,
         permit: OwnedSemaphorePermit,
     },
-    /// Remove what comes after a log id.
+    /// Removes all entries after a log ID.
     Truncate {
         after: Option<LogId>,
         waiter: Waiter,
     },
-    /// Remove what comes up to a log id.
+    /// Removes all entries up to and including a log ID.
     Purge(LogId),
-    /// Save the vote.
+    /// Saves the vote.
     Vote { vote: Vote, waiter: Waiter },
-    /// Save the committed log id.
+    /// Saves the committed log ID.
     Committed(Option<LogId>),
 }
 
-/// Who is told that a job is durable.
+/// The party to notify when a job is durable.
 pub(crate) enum Waiter {
-    /// openraft.
+    /// An openraft callback.
     Callback(IOFlushed<TypeConfig>),
-    /// A method of the log store that waits.
+    /// A log store method that is waiting for the result.
     Done(oneshot::Sender<io::Result<()>>),
 }
 
 impl Waiter {
-    /// Tells it.
+    /// Delivers the job's result.
     pub(crate) fn complete(self, result: io::Result<()>) {
         match self {
             Waiter::Callback(callback) => callback.io_completed(result),
-            // The receiver is gone when the caller was cancelled; nobody is left to be told.
+            // Sending fails only if the caller was cancelled.
             Waiter::Done(sender) => drop(sender.send(result)),
         }
     }
 }
 
 impl Job {
-    /// Fails it.
+    /// Notifies the job's waiter, if any, of a failure.
     pub(crate) fn fail(self, reason: &str) {
         match self {
             Job::Append { waiter, .. }
@@ -64,7 +64,8 @@ impl Job {
     }
 }
 
-/// The queue between the log store and its writer, which alone takes. Its length is bounded by the permits that appends carry.
+/// The queue from the log store to the writer, its only consumer. The permits of append jobs bound
+/// its size.
 #[derive(Default)]
 pub(crate) struct Queue {
     state: Mutex<State>,
@@ -77,16 +78,16 @@ struct State {
     closed: bool,
 }
 
-/// What [`Queue::take`] found.
+/// The result of [`Queue::take`].
 pub(crate) enum Taken {
-    /// All that waited; empty where nothing came in time.
+    /// All queued jobs. Empty if the deadline passed first.
     Jobs(VecDeque<Job>),
-    /// Nothing waits, and nothing will.
+    /// The queue is closed and empty.
     Closed,
 }
 
 impl Queue {
-    /// Adds a job; gives it back when the queue is closed.
+    /// Adds a job, or returns it as the error if the queue is closed.
     pub(crate) fn push(&self, job: Job) -> Result<(), Job> {
         let mut state = self.state();
         if state.closed {
@@ -97,13 +98,13 @@ impl Queue {
         Ok(())
     }
 
-    /// Takes no more jobs. Those that wait are still taken.
+    /// Rejects further jobs. Jobs that are already queued are still delivered.
     pub(crate) fn close(&self) {
         self.state().closed = true;
         self.wake.notify_one();
     }
 
-    /// Takes all that waits; where nothing does, waits for it, at most until `deadline`.
+    /// Removes and returns all queued jobs. If there are none, waits for one until `deadline`.
     pub(crate) async fn take(&self, deadline: Option<Instant>) -> Taken {
         loop {
             if let Some(taken) = self.take_now() {
@@ -123,7 +124,7 @@ impl Queue {
         }
     }
 
-    /// What waits, if anything does.
+    /// Removes all queued jobs without waiting. Returns `None` if the queue is open and empty.
     fn take_now(&self) -> Option<Taken> {
         let mut state = self.state();
         match (state.jobs.is_empty(), state.closed) {

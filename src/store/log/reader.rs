@@ -1,4 +1,4 @@
-//! Reading the log: from memory, and what is older from disk.
+//! Reads recent log entries from memory and older ones from disk.
 
 use std::fmt::Debug;
 use std::io;
@@ -12,7 +12,7 @@ use super::LogShared;
 use super::database::{Database, damaged};
 use crate::store::types::{Entry, TypeConfig, Vote};
 
-/// Bytes of entries that one read for replication gives, unless the first is larger.
+/// The size limit of one read for replication. The first entry is returned even if it is larger.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A reader of the log. Cloning is cheap.
@@ -32,10 +32,10 @@ impl LogReader {
         LogReader { shared }
     }
 
-    /// The entries of `range` that the log holds; at least one where there is one, and no more than fit into `bytes_max`.
+    /// Returns the log's entries in `range`, up to `bytes_max` but always including the first.
     ///
-    /// The disk is read without holding a lock. If the log was truncated or purged in the meantime, what was read may be neither the
-    /// old log nor the new one: it is read again.
+    /// The disk is read without a lock. If the log is truncated or purged meanwhile, the result
+    /// could mix old and new entries, so the read is repeated.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         loop {
             let plan = self.shared.tail().plan(range.clone());
@@ -61,7 +61,7 @@ impl LogReader {
     }
 }
 
-/// The entries `range`, all of which must be there, as far as they fit.
+/// Reads the entries in `range` until `bytes_max` is reached. A missing entry is an error.
 fn read_disk(
     database: &Database,
     range: Range<u64>,

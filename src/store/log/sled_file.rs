@@ -1,11 +1,14 @@
-//! sled, and what it takes to make it durable.
+//! The sled log file, with the workarounds that make it durable.
 //!
-//! `flush()` writes sled's buffers but calls `sync_file_range`, which is no fsync (sled#1452). So a second descriptor on `<path>/db` is
-//! opened at the start, and a commit is: apply the batch, `flush()`, then fdatasync on that descriptor. `conf`, the directory and its
-//! parent are synced once after opening: a lost `conf` alone stops recovery. `flush_async` can deadlock (sled#1241, #1308), so all
-//! calls block and run on threads of their own. The periodic flusher stays on, for without it sled gives no space back.
+//! `flush()` writes sled's buffers but calls `sync_file_range`, which is not an fsync (sled#1452).
+//! A commit therefore applies the batch, calls `flush()`, and then calls fdatasync on a second
+//! descriptor for `<path>/db`. `conf`, the directory and its parent are synced once after opening,
+//! because losing `conf` alone prevents recovery. `flush_async` can deadlock (sled#1241, #1308), so
+//! all calls block and run on separate threads. The periodic flusher stays enabled, because sled
+//! does not reclaim space without it.
 //!
-//! Damage in the middle of the file makes sled panic: every call here that may meet it turns the panic into an error.
+//! Damage in the middle of the file makes sled panic, so every call that could encounter it
+//! converts the panic to an error.
 
 use std::fs::{self, File};
 use std::future::ready;
@@ -25,31 +28,33 @@ use super::panic_message;
 use crate::observe::{KnownBug, delay_sync};
 use crate::store::sidecar::sync_directory;
 
-/// sled's page cache. Recent entries are read from memory, so that it has little to do.
+/// The size of sled's page cache. It can be small, because recent entries are read from memory.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 const FLUSH_EVERY_MS: u64 = 500;
-/// How long a lock of sled's may take to go.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
-const LOCK_PAUSE: Duration = Duration::from_millis(10);
+/// The maximum time to wait for sled's file lock to be released.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The log's file, open.
+/// An open sled database that stores the log.
 #[derive(Debug)]
 pub(crate) struct SledFile {
     db: Db,
     sync_file: File,
 }
 
-/// The data directory's own lock is held already, so sled's can only be one that is about to go: of a database in this process that closes,
-/// or of a child process between its fork and its exec, which has inherited the descriptor.
+/// Opens the database, retrying while sled's file lock is held.
+///
+/// This process already holds the data directory lock, so sled's lock can only be held briefly: by
+/// a database that this process is closing, or by a child process between fork and exec.
 fn open_unlocked(config: &sled::Config) -> io::Result<Db> {
-    let deadline = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match catch("open", || Ok(config.open()?)) {
             Err(error)
                 if error.to_string().contains("could not acquire lock")
                     && Instant::now() < deadline =>
             {
-                thread::sleep(LOCK_PAUSE);
+                thread::sleep(LOCK_POLL_INTERVAL);
             }
             opened => return opened,
         }
@@ -57,7 +62,7 @@ fn open_unlocked(config: &sled::Config) -> io::Result<Db> {
 }
 
 impl SledFile {
-    /// Opens or makes the database in `path`. Blocks.
+    /// Opens or creates the database in `path`. Blocks.
     pub(crate) fn open(path: &Path) -> io::Result<SledFile> {
         fs::create_dir_all(path)?;
         remove_unfinished_snapshots(path)?;
@@ -126,20 +131,20 @@ impl LogFile for SledFile {
     }
 }
 
-/// Runs `work` and makes a panic of sled an error.
-fn catch<T>(what: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+/// Runs `work` and converts a sled panic to an error.
+fn catch<T>(operation: &str, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
-                "log: {what}: sled panicked: {}",
+                "log: {operation}: sled panicked: {}",
                 panic_message(panic.as_ref())
             ),
         ))
     })
 }
 
-/// sled's own snapshots that a crash left half-written can stop its recovery (sled#1527).
+/// Removes partial sled snapshots left by a crash, which can prevent recovery (sled#1527).
 fn remove_unfinished_snapshots(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;

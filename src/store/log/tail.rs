@@ -1,43 +1,44 @@
-//! What stands in memory of the log: its ends, and its most recent entries.
+//! The in-memory part of the log: its bounds and its most recent entries.
 //!
-//! Invariants: the entries held are consecutive and end with the last entry of the log; an entry that is not durable is held;
-//! what is read from disk lies before the first one held, and is durable.
+//! Invariants: the cached entries are consecutive and end with the log's last entry. Every entry
+//! that is not yet durable is cached. Entries that are read from disk precede the cached ones and
+//! are durable.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use crate::store::types::{Entry, LogId, Vote};
 
-/// Bytes of durable entries that are kept for readers.
-const KEPT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The maximum size of durable entries cached for readers.
+const CACHED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The log's ends and most recent entries.
+/// The log's bounds and most recent entries.
 #[derive(Debug, Default)]
 pub(crate) struct Tail {
-    held: VecDeque<(Entry, usize)>,
-    held_bytes: usize,
-    /// Index of the log's first entry, while it has any.
+    cached: VecDeque<(Entry, usize)>,
+    cached_bytes: usize,
+    /// The index of the log's first entry. Meaningless if the log is empty.
     first: u64,
     last: Option<LogId>,
     purged: Option<LogId>,
     committed: Option<LogId>,
     vote: Option<Vote>,
-    /// Grows with every truncation and purge: a reader that went to the disk in between reads again.
+    /// A counter of truncations and purges. A reader repeats a disk read if it changed meanwhile.
     generation: u64,
 }
 
-/// Where the entries of a range are.
+/// The locations of the entries in a range.
 #[derive(Debug)]
 pub(crate) struct ReadPlan {
-    /// Indexes to read from disk; all of them are there.
+    /// The indexes to read from disk, all of which exist.
     pub(crate) on_disk: Range<u64>,
-    /// The entries after those, with their sizes.
+    /// The cached entries that follow `on_disk`, with their sizes.
     pub(crate) in_memory: Vec<(Entry, usize)>,
     pub(crate) generation: u64,
 }
 
 impl Tail {
-    /// The tail of a log that was just opened: it holds no entry yet.
+    /// Creates the tail of a newly opened log, without any entries.
     pub(crate) fn new(purged: Option<LogId>, committed: Option<LogId>, vote: Option<Vote>) -> Tail {
         Tail {
             last: purged,
@@ -48,7 +49,8 @@ impl Tail {
         }
     }
 
-    /// Adds the next entry. The first of an empty log may have any index; a hole later is refused.
+    /// Adds the next entry. The first entry of an empty log may have any index, but later gaps are
+    /// rejected.
     pub(crate) fn push(&mut self, entry: Entry, byte_count: usize) -> Result<(), String> {
         let index = entry.log_id.index;
         if self.is_empty() {
@@ -60,17 +62,18 @@ impl Tail {
             ));
         }
         self.last = Some(entry.log_id);
-        self.held.push_back((entry, byte_count));
-        self.held_bytes += byte_count;
+        self.cached.push_back((entry, byte_count));
+        self.cached_bytes += byte_count;
         Ok(())
     }
 
-    /// Forgets the oldest entries beyond the bound; only those that are durable, up to `durable`.
+    /// Evicts the oldest entries until the cache fits its limit. Only entries up to index `durable`
+    /// are evicted.
     pub(crate) fn evict(&mut self, durable: u64) {
-        while self.held_bytes > KEPT_BYTES_MAX
-            && self.held.len() > 1
+        while self.cached_bytes > CACHED_BYTES_MAX
+            && self.cached.len() > 1
             && self
-                .held
+                .cached
                 .front()
                 .is_some_and(|(entry, _)| entry.log_id.index <= durable)
         {
@@ -78,7 +81,7 @@ impl Tail {
         }
     }
 
-    /// Forgets what comes after `after`. False where there is nothing.
+    /// Removes the entries after `after`. Returns false if there are none.
     pub(crate) fn truncate(&mut self, after: Option<LogId>) -> bool {
         let keep = after.max(self.purged);
         if self.is_empty() || keep.is_some_and(|keep| keep.index >= self.next_index() - 1) {
@@ -86,23 +89,23 @@ impl Tail {
         }
         let next = keep.map_or(0, |keep| keep.index + 1);
         while let Some((_, byte_count)) = self
-            .held
+            .cached
             .pop_back_if(|(entry, _)| entry.log_id.index >= next)
         {
-            self.held_bytes -= byte_count;
+            self.cached_bytes -= byte_count;
         }
         self.last = if next > self.first { keep } else { self.purged };
         self.generation += 1;
         true
     }
 
-    /// Forgets what comes up to `upto`. False where that is purged already.
+    /// Removes the entries up to and including `upto`. Returns false if they are already purged.
     pub(crate) fn purge(&mut self, upto: LogId) -> bool {
         if self.purged.is_some_and(|purged| purged.index >= upto.index) {
             return false;
         }
         while self
-            .held
+            .cached
             .front()
             .is_some_and(|(entry, _)| entry.log_id.index <= upto.index)
         {
@@ -118,7 +121,7 @@ impl Tail {
         true
     }
 
-    /// Where the entries of `range` are that the log holds.
+    /// Determines which entries of `range` are on disk and which are in memory.
     pub(crate) fn plan(&self, range: Range<u64>) -> ReadPlan {
         if self.is_empty() {
             return ReadPlan {
@@ -129,14 +132,15 @@ impl Tail {
         }
         let start = range.start.max(self.first);
         let end = range.end.min(self.next_index());
-        let held_from = self
-            .held
+        let cached_from = self
+            .cached
             .front()
             .map_or(self.next_index(), |(entry, _)| entry.log_id.index);
-        let on_disk = start..end.min(held_from).max(start);
-        let skip = usize::try_from(start.max(held_from) - held_from).unwrap_or(usize::MAX);
-        let count = usize::try_from(end.saturating_sub(start.max(held_from))).unwrap_or(usize::MAX);
-        let in_memory = self.held.iter().skip(skip).take(count).cloned().collect();
+        let on_disk = start..end.min(cached_from).max(start);
+        let skip = usize::try_from(start.max(cached_from) - cached_from).unwrap_or(usize::MAX);
+        let count =
+            usize::try_from(end.saturating_sub(start.max(cached_from))).unwrap_or(usize::MAX);
+        let in_memory = self.cached.iter().skip(skip).take(count).cloned().collect();
         ReadPlan {
             on_disk,
             in_memory,
@@ -144,37 +148,38 @@ impl Tail {
         }
     }
 
-    /// See [`ReadPlan::generation`].
+    /// Returns the current generation, for comparison with [`ReadPlan::generation`].
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// The last entry, or the last purged one.
+    /// Returns the ID of the last entry, or of the last purged entry if the log is empty.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.last
     }
 
-    /// The last purged entry.
+    /// Returns the ID of the last purged entry.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.purged
     }
 
-    /// Index of the first entry, while there is one.
+    /// Returns the index of the first entry, or `None` if the log is empty.
     pub(crate) fn first_index(&self) -> Option<u64> {
         (!self.is_empty()).then_some(self.first)
     }
 
-    /// The committed log id, never beyond the last entry: it may have been written just before a crash that took entries.
+    /// Returns the committed log ID, capped at the last entry. The stored ID can be higher if a
+    /// crash lost entries just after it was written.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.committed.min(self.last)
     }
 
-    /// Sets the committed log id.
+    /// Sets the committed log ID.
     pub(crate) fn set_committed(&mut self, committed: Option<LogId>) {
         self.committed = committed;
     }
 
-    /// The last vote that is durable.
+    /// Returns the last durable vote.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.vote
     }
@@ -193,8 +198,8 @@ impl Tail {
     }
 
     fn pop_front(&mut self) {
-        if let Some((_, byte_count)) = self.held.pop_front() {
-            self.held_bytes -= byte_count;
+        if let Some((_, byte_count)) = self.cached.pop_front() {
+            self.cached_bytes -= byte_count;
         }
     }
 }

@@ -1,11 +1,13 @@
-//! What writes the log: one thread, in a simulation one task.
+//! The log writer, which runs on one thread, or as one task in a simulation.
 //!
-//! It takes all that waits, in order, and puts appends together into one batch: one sync for everybody (group commit). A vote or a
-//! truncation first commits what stands before it. After each commit the low-water mark is overwritten in place, and only then are
-//! the waiters told. Between commits it removes purged entries, a few at a time, so that no append waits for a long purge.
+//! The writer takes all queued jobs in order and combines appends into one batch with a single sync
+//! (group commit). A vote or truncation first commits the pending batch. After each commit, the
+//! writer overwrites the low-water mark in place and only then notifies the waiters. Between
+//! commits, it removes purged entries in small steps, so that a long purge never delays an append.
 //!
-//! Any error, and any panic, is the end: the failure is published, everybody who waits is failed, and the thread stops. A sync is
-//! never tried again, for the kernel reports a lost page once and then forgets it. Only a new process may go on.
+//! Any error or panic is fatal: the writer publishes the failure, fails all waiters and stops. A
+//! sync is never retried, because the kernel reports a lost page only once. The process must be
+//! restarted.
 
 use std::collections::VecDeque;
 use std::io;
@@ -28,47 +30,47 @@ use crate::store::sidecar::{DirectoryLock, Slots};
 use crate::store::snapshot_trigger::SnapshotTrigger;
 use crate::store::types::{Entry, LogId, Vote};
 
-/// A batch is committed at this size, whatever still waits.
+/// The size at which a batch is committed even if more jobs are queued.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// How long a committed log id may wait for an append to go with.
+/// The maximum time that a committed log ID waits to share a sync with an append.
 const COMMITTED_DELAY: Duration = Duration::from_millis(50);
-/// How long a written mark may wait for its sync.
+/// The maximum time between writing the mark and syncing it.
 const MARK_DELAY: Duration = Duration::from_millis(100);
-/// Keys removed at a time.
+/// The number of keys removed in one step.
 const REMOVED_KEYS: usize = 512;
-/// Between two looks at the size on disk.
+/// The minimum interval between updates of the disk size metric.
 const DISK_BYTES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The vote file and the mark file.
 pub(crate) struct Files {
     pub(crate) vote: Slots<DiskVote>,
     pub(crate) mark: Slots<DiskMark>,
-    /// Held as long as the writer runs.
+    /// The directory lock, held for as long as the writer runs.
     pub(crate) lock: DirectoryLock,
 }
 
-/// The writer's own state.
+/// The state of the log writer.
 pub(crate) struct Writer {
     shared: Arc<LogShared>,
     database: Arc<Database>,
     files: Files,
-    advisor: SnapshotTrigger,
-    /// Taken from the queue and not begun.
+    trigger: SnapshotTrigger,
+    /// Jobs that were taken from the queue but not yet started.
     jobs: VecDeque<Job>,
-    /// Begun and not durable.
+    /// Waiters of jobs that were started but are not yet durable.
     waiters: Vec<Waiter>,
     batch: Batch,
     batch_bytes: usize,
     has_appends: bool,
-    /// What the log holds once `batch` is applied.
+    /// The last log ID once `batch` is applied.
     last: Option<LogId>,
     purged: Option<LogId>,
-    /// The mark as it was written last, and when it must be synced.
+    /// The most recently written mark. `mark_due` is the deadline for syncing it.
     mark: DiskMark,
     mark_due: Option<Instant>,
-    /// When a batch without appends must be committed.
+    /// The deadline for committing a batch that contains no appends.
     committed_due: Option<Instant>,
-    /// Entries up to here are still to be removed.
+    /// The index up to which purged entries still have to be removed.
     removing_upto: Option<u64>,
     disk_bytes_due: Instant,
 }
@@ -79,7 +81,7 @@ impl Writer {
         database: Arc<Database>,
         files: Files,
         mark: DiskMark,
-        advisor: SnapshotTrigger,
+        trigger: SnapshotTrigger,
     ) -> Writer {
         let (last, purged) = {
             let tail = shared.tail();
@@ -89,7 +91,7 @@ impl Writer {
             shared,
             database,
             files,
-            advisor,
+            trigger,
             jobs: VecDeque::new(),
             waiters: Vec::new(),
             batch: Batch::default(),
@@ -100,7 +102,7 @@ impl Writer {
             mark,
             mark_due: None,
             committed_due: None,
-            // What a crash left of a purge.
+            // Finish any purge that a crash interrupted.
             removing_upto: purged.map(|purged| purged.index),
             disk_bytes_due: Instant::now(),
         }
@@ -163,7 +165,7 @@ impl Writer {
             if self.has_appends || self.committed_due.is_some_and(|due| due <= Instant::now()) {
                 self.commit().await?;
             }
-            self.keep_house()?;
+            self.run_maintenance()?;
         }
     }
 
@@ -220,7 +222,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Puts a log id into the batch, which then waits for an append to go with.
+    /// Adds a log ID to the batch, and schedules a commit in case no append follows.
     fn put_log_id(&mut self, key: &[u8], log_id: Option<LogId>) -> io::Result<()> {
         match log_id {
             Some(log_id) => self.batch.insert(key, encode_log_id(key, log_id)?),
@@ -231,7 +233,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes the batch durable, writes the mark, and tells the waiters.
+    /// Makes the batch durable, writes the mark, and notifies the waiters.
     async fn commit(&mut self) -> io::Result<()> {
         if !self.has_appends && self.committed_due.is_none() {
             return Ok(());
@@ -254,7 +256,7 @@ impl Writer {
             .observe(started.elapsed().as_secs_f64());
         self.write_mark()?;
         crash_point("append-marked");
-        self.advisor.add_log_bytes(self.batch_bytes as u64);
+        self.trigger.add_log_bytes(self.batch_bytes as u64);
         debug!(last = ?self.last, bytes = self.batch_bytes, waiters = self.waiters.len(), "log synced");
         self.batch_bytes = 0;
         self.has_appends = false;
@@ -315,7 +317,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes the purged log id durable; the entries go later, a few at a time.
+    /// Makes the purged log ID durable. The entries are removed later, in small steps.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.put_log_id(PURGED, Some(upto))?;
         self.purged = Some(upto);
@@ -329,14 +331,18 @@ impl Writer {
         Ok(())
     }
 
-    /// Removes some keys of the entries up to `last`, from the first on; false once there are none. Not synced: what comes back after
-    /// a crash is removed again.
+    /// Removes the next few keys of the entries up to `last`. Returns false if none are left.
+    ///
+    /// The removal is not synced, because keys that reappear after a crash are removed again.
     fn remove_from_start(&self, last: u64) -> io::Result<bool> {
         self.remove(self.database.keys(0..=last, REMOVED_KEYS, false)?)
     }
 
-    /// Removes the last entry, if its index is `first` or later, and with it as many whole entries before it as fit; false once there
-    /// are none. A crash must not leave a part of an entry at the end of the log: that is damage to the next start.
+    /// Removes as many whole entries from the end as fit into one step, but at least one, and none
+    /// before `first`. Returns false if none are left.
+    ///
+    /// A crash must not leave a partial entry at the end of the log, because the next start would
+    /// treat it as damage.
     fn remove_from_end(&self, first: u64) -> io::Result<bool> {
         let mut keys = self.database.keys(first..=u64::MAX, REMOVED_KEYS, true)?;
         let newest = keys.first().and_then(|key| index_of(key));
@@ -363,8 +369,9 @@ impl Writer {
         Ok(true)
     }
 
-    /// What is due between commits.
-    fn keep_house(&mut self) -> io::Result<()> {
+    /// Runs periodic work between commits: syncs the mark, removes purged entries and updates
+    /// metrics.
+    fn run_maintenance(&mut self) -> io::Result<()> {
         let now = Instant::now();
         if self.mark_due.is_some_and(|due| due <= now) {
             self.sync_mark()?;

@@ -1,4 +1,4 @@
-//! Who this data directory is.
+//! The file that records which cluster and node a data directory belongs to.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,16 +14,16 @@ use crate::store::types::{ClusterId, Incarnation};
 const VERSION: u8 = 1;
 const CONTEXT: &[u8] = b"identity";
 
-/// What a data directory belongs to. Written before the node's first vote and never changed.
+/// The owner of a data directory. It is written before the node's first vote and never changes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster, by the random id of its bootstrap.
+    /// The random ID that the cluster received at bootstrap.
     pub cluster_id: ClusterId,
-    /// The cluster, by its configured name.
+    /// The cluster's configured name.
     pub cluster_name: String,
-    /// The node.
+    /// The node's ID.
     pub node_id: NodeId,
-    /// The data directory.
+    /// The random ID of this data directory.
     pub incarnation: Incarnation,
 }
 
@@ -35,7 +35,7 @@ struct DiskIdentity {
     incarnation: [u8; 16],
 }
 
-/// The identity file: absent until the node belongs to a cluster.
+/// The identity file, which does not exist until the node belongs to a cluster.
 #[derive(Debug)]
 pub struct IdentityFile {
     path: PathBuf,
@@ -54,23 +54,24 @@ impl IdentityFile {
         Ok(IdentityFile { path, identity })
     }
 
-    /// Whether `directory` belongs to a node.
+    /// Returns true if `directory` contains an identity file.
     pub fn exists_in(directory: &Path) -> bool {
         directory.join("identity").exists()
     }
 
-    /// The identity, once there is one.
+    /// Returns the identity, if it has been written.
     pub fn get(&self) -> Option<&Identity> {
         self.identity.as_ref()
     }
 
-    /// Writes the identity; durable when this returns. Writing the same again does nothing, another one is refused. Blocks.
+    /// Writes the identity, and blocks until it is durable. Writing the same identity again does
+    /// nothing, and writing a different one fails.
     pub fn write(&mut self, identity: Identity) -> io::Result<()> {
         match &self.identity {
             Some(present) if *present == identity => return Ok(()),
             Some(present) => {
                 return Err(io::Error::other(format!(
-                    "the data directory is already {present:?}"
+                    "the data directory already belongs to {present:?}"
                 )));
             }
             None => {}

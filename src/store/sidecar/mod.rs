@@ -1,11 +1,12 @@
-//! The sidecar: small files of our own beside sled, which opens a truncated log without an error.
+//! Small files stored next to sled, which are needed because sled opens a truncated log without an
+//! error.
 //!
-//! | file | content | synced |
+//! | file | contents | synced |
 //! |---|---|---|
-//! | `lock` | nothing; locked while a process has the directory | - |
-//! | `identity` | cluster id, node id, incarnation, cluster name | when written, by a new file and a rename |
-//! | `vote` | the vote, twice, so that a damaged copy does not bring an older one back; its only authority | before `save_vote` returns |
-//! | `mark` | last and purged log id at the log's last sync | every 100 ms while it moves, at a stop, and before a truncation |
+//! | `lock` | empty; locked while a process uses the directory | - |
+//! | `identity` | cluster ID, node ID, incarnation, cluster name | when written, with a new file and a rename |
+//! | `vote` | the authoritative vote, stored twice so that damage cannot restore an older one | before `save_vote` returns |
+//! | `mark` | the last and purged log IDs at the log's last sync | every 100 ms while it changes, at shutdown, and before a truncation |
 
 mod identity;
 mod slots;
@@ -19,31 +20,33 @@ use std::time::{Duration, Instant};
 pub use identity::{Identity, IdentityFile};
 pub(crate) use slots::Slots;
 
-/// How long a lock may take to go whose process has ended.
-const LOCK_PATIENCE: Duration = Duration::from_millis(500);
-const LOCK_PAUSE: Duration = Duration::from_millis(10);
+/// The maximum time to wait for the lock of an exited process to be released.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Holds the data directory against other processes until it is dropped.
+/// An exclusive lock on the data directory, released on drop.
 #[derive(Debug)]
 pub(crate) struct DirectoryLock {
     _file: File,
 }
 
 impl DirectoryLock {
-    /// Takes the lock; `None` where another process has it. Blocks a moment: a child process of the one that had it before holds the
-    /// descriptor until its exec.
+    /// Acquires the lock, or returns `None` if another process holds it.
+    ///
+    /// Retries briefly, because a child of the previous holder keeps the descriptor open until it
+    /// calls exec.
     pub(crate) fn take(directory: &Path) -> io::Result<Option<DirectoryLock>> {
         let file = File::options()
             .create(true)
             .truncate(false)
             .write(true)
             .open(directory.join("lock"))?;
-        let deadline = Instant::now() + LOCK_PATIENCE;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         loop {
             match file.try_lock() {
                 Ok(()) => return Ok(Some(DirectoryLock { _file: file })),
                 Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
-                    thread::sleep(LOCK_PAUSE)
+                    thread::sleep(LOCK_POLL_INTERVAL)
                 }
                 Err(TryLockError::WouldBlock) => return Ok(None),
                 Err(TryLockError::Error(error)) => return Err(error),
@@ -52,7 +55,7 @@ impl DirectoryLock {
     }
 }
 
-/// Syncs a directory: the names in it.
+/// Syncs a directory, which makes its entries durable.
 pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

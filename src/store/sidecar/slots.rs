@@ -1,7 +1,8 @@
-//! One small value in a file, overwritten in place.
+//! A file that stores one small value and is overwritten in place.
 //!
-//! Two slots, each on a page of its own, written in turn with a counter and a checksum. A write that is torn leaves the other slot,
-//! which holds the value before it: and that one was not acknowledged yet.
+//! The file has two slots on separate pages, which are written alternately with a sequence number
+//! and a checksum. After a torn write, the other slot still has the previous value. That is safe,
+//! because the torn write was never acknowledged.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,10 +19,10 @@ use crate::store::codec::{SEAL_BYTES, seal, unseal};
 
 const VERSION: u8 = 1;
 const SLOT_BYTES: usize = 4096;
-/// Bytes before a sealed value: its length.
+/// The size of the length prefix before a sealed value.
 const LENGTH_BYTES: usize = 2;
 
-/// The file, and the counter of its last write.
+/// A two-slot file and the sequence number of its last write.
 #[derive(Debug)]
 pub(crate) struct Slots<T> {
     file: File,
@@ -31,8 +32,11 @@ pub(crate) struct Slots<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> Slots<T> {
-    /// Opens the file, or makes it, durably, without a value; gives the newest value in it. `context` tells one file's values from
-    /// another's. A file of which neither slot is good is an error. Blocks.
+    /// Opens the file and returns its newest value. A missing file is created durably, without a
+    /// value. Blocks.
+    ///
+    /// `context` distinguishes this file's values from those of other files. Fails if neither slot
+    /// is valid.
     pub(crate) fn open(path: &Path, context: &'static [u8]) -> io::Result<(Slots<T>, Option<T>)> {
         if !path.exists() {
             create::<T>(path, context)?;
@@ -72,7 +76,8 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
         ))
     }
 
-    /// Overwrites the older slot. Survives the process, and a power cut only after [`Slots::sync`]. Blocks.
+    /// Overwrites the older slot. The value survives a process crash, but survives a power loss
+    /// only after [`Slots::sync`]. Blocks.
     pub(crate) fn write(&mut self, value: &T) -> io::Result<()> {
         let sequence = self.sequence + 1;
         let page = encode(self.context, sequence, Some(value))?;
@@ -82,8 +87,10 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
         Ok(())
     }
 
-    /// Overwrites both slots with `value`, one after the other; durable when this returns. A slot that is damaged later leaves the other,
-    /// with the same value: for what must never go back. Blocks.
+    /// Writes and syncs `value` to both slots in turn. Blocks.
+    ///
+    /// Use this for values that must never revert, because later damage to one slot leaves the same
+    /// value in the other.
     pub(crate) fn write_twice(&mut self, value: &T) -> io::Result<()> {
         self.write(value)?;
         self.sync()?;
@@ -92,7 +99,7 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
         self.sync()
     }
 
-    /// Makes the last write durable. Never to be tried again after an error. Blocks.
+    /// Makes the last write durable. Must not be retried after an error. Blocks.
     pub(crate) fn sync(&self) -> io::Result<()> {
         if KnownBug::VoteNotSynced.is_on() && self.context == b"vote" {
             return Ok(());
@@ -101,7 +108,8 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
     }
 }
 
-/// Makes the file under another name first, so that a crash in between leaves none, and no doubt whether a vote was lost.
+/// Creates the file under a temporary name and renames it, so that a crash cannot leave a partial
+/// file that looks like a lost vote.
 fn create<T: Serialize>(path: &Path, context: &[u8]) -> io::Result<()> {
     let temporary = path.with_extension("tmp");
     let file = File::create(&temporary)?;
@@ -112,26 +120,26 @@ fn create<T: Serialize>(path: &Path, context: &[u8]) -> io::Result<()> {
     sync_directory(path.parent().unwrap_or(Path::new(".")))
 }
 
-/// A whole slot.
+/// Encodes a slot, padded to its full size.
 fn encode<T: Serialize>(context: &[u8], sequence: u64, value: Option<&T>) -> io::Result<Vec<u8>> {
     let sealed = seal(VERSION, context, &(sequence, value))?;
     let length = u16::try_from(sealed.len())
         .ok()
         .filter(|&length| usize::from(length) + LENGTH_BYTES <= SLOT_BYTES);
-    let length = length.ok_or_else(|| io::Error::other("a value larger than its slot"))?;
+    let length = length.ok_or_else(|| io::Error::other("the value is larger than its slot"))?;
     let mut page = length.to_le_bytes().to_vec();
     page.extend_from_slice(&sealed);
     page.resize(SLOT_BYTES, 0);
     Ok(page)
 }
 
-/// What a slot holds.
+/// The decoded contents of a slot.
 enum Slot<T> {
-    /// Nothing was written to it yet.
+    /// The slot has never been written.
     Empty,
-    /// A torn write, or a damaged one.
+    /// The slot is torn or damaged.
     Damaged,
-    /// The number of its write, and its value.
+    /// A valid slot with its sequence number and value.
     Good(u64, Option<T>),
 }
 
@@ -172,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_torn_write_leaves_the_value_before_it() {
+    fn a_torn_write_leaves_the_previous_value() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("vote");
         let (mut slots, none) = Slots::<u64>::open(&path, b"vote").unwrap();
@@ -181,7 +189,8 @@ mod tests {
             slots.write(&value).unwrap();
         }
         slots.sync().unwrap();
-        // The seventh write went to the second page; half of it is torn away, then all of it.
+        // The seventh write went to the second page. Corrupt it after the header, then from the
+        // start.
         for torn_from in [7, 0] {
             slots
                 .file

@@ -1,14 +1,15 @@
-//! One snapshot file: written once, checked whenever it is read.
+//! The snapshot file format. A file is written once and verified whenever it is read.
 //!
 //! ```text
-//! magic "RGSNAP\0" version:u8                      8 bytes
-//! chunk*                                           header first, then records, then one empty chunk as the end
-//! chunk = length:u32 crc32c:u32 body               little-endian; the checksum covers the chunk's number and its body
+//! magic "RGSNAP\0" version:u8          8 bytes
+//! chunk*                               the header, the records, then an empty end chunk
+//! chunk = length:u32 crc32c:u32 body   little-endian; the checksum covers number and body
 //! ```
 //!
-//! The header's body is the last log id and the membership; every other body is a run of bincode [`StateRecord`]s, each whole within
-//! its chunk. The number in the checksum shows chunks that are missing, doubled or out of order; the empty chunk shows a file that
-//! was cut; State's own digests in the footer record show the rest.
+//! The header chunk contains the last log ID and the membership. Every other chunk contains whole
+//! bincode [`StateRecord`]s. Including the chunk number in the checksum detects missing, duplicated
+//! and reordered chunks. The empty chunk detects truncation, and the state's digests in the footer
+//! record detect any other damage.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -28,12 +29,12 @@ use crate::store::types::{LogId, SnapshotMeta, StoredMembership};
 
 const MAGIC: [u8; 8] = *b"RGSNAP\0\x01";
 
-/// A chunk is closed once it is at least this long.
+/// The size at which a chunk is finished.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// A larger file is loaded by two threads.
+/// The file size from which loading uses two threads.
 const PARALLEL_BYTES_MIN: u64 = 4 * CHUNK_BYTES as u64;
-/// Decoded chunks that wait to be put together.
+/// The maximum number of decoded chunks queued between the two loading threads.
 const CHUNKS_AHEAD: usize = 8;
 
 #[derive(Serialize, Deserialize)]
@@ -42,25 +43,25 @@ struct DiskHeader {
     membership: DiskStoredMembership,
 }
 
-/// A complete snapshot file, open for reading. Cloning shares the descriptor; it stays readable when the file is replaced by a newer
-/// one and deleted.
+/// A complete snapshot file, open for reading. Clones share the descriptor, which remains readable
+/// after the file is replaced and deleted.
 #[derive(Debug, Clone)]
 pub struct SnapshotFile {
     path: Arc<Path>,
     file: Arc<File>,
     meta: Arc<SnapshotMeta>,
     byte_count: u64,
-    /// Of a file that was received and not installed.
+    /// A guard that deletes the file if it was received but never installed.
     _temporary: Option<Arc<Temporary>>,
 }
 
-/// A name that goes with its last user. Once installed, the file has another.
+/// A path that is deleted on drop. Installing a snapshot renames the file, which preserves it.
 #[derive(Debug)]
 struct Temporary(PathBuf);
 
 impl Drop for Temporary {
     fn drop(&mut self) {
-        // What cannot be removed here is removed at the next start.
+        // If this fails, the file is removed at the next start.
         let _ = fs::remove_file(&self.0);
     }
 }
@@ -86,7 +87,7 @@ impl SnapshotFile {
         })
     }
 
-    /// Opens a temporary file, which is removed when nobody uses it any more and it was not installed. Blocks.
+    /// Opens a temporary file, which is deleted with the last clone unless it is installed. Blocks.
     pub(super) fn open_temporary(path: &Path) -> io::Result<SnapshotFile> {
         let file = SnapshotFile::open(path)?;
         Ok(SnapshotFile {
@@ -95,24 +96,26 @@ impl SnapshotFile {
         })
     }
 
-    /// Reads all of it and checks every chunk; what is in them is checked when it is loaded. Blocks.
+    /// Verifies the checksum of every chunk. The records are verified later, by
+    /// [`SnapshotFile::load`]. Blocks.
     pub(super) fn check(&self) -> io::Result<()> {
         let mut reader = ChunkReader::new(&self.file, self.byte_count)?;
         while reader.next()?.is_some() {}
         Ok(())
     }
 
-    /// What it covers.
+    /// Returns the last log ID and the membership that the snapshot covers.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// Its size.
+    /// Returns the file size in bytes.
     pub fn byte_count(&self) -> u64 {
         self.byte_count
     }
 
-    /// At most `bytes_max` bytes from `offset` on; empty at the end. Blocks on the disk.
+    /// Reads at most `bytes_max` bytes at `offset`. Returns no bytes at the end of the file.
+    /// Blocks.
     pub fn read_chunk(&self, offset: u64, bytes_max: usize) -> io::Result<Bytes> {
         let left = usize::try_from(self.byte_count.saturating_sub(offset)).unwrap_or(usize::MAX);
         let mut buffer = vec![0; left.min(bytes_max)];
@@ -120,7 +123,7 @@ impl SnapshotFile {
         Ok(Bytes::from(buffer))
     }
 
-    /// The CRC-32C of the whole file. Blocks on the disk.
+    /// Computes the CRC-32C of the whole file. Blocks.
     pub fn crc32c(&self) -> io::Result<u32> {
         let mut crc = 0;
         let mut offset = 0;
@@ -134,14 +137,15 @@ impl SnapshotFile {
         }
     }
 
-    /// Where it stands.
+    /// Returns the path that the file was opened at.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Reads and checks all of it. Blocks.
+    /// Reads and verifies the whole snapshot, and returns its state. Blocks.
     ///
-    /// Of a large one a thread of its own reads, checks and decodes the chunks while this one puts together those before: a start waits for it.
+    /// To shorten startup, a second thread reads and decodes the chunks of a large file while the
+    /// calling thread builds the state.
     pub(crate) fn load(&self) -> io::Result<State> {
         let mut reader = ChunkReader::new(&self.file, self.byte_count)?;
         reader.next()?.ok_or_else(|| invalid("no header"))?;
@@ -162,24 +166,24 @@ impl SnapshotFile {
     }
 }
 
-/// The records of a chunk.
+/// Decodes the records of a chunk.
 fn records(mut body: &[u8]) -> io::Result<Vec<DigestedRecord>> {
     let mut records = Vec::new();
     while !body.is_empty() {
         let (length, rest) = body
             .split_first_chunk::<4>()
-            .ok_or_else(|| invalid("a record is cut short"))?;
+            .ok_or_else(|| invalid("a record is truncated"))?;
         let length = u32::from_le_bytes(*length) as usize;
         let (record, rest) = rest
             .split_at_checked(length)
-            .ok_or_else(|| invalid("a record is cut short"))?;
+            .ok_or_else(|| invalid("a record is truncated"))?;
         records.push(DigestedRecord::from(decode_body::<StateRecord>(record)?));
         body = rest;
     }
     Ok(records)
 }
 
-/// The State of all chunks.
+/// Builds the state from the records of all chunks.
 fn build(chunks: impl Iterator<Item = io::Result<Vec<DigestedRecord>>>) -> io::Result<State> {
     let mut builder = StateBuilder::new();
     for records in chunks {
@@ -199,7 +203,7 @@ pub(crate) fn write(path: &Path, meta: &SnapshotMeta, state: &State) -> io::Resu
     write_to(File::create_new(path)?, meta, state)?.sync_all()
 }
 
-/// Writes a snapshot of `state` to `output`, and gives that back. Blocks.
+/// Writes a snapshot of `state` to `output`, and returns `output`. Blocks.
 pub(crate) fn write_to<W: Write>(output: W, meta: &SnapshotMeta, state: &State) -> io::Result<W> {
     let mut writer = ChunkWriter {
         output: BufWriter::with_capacity(CHUNK_BYTES, output),
@@ -217,8 +221,8 @@ pub(crate) fn write_to<W: Write>(output: W, meta: &SnapshotMeta, state: &State) 
         let start = body.len();
         body.extend_from_slice(&[0; 4]);
         encode_into(&record, &mut body)?;
-        let length =
-            u32::try_from(body.len() - start - 4).map_err(|_| invalid("a record of over 4 GiB"))?;
+        let length = u32::try_from(body.len() - start - 4)
+            .map_err(|_| invalid("a record is larger than 4 GiB"))?;
         body[start..start + 4].copy_from_slice(&length.to_le_bytes());
         if body.len() >= CHUNK_BYTES {
             writer.write(&mut body)?;
@@ -242,7 +246,8 @@ struct ChunkWriter<W: Write> {
 impl<W: Write> ChunkWriter<W> {
     /// Writes `body` as the next chunk and empties it.
     fn write(&mut self, body: &mut Vec<u8>) -> io::Result<()> {
-        let length = u32::try_from(body.len()).map_err(|_| invalid("a chunk of over 4 GiB"))?;
+        let length =
+            u32::try_from(body.len()).map_err(|_| invalid("a chunk is larger than 4 GiB"))?;
         self.output.write_all(&length.to_le_bytes())?;
         self.output
             .write_all(&checksum(self.number, body).to_le_bytes())?;
@@ -256,7 +261,7 @@ impl<W: Write> ChunkWriter<W> {
 struct ChunkReader {
     input: BufReader<PositionedReader>,
     number: u64,
-    /// Bytes of the file that were not read yet: no chunk is longer, whatever its head says.
+    /// The number of unread bytes, which bounds a chunk's length even if its header is damaged.
     bytes_left: u64,
 }
 
@@ -288,7 +293,7 @@ impl ChunkReader {
         Ok(reader)
     }
 
-    /// The next chunk's body; `None` at the end, beyond which nothing may stand.
+    /// Returns the body of the next chunk, or `None` at the end chunk. Trailing bytes are an error.
     fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
         let length = u32::from_le_bytes(self.read::<4>()?);
         let expected = u32::from_le_bytes(self.read::<4>()?);
@@ -303,7 +308,7 @@ impl ChunkReader {
             return Ok(Some(body));
         }
         if self.bytes_left > 0 {
-            return Err(invalid("bytes beyond the end"));
+            return Err(invalid("unexpected bytes after the end"));
         }
         Ok(None)
     }
@@ -319,12 +324,12 @@ impl ChunkReader {
         self.bytes_left = self
             .bytes_left
             .checked_sub(count)
-            .ok_or_else(|| invalid("cut short"))?;
+            .ok_or_else(|| invalid("the file is truncated"))?;
         Ok(())
     }
 }
 
-/// Reads a shared descriptor without moving its position for the others.
+/// A reader with its own offset, which does not move the shared descriptor's position.
 struct PositionedReader {
     file: Arc<File>,
     offset: u64,
@@ -346,7 +351,7 @@ fn invalid(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("snapshot: {reason}"))
 }
 
-/// The file name of the snapshot that covers up to `log_id`. Names sort as log ids do.
+/// Returns the file name of a snapshot that covers up to `log_id`. Names sort in log order.
 pub(crate) fn name(log_id: Option<LogId>) -> PathBuf {
     let (index, term, node_id) = log_id.map_or((0, 0, 0), |id| {
         (id.index + 1, id.leader_id.term, id.leader_id.node_id)

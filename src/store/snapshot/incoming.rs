@@ -1,4 +1,4 @@
-//! A snapshot on its way from a peer.
+//! Receives a snapshot from a peer.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -8,34 +8,36 @@ use thiserror::Error;
 
 use super::SnapshotFile;
 
-/// A temporary file that fills up. Dropped before [`IncomingSnapshot::finish`], it removes itself.
+/// A snapshot that is being received into a temporary file. Dropping it before
+/// [`IncomingSnapshot::finish`] deletes the file.
 #[derive(Debug)]
 pub struct IncomingSnapshot {
     file: File,
-    /// Taken by `finish`.
+    /// The temporary path, or `None` after `finish`.
     path: Option<PathBuf>,
     byte_count: u64,
     crc: u32,
 }
 
-/// Why a received snapshot is not used.
+/// An error from receiving a snapshot.
 #[derive(Debug, Error)]
 pub enum ReceiveError {
-    /// What arrived is not what was sent.
+    /// The size or checksum differs from the sender's.
     #[error(
-        "received {found_bytes} bytes with crc32c {found_crc:08x}, the sender says {expected_bytes} and {expected_crc:08x}"
+        "received {found_bytes} bytes with crc32c {found_crc:08x}, but the sender reported \
+         {expected_bytes} bytes with {expected_crc:08x}"
     )]
     Differs {
-        /// How many bytes arrived.
+        /// The number of bytes received.
         found_bytes: u64,
-        /// How many the sender says.
+        /// The size reported by the sender.
         expected_bytes: u64,
-        /// The checksum of what arrived.
+        /// The checksum of the received bytes.
         found_crc: u32,
         /// The sender's checksum.
         expected_crc: u32,
     },
-    /// The file is no snapshot, or the disk failed.
+    /// The file is not a valid snapshot, or the disk failed.
     #[error("received snapshot: {0}")]
     File(#[from] io::Error),
 }
@@ -51,7 +53,7 @@ impl IncomingSnapshot {
         })
     }
 
-    /// How many bytes have arrived: the offset of the next chunk.
+    /// Returns the number of bytes received, which is the offset of the next chunk.
     pub fn byte_count(&self) -> u64 {
         self.byte_count
     }
@@ -64,8 +66,10 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Compares the whole with what the sender says, syncs it and checks every chunk, for the sender's own file may be damaged. The
-    /// file is removed with the last use of what this gives, unless it is installed. Blocks on the disk.
+    /// Compares the size and checksum with the sender's, syncs the file and verifies every chunk,
+    /// because the sender's own file may be damaged. Blocks.
+    ///
+    /// The file is deleted with the last clone of the result, unless it is installed.
     pub fn finish(
         mut self,
         expected_bytes: u64,
@@ -95,7 +99,7 @@ impl IncomingSnapshot {
 
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
-        // What cannot be removed here is removed at the next start.
+        // If this fails, the file is removed at the next start.
         if let Some(path) = self.path.take() {
             let _ = fs::remove_file(path);
         }

@@ -1,8 +1,9 @@
-//! Snapshots: files of their own beside the log, for sled does not sync large values.
+//! Stores snapshots as separate files next to the log, because sled does not sync large values.
 //!
-//! A snapshot is written to a temporary file, synced, renamed, the directory synced, and only then in use. The *previous* one is kept,
-//! and the log is purged only up to it ([`super::SnapshotTrigger`]): should the newest turn out damaged at a start, the node starts
-//! from the previous one and the log. A received snapshot is checked in full before it takes the place of anything.
+//! A snapshot is used only after it has been written to a temporary file, synced and renamed, and
+//! the directory has been synced. The *previous* snapshot is kept, and the log is purged only up to
+//! it ([`super::SnapshotTrigger`]). If the newest snapshot is damaged at startup, the node uses the
+//! previous one and the log. A received snapshot is fully verified before it replaces anything.
 
 mod file;
 mod incoming;
@@ -23,13 +24,13 @@ use super::types::SnapshotMeta;
 use crate::model::State;
 use crate::observe::crash_point;
 
-/// How many snapshots are kept: the newest and the previous one.
+/// The number of snapshots kept: the newest and the previous one.
 const KEPT: usize = 2;
 
 const SUFFIX: &str = "snapshot";
 const TEMPORARY_SUFFIX: &str = "tmp";
 
-/// The directory that holds this node's snapshots. Cloning shares it.
+/// The directory of this node's snapshots. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct SnapshotDirectory {
     shared: Arc<Shared>,
@@ -38,28 +39,28 @@ pub struct SnapshotDirectory {
 #[derive(Debug)]
 struct Shared {
     path: PathBuf,
-    /// Good snapshots, oldest first, at most [`KEPT`].
+    /// The valid snapshots, oldest first, at most [`KEPT`].
     kept: Mutex<Vec<SnapshotFile>>,
-    /// Numbers temporary files.
+    /// The counter that names temporary files.
     next_temporary: AtomicU64,
 }
 
-/// What a start found.
+/// The result of opening the snapshot directory.
 pub(crate) struct Loaded {
     pub(crate) directory: SnapshotDirectory,
-    /// The newest good snapshot and its content.
+    /// The newest valid snapshot and its state.
     pub(crate) newest: Option<(SnapshotFile, State)>,
 }
 
-/// Why no snapshot could be loaded though there are some.
+/// The error returned if snapshots exist but none can be loaded.
 #[derive(Debug)]
 pub(crate) struct AllDamaged {
     pub(crate) reasons: Vec<String>,
 }
 
 impl SnapshotDirectory {
-    /// Opens the directory, makes it where it is missing, removes what a crash left over, and loads the newest good snapshot.
-    /// Damaged files stay where they are, for people to look at. Blocks.
+    /// Opens or creates the directory, removes leftovers from a crash, and loads the newest valid
+    /// snapshot. Damaged files are kept for inspection. Blocks.
     pub(crate) fn open(path: &Path) -> io::Result<Result<Loaded, AllDamaged>> {
         fs::create_dir_all(path)?;
         let mut paths = Vec::new();
@@ -79,7 +80,8 @@ impl SnapshotDirectory {
         Ok(loaded)
     }
 
-    /// A crash between the rename of a new snapshot and the removal of the oldest leaves that one. Where a snapshot is damaged, all stay.
+    /// Removes old snapshots left by a crash between adding a new snapshot and deleting the oldest.
+    /// Removes nothing if a recent snapshot is damaged.
     fn remove_left_over(&self, found: &[PathBuf]) -> io::Result<()> {
         let kept = self.kept();
         let newest_are_kept = found
@@ -94,12 +96,12 @@ impl SnapshotDirectory {
         Ok(())
     }
 
-    /// The newest snapshot.
+    /// Returns the newest snapshot.
     pub fn newest(&self) -> Option<SnapshotFile> {
         self.kept().last().cloned()
     }
 
-    /// The one before the newest.
+    /// Returns the second newest snapshot.
     pub fn previous(&self) -> Option<SnapshotFile> {
         let kept = self.kept();
         kept.len()
@@ -107,7 +109,7 @@ impl SnapshotDirectory {
             .and_then(|index| kept.get(index).cloned())
     }
 
-    /// Begins to receive a snapshot from a peer, into a temporary file. Blocks on the disk.
+    /// Starts receiving a snapshot from a peer into a temporary file. Blocks.
     pub fn receive(&self) -> io::Result<IncomingSnapshot> {
         IncomingSnapshot::create(self.temporary_path())
     }
@@ -120,8 +122,11 @@ impl SnapshotDirectory {
         self.keep(&temporary, meta)
     }
 
-    /// Checks a received snapshot in full and keeps it as the newest. One that is kept already is only read: openraft installs the
-    /// newest again at every start. Blocks until it is durable.
+    /// Verifies a received snapshot, stores it as the newest and returns its state. Blocks until it
+    /// is durable.
+    ///
+    /// A snapshot that is already stored is only read, because openraft reinstalls the newest
+    /// snapshot at every start.
     pub(crate) fn install(
         &self,
         meta: &SnapshotMeta,
@@ -130,7 +135,7 @@ impl SnapshotDirectory {
         if snapshot.meta() != meta {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "snapshot: its header does not cover what its sender says",
+                "snapshot: its header does not match the sender's metadata",
             ));
         }
         let state = snapshot.load()?;
@@ -151,7 +156,8 @@ impl SnapshotDirectory {
         Ok(state)
     }
 
-    /// Gives a synced temporary file its name, and removes what is older than the previous snapshot.
+    /// Renames a synced temporary file to its final name, and deletes all but the two newest
+    /// snapshots.
     fn keep(&self, temporary: &Path, meta: &SnapshotMeta) -> io::Result<SnapshotFile> {
         let path = self.shared.path.join(file::name(meta.last_log_id));
         fs::rename(temporary, &path)?;
@@ -161,10 +167,10 @@ impl SnapshotDirectory {
         let mut kept = self.kept();
         kept.retain(|old| old.path() != path);
         kept.push(snapshot.clone());
-        // One that was built may be done only after a later one was installed; it is not the newest then.
+        // A locally built snapshot may finish after a newer one was installed, so sort by log ID.
         kept.sort_by_key(|kept| kept.meta().last_log_id);
-        let superfluous = kept.len().saturating_sub(KEPT);
-        for old in kept.drain(..superfluous) {
+        let excess = kept.len().saturating_sub(KEPT);
+        for old in kept.drain(..excess) {
             fs::remove_file(old.path())?;
         }
         Ok(snapshot)
@@ -185,7 +191,8 @@ impl SnapshotDirectory {
     }
 }
 
-/// Loads the last of `paths` that is good. The one before it is kept if its header reads: its content is checked when it is needed.
+/// Loads the last valid snapshot in `paths`. The one before it is kept if its header is readable,
+/// and is fully verified only when needed.
 fn load_newest(directory: &Path, paths: &[PathBuf]) -> Result<Loaded, AllDamaged> {
     let mut reasons = Vec::new();
     let mut newest: Option<(SnapshotFile, State)> = None;

@@ -1,4 +1,4 @@
-//! Backups: read back whole or not at all, and the data directory that begins with one.
+//! Tests writing, verifying and restoring backups.
 
 use super::*;
 use crate::model::{Kind, Name, Operation, ResourceKey, Transaction};
@@ -37,7 +37,7 @@ fn names(dir: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_backup_begins_a_new_cluster_in_an_empty_directory() {
+async fn a_backup_starts_a_new_cluster_in_an_empty_directory() {
     let parent = TempDir::new().unwrap();
     let file = parent.path().join("b");
     let data = parent.path().join("new/data");
@@ -69,7 +69,7 @@ async fn a_backup_begins_a_new_cluster_in_an_empty_directory() {
     assert!(entries(&mut opened).await.is_empty());
     close(opened).await;
 
-    // What is there stays there, whatever it is.
+    // A directory that is not empty is rejected and left unchanged.
     assert!(matches!(
         restore(&file, &data),
         Err(BackupError::NotEmpty { .. })
@@ -82,7 +82,7 @@ async fn a_backup_begins_a_new_cluster_in_an_empty_directory() {
         Err(BackupError::NotEmpty { .. })
     ));
     assert_eq!(names(&other), ["notes"]);
-    // What a restore that was killed left behind is made anew.
+    // The leftovers of a killed restore are replaced.
     let again = parent.path().join("again");
     fs::create_dir_all(again.join("snapshots")).unwrap();
     fs::write(again.join("snapshots/0.tmp"), "half").unwrap();
@@ -92,7 +92,7 @@ async fn a_backup_begins_a_new_cluster_in_an_empty_directory() {
 }
 
 #[tokio::test]
-async fn of_many_restores_into_one_directory_one_succeeds_and_it_is_whole() {
+async fn exactly_one_of_several_concurrent_restores_succeeds() {
     let parent = TempDir::new().unwrap();
     let file = parent.path().join("b");
     write_backup(&state(), fs::File::create(&file).unwrap()).unwrap();
@@ -127,7 +127,7 @@ fn a_restore_that_fails_leaves_the_directory_as_it_was() {
     let parent = TempDir::new().unwrap();
     let file = parent.path().join("b");
     write_backup(&state(), fs::File::create(&file).unwrap()).unwrap();
-    // Something that cannot be removed, nor written to, stands where the snapshots go, whoever runs this.
+    // Put a link at the snapshots path whose target no user can create or write to.
     let dir = parent.path().join("data");
     let missing = parent.path().join("none");
     fs::create_dir(&dir).unwrap();
@@ -143,13 +143,13 @@ fn a_restore_that_fails_leaves_the_directory_as_it_was() {
 }
 
 #[test]
-fn a_backup_that_is_cut_short_or_changed_is_refused() {
+fn a_truncated_or_modified_backup_is_rejected() {
     let parent = TempDir::new().unwrap();
     let file = parent.path().join("b");
     let dir = parent.path().join("data");
     let mut whole = Vec::new();
     write_backup(&state(), &mut whole).unwrap();
-    let refused = |bytes: &[u8]| {
+    let assert_rejected = |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
         let error = restore(&file, &dir).unwrap_err();
         assert!(
@@ -161,14 +161,14 @@ fn a_backup_that_is_cut_short_or_changed_is_refused() {
     (0..whole.len())
         .step_by(step)
         .chain([whole.len() - 8, whole.len() - 1])
-        .for_each(|length| refused(&whole[..length]));
-    for place in (0..whole.len()).step_by(step) {
+        .for_each(|length| assert_rejected(&whole[..length]));
+    for offset in (0..whole.len()).step_by(step) {
         let mut changed = whole.clone();
-        changed[place] ^= 1;
-        refused(&changed);
+        changed[offset] ^= 1;
+        assert_rejected(&changed);
     }
-    refused(&[whole.as_slice(), b"more"].concat());
-    refused(b"kind: Route\n");
+    assert_rejected(&[whole.as_slice(), b"more"].concat());
+    assert_rejected(b"kind: Route\n");
     assert!(matches!(
         restore(&parent.path().join("none"), &dir),
         Err(BackupError::Backup { .. })

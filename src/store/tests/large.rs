@@ -1,9 +1,9 @@
-//! A snapshot that is large enough for two threads.
+//! Tests a snapshot that is large enough to be loaded by two threads.
 
 use super::*;
 use crate::model::{Kind, Name, Operation, ResourceKey, Transaction};
 
-/// Some megabytes of documents, with history.
+/// Returns a state with several megabytes of resources and history.
 fn state() -> State {
     let mut state = State::default();
     for number in 0..12 {
@@ -24,7 +24,7 @@ fn state() -> State {
 }
 
 #[test]
-fn it_gives_the_state_that_it_was_made_of_or_an_error() {
+fn a_large_snapshot_loads_its_state_or_fails_if_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let snapshots = SnapshotDirectory::open(dir.path())
         .unwrap()
@@ -48,10 +48,10 @@ fn it_gives_the_state_that_it_was_made_of_or_an_error() {
         (state.state_digest(), state.len())
     );
     for tenth in 1..10 {
-        let place = file.byte_count() * tenth / 10;
-        flip_bit(file.path(), place);
-        assert!(file.load().is_err(), "a bit at {place}");
-        flip_bit(file.path(), place);
+        let offset = file.byte_count() * tenth / 10;
+        flip_bit(file.path(), offset);
+        assert!(file.load().is_err(), "a bit at {offset}");
+        flip_bit(file.path(), offset);
     }
     assert!(file.load().is_ok());
     fs::File::options()
@@ -60,5 +60,5 @@ fn it_gives_the_state_that_it_was_made_of_or_an_error() {
         .unwrap()
         .set_len(file.byte_count() / 2)
         .unwrap();
-    assert!(file.load().is_err(), "half of it");
+    assert!(file.load().is_err(), "a truncated file must not load");
 }

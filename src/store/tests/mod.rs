@@ -1,4 +1,5 @@
-//! The store as a whole: openraft's own suite, and what happens to a data directory between two starts.
+//! Tests the whole store, with openraft's test suite and with changes to the directory between
+//! restarts.
 
 mod backup;
 mod large;
@@ -47,7 +48,7 @@ fn blank(term: u64, index: u64) -> Entry {
     }
 }
 
-/// A command that no State refuses, of about `bytes` bytes.
+/// Returns an entry of about `bytes` bytes whose command is accepted in any state.
 fn command(index: u64, bytes: usize) -> Entry {
     let body = CommandBody::RaiseFeatureLevel(u32::try_from(index).unwrap());
     let command = Command {
@@ -93,7 +94,8 @@ async fn entries(opened: &mut Opened) -> Vec<Entry> {
         .unwrap()
 }
 
-/// A closed store with a vote of term 1 and commands 0..count, of which a snapshot covers those up to each index of `snapshots`.
+/// Creates and closes a store with a vote of term 1 and commands `0..count`. Takes a snapshot at
+/// each index in `snapshots`.
 async fn closed_store(dir: &Path, count: u64, snapshots: &[u64]) {
     let mut opened = open(options(dir)).unwrap();
     opened.log.save_vote(&vote(1)).await.unwrap();
@@ -144,7 +146,7 @@ async fn openrafts_own_suite() -> TestResult {
 }
 
 #[tokio::test]
-async fn everything_comes_back() {
+async fn entries_vote_and_committed_id_survive_a_restart() {
     let directory = TempDir::new().unwrap();
     let mut opened = open(options(directory.path())).unwrap();
     assert!(opened.is_empty);
@@ -162,7 +164,7 @@ async fn everything_comes_back() {
             log_id: log_id(1, 1),
             payload: Payload::Membership(membership),
         },
-        // Larger than one part by far: 300 of them.
+        // This entry is split into about 300 parts.
         command(2, 1_200_000),
         command(3, 10),
     ];
@@ -185,11 +187,11 @@ async fn everything_comes_back() {
 }
 
 #[tokio::test]
-async fn what_memory_has_forgotten_is_read_from_disk() {
+async fn evicted_entries_are_read_from_disk() {
     let directory = TempDir::new().unwrap();
     let mut opened = open(options(directory.path())).unwrap();
     opened.log.save_vote(&vote(1)).await.unwrap();
-    // 24 MiB, more than the tail keeps.
+    // Write 24 MiB, which is more than the tail caches.
     let written: Vec<Entry> = (0..24).map(|index| command(index, 1 << 20)).collect();
     for entry in &written {
         opened.log.blocking_append([entry.clone()]).await.unwrap();
@@ -224,7 +226,7 @@ fn blob_files(directory: &Path) -> Vec<PathBuf> {
 }
 
 #[tokio::test]
-async fn purge_and_truncation_outlive_a_restart() {
+async fn purge_and_truncation_survive_a_restart() {
     let directory = TempDir::new().unwrap();
     closed_store(directory.path(), 2000, &[1500]).await;
     let mut opened = open(options(directory.path())).unwrap();
@@ -252,7 +254,7 @@ async fn purge_and_truncation_outlive_a_restart() {
 }
 
 #[tokio::test]
-async fn appends_that_wait_share_one_sync() {
+async fn queued_appends_share_one_sync() {
     let directory = TempDir::new().unwrap();
     let options = options(directory.path());
     let metrics = options.metrics.clone();
@@ -277,7 +279,7 @@ async fn appends_that_wait_share_one_sync() {
 }
 
 #[tokio::test]
-async fn a_damaged_newest_snapshot_costs_nothing_and_two_cost_the_node() {
+async fn one_damaged_snapshot_is_tolerated_but_two_are_fatal() {
     let directory = TempDir::new().unwrap();
     closed_store(directory.path(), 30, &[10, 20]).await;
     let mut snapshots: Vec<PathBuf> = fs::read_dir(directory.path().join("snapshots"))
@@ -316,7 +318,7 @@ fn flip_bit(path: &Path, offset: u64) {
 }
 
 #[tokio::test]
-async fn a_snapshot_travels_and_is_checked() {
+async fn a_transferred_snapshot_is_verified_and_installed() {
     let from = TempDir::new().unwrap();
     let to = TempDir::new().unwrap();
     closed_store(from.path(), 30, &[10, 20]).await;
@@ -369,16 +371,16 @@ async fn a_snapshot_travels_and_is_checked() {
         .install_snapshot(&newest.meta, newest.snapshot)
         .await
         .unwrap();
-    assert_eq!(files(), 1, "installing what is there writes nothing");
+    assert_eq!(files(), 1, "reinstalling a stored snapshot writes nothing");
     close(again).await;
     close(sender).await;
 }
 
 #[tokio::test]
-async fn a_log_that_lost_entries_is_refused() {
+async fn a_log_that_lost_entries_is_rejected() {
     let directory = TempDir::new().unwrap();
     closed_store(directory.path(), 30, &[]).await;
-    // As sled does after damage: it opens, and entries at the end are gone.
+    // Imitate sled after damage: the log opens, but its last entries are missing.
     rewrite_log(directory.path(), |db| {
         db.remove(log::keys::part_key(29, 0)).unwrap();
     });
@@ -388,7 +390,7 @@ async fn a_log_that_lost_entries_is_refused() {
         "{error}"
     );
     assert!(error.contains("under a new id"), "{error}");
-    // All of it, as after a truncated file.
+    // Remove the whole log, which is equivalent to a truncated file.
     fs::remove_dir_all(directory.path().join("log")).unwrap();
     let error = open(options(directory.path())).unwrap_err().to_string();
     assert!(error.contains("ends at nothing"), "{error}");
@@ -401,7 +403,7 @@ fn rewrite_log(directory: &Path, change: impl FnOnce(&sled::Db)) {
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_an_entry_names_it() {
+async fn a_flipped_bit_is_reported_with_the_entry_index() {
     let directory = TempDir::new().unwrap();
     closed_store(directory.path(), 30, &[]).await;
     rewrite_log(directory.path(), |db| {
@@ -415,7 +417,7 @@ async fn a_flipped_bit_in_an_entry_names_it() {
 }
 
 #[tokio::test]
-async fn a_vote_that_went_back_is_refused() {
+async fn a_vote_older_than_the_log_is_rejected() {
     let directory = TempDir::new().unwrap();
     closed_store(directory.path(), 3, &[]).await;
     fs::remove_file(directory.path().join("vote")).unwrap();
@@ -501,7 +503,7 @@ async fn a_command_that_cannot_be_decoded_stops_the_node() {
 }
 
 #[tokio::test]
-async fn after_a_hole_nothing_is_acknowledged() {
+async fn an_append_with_a_gap_is_not_acknowledged() {
     let directory = TempDir::new().unwrap();
     let mut opened = open(options(directory.path())).unwrap();
     opened.log.save_vote(&vote(1)).await.unwrap();
@@ -516,7 +518,7 @@ async fn after_a_hole_nothing_is_acknowledged() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_late_is_not_the_newest() {
+async fn a_snapshot_that_finishes_late_does_not_become_the_newest() {
     let directory = TempDir::new().unwrap();
     let opened = open(options(directory.path())).unwrap();
     let meta = |index| SnapshotMeta {
@@ -537,11 +539,11 @@ async fn a_snapshot_that_is_late_is_not_the_newest() {
 }
 
 #[tokio::test]
-async fn truncation_takes_whole_entries_of_any_size() {
+async fn truncation_removes_whole_entries_of_any_size() {
     let directory = TempDir::new().unwrap();
     let mut opened = open(options(directory.path())).unwrap();
     opened.log.save_vote(&vote(1)).await.unwrap();
-    // 2, 5 and 800 parts: more and less than one step of the removal takes.
+    // The entries have 2, 5 and 800 parts, both fewer and more than one removal step handles.
     let written = [5_000, 20_000, 3_200_000, 3_200_000, 20_000, 5_000]
         .into_iter()
         .enumerate();
@@ -557,7 +559,7 @@ async fn truncation_takes_whole_entries_of_any_size() {
 }
 
 #[test]
-fn what_a_crash_left_of_older_snapshots_is_removed_unless_one_is_damaged() {
+fn leftover_snapshots_are_removed_unless_one_is_damaged() {
     let dir = tempfile::tempdir().unwrap();
     let open = || {
         SnapshotDirectory::open(dir.path())
@@ -596,6 +598,6 @@ fn what_a_crash_left_of_older_snapshots_is_removed_unless_one_is_damaged() {
     assert_eq!(open().newest().unwrap().meta(), &meta(20));
     assert!(
         oldest.exists() && newest.exists(),
-        "nothing is removed beside a damaged one"
+        "nothing is removed if a snapshot is damaged"
     );
 }

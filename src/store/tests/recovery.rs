@@ -1,4 +1,4 @@
-//! A survivor's data directory before, after and in the middle of a recovery.
+//! Tests a survivor's data directory before, during and after a recovery.
 
 use super::*;
 use crate::model::{Kind, Name, NodeId, Operation, ResourceKey, Revision, Transaction};
@@ -9,7 +9,7 @@ fn key(index: u64) -> ResourceKey {
     ResourceKey::new(Kind::Route, Name::new(&format!("r{index}")).unwrap())
 }
 
-/// The change that makes one resource.
+/// Returns an entry that creates one resource.
 fn change(index: u64) -> Entry {
     let operations = vec![Operation::Put {
         key: key(index),
@@ -60,7 +60,8 @@ fn identity() -> Identity {
     }
 }
 
-/// Node 1 of `voters`, stopped: changes 1..=9, of which 1..=7 are committed and 1..=4 stand in a snapshot.
+/// Creates a stopped node 1 with changes 1..=9, of which 1..=7 are committed and 1..=4 are in a
+/// snapshot.
 async fn survivor_of(dir: &Path, voters: &[NodeId]) {
     let mut opened = open(options(dir)).unwrap();
     opened.identity.write(identity()).unwrap();
@@ -103,7 +104,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// The directory belongs to the new cluster and has all nine changes.
+/// Asserts that the directory belongs to the new cluster and contains all nine changes.
 async fn check_recovered(dir: &Path, cluster_id: ClusterId) {
     let opened = open(options(dir)).unwrap();
     let found = opened.identity.get().unwrap().clone();
@@ -135,7 +136,7 @@ async fn check_recovered(dir: &Path, cluster_id: ClusterId) {
 }
 
 #[tokio::test]
-async fn the_whole_log_of_a_survivor_begins_a_new_cluster_and_the_old_directory_stays() {
+async fn recovery_keeps_the_whole_log_and_preserves_the_old_directory() {
     let parent = TempDir::new().unwrap();
     let dir = parent.path().join("data");
     survivor_of(&dir, &[1, 2, 3]).await;
@@ -151,20 +152,20 @@ async fn the_whole_log_of_a_survivor_begins_a_new_cluster_and_the_old_directory_
         (Some(log_id(3, 9)), Revision(9), 9)
     );
     assert_eq!(report.uncommitted_count(), 2);
-    assert_eq!(names(parent.path()), ["data"], "looking changes nothing");
+    assert_eq!(names(parent.path()), ["data"], "examining changes nothing");
 
     let recovered = recover(&dir);
     check_recovered(&dir, recovered.cluster_id).await;
     assert_eq!(names(parent.path()).len(), 2);
     check_kept(&recovered.kept).await;
-    // Once more would make one cluster more for nothing.
+    // A second recovery is rejected, because it would needlessly create another cluster.
     assert!(matches!(
         examine(&dir),
         Err(RecoveryError::OnlyVoter { node_id: 1, .. })
     ));
 }
 
-/// The old content is whole.
+/// Asserts that the old contents are intact.
 async fn check_kept(kept: &Path) {
     let mut old = open(options(kept)).unwrap();
     assert_eq!(old.identity.get(), Some(&identity()));
@@ -173,7 +174,7 @@ async fn check_kept(kept: &Path) {
 }
 
 #[tokio::test]
-async fn a_replacement_that_was_cut_off_goes_on_from_each_step() {
+async fn an_interrupted_replacement_resumes_from_every_step() {
     for steps in 0.. {
         let parent = TempDir::new().unwrap();
         let dir = parent.path().join("data");
@@ -185,7 +186,7 @@ async fn a_replacement_that_was_cut_off_goes_on_from_each_step() {
             "a store writes what recovery moves, and a lock: {:?}",
             names(&dir)
         );
-        // Left by an attempt that was cut off while it wrote the new content.
+        // Imitate an attempt that was interrupted while writing the new contents.
         fs::create_dir_all(dir.join("recovering").join("new").join("snapshots")).unwrap();
         fs::write(dir.join("recovering").join("new").join("vote"), b"half").unwrap();
         assert!(
@@ -199,9 +200,9 @@ async fn a_replacement_that_was_cut_off_goes_on_from_each_step() {
             .begin("new:1".to_owned(), "new:2".to_owned())
             .unwrap();
         drop(survivor);
-        let is_over =
+        let is_finished =
             (0..steps).any(|_| matches!(replacement::advance(&dir).unwrap(), Some(Step::Last(_))));
-        if is_over {
+        if is_finished {
             check_recovered(&dir, cluster_id).await;
             assert!(steps > 2 * CONTENT.len(), "{steps} steps");
             return;
@@ -231,11 +232,11 @@ async fn a_replacement_that_was_cut_off_goes_on_from_each_step() {
 }
 
 #[tokio::test]
-async fn old_content_that_cannot_be_kept_beside_the_directory_is_kept_in_it() {
+async fn old_contents_are_kept_inside_the_directory_if_they_cannot_leave_it() {
     let parent = TempDir::new().unwrap();
     let dir = parent.path().join("data");
     survivor_of(&dir, &[1, 2, 3]).await;
-    // The name is taken, as a mount point and the parent of somebody else refuse it too.
+    // Occupy the name, so that the move fails as it would for a mount point or a read-only parent.
     let name = format!("before-recovery-{}", identity().cluster_id);
     fs::write(parent.path().join(format!("data.{name}")), "").unwrap();
     let recovered = recover(&dir);
@@ -245,7 +246,7 @@ async fn old_content_that_cannot_be_kept_beside_the_directory_is_kept_in_it() {
 }
 
 #[tokio::test]
-async fn what_an_earlier_version_was_cut_off_at_goes_on() {
+async fn an_interrupted_recovery_of_an_earlier_version_resumes() {
     let parent = TempDir::new().unwrap();
     let dir = parent.path().join("data");
     let new = parent.path().join("data.recovering");
@@ -253,11 +254,12 @@ async fn what_an_earlier_version_was_cut_off_at_goes_on() {
     let recovered = recover(&dir);
     check_recovered(&dir, recovered.cluster_id).await;
 
-    // It renamed both directories. Cut off in between: nobody starts on nothing.
+    // Imitate an interruption between the two renames. The node must not start with an empty
+    // directory.
     fs::rename(&dir, &new).unwrap();
     let error = open(options(&dir)).unwrap_err();
     assert!(matches!(error, OpenError::Interrupted { .. }), "{error}");
-    assert!(!dir.exists(), "and nothing is made in its place");
+    assert!(!dir.exists(), "no new directory is created");
     let finished = finish_interrupted(&dir).unwrap().unwrap();
     assert_eq!(
         (finished.cluster_id, finished.kept),
@@ -268,7 +270,7 @@ async fn what_an_earlier_version_was_cut_off_at_goes_on() {
 }
 
 #[tokio::test]
-async fn a_directory_behind_a_link_is_replaced_where_it_stands() {
+async fn a_linked_directory_is_replaced_at_its_target() {
     let parent = TempDir::new().unwrap();
     let dir = parent.path().join("disk");
     let link = parent.path().join("data");
@@ -290,7 +292,7 @@ async fn a_directory_behind_a_link_is_replaced_where_it_stands() {
 }
 
 #[tokio::test]
-async fn what_is_in_use_foreign_or_of_no_use_is_refused_and_left_alone() {
+async fn locked_foreign_or_unusable_directories_are_rejected_and_unchanged() {
     let parent = TempDir::new().unwrap();
     let dir = parent.path().join("data");
     assert!(matches!(examine(&dir), Err(RecoveryError::Missing { .. })));
@@ -325,11 +327,11 @@ async fn what_is_in_use_foreign_or_of_no_use_is_refused_and_left_alone() {
     let survivor = examine(&dir).unwrap();
     assert!(
         matches!(open(options(&dir)), Err(OpenError::Locked { .. })),
-        "no node starts while a person thinks it over"
+        "no node starts while the recovery waits for confirmation"
     );
     drop(survivor);
 
-    // A part of the log is gone.
+    // Remove part of the log.
     rewrite_log(&dir, |db| {
         db.scan_prefix(b"e")
             .keys()
