@@ -1,7 +1,8 @@
-//! Keys that the members of a cluster make and share by themselves, if no configuration names one.
+//! Keys that the members generate and share automatically if no key file is configured.
 //!
-//! They are in one file of each node's data directory, and nowhere else: neither log, snapshots nor backups have them. A key seals only once
-//! every member has it ([`ClusterKeys::confirm`]), so that no disk that is lost takes the only copy along.
+//! The keys are stored only in one file in each node's data directory, never in the log, snapshots
+//! or backups. A key is used for sealing only after every member has it ([`ClusterKeys::confirm`]),
+//! so losing a disk cannot lose the only copy.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -19,12 +20,12 @@ use super::file::{KeyFileError, write_key};
 use super::key::{KEY_BYTES, Key};
 use super::keyring::Keyring;
 
-/// In the data directory.
+/// The name of the key file in the data directory.
 const FILE_NAME: &str = "cluster-keys.json";
-/// Keys that a node takes: members that made one at the same time have two.
+/// The maximum number of keys per node. There can be several if members generate keys concurrently.
 const KEYS_MAX: usize = 16;
 
-/// What the file holds.
+/// The contents of the key file.
 #[derive(Serialize, Deserialize, Default)]
 struct Stored {
     keys: Vec<StoredKey>,
@@ -32,9 +33,9 @@ struct Stored {
 
 #[derive(Serialize, Deserialize, Clone)]
 struct StoredKey {
-    /// In base64.
+    /// The key, encoded as base64.
     key: String,
-    /// Whether every member has had it.
+    /// Whether every member has received the key.
     shared: bool,
 }
 
@@ -51,24 +52,25 @@ impl StoredKey {
     }
 }
 
-/// One key as others may know it.
+/// The public information about a key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterKey {
-    /// No secret.
+    /// The key's ID, which is not secret.
     pub id: String,
-    /// Whether every member has had it: it may seal.
+    /// Whether every member has received the key, which allows it to be used for sealing.
     pub is_shared: bool,
 }
 
 type Keys = Vec<(ClusterKey, StoredKey)>;
 
-/// The shared keys of a node.
+/// A node's store of the cluster's shared keys.
 pub struct ClusterKeys {
     path: PathBuf,
     keyring: Arc<Keyring>,
-    /// What the file holds. Members ask for it on the thread that Raft runs on, which must not wait for a disk.
+    /// A cached copy of the file. Peers' requests are handled on the Raft thread, which must not
+    /// wait for the disk.
     keys: Mutex<Arc<Keys>>,
-    /// Held while the file is written.
+    /// A lock that serialises changes to the file.
     writing: Mutex<()>,
 }
 
@@ -79,11 +81,11 @@ impl std::fmt::Debug for ClusterKeys {
 }
 
 impl ClusterKeys {
-    /// Those of the data directory `dir`, which `keyring` opens secrets with from now on.
+    /// Loads the keys from the data directory `dir` and activates them in `keyring`.
     ///
     /// # Errors
     ///
-    /// Their file cannot be read.
+    /// Returns an error if the key file is unreadable or damaged.
     pub fn open(dir: &Path, keyring: Arc<Keyring>) -> Result<ClusterKeys, KeyFileError> {
         let path = dir.join(FILE_NAME);
         let failed = |source| KeyFileError::File {
@@ -132,29 +134,29 @@ impl ClusterKeys {
         Arc::clone(&self.keys.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Held by who changes the keys.
+    /// Acquires the lock that must be held while changing the keys.
     fn begin_change(&self) -> MutexGuard<'_, ()> {
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts `keys` on the disk, and then in the place of the present ones.
+    /// Writes `keys` to disk, and then replaces the cached keys.
     fn replace(&self, keys: Keys) -> io::Result<()> {
         self.write(&keys)?;
         *self.keys.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
         Ok(())
     }
 
-    /// Whether the node's configuration names a key.
+    /// Returns true if the node's configuration specifies a key file.
     pub fn is_configured(&self) -> bool {
         self.keyring.is_configured()
     }
 
-    /// All of them.
+    /// Returns the public information about all keys.
     pub fn keys(&self) -> Vec<ClusterKey> {
         self.current().iter().map(|(key, _)| key.clone()).collect()
     }
 
-    /// The bytes of one, for another member.
+    /// Returns the secret bytes of key `id`, for sending to another member.
     pub fn bytes(&self, id: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
         self.current()
             .iter()
@@ -163,11 +165,12 @@ impl ClusterKeys {
             .bytes()
     }
 
-    /// Makes one. It seals nothing yet. Blocks.
+    /// Generates a key and returns its ID. The key is not used for sealing until it is confirmed.
+    /// Blocks.
     ///
     /// # Errors
     ///
-    /// The file cannot be written.
+    /// Returns an error if the key file cannot be written.
     pub fn create(&self) -> io::Result<String> {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         SystemRandom::new()
@@ -176,17 +179,18 @@ impl ClusterKeys {
         self.add(bytes.as_ref())
     }
 
-    /// Takes one of another member, and gives its id. Blocks until it is on the disk.
+    /// Adds a key from another member and returns its ID. Blocks until the key is durable.
     ///
     /// # Errors
     ///
-    /// It is no key, there are too many, or the file cannot be written.
+    /// Returns an error if the key is invalid, there are too many keys, or the file cannot be
+    /// written.
     pub fn add(&self, bytes: &[u8]) -> io::Result<String> {
-        let invalid = |what| io::Error::new(io::ErrorKind::InvalidInput, what);
+        let invalid = |message| io::Error::new(io::ErrorKind::InvalidInput, message);
         let bytes: Zeroizing<[u8; KEY_BYTES]> = Zeroizing::new(
             bytes
                 .try_into()
-                .map_err(|_| invalid("a key has 32 bytes"))?,
+                .map_err(|_| invalid("a key must be 32 bytes long"))?,
         );
         let key = Key::derive(&bytes).map_err(|_| invalid("the system's cryptography failed"))?;
         let id = key.id.clone();
@@ -214,11 +218,11 @@ impl ClusterKeys {
         Ok(id)
     }
 
-    /// Every member has this key: from now on it may seal. Blocks.
+    /// Records that every member has key `id`, which allows it to be used for sealing. Blocks.
     ///
     /// # Errors
     ///
-    /// The file cannot be written.
+    /// Returns an error if the key file cannot be written.
     pub fn confirm(&self, id: &str) -> io::Result<()> {
         let _change = self.begin_change();
         let mut keys = Keys::clone(&self.current());
@@ -235,7 +239,8 @@ impl ClusterKeys {
         Ok(())
     }
 
-    /// All nodes choose the same one.
+    /// Selects the shared key with the lowest ID for sealing, so that all nodes choose the same
+    /// key.
     fn seal_with_first(&self) {
         let keys = self.current();
         let first = keys
@@ -266,11 +271,12 @@ impl ClusterKeys {
             .map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     }
 
-    /// Writes the key that seals to a new file, as [`create_key_file`](super::create_key_file) does, and gives its id. `None`: there is none.
+    /// Writes the sealing key to a new file, like [`create_key_file`](super::create_key_file), and
+    /// returns its ID. Returns `None` if there is no sealing key.
     ///
     /// # Errors
     ///
-    /// The file is there, or cannot be written.
+    /// Returns an error if the file already exists or cannot be written.
     pub fn export(&self, path: &Path) -> Result<Option<String>, KeyFileError> {
         let keys = self.current();
         let sealing = keys
@@ -287,11 +293,11 @@ impl ClusterKeys {
         Ok(Some(key.id.clone()))
     }
 
-    /// Takes over the keys that a recovery left in the old data directory. Blocks.
+    /// Copies the keys from the old data directory to the new one after a recovery. Blocks.
     ///
     /// # Errors
     ///
-    /// The file cannot be copied.
+    /// Returns an error if the key file cannot be copied.
     pub fn keep(old: &Path, new: &Path) -> io::Result<()> {
         match fs::copy(old.join(FILE_NAME), new.join(FILE_NAME)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -299,11 +305,11 @@ impl ClusterKeys {
         }
     }
 
-    /// Gives the data directory `dir` the keys of files, as ones that every member has. Blocks.
+    /// Adds `keys` to the data directory `dir` and marks them as shared with every member. Blocks.
     ///
     /// # Errors
     ///
-    /// The directory's own file cannot be read or written.
+    /// Returns an error if the directory's key file cannot be read or written.
     pub fn import(dir: &Path, keys: &[ImportedKey]) -> Result<(), KeyFileError> {
         let present = ClusterKeys::open(dir, Arc::default())?;
         let failed = |source| KeyFileError::File {
@@ -318,7 +324,7 @@ impl ClusterKeys {
     }
 }
 
-/// A key that was read, and not put anywhere yet.
+/// A key that was read from a file but not yet imported.
 pub struct ImportedKey(Zeroizing<[u8; KEY_BYTES]>);
 
 impl ImportedKey {
@@ -326,7 +332,7 @@ impl ImportedKey {
     ///
     /// # Errors
     ///
-    /// It cannot be read, or holds something else.
+    /// Returns an error if the file is unreadable or does not contain a key.
     pub fn read(path: &Path) -> Result<ImportedKey, KeyFileError> {
         super::file::read_key_bytes(path).map(ImportedKey)
     }
@@ -341,7 +347,7 @@ mod tests {
     use crate::secrets::{SealError, SecretLocation};
 
     #[test]
-    fn a_key_seals_once_all_have_it_and_opens_after_a_restart() {
+    fn a_key_seals_only_once_shared_and_still_opens_after_a_restart() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let open = |dir: &tempfile::TempDir| {
             let keyring = Arc::new(Keyring::default());
@@ -367,7 +373,7 @@ mod tests {
         let sealed = keyring.seal(place, plain, None).unwrap();
         assert!(
             others.open(place, &sealed).is_err(),
-            "not before the table is made anew"
+            "a key opens nothing before it is activated"
         );
         assert!(others.activate() && others.open(place, &sealed).is_ok() && !others.activate());
         assert!(open(&dirs[1]).1.open(place, &sealed).is_ok());
@@ -384,7 +390,7 @@ mod tests {
             .mode();
         assert_eq!(mode & 0o777, 0o600);
 
-        // Out of the one cluster and into another.
+        // Export the key from one cluster and import it into another.
         let file = dirs[0].path().join("exported");
         assert_eq!(one.export(&file).unwrap(), Some(id.clone()));
         assert!(one.export(&file).is_err(), "nothing is overwritten");

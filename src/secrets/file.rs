@@ -1,4 +1,5 @@
-//! Key files: 32 random bytes as base64 or hexadecimal digits, for their owner alone.
+//! Key files, which contain 32 random bytes in base64 or hexadecimal and are private to their
+//! owner.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
@@ -13,50 +14,51 @@ use zeroize::Zeroizing;
 
 use super::key::{KEY_BYTES, Key};
 
-/// Bytes of a key file at most: 64 digits and a little white space.
+/// The maximum size of a key file, which allows for 64 digits and some white space.
 const FILE_BYTES_MAX: u64 = 256;
 
-/// Permissions of a new key file.
+/// The permissions of a new key file.
 const MODE: u32 = 0o600;
 
-/// The bits of a mode that let others than the owner read.
+/// The permission bits that let the group or other users read a file.
 const READABLE_BY_OTHERS: u32 = 0o044;
 
-/// The mode of a key that Kubernetes mounts: root owns it, and the node reads it through its group.
+/// The mode of a key mounted by Kubernetes, which root owns and the node reads through its group.
 const MOUNTED_MODE: u32 = 0o440;
 
-/// Why a key file cannot be used or made.
+/// An error from reading or creating a key file.
 #[derive(Debug, Error)]
 pub enum KeyFileError {
-    /// The system refuses it.
+    /// The file cannot be read or written.
     #[error("key file {path}: {source}")]
     File {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It holds something else.
+    /// The file does not contain a valid key.
     #[error(
-        "key file {path}: expected 32 bytes as base64 or as 64 hexadecimal digits and nothing else; raftgate secrets new-key makes one"
+        "key file {path}: expected 32 bytes as base64 or as 64 hexadecimal digits and nothing \
+         else; create one with raftgate secrets new-key"
     )]
     Content {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
     },
-    /// The system gives no random bytes, or its cipher fails.
+    /// Random number generation or key derivation failed.
     #[error("key file {path}: the system's cryptography failed")]
     Cryptography {
-        /// Which file.
+        /// The path of the file.
         path: PathBuf,
     },
 }
 
-/// Makes a new key in a file that must not exist yet, readable by its owner alone. Gives the key's id.
+/// Generates a key in a new file that only its owner can read, and returns the key's ID.
 ///
 /// # Errors
 ///
-/// The file is there, or cannot be written.
+/// Returns an error if the file already exists or cannot be written.
 pub fn create_key_file(path: &Path) -> Result<String, KeyFileError> {
     let mut bytes = Zeroizing::new([0; KEY_BYTES]);
     SystemRandom::new()
@@ -88,14 +90,14 @@ pub(super) fn write_key(path: &Path, bytes: &[u8; KEY_BYTES]) -> Result<String, 
         .write_all(text.as_bytes())
         .and_then(|()| file.sync_all());
     written.map_err(|source| {
-        // Half a key must not stay: the next attempt would refuse to overwrite it.
+        // Remove the partial file, because the next attempt would refuse to overwrite it.
         let _ = fs::remove_file(path);
         failed(source)
     })?;
     Ok(key.id)
 }
 
-/// Reads the key of a file. Warns where others can read it too.
+/// Reads a key file. Logs a warning if other users can read it.
 pub(super) fn read_key(path: &Path) -> Result<Key, KeyFileError> {
     let bytes = read_key_bytes(path)?;
     Key::derive(&bytes).map_err(|_| KeyFileError::Cryptography {
@@ -103,7 +105,7 @@ pub(super) fn read_key(path: &Path) -> Result<Key, KeyFileError> {
     })
 }
 
-/// The same as it stands there.
+/// Reads the raw bytes of a key file. Logs a warning if other users can read it.
 pub(super) fn read_key_bytes(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, KeyFileError> {
     let failed = |source| KeyFileError::File {
         path: path.to_owned(),
@@ -113,7 +115,7 @@ pub(super) fn read_key_bytes(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, 
     let mode = file.metadata().map_err(failed)?.mode();
     if mode & READABLE_BY_OTHERS != 0 && mode & 0o777 != MOUNTED_MODE {
         let mode = format!("{:03o}", mode & 0o777);
-        tracing::warn!(path = %path.display(), mode, "the key file is readable by others than its owner: chmod 600 it");
+        tracing::warn!(path = %path.display(), mode, "the key file is readable by other users; restrict it with chmod 600");
     }
     let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize + 1));
     let content = || KeyFileError::Content {
@@ -130,7 +132,7 @@ pub(super) fn read_key_bytes(path: &Path) -> Result<Zeroizing<[u8; KEY_BYTES]>, 
         .ok_or_else(content)
 }
 
-/// 32 bytes of 64 hexadecimal digits, or of base64 with or without padding.
+/// Decodes a 32-byte key from 64 hexadecimal digits, or from base64 with or without padding.
 fn decode(text: &str) -> Option<Zeroizing<[u8; KEY_BYTES]>> {
     let bytes = match text.len() == 2 * KEY_BYTES && text.is_ascii() {
         true => {
@@ -156,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_key_is_its_owners_alone_and_never_overwritten() {
+    fn a_new_key_file_is_private_and_never_overwritten() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let id = create_key_file(&path).unwrap();
@@ -172,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_and_hexadecimal_digits_are_one_key_and_anything_else_is_refused() {
+    fn base64_and_hexadecimal_are_accepted_and_anything_else_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("key");
         let read = |text: &[u8]| {

@@ -1,4 +1,4 @@
-//! One sealing key, and what is derived from it.
+//! A sealing key and the subkeys derived from it.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
@@ -6,16 +6,16 @@ use ring::hmac;
 use ring::rand::SecureRandom;
 use zeroize::Zeroizing;
 
-/// Bytes of a key.
+/// The length of a key, in bytes.
 pub(super) const KEY_BYTES: usize = 32;
 
-/// Bytes of a key's id: enough to tell a handful of keys apart.
+/// The length of a key ID in bytes, which is enough to distinguish a few keys.
 const ID_BYTES: usize = 8;
 
-/// Says what the derived keys are for, and the version of the sealed form.
+/// The HKDF salt, which names the purpose of the derived keys and the version of the sealed format.
 const SALT: &[u8] = b"raftgate secrets 1";
 
-/// A cipher or a generator of the system failed, or the text is not what was sealed.
+/// A cryptographic operation failed, or a sealed value is not authentic.
 #[derive(Debug)]
 pub(super) struct Failed;
 
@@ -25,15 +25,15 @@ impl From<ring::error::Unspecified> for Failed {
     }
 }
 
-/// A key, ready for use. The bytes of the file are not kept.
+/// The keys derived from a key file. The file's own bytes are not kept.
 pub(super) struct Key {
-    /// In hexadecimal digits; no secret.
+    /// The key's ID in hexadecimal, which is not secret.
     pub(super) id: String,
     cipher: LessSafeKey,
     digest: hmac::Key,
 }
 
-/// The length of what is derived.
+/// The output length of an HKDF expansion.
 struct Length(usize);
 
 impl KeyType for Length {
@@ -43,7 +43,7 @@ impl KeyType for Length {
 }
 
 impl Key {
-    /// Derives everything from the bytes of a key file.
+    /// Derives the ID, cipher key and digest key from the bytes of a key file.
     pub(super) fn derive(bytes: &[u8; KEY_BYTES]) -> Result<Key, Failed> {
         let root = Salt::new(HKDF_SHA256, SALT).extract(bytes);
         let derived = |purpose: &[u8], output: &mut [u8]| {
@@ -63,7 +63,7 @@ impl Key {
         })
     }
 
-    /// The digest of `plain` at a place.
+    /// Returns the HMAC of `plain`, bound to the location `place`.
     pub(super) fn digest(&self, place: &[u8], plain: &[u8]) -> String {
         let mut context = hmac::Context::with_key(&self.digest);
         context.update(&(place.len() as u64).to_le_bytes());
@@ -72,35 +72,39 @@ impl Key {
         format!("hmac-sha256:{}", hex(context.sign().as_ref()))
     }
 
-    /// Nonce, cipher text and tag of `plain`.
+    /// Encrypts `plain` and returns the nonce, ciphertext and tag.
     pub(super) fn seal(
         &self,
         random: &dyn SecureRandom,
-        about: &[u8],
+        associated_data: &[u8],
         plain: &[u8],
     ) -> Result<Vec<u8>, Failed> {
         let mut nonce = [0; NONCE_LEN];
         random.fill(&mut nonce)?;
-        // Room for all of it at once: a buffer that grew would leave plain text behind.
+        // Allocate the full size up front, because a reallocation would leave plaintext in memory.
         let mut text = Vec::with_capacity(plain.len() + AES_256_GCM.tag_len());
         text.extend_from_slice(plain);
         self.cipher.seal_in_place_append_tag(
             Nonce::assume_unique_for_key(nonce),
-            Aad::from(about),
+            Aad::from(associated_data),
             &mut text,
         )?;
         Ok([&nonce[..], &text].concat())
     }
 
-    /// What was sealed, if `sealed` is that and `about` is the same.
-    pub(super) fn open(&self, about: &[u8], sealed: &[u8]) -> Result<Zeroizing<Vec<u8>>, Failed> {
+    /// Decrypts `sealed`. Fails if it was modified or `associated_data` differs.
+    pub(super) fn open(
+        &self,
+        associated_data: &[u8],
+        sealed: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, Failed> {
         let (nonce, text) = sealed.split_first_chunk::<NONCE_LEN>().ok_or(Failed)?;
         let mut text = Zeroizing::new(text.to_vec());
         let length = self
             .cipher
             .open_in_place(
                 Nonce::assume_unique_for_key(*nonce),
-                Aad::from(about),
+                Aad::from(associated_data),
                 &mut text,
             )?
             .len();
@@ -109,7 +113,7 @@ impl Key {
     }
 }
 
-/// Hexadecimal digits.
+/// Encodes `bytes` as lowercase hexadecimal.
 pub(super) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,15 +1,19 @@
-//! Sealing: secrets of resources under a key that each node is given, so that what is replicated and stored holds none in plain text.
+//! Encrypts ("seals") the secrets in resources, so that they are never replicated or stored in
+//! plaintext.
 //!
-//! The node that admits a write seals its secrets before anything is proposed; every node opens them where it compiles its table. The log,
-//! snapshots, history and backups hold the sealed form alone, and reads show a digest.
+//! The node that accepts a write seals its secrets before proposing it, and every node opens them
+//! when it compiles its table. The log, snapshots, history and backups contain only the sealed
+//! form, and reads show a digest.
 //!
-//! A key file holds 32 random bytes. Three things are derived from them (HKDF-SHA256, RFC 5869): the key of the cipher (AES-256-GCM, a random
-//! nonce each time), the key of the digest, and the id by which a sealed value names its key. The digest is an HMAC, so that nobody without
-//! the key can try guesses on it. What authenticates a sealed value covers its place (kind, name and field) and its digest: it opens in no
-//! other resource.
+//! A key file contains 32 random bytes. HKDF-SHA256 (RFC 5869) derives three values from them: the
+//! cipher key (AES-256-GCM, with a random nonce for each secret), the digest key, and the ID that
+//! identifies the key in a sealed value. The digest is an HMAC, so guesses cannot be tested without
+//! the key. Authentication covers the secret's location (kind, name and field) and its digest, so
+//! it cannot be opened in another resource.
 //!
-//! If no configuration names a key file, the members make a key and pass it on among themselves ([`ClusterKeys`]), over mutual TLS or loopback
-//! only. Absent on purpose: keys in the replicated State, wrapped or not, for backups would hold them too.
+//! If no key file is configured, the members generate a key and share it ([`ClusterKeys`]), only
+//! over mutual TLS or loopback. Keys are deliberately kept out of the replicated state, even in
+//! wrapped form, because backups would then contain them.
 
 mod cluster_keys;
 mod file;
