@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What the JSON access log costs: CPU microseconds a request of one node with the log off and on, in rounds that alternate.
+# Measures the cost of the JSON access log: CPU microseconds per request with the log off and on, in alternating rounds.
 # Usage: benches/access_log.sh [ROUNDS] [SECONDS]. Needs wrk and nginx (Debian packages wrk, nginx-light) and a build of the profile dist.
 set -euo pipefail
 cd "$(dirname "$0")/.."

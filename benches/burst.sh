@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# What many clients see who come at once while the backend accepts slowly: 200 and 1,000 of them, each asking again once it is answered, of a
-# proxy that has no connections to its backend yet, an nginx with one worker that lets 64 wait to be accepted. Beside HAProxy, in rounds that
+# Measures the latency of 200 and 1,000 clients that connect together and send requests in a loop. The proxy starts without
+# connections to its backend, an nginx with one worker and a backlog of 64. It runs next to HAProxy, in rounds that
 # alternate; one worker each. Needs wrk, nginx and haproxy (Debian packages wrk, nginx-light, haproxy) and a build of the profile dist, or another in PROGRAM.
 # Usage: benches/burst.sh [ROUNDS] [SECONDS]
 set -euo pipefail

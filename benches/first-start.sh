@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# From an empty directory to three instances on this machine that serve one route over HTTPS, with a certificate at hand; beside Caddy and Traefik.
+# Measures the time from an empty directory to three local instances with one route over HTTPS, next to Caddy and Traefik.
 # Needs caddy, traefik, nginx and a build of the profile dist, or another in PROGRAM.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Makes a profile-guided program for distribution: compiles it once so that it counts what runs, lets three nodes of it work under load, and
-# compiles it again by what was counted. About 20 minutes on two cores. The result is target/optimized/raftgate.
+# Builds a profile-guided program: compiles it with instrumentation, runs three nodes under load, and
+# compiles it again with that profile. Takes about 20 minutes on two cores. The result is target/optimized/raftgate.
 #
 # Needs wrk, h2load and nginx (Debian: wrk, nghttp2-client, nginx-light), curl, and an llvm-profdata that reads what this compiler writes:
 # `rustup component add llvm-tools`, or Debian's llvm-19 and later; PROFDATA names another one.

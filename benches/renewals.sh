@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# How many renewals of 1,000 registrations one of three nodes takes, what they cost, and when a lease ends.
+# Measures the rate and cost of renewing 1,000 registrations at one of three nodes, and when a lease ends.
 # Needs wrk and a build of the profile dist, or another in PROGRAM.
 set -euo pipefail
 cd "$(dirname "$0")/.."

@@ -30,7 +30,7 @@ documents() {
         }
     }'
 }
-# Once the node answers, it gets its routes; then it is alone.
+# Apply the routes as soon as the node responds.
 configure() {
     local admin=
     for _ in $(seq 200); do

@@ -31,7 +31,7 @@ answers() { (exec 3<>"/dev/tcp/127.0.0.1/908$1") 2>/dev/null; }
 for id in 1 2 3; do
     data=cluster/data/node$id
     mkdir -p "$data"
-    # One that is there and does not answer is starting or on its way out.
+    # A process that exists but does not respond is starting or stopping.
     for _ in $(seq 50); do
         alive "$id" && ! answers "$id" || break
         sleep 0.1

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/data" 2>/dev/null || exit 0
 for id in 1 2 3; do
     [[ -f node$id.pid ]] || continue
     pid=$(<"node$id.pid")
-    # A process id may belong to something else by now: look at what runs there.
+    # The process ID may have been reused, so check its command line.
     if ! grep -qa raftgate "/proc/$pid/cmdline" 2>/dev/null; then
         rm -f "node$id.pid"
         continue

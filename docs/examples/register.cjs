@@ -1,0 +1,31 @@
+const server = require("http").createServer((request, response) => response.end("hello\n"));
+const address = () => `${server.address().address}:${server.address().port}`;
+const gateways = (process.env.GATEWAY ?? "http://127.0.0.1:9081").split(",");
+const headers = { "Content-Type": "application/json" };
+if (process.env.TOKEN) headers.Authorization = `Bearer ${process.env.TOKEN}`;
+
+async function call(method, body, query = "") {
+  for (const gateway of gateways) {
+    const url = `${gateway}/v1/services/orders/endpoints/${address()}${query}`;
+    try {
+      const response = await fetch(url, { method, headers, body, signal: AbortSignal.timeout(5000) });
+      if (response.ok) return;
+      console.error(method, url, response.status, await response.text());
+    } catch (error) {
+      console.error(method, url, error.cause ?? error);
+    }
+  }
+}
+
+server.listen(Number(process.env.PORT ?? 0), process.env.HOST ?? "127.0.0.1", () => {
+  const body = JSON.stringify({ address: address(), ttl: "30s" });
+  let renewal = call("PUT", body);
+  const timer = setInterval(() => (renewal = call("PUT", body)), 10_000);
+  process.on("SIGTERM", async () => {
+    clearInterval(timer);
+    await renewal;
+    await call("DELETE", undefined, "?wait=live");
+    server.close();
+    server.closeIdleConnections();
+  });
+});

@@ -1,0 +1,50 @@
+import json
+import os
+import signal
+import sys
+import threading
+import time
+import urllib.request
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+
+class Hello(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response(200)
+        self.send_header("Content-Length", "6")
+        self.end_headers()
+        self.wfile.write(b"hello\n")
+
+
+class Server(ThreadingHTTPServer):
+    daemon_threads = False  # server_close waits for requests in progress
+
+
+server = Server((os.environ.get("HOST", "127.0.0.1"), int(os.environ.get("PORT", "0"))), Hello)
+address = "{}:{}".format(*server.server_address)
+gateways = os.environ.get("GATEWAY", "http://127.0.0.1:9081").split(",")
+headers = {"Content-Type": "application/json"}
+if "TOKEN" in os.environ:
+    headers["Authorization"] = "Bearer " + os.environ["TOKEN"]
+
+
+def call(method, body=None, query=""):
+    for gateway in gateways:
+        url = f"{gateway}/v1/services/orders/endpoints/{address}{query}"
+        try:
+            urllib.request.urlopen(urllib.request.Request(url, body, headers, method=method), timeout=5).close()
+            return
+        except OSError as error:
+            print(method, url, error, file=sys.stderr)
+
+
+threading.Thread(target=server.serve_forever).start()
+signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+try:
+    while True:
+        call("PUT", json.dumps({"address": address, "ttl": "30s"}).encode())
+        time.sleep(10)
+finally:
+    call("DELETE", query="?wait=live")
+    server.shutdown()
+    server.server_close()
