@@ -119,7 +119,10 @@ async fn measure_size(size: usize, plan: Plan) {
     print(size, "changes, on", vec![long], changing);
     let first = samples[1];
     let last = memory(&raftgate);
-    let samples: Vec<u64> = samples.into_iter().map(|kibibytes| kibibytes >> 10).collect();
+    let samples: Vec<u64> = samples
+        .into_iter()
+        .map(|kibibytes| kibibytes >> 10)
+        .collect();
     println!(
         "{size:>9} memory of the node, MiB: {samples:?} at first, after the rounds and then by the minute; {} after {} s, {:+.1} % since the rounds",
         last >> 10,

@@ -146,7 +146,10 @@ fn gap(times: &[Instant], moment: Instant) -> Duration {
     let after: Vec<Instant> = before
         .chain(times.iter().copied().filter(|time| *time > moment))
         .collect();
-    assert!(after.len() > 10, "too few writes were acknowledged after the fault");
+    assert!(
+        after.len() > 10,
+        "too few writes were acknowledged after the fault"
+    );
     after
         .windows(2)
         .map(|pair| pair[1] - pair[0])
@@ -235,7 +238,9 @@ pub(crate) async fn measure(trials: u64) {
         ),
     ] {
         match Etcd::start(arguments).await {
-            Some(etcd) => kill_leaders(&format!("{label}, write gap"), Arc::new(etcd), trials).await,
+            Some(etcd) => {
+                kill_leaders(&format!("{label}, write gap"), Arc::new(etcd), trials).await
+            }
             None => println!(
                 "etcd is not installed (Debian package etcd-server): only raftgate is measured"
             ),

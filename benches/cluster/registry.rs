@@ -166,7 +166,9 @@ pub(crate) async fn measure(changes: u64) {
         .split(' ')
         .map(str::to_owned)
         .collect();
-    let _consul = Programs(vec![start("consul", &arguments).expect("consul must be installed")]);
+    let _consul = Programs(vec![
+        start("consul", &arguments).expect("consul must be installed"),
+    ]);
     let tls = client_config(&ClientFiles::default()).unwrap();
     let client = Client::builder()
         .tls_backend_preconfigured(tls)

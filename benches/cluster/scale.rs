@@ -145,7 +145,10 @@ async fn snapshot_bytes(raftgate: &Raftgate) -> u64 {
 async fn serves(address: &str, size: usize) {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !request(address, size).await {
-        assert!(Instant::now() < deadline, "the node does not serve requests");
+        assert!(
+            Instant::now() < deadline,
+            "the node does not serve requests"
+        );
         sleep(POLL_INTERVAL).await;
     }
 }
@@ -168,7 +171,9 @@ async fn request(address: &str, size: usize) -> bool {
         .body(Empty::new())
         .unwrap();
     match sender.send_request(request).await {
-        Ok(response) => response.status().is_success() && response.into_body().collect().await.is_ok(),
+        Ok(response) => {
+            response.status().is_success() && response.into_body().collect().await.is_ok()
+        }
         Err(_) => false,
     }
 }

@@ -58,7 +58,7 @@ mod tests {
             &binary,
             [
                 vec![0; 100_000],
-                b"this program was built with crash points, for".to_vec(),
+                b"this program was built with crash points and is".to_vec(),
             ]
             .concat(),
         )

@@ -226,7 +226,7 @@ mod tests {
         let dir = directory.path().join("certs");
         let missing = node(&dir, &["10.0.0.1"], false).unwrap_err();
         assert!(
-            format!("{missing:#}").contains("`raftgate certs ca` makes it"),
+            format!("{missing:#}").contains("create it with `raftgate certs ca`"),
             "{missing:#}"
         );
         let ca = |force| {
@@ -293,7 +293,7 @@ mod tests {
             assert!(
                 error
                     .to_string()
-                    .contains(&format!("\"{host}\" is no host name")),
+                    .contains(&format!("\"{host}\" is not a valid host name")),
                 "{error}"
             );
         }
@@ -315,7 +315,7 @@ mod tests {
         fs::copy(other.path().join("ca-key.pem"), dir.join("ca-key.pem")).unwrap();
         let error = node(dir, &["10.0.0.1"], false).unwrap_err();
         assert!(
-            format!("{error:#}").contains("the CA's key is not that of its certificate"),
+            format!("{error:#}").contains("the CA's key does not match its certificate"),
             "{error:#}"
         );
     }

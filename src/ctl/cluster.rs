@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::arguments::{ClusterCommand, Output};
 use super::client::Client;
 use super::print::{BAD, GOOD, WARN, list, out, plain, raw, styled, table};
-use super::prompt::go_on_despite;
+use super::prompt::confirm_warnings;
 
 /// Runs a `cluster` subcommand.
 pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Result<()> {
@@ -37,7 +37,7 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
         ClusterCommand::Promote { id } => set_role(client, id, "voter").await,
         ClusterCommand::Demote { id } => set_role(client, id, "learner").await,
         ClusterCommand::Remove { id, yes } => {
-            go_on_despite(
+            confirm_warnings(
                 &removal_warnings(&client.get("/v1/cluster").await?, id),
                 yes,
             )?;

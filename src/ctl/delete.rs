@@ -8,7 +8,7 @@ use super::apply::print_written;
 use super::arguments::Kind;
 use super::client::{CallError, Client};
 use super::print::{GOOD, out, styled, warnings_of};
-use super::prompt::{go_on_despite, is_asked};
+use super::prompt::{confirm_warnings, should_prompt};
 
 pub(super) async fn run(
     client: &Client,
@@ -32,12 +32,12 @@ pub(super) async fn run(
         }
         outcome
     };
-    let shown = if is_asked(yes) {
+    let shown = if should_prompt(yes) {
         warnings_of(&send("/v1/transactions?dryRun=true").await?)
     } else {
         Vec::new()
     };
-    go_on_despite(&shown, yes)?;
+    confirm_warnings(&shown, yes)?;
     let response = send("/v1/transactions").await?;
     // Older nodes do not report "deleted" in their results.
     names

@@ -145,7 +145,7 @@ mod tests {
         assert_eq!(row(&large)[3], "12000 created, 3 deleted");
         assert_eq!(
             lines(&large)[1],
-            "12000 created, 3 deleted; they are too many to be kept"
+            "12000 created, 3 deleted; too many changes to keep the details"
         );
     }
 }

@@ -5,15 +5,15 @@ use std::io::{BufRead as _, IsTerminal as _, stderr, stdin};
 use super::print::{WARN, note, out, styled, warning};
 
 /// Returns true if the command runs on a terminal without `--yes`. Scripts are never prompted.
-pub(super) fn is_asked(yes: bool) -> bool {
+pub(super) fn should_prompt(yes: bool) -> bool {
     !yes && stdin().is_terminal() && stderr().is_terminal()
 }
 
 /// Prints `warnings` and, if there are any, prompts an interactive user for confirmation.
-pub(super) fn go_on_despite(warnings: &[String], yes: bool) -> anyhow::Result<()> {
+pub(super) fn confirm_warnings(warnings: &[String], yes: bool) -> anyhow::Result<()> {
     warnings.iter().for_each(|text| warning(text));
     anyhow::ensure!(
-        warnings.is_empty() || !is_asked(yes) || read_confirmation()?,
+        warnings.is_empty() || !should_prompt(yes) || read_confirmation()?,
         "nothing was changed"
     );
     Ok(())

@@ -10,7 +10,7 @@ use std::{mem, thread};
 use tokio::sync::mpsc;
 
 use super::arguments::GatewayArgument;
-use super::documents::{DocumentError, Files, Item, Taker, read_files};
+use super::documents::{DocumentError, Files, Item, ItemReceiver, read_files};
 
 /// The size in bytes at which a batch is sent.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -36,7 +36,7 @@ impl Reading {
     /// imported.
     pub(super) fn of(paths: Vec<PathBuf>, gateways: Vec<GatewayArgument>) -> Reading {
         Reading::by(move |batches| {
-            batches.with_files(|files| files.take_gateways(gateways));
+            batches.with_files(|files| files.select_gateways(gateways));
             read_files(&paths, batches)
         })
     }
@@ -81,7 +81,7 @@ impl Reading {
             Some(Ok(Message::Batch(batch))) => Ok(Some(batch)),
             Some(Ok(Message::End)) => Ok(None),
             Some(Err(error)) => Err(error),
-            None => Err(DocumentError::GivenUp),
+            None => Err(DocumentError::Interrupted),
         }
     }
 
@@ -113,7 +113,7 @@ impl Batches {
     }
 }
 
-impl Taker for Batches {
+impl ItemReceiver for Batches {
     fn with_files<T>(&mut self, work: impl FnOnce(&mut Files) -> T) -> T {
         work(&mut lock(&self.files))
     }

@@ -56,7 +56,9 @@ pub(crate) trait RecordSource {
         } else {
             RecordType::A
         };
-        let records = self.query_as(name, record_type, |data| data.ip_addr()).await?;
+        let records = self
+            .query_as(name, record_type, |data| data.ip_addr())
+            .await?;
         Ok(Records {
             found: sorted(records.found.into_iter()),
             ttl: records.ttl,

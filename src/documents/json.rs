@@ -37,7 +37,7 @@ pub(crate) fn read_json<R: Read, S: Sink>(
         };
         if let Err(error) = read {
             let document = reading.document;
-            return Err(match reading.broken_off() {
+            return Err(match reading.stop_reason() {
                 Some(reason) => reason,
                 None if error.is_io() => ReadError::Io(error.into()),
                 None => ReadError::Syntax {

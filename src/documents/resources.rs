@@ -108,7 +108,7 @@ impl<'a, S: Sink> Reading<'a, S> {
         }
     }
 
-    /// Reads one document. On an error, the caller checks [`Reading::broken_off`] first, and
+    /// Reads one document. On an error, the caller checks [`Reading::stop_reason`] first, and
     /// otherwise reports an I/O or syntax error.
     pub(super) fn read<'de, D: Deserializer<'de>>(
         &mut self,
@@ -135,7 +135,7 @@ impl<'a, S: Sink> Reading<'a, S> {
 
     /// Returns the sink error or exceeded limit that made [`Reading::read`] fail. Returns `None`
     /// for I/O and syntax errors.
-    pub(super) fn broken_off(&mut self) -> Option<ReadError<S::Error>> {
+    pub(super) fn stop_reason(&mut self) -> Option<ReadError<S::Error>> {
         if let Some(error) = self.sink_error.take() {
             return Some(ReadError::Sink(error));
         }

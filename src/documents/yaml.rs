@@ -68,7 +68,7 @@ pub(crate) fn read_yaml<R: Read, S: Sink>(
                     document,
                     message: shifted(&error.to_string(), lines_before),
                 };
-                return Err(reading.broken_off().unwrap_or_else(syntax));
+                return Err(reading.stop_reason().unwrap_or_else(syntax));
             }
         }
         lines_before += text.iter().filter(|byte| **byte == b'\n').count();

@@ -19,7 +19,7 @@ use super::whole_lines::WholeLines;
 /// The maximum number of queued bytes.
 const WAITING_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The time that an exiting process waits for the reader.
-pub(super) const FLUSH_PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which a flush checks whether the queue is empty.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -75,7 +75,7 @@ impl Background {
 
     /// Waits up to two seconds for all queued lines to be written.
     pub fn flush(&self) {
-        let deadline = Instant::now() + FLUSH_PATIENCE;
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
         while self.shared.waiting_bytes.load(Ordering::Acquire) > 0 && Instant::now() < deadline {
             thread::sleep(FLUSH_INTERVAL);
         }
@@ -113,7 +113,7 @@ fn write_all(waiting: &Receiver<Vec<u8>>, mut target: WholeLines<File>, shared: 
 /// output stream therefore cannot keep the process from exiting.
 pub fn within_patience(work: impl FnOnce() + Send + 'static) {
     let working = thread::spawn(work);
-    let deadline = Instant::now() + FLUSH_PATIENCE;
+    let deadline = Instant::now() + FLUSH_TIMEOUT;
     while !working.is_finished() && Instant::now() < deadline {
         thread::sleep(FLUSH_INTERVAL);
     }

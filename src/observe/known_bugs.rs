@@ -96,7 +96,9 @@ pub fn delay_sync() {
             .unwrap_or(0)
     });
     if delay_max_ms > 0 {
-        std::thread::sleep(std::time::Duration::from_millis(fastrand::u64(..=delay_max_ms)));
+        std::thread::sleep(std::time::Duration::from_millis(fastrand::u64(
+            ..=delay_max_ms,
+        )));
     }
 }
 

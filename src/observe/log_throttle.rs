@@ -64,7 +64,13 @@ impl<K: Eq + Hash> LogThrottle<K> {
         // If the table is still full, the new event is not logged.
         let has_room = tracked.len() < TRACKED_MAX;
         has_room.then(|| {
-            tracked.insert(key, LastLogged { at: now, suppressed: 0 });
+            tracked.insert(
+                key,
+                LastLogged {
+                    at: now,
+                    suppressed: 0,
+                },
+            );
             1
         })
     }
@@ -137,7 +143,11 @@ mod tests {
         assert_eq!(throttle.note("away", at(61)), None);
         assert!(throttle.end(&"away"));
         assert!(!throttle.end(&"away"));
-        assert_eq!(throttle.note("away", at(62)), Some(1), "logged immediately after it ended");
+        assert_eq!(
+            throttle.note("away", at(62)),
+            Some(1),
+            "logged immediately after it ended"
+        );
     }
 
     #[test]
@@ -147,7 +157,10 @@ mod tests {
         let logged = (0..10 * TRACKED_MAX)
             .filter(|&number| throttle.note(number, start).is_some())
             .count();
-        assert_eq!((logged, throttle.tracked().len()), (TRACKED_MAX, TRACKED_MAX));
+        assert_eq!(
+            (logged, throttle.tracked().len()),
+            (TRACKED_MAX, TRACKED_MAX)
+        );
         assert_eq!(
             throttle.note(usize::MAX, start + LOG_INTERVAL),
             Some(1),

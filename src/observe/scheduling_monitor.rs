@@ -130,7 +130,10 @@ mod tests {
         let monitor = SchedulingMonitor::start(&metrics).unwrap();
         let deadline = Instant::now() + Duration::from_secs(20);
         while metrics.scheduling_gap.get_sample_count() < 3 {
-            assert!(Instant::now() < deadline, "the monitor thread does not wake up");
+            assert!(
+                Instant::now() < deadline,
+                "the monitor thread does not wake up"
+            );
             thread::sleep(Duration::from_millis(5));
         }
         drop(monitor);

@@ -177,7 +177,9 @@ fn reason(methods: &Authentication, error: CredentialError) -> Reason {
         },
         CredentialError::NoKeys => Reason::NoKeys,
         CredentialError::Unchecked(PasswordError::Busy) => Reason::Busy,
-        CredentialError::Unchecked(PasswordError::TooManyWrong(wait)) => Reason::WrongPasswords(wait),
+        CredentialError::Unchecked(PasswordError::TooManyWrong(wait)) => {
+            Reason::WrongPasswords(wait)
+        }
     }
 }
 
@@ -293,10 +295,13 @@ async fn token<'m>(
     // Entries may share an issuer, for different audiences.
     let mut error = None;
     for method in methods {
-        let Some(token) = find_token(method, question).map_err(CredentialError::InvalidToken)? else {
+        let Some(token) = find_token(method, question).map_err(CredentialError::InvalidToken)?
+        else {
             continue;
         };
-        error.get_or_insert(CredentialError::InvalidToken("the token is from another issuer"));
+        error.get_or_insert(CredentialError::InvalidToken(
+            "the token is from another issuer",
+        ));
         if token.len() > TOKEN_BYTES_MAX {
             return Err(CredentialError::InvalidToken("the token is over 32 KiB"));
         }
@@ -378,7 +383,9 @@ fn token_caller(
     };
     let consumer = consumers.find(&Credential::Token(known));
     if consumer.is_some_and(|consumer| !consumer.spec.enabled) {
-        return Err(CredentialError::InvalidToken("the token's consumer is disabled"));
+        return Err(CredentialError::InvalidToken(
+            "the token's consumer is disabled",
+        ));
     }
     let mut caller = Caller::of(consumer.cloned(), credential);
     // Apply the same rules as for consumer groups, because all groups share one comma-separated
@@ -418,10 +425,12 @@ fn certificate(question: &Question<'_>) -> Result<Found, CredentialError> {
     let Some(client_certificate) = question.certificate else {
         return Ok(Found::Nothing);
     };
-    let consumer =
-        names_of(client_certificate).find_map(|name| question.consumers.find(&Credential::Certificate(name)));
+    let consumer = names_of(client_certificate)
+        .find_map(|name| question.consumers.find(&Credential::Certificate(name)));
     if consumer.is_some_and(|consumer| !consumer.spec.enabled) {
-        return Err(CredentialError::Wrong("the certificate's consumer is disabled"));
+        return Err(CredentialError::Wrong(
+            "the certificate's consumer is disabled",
+        ));
     }
     Ok(Found::Caller(Caller::of(
         consumer.cloned(),
@@ -430,7 +439,9 @@ fn certificate(question: &Question<'_>) -> Result<Found, CredentialError> {
 }
 
 fn names_of(client_certificate: &ClientCertificate) -> impl Iterator<Item = CertificateName> {
-    let hash = std::iter::once(CertificateName::Sha256(client_certificate.sha256.as_str().into()));
+    let hash = std::iter::once(CertificateName::Sha256(
+        client_certificate.sha256.as_str().into(),
+    ));
     let uris = client_certificate
         .uris
         .iter()
@@ -441,7 +452,9 @@ fn names_of(client_certificate: &ClientCertificate) -> impl Iterator<Item = Cert
         .map(|host| CertificateName::Dns(host.as_str().into()));
     hash.chain(uris)
         .chain(hosts)
-        .chain([CertificateName::Subject(client_certificate.subject.as_str().into())])
+        .chain([CertificateName::Subject(
+            client_certificate.subject.as_str().into(),
+        )])
 }
 
 /// Encodes bytes as lowercase hexadecimal digits.

@@ -155,7 +155,12 @@ impl IssuerKeys {
 
     /// Returns the sources that requests have needed since the last call.
     pub fn take_asked(&self) -> BTreeSet<KeySource> {
-        std::mem::take(&mut *self.requested.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(
+            &mut *self
+                .requested
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
     }
 
     fn request_fetch(&self, reason: (KeySource, bool)) {
@@ -202,6 +207,9 @@ impl IssuerKeys {
                 changes.changed().await.ok()?;
             }
         };
-        tokio::time::timeout(FETCH_TIMEOUT, wait).await.ok().flatten()
+        tokio::time::timeout(FETCH_TIMEOUT, wait)
+            .await
+            .ok()
+            .flatten()
     }
 }

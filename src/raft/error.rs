@@ -122,7 +122,7 @@ impl MemberError {
     }
 
     /// Returns true if retrying before the deadline is safe and may succeed.
-    pub(super) fn may_be_tried_again(&self) -> bool {
+    pub(super) fn is_retryable(&self) -> bool {
         matches!(
             self,
             MemberError::NotApplied {

@@ -117,7 +117,7 @@ impl Node {
             lanes: Lanes::default(),
             leader_rounds,
             follower_rounds,
-            board: member_status::MemberReports::default(),
+            member_reports: member_status::MemberReports::default(),
             divergence: divergence::Divergence::default(),
             samples: opened.samples,
             storage_failed: opened.failed,
@@ -127,7 +127,7 @@ impl Node {
             removed: watch::Sender::new(None),
             handing_over: watch::Sender::new(0),
             invitation: watch::Sender::new(invitation),
-            member_turn: Arc::default(),
+            membership_lock: Arc::default(),
             key_sharing: OnceLock::new(),
             count_sharing: OnceLock::new(),
             leases: Leases::default(),
@@ -166,7 +166,7 @@ impl Node {
         shared.tasks.spawn(member_status::run(Arc::clone(&shared)));
         shared
             .tasks
-            .spawn(divergence::stand_aside(Arc::clone(&shared)));
+            .spawn(divergence::isolate_on_divergence(Arc::clone(&shared)));
         shared.tasks.spawn(membership::run(Arc::clone(&shared)));
         shared.tasks.spawn(cluster_keys::run(Arc::clone(&shared)));
         shared.tasks.spawn(leases::run(Arc::clone(&shared)));

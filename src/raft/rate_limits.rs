@@ -288,7 +288,7 @@ impl Shared {
         }
         let others = self.other_members();
         let is_reachable = |id: &&NodeId| {
-            self.board
+            self.member_reports
                 .silent_since(**id)
                 .is_none_or(|since| since.elapsed() <= REACHABLE_FOR)
         };

@@ -60,7 +60,7 @@ impl Shared {
         let reports = if leader == self.node_id() {
             own
         } else {
-            self.board.report(leader)?.registries
+            self.member_reports.report(leader)?.registries
         };
         Some((leader, reports))
     }

@@ -348,7 +348,7 @@ impl Peer for PeerService {
         request: Request<pb::InviteRequest>,
     ) -> Result<Response<pb::InviteResponse>, Status> {
         Ok(Response::new(
-            self.shared.take_invitation(&request.into_inner()),
+            self.shared.accept_invitation(&request.into_inner()),
         ))
     }
 

@@ -24,7 +24,7 @@ use super::peers::identity::Identity;
 use super::peers::{CallError, Peer, Peers, call, wire};
 use super::proposals::Admission;
 use super::proposals::batches::Lanes;
-use super::proposals::reads::{RoundAnswer, Rounds};
+use super::proposals::reads::{RoundResult, Rounds};
 use super::rate_limits::CountSharing;
 use super::registries::RegistryReports;
 use crate::model::{NodeId, Published, State};
@@ -71,7 +71,7 @@ pub(super) struct Shared {
     pub(super) leader_rounds: Rounds,
     /// The read rounds that this node runs as a follower, by querying the leader.
     pub(super) follower_rounds: Rounds,
-    pub(super) board: MemberReports,
+    pub(super) member_reports: MemberReports,
     pub(super) divergence: Divergence,
     /// The digests of the state at recent log IDs.
     pub(super) samples: Samples,
@@ -90,7 +90,7 @@ pub(super) struct Shared {
     /// The number of leadership transfers in progress. The leader delays writes until it is zero.
     pub(super) handing_over: watch::Sender<usize>,
     /// The lock that serialises membership changes.
-    pub(super) member_turn: Arc<Mutex<()>>,
+    pub(super) membership_lock: Arc<Mutex<()>>,
     /// The keys that encrypt secrets, if this node shares them with other members.
     pub(super) key_sharing: OnceLock<KeySharing>,
     /// The rate limit counts, if this node serves requests.
@@ -215,7 +215,7 @@ impl Shared {
     }
 
     /// Runs one read round as the leader.
-    pub(super) async fn leader_round(&self) -> RoundAnswer {
+    pub(super) async fn leader_round(&self) -> RoundResult {
         let raft = self
             .raft()
             .ok_or_else(|| "this node has not joined a cluster".to_owned())?;
@@ -239,7 +239,7 @@ impl Shared {
     }
 
     /// Runs one read round as a follower, by requesting the read index from the leader.
-    pub(super) async fn follower_round(&self) -> RoundAnswer {
+    pub(super) async fn follower_round(&self) -> RoundResult {
         let leader = self
             .leader()
             .filter(|&id| id != self.node_id())

@@ -140,7 +140,7 @@ impl Shared {
             .cluster_committed
             .max(metrics.local_committed)
             .map_or(0, |id| id.index);
-        status.committed_index = committed.max(self.board.applied_elsewhere());
+        status.committed_index = committed.max(self.member_reports.applied_elsewhere());
         status.snapshot_index = metrics.snapshot.map_or(0, |id| id.index);
         status.purged_index = metrics.purged.map_or(0, |id| id.index);
         let joint = metrics.membership_config.membership().get_joint_config();
@@ -153,7 +153,7 @@ impl Shared {
                 .collect()
         });
         let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
-        let reports = self.board.reports();
+        let reports = self.member_reports.reports();
         // A removed node still has the old membership, which includes itself.
         let known = metrics
             .membership_config

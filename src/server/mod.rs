@@ -207,7 +207,7 @@ struct Server {
     listeners: Vec<BoundListener>,
     sites: Vec<Site>,
     /// The listener settings shared with the admin API.
-    explained: watch::Sender<Arc<[admin::Listener]>>,
+    admin_listeners: watch::Sender<Arc<[admin::Listener]>>,
     proxy: Option<ProxyHandle>,
     sinks: Sinks,
     addresses: addresses::Addresses,
@@ -225,7 +225,8 @@ impl Server {
         let bound = Bound::take(&config).await?;
         let addresses = bound.addresses()?;
         let keyring = keyring(&config)?;
-        let scheduling_monitor = SchedulingMonitor::start(&metrics).map_err(system("the scheduling monitor thread"))?;
+        let scheduling_monitor =
+            SchedulingMonitor::start(&metrics).map_err(system("the scheduling monitor thread"))?;
         if preflight::forms_cluster(&config) {
             info!(data_dir = %preflight::absolute(&config.data_dir).display(), "forming a new cluster: the data directory is empty");
         }
@@ -299,7 +300,7 @@ impl Server {
             metrics: metrics.clone(),
         };
         tasks.spawn(issuers.follow(config.data_dir.join("issuer-keys.json")));
-        let explained = watch::Sender::new(config.listeners.iter().map(explain).collect());
+        let admin_listeners = watch::Sender::new(config.listeners.iter().map(explain).collect());
         let state = AdminState {
             cluster: Arc::new(node.clone()),
             live: Arc::clone(&live),
@@ -308,7 +309,7 @@ impl Server {
             issuer_keys: Arc::clone(&issuer_keys),
             limits: Arc::clone(&limits),
             callers: callers(&config),
-            listeners: explained.subscribe(),
+            listeners: admin_listeners.subscribe(),
             phase: phase.subscribe(),
         };
         let secured = certificates.admin.clone().map(|tls| Secured {
@@ -337,7 +338,7 @@ impl Server {
             gate,
             listeners,
             sites,
-            explained,
+            admin_listeners,
             proxy,
             sinks,
             addresses,

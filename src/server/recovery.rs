@@ -137,8 +137,7 @@ impl fmt::Display for Restored {
 }
 
 /// The instructions printed after a single-node cluster has been created.
-const NEXT_STEP: &str =
-    "start the node with `raftgate serve`, and other nodes with an empty data directory and \
+const NEXT_STEP: &str = "start the node with `raftgate serve`, and other nodes with an empty data directory and \
      `raftgate serve --join`";
 
 /// Creates a new cluster from the file `backup`, with the node of `config` as its only member.
@@ -266,11 +265,21 @@ fn describe(report: &SurvivorReport) -> String {
         .map(|(id, member)| format!("{id} ({})", member.peer_address))
         .collect();
     let mut lines = vec![
-        format!("node {} of cluster {:?} ({})", identity.node_id, identity.cluster_name, identity.cluster_id),
+        format!(
+            "node {} of cluster {:?} ({})",
+            identity.node_id, identity.cluster_name, identity.cluster_id
+        ),
         format!("  voters:          {}", voters.join(", ")),
         format!("  last entry:      {}", show(report.last)),
-        format!("  known committed: {} (revision {})", show(report.committed), report.committed_revision),
-        format!("  revision:        {} with {} resources", report.revision, report.resource_count),
+        format!(
+            "  known committed: {} (revision {})",
+            show(report.committed),
+            report.committed_revision
+        ),
+        format!(
+            "  revision:        {} with {} resources",
+            report.revision, report.resource_count
+        ),
         String::new(),
         "This creates a new cluster, with a new id, whose only member is this node. Use it only \
          if the disks of a majority are permanently lost."
@@ -294,9 +303,11 @@ fn describe(report: &SurvivorReport) -> String {
          stay stopped, because together they might still form a majority of the old cluster."
             .to_owned(),
     );
-    lines
-        .push("- The current contents of the data directory are kept, next to it or inside it. \
-             The exact location is printed at the end.".to_owned());
+    lines.push(
+        "- The current contents of the data directory are kept, next to it or inside it. \
+             The exact location is printed at the end."
+            .to_owned(),
+    );
     lines.join("\n")
 }
 
@@ -341,7 +352,7 @@ mod tests {
             "9 with 6 resources",
             "2 entries become committed",
             "revision 8 to 9",
-            "Lost is",
+            "had not received are lost",
             "kept",
         ];
         for word in words {

@@ -111,7 +111,7 @@ impl Server {
         }
         self.sites = sites;
         self.addresses.listeners = by_name(&self.sites);
-        self.explained
+        self.admin_listeners
             .send_replace(config.listeners.iter().map(explain).collect());
         if let Err(error) = self.addresses.write(&self.config.data_dir) {
             warn!(%error, "addresses.json in the data directory is not up to date");

@@ -110,8 +110,10 @@ impl Sinks {
         };
         // A thread that is blocked on a full pipe cannot be stopped, so it ends with the process.
         match timeout(WRITE_DEADLINE, ended).await {
-            Err(_) => warn!("timed out writing the last entries of the access log: its reader is not \
-                 reading"),
+            Err(_) => warn!(
+                "timed out writing the last entries of the access log: its reader is not \
+                 reading"
+            ),
             Ok(()) if writer.join().is_err() => {
                 error!("the access log thread did not shut down cleanly")
             }

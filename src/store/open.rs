@@ -18,7 +18,7 @@ use super::log::keys::{COMMITTED, PURGED};
 use super::log::sled_file::SledFile;
 use super::log::writer::{Files, Writer};
 use super::log::{LogCloser, LogFile, LogShared, LogStore, Tail, entry_bytes};
-use super::open_error::{OpenError, is_passing};
+use super::open_error::{OpenError, is_transient};
 use super::recovery;
 use super::samples::Samples;
 use super::sidecar::{DirectoryLock, IdentityFile, Slots, sync_directory};
@@ -249,7 +249,7 @@ fn examine_with(
         node_id,
         reason,
     };
-    let (database, log) = log.map_err(|(what, error)| match is_passing(&error) {
+    let (database, log) = log.map_err(|(what, error)| match is_transient(&error) {
         true => file_error("log")(error),
         false => log_error(format!("{what}{error}")),
     })?;

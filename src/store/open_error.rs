@@ -121,6 +121,6 @@ fn advice(error: &io::Error) -> &'static str {
 }
 
 /// Returns true if `error` is caused by the environment and does not indicate damaged data.
-pub(super) fn is_passing(error: &io::Error) -> bool {
+pub(super) fn is_transient(error: &io::Error) -> bool {
     !advice(error).is_empty()
 }

@@ -99,14 +99,14 @@ impl Snapshot {
     }
 
     fn check_index(&self, route: &CompiledRoute) -> Result<(), &'static str> {
-        if !self.contest.is_settled(route) {
+        if !self.conflicts.is_settled(route) {
             return Err("the route's recorded conflict state is wrong");
         }
         let mut found = route.candidates().map(|candidate| {
             let present = self.index.find(&candidate);
             present.is_some_and(|present| present.rule == candidate.rule)
         });
-        match self.contest.serves(route) {
+        match self.conflicts.serves(route) {
             true if found.all(|found| found) => Ok(()),
             true => Err("a match of the route is not in the index"),
             false if found.any(|found| found) => {
@@ -222,14 +222,14 @@ mod tests {
         assert!(
             check_all(&Snapshot::build(&later), &state, 7)
                 .unwrap_err()
-                .contains("another one")
+                .contains("differs from its resource")
         );
         let mut fewer = state.clone();
         apply(&mut fewer, vec![Operation::Delete { key: key("r3") }]);
         assert!(
             check_all(&Snapshot::build(&state), &fewer, 7)
                 .unwrap_err()
-                .contains("stands for 45 resources, and there are 44")
+                .contains("has 45 resources, but the state has 44")
         );
     }
 }

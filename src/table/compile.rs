@@ -79,7 +79,7 @@ pub(super) fn compile_all<'a>(
 }
 
 /// Runs two closures, in parallel if `is_large` says that the work justifies a thread.
-pub(super) fn side_by_side<A, B: Send>(
+pub(super) fn run_in_parallel<A, B: Send>(
     is_large: bool,
     one: impl FnOnce() -> A,
     other: impl FnOnce() -> B + Send,

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use http::header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
 use http::{HeaderMap, HeaderName, Method};
 
-use super::index::conditions::{Failure, RequestView, header_holds, queries_hold};
+use super::index::conditions::{Failure, RequestView, header_matches, queries_match};
 use super::index::rule::{Candidate, CompiledRule};
 use super::request::Matched;
 use super::snapshot::Snapshot;
@@ -118,8 +118,8 @@ fn could_match(candidate: &Candidate, preflight: &RequestView<'_>) -> bool {
     conditions
         .headers
         .iter()
-        .all(|header| header_holds(header, headers) || may_be_sent(&header.name, headers))
-        && queries_hold(conditions, preflight.query)
+        .all(|header| header_matches(header, headers) || may_be_sent(&header.name, headers))
+        && queries_match(conditions, preflight.query)
 }
 
 fn may_be_sent(name: &HeaderName, preflight: &HeaderMap) -> bool {

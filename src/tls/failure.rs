@@ -74,9 +74,7 @@ impl HandshakeError {
 
 fn describe(cause: &CertificateError) -> String {
     match cause {
-        CertificateError::UnknownIssuer => {
-            "is not signed by a CA that this side trusts".to_owned()
-        }
+        CertificateError::UnknownIssuer => "is not signed by a CA that this side trusts".to_owned(),
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             format!("has expired: {cause}")
         }

@@ -184,8 +184,9 @@ impl PeerTls {
 
     fn node_of(&self, chain: Option<&[CertificateDer<'_>]>) -> Result<NodeId, HandshakeError> {
         let leaf = chain.and_then(|chain| chain.first());
-        let leaf = leaf
-            .ok_or_else(|| HandshakeError::Certificate("is missing: none was presented".to_owned()))?;
+        let leaf = leaf.ok_or_else(|| {
+            HandshakeError::Certificate("is missing: none was presented".to_owned())
+        })?;
         node_of(leaf, &self.cluster).map_err(HandshakeError::Certificate)
     }
 }

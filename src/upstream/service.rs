@@ -371,7 +371,9 @@ impl Runtime {
             &[]
         };
         if self.service.spec.health_check().passive != service.spec.health_check().passive {
-            known.iter().for_each(|endpoint| endpoint.health().pardon());
+            known
+                .iter()
+                .for_each(|endpoint| endpoint.health().reset_ejections());
         }
         self.replace_by(Runtime::new(service, certificate, known, all));
     }

@@ -150,7 +150,9 @@ mod tests {
         for size in [1, 2, 5, 9, 10, 13, 30, input.len()] {
             let mut rewriter = FrameRewriter::new(7);
             let mut bytes = input.clone();
-            bytes.chunks_mut(size).for_each(|part| rewriter.rewrite(part));
+            bytes
+                .chunks_mut(size)
+                .for_each(|part| rewriter.rewrite(part));
             // A type that was passed on before its flags arrived is unchanged.
             let is_same = |(is, was): (&u8, &u8)| is == was || (*is, *was) == (DATA, UNKNOWN);
             assert!(bytes.iter().zip(&rewritten).all(is_same), "{size}");

@@ -124,7 +124,7 @@ async fn a_backup_under_load_is_consistent_and_restores_into_a_new_cluster() {
     fs::write(&half, &bytes[..bytes.len() - 1]).unwrap();
     let (code, text) = restore(&new.nodes[0].config_file(), &half);
     assert!(
-        code == Some(1) && text.contains("half.backup") && text.contains("cut short"),
+        code == Some(1) && text.contains("half.backup") && text.contains("the file is truncated"),
         "{text}"
     );
     assert!(!new.nodes[0].data_dir().exists());

@@ -247,7 +247,7 @@ async fn a_directory_is_compared_and_applied() {
         .expect(
             "echo 'items: []' | raftgate apply --prune -f -",
             1,
-            &["would delete all"],
+            &["would delete everything"],
         )
         .await;
     cluster

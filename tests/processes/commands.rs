@@ -191,7 +191,7 @@ async fn routes_of_two_gateways_are_bound_to_their_listeners() {
         .command(0, &format!("{apply} --gateway internl=private"))
         .await;
     assert!(
-        code == Some(1) && text.contains("none of [\"internal\"] is a Gateway"),
+        code == Some(1) && text.contains("--gateway selects none of [\"internal\"]"),
         "{code:?} {text}"
     );
     succeeds(

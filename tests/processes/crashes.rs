@@ -63,19 +63,13 @@ async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_leader_loses_nothing_and_writes_continue() {
     let gap = kill_one(|leader| leader).await;
-    assert!(
-        gap < Duration::from_secs(1),
-        "writes stalled for {gap:?}"
-    );
+    assert!(gap < Duration::from_secs(1), "writes stalled for {gap:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_follower_does_not_stall_writes_and_catches_up() {
     let gap = kill_one(|leader| (leader + 1) % 3).await;
-    assert!(
-        gap < Duration::from_secs(1),
-        "writes stalled for {gap:?}"
-    );
+    assert!(gap < Duration::from_secs(1), "writes stalled for {gap:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,8 +50,8 @@ async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_regist
         soon raftgate get discovery c"#;
     let parts = [
         "no such data directory",
-        "encrypted credentials of registries",
-        "will give no endpoints: /token",
+        "encrypted registry credentials",
+        "will provide no endpoints: /token",
     ];
     Cluster::prepare_light()
         .expect_isolated(script, &parts)

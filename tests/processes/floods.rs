@@ -77,7 +77,13 @@ impl Responses {
 }
 
 /// Makes `calls` calls per round of `RAFTGATE_FLOOD_ROUNDS`, with `concurrency` of them in flight.
-async fn flood(url: &str, method: Method, body: &str, concurrency: usize, calls: usize) -> Responses {
+async fn flood(
+    url: &str,
+    method: Method,
+    body: &str,
+    concurrency: usize,
+    calls: usize,
+) -> Responses {
     let total = calls
         * std::env::var("RAFTGATE_FLOOD_ROUNDS")
             .map_or(1, |rounds| rounds.parse().expect("a number of rounds"));

@@ -280,10 +280,7 @@ async fn a_certificate_written_on_one_node_is_served_by_all() {
     // The node's proxy may become ready after its control plane.
     let ready = eventually("the third node serves", || cluster.get(2, "/readyz")).await;
     let warning = ready["warnings"][0].as_str().unwrap_or_default();
-    assert!(
-        warning.contains("listener \"public\" speaks TLS"),
-        "{ready}"
-    );
+    assert!(warning.contains("listener \"public\" uses TLS"), "{ready}");
 
     let backend = Backend::start("secure").await;
     let (client, certificate) = new_certificate("shop.example");

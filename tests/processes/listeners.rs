@@ -74,7 +74,11 @@ pub(crate) async fn wait_for_log(cluster: &Cluster, words: &str) {
 async fn probe(client: &Client, url: &str) -> Option<(StatusCode, bool, bool)> {
     let response = client.get(url).send().await.ok()?;
     let has = |name| response.headers().contains_key(name);
-    let found = (response.status(), has("raftgate-revision"), has("connection"));
+    let found = (
+        response.status(),
+        has("raftgate-revision"),
+        has("connection"),
+    );
     response.bytes().await.ok()?;
     Some(found)
 }
@@ -112,7 +116,10 @@ async fn listeners_are_added_changed_and_removed_without_losing_a_request() {
     ];
     configure(&cluster, "heartbeat = \"60ms\"\n", &both);
     wait_for_reloads(&cluster, "applied", 1).await;
-    assert_eq!(probe(&open, &first).await, Some((StatusCode::OK, true, true)));
+    assert_eq!(
+        probe(&open, &first).await,
+        Some((StatusCode::OK, true, true))
+    );
     assert_eq!(
         probe(&open, &first).await,
         Some((StatusCode::OK, false, false))
@@ -212,14 +219,22 @@ impl SlowBackend {
         cluster
             .put(NODE, "/v1/routes/slow?wait=live", &route("/", "slow"))
             .await;
-        SlowBackend { arrived, release, serving }
+        SlowBackend {
+            arrived,
+            release,
+            serving,
+        }
     }
 }
 
 #[tokio::test]
 async fn a_removed_listener_finishes_requests_in_flight() {
     let cluster = Cluster::start().await;
-    let SlowBackend { arrived, release, serving } = SlowBackend::behind(&cluster).await;
+    let SlowBackend {
+        arrived,
+        release,
+        serving,
+    } = SlowBackend::behind(&cluster).await;
     let url = cluster.nodes[NODE].proxy("/");
     let client_task = tokio::spawn(async move {
         let response = one_connection().get(url).send().await.unwrap();
@@ -357,10 +372,13 @@ async fn a_node_without_a_table_reserves_its_ports_and_refuses_connections() {
 }
 
 #[tokio::test]
-async fn a_stopping_node_sends_goaway_and_finishes_requests_in_flight()
-{
+async fn a_stopping_node_sends_goaway_and_finishes_requests_in_flight() {
     let mut cluster = Cluster::start().await;
-    let SlowBackend { arrived, release, serving } = SlowBackend::behind(&cluster).await;
+    let SlowBackend {
+        arrived,
+        release,
+        serving,
+    } = SlowBackend::behind(&cluster).await;
     let proxy = format!("{}:8081", cluster.nodes[NODE].host)
         .parse()
         .unwrap();

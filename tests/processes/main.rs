@@ -32,6 +32,7 @@ mod https;
 mod issuers;
 mod listeners;
 mod liveness;
+mod manual;
 mod members;
 mod names;
 mod namespaces;

@@ -12,7 +12,9 @@ use serde_json::json;
 use socket2::{Domain, SockAddr, Socket, Type};
 
 use crate::dns_server::DnsServer;
-use crate::harness::{Backend, Cluster, Traffic, eventually, expect_body, route, wait_for_responses};
+use crate::harness::{
+    Backend, Cluster, Traffic, eventually, expect_body, route, wait_for_responses,
+};
 
 /// The number of endpoints whose names never resolve.
 const DEAD: usize = 12;

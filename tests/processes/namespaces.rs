@@ -206,7 +206,7 @@ async fn nodes_on_a_real_network_need_certificates_and_nothing_else() {
             .lines()
             .find(|line| line.contains("connection of a peer refused"))?;
         assert!(
-            refusal.contains(&host(4)) && refusal.contains("is not signed by the CA"),
+            refusal.contains(&host(4)) && refusal.contains("is not signed by a CA"),
             "{refusal}"
         );
         Some(())

@@ -79,9 +79,9 @@ async fn a_node_serves_and_stops_while_its_output_is_not_read() {
     eventually("output is dropped", || async {
         let responses = join_all((0..512).map(|_| cluster.client.get(&url).send())).await;
         assert!(
-            responses
-                .iter()
-                .all(|response| response.as_ref().is_ok_and(|response| response.status() == 404)),
+            responses.iter().all(|response| response
+                .as_ref()
+                .is_ok_and(|response| response.status() == 404)),
             "{responses:?}"
         );
         let log = counted(&cluster, "raftgate_log_dropped_total").await?;
@@ -115,7 +115,11 @@ async fn a_node_serves_and_stops_while_its_output_is_not_read() {
         Signal::TERM,
     )
     .unwrap();
-    let output = timeout(WAIT_TIMEOUT, reading).await.unwrap().unwrap().unwrap();
+    let output = timeout(WAIT_TIMEOUT, reading)
+        .await
+        .unwrap()
+        .unwrap()
+        .unwrap();
     assert_eq!(output.status.code(), Some(0));
     check_whole(&output);
     assert!(

@@ -205,7 +205,11 @@ async fn tokens_of_a_real_provider_pass_during_key_rotation_and_an_outage() {
     let reader = token("orders:read").await;
     let writer = token("orders:write").await;
     assert_eq!(
-        [status_of(&reader).await, status_of(&writer).await, status_of("x.y.z").await],
+        [
+            status_of(&reader).await,
+            status_of(&writer).await,
+            status_of("x.y.z").await
+        ],
         [200, 403, 401]
     );
 
@@ -264,7 +268,9 @@ async fn htpasswd_entries_are_accepted() {
         status == 422 && response.to_string().contains("MD5"),
         "{response}"
     );
-    cluster.put(0, "/v1/consumers/ada", &consumer(&bcrypt)).await;
+    cluster
+        .put(0, "/v1/consumers/ada", &consumer(&bcrypt))
+        .await;
     cluster
         .put(
             0,

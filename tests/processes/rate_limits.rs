@@ -68,7 +68,7 @@ async fn a_limit_is_cluster_wide_and_persists_across_a_restart() {
         }
     }
     for index in 0..3 {
-        wait_for_verdict(&cluster, index, "none left for address 127.0.0.1").await;
+        wait_for_verdict(&cluster, index, "no requests left for address 127.0.0.1").await;
         assert_eq!(get(cluster.nodes[index].proxy("/")).await.status(), 429);
     }
 

@@ -63,7 +63,7 @@ async fn a_lone_survivor_becomes_a_new_cluster_with_all_acknowledged_writes() {
     let (code, text) = recover(&cluster.nodes[survivor], &["--yes"], "");
     assert_eq!(code, Some(1), "{text}");
     assert!(
-        text.contains("another process uses it"),
+        text.contains("another process is using it"),
         "a running node must not be recovered: {text}"
     );
 
@@ -80,7 +80,7 @@ async fn a_lone_survivor_becomes_a_new_cluster_with_all_acknowledged_writes() {
         let (code, text) = recover(&cluster.nodes[survivor], &[], typed);
         assert_eq!(code, Some(1), "{text}");
         assert!(
-            text.contains("nothing was changed") && text.contains("Lost is"),
+            text.contains("nothing was changed") && text.contains("had not received are lost"),
             "{text}"
         );
         assert!(

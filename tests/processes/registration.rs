@@ -1,6 +1,5 @@
 //! Tests services that register their own endpoints.
 
-use std::fs;
 use std::time::Duration;
 
 use raftgate::model::limits::FEATURE_LEVEL_MAX;
@@ -77,7 +76,8 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
         cluster.get(2, "/v1/cluster").await.unwrap()["revision"],
         revision
     );
-    let (status, response) = register(2, "a", json!({"address": one.address, "ttl": "5000ms"})).await;
+    let (status, response) =
+        register(2, "a", json!({"address": one.address, "ttl": "5000ms"})).await;
     assert_eq!(
         (status, &response["changed"]),
         (StatusCode::OK, &json!(false)),
@@ -237,8 +237,6 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs node and python3"]
 async fn the_examples_of_the_manual_register_and_deregister() {
-    let page =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/registration.md")).unwrap();
     let mut cluster = Cluster::prepare_light();
     let token = "\n[[admin.tokens]]\nname = \"ops\"\ntoken = \"o\"\n[[admin.tokens]]\nname = \"orders\"\ntoken = \"s\"\nrole = \"endpoints\"\nservices = [\"orders\"]\n";
     cluster.prepare_single("registration", token);
@@ -295,16 +293,8 @@ async fn the_examples_of_the_manual_register_and_deregister() {
                 .len(),
         )
     };
-    for (language, interpreter) in [("python", "python3"), ("javascript", "node")] {
-        let program = page
-            .split(&format!("```{language}\n"))
-            .nth(1)
-            .unwrap()
-            .split("```")
-            .next()
-            .unwrap();
-        let file = cluster.path().join(language);
-        fs::write(&file, program).unwrap();
+    for (example, interpreter) in [("register.py", "python3"), ("register.cjs", "node")] {
+        let file = format!("{}/docs/examples/{example}", env!("CARGO_MANIFEST_DIR"));
         let mut command = std::process::Command::new(interpreter);
         // The first address refuses connections, so the example must try the next one.
         command
@@ -321,11 +311,11 @@ async fn the_examples_of_the_manual_register_and_deregister() {
         .await;
         rustix::process::kill_process(rustix::process::Pid::from_child(&process), Signal::TERM)
             .unwrap();
-        assert!(process.wait().unwrap().code() == Some(0), "{language}");
+        assert!(process.wait().unwrap().code() == Some(0), "{example}");
         assert_eq!(
             count().await,
             Some(0),
-            "{language}: the endpoint must be removed before the process exits"
+            "{example}: the endpoint must be removed before the process exits"
         );
     }
 }

@@ -367,7 +367,9 @@ async fn members_without_a_key_file_generate_a_key_and_share_it() {
     let certificate = new_certificate("shop.example");
     let path = "/v1/certificates/shop";
     eventually("a private key is accepted", || async {
-        let (status, response) = cluster.call(1, Method::PUT, path, &certificate.spec).await?;
+        let (status, response) = cluster
+            .call(1, Method::PUT, path, &certificate.spec)
+            .await?;
         assert!(
             status.is_success() || response.to_string().contains("no key to encrypt it with"),
             "{response}"

@@ -7,7 +7,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use crate::harness::{
-    Cluster, Load, WAIT_TIMEOUT, Traffic, eventually, expect_body, large_transaction,
+    Cluster, Load, Traffic, WAIT_TIMEOUT, eventually, expect_body, large_transaction,
 };
 use crate::writer::{wait_for_traffic, with_backend};
 

@@ -113,7 +113,9 @@ async fn two_versions_agree_until_all_support_the_next_level() {
         .await;
     assert!(
         code == Some(1)
-            && text.contains(&format!("knows feature levels up to {FEATURE_LEVEL_MAX}")),
+            && text.contains(&format!(
+                "supports feature levels up to {FEATURE_LEVEL_MAX}"
+            )),
         "{text}"
     );
     wait_for_same_state(&cluster).await;
@@ -151,7 +153,7 @@ async fn two_versions_agree_until_all_support_the_next_level() {
             None => cluster.nodes[old].log(),
         };
         let refusal = format!(
-            "the cluster is at feature level {NEXT_LEVEL}, this version knows up to {FEATURE_LEVEL_MAX}: run a later version"
+            "the cluster is at feature level {NEXT_LEVEL}, but this version supports up to {FEATURE_LEVEL_MAX}: run a later version"
         );
         message.contains(&refusal).then_some(())
     })

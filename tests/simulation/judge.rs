@@ -11,11 +11,14 @@ use raftgate::table::{RequestView, Snapshot};
 
 use crate::client::{KEYS, key, tag_of};
 use crate::node::NodeContext;
-use crate::record::{Request, Attempt, Record, Response};
+use crate::record::{Attempt, Record, Request, Response};
 
 type Content = BTreeMap<u64, (Revision, String)>;
 
-pub(crate) fn judge(record: &Record, contexts: &BTreeMap<NodeId, Arc<NodeContext>>) -> Result<(), String> {
+pub(crate) fn judge(
+    record: &Record,
+    contexts: &BTreeMap<NodeId, Arc<NodeContext>>,
+) -> Result<(), String> {
     let mut violations = record.violations();
     let running: Vec<_> = contexts
         .values()
@@ -144,7 +147,9 @@ fn unexplained(
         }
         (Request::Delete { key }, Response::Refused(revision)) => {
             let there = contents.get(revision)?.contains_key(key);
-            there.then(|| format!("I2: removing r{key} was refused at {revision}, although it exists"))
+            there.then(|| {
+                format!("I2: removing r{key} was refused at {revision}, although it exists")
+            })
         }
         _ => None,
     }
@@ -173,7 +178,11 @@ fn effects(attempts: &[Attempt], state: &State) -> Vec<String> {
         if revisions.len() > 1 {
             violations.push(format!("I9: {tag} took effect at {revisions:?}"));
         }
-        if matches!(attempt.response, Response::NotApplied | Response::Refused(_)) && !revisions.is_empty() {
+        if matches!(
+            attempt.response,
+            Response::NotApplied | Response::Refused(_)
+        ) && !revisions.is_empty()
+        {
             violations.push(format!(
                 "{tag} got the response {:?}, but took effect at {revisions:?}",
                 attempt.response

@@ -122,10 +122,7 @@ const CHECKS: [(&str, fn()); 3] = [
         "every_seed_preserves_the_invariants",
         every_seed_preserves_the_invariants,
     ),
-    (
-        "a_seed_reproduces_its_trace",
-        a_seed_reproduces_its_trace,
-    ),
+    ("a_seed_reproduces_its_trace", a_seed_reproduces_its_trace),
     (
         "a_disk_that_loses_synced_data_is_detected",
         a_disk_that_loses_synced_data_is_detected,
@@ -260,5 +257,8 @@ fn a_disk_that_loses_synced_data_is_detected() {
         .0
         .is_empty()
     };
-    assert!((0..20).step_by(2).any(finds), "no seed detected the data loss");
+    assert!(
+        (0..20).step_by(2).any(finds),
+        "no seed detected the data loss"
+    );
 }

@@ -57,7 +57,9 @@ pub(crate) fn address(id: NodeId) -> String {
 /// Runs the node until its host crashes.
 pub(crate) async fn run(context: Arc<NodeContext>) -> turmoil::Result {
     let start = context.starts.fetch_add(1, Ordering::Relaxed);
-    context.record.note(context.id, format_args!("start {start}"));
+    context
+        .record
+        .note(context.id, format_args!("start {start}"));
     let listener = TcpListener::bind(("0.0.0.0", PEER_PORT)).await?;
     let incoming = stream::unfold(listener, |listener| async move {
         let accepted = listener
@@ -112,7 +114,12 @@ pub(crate) async fn run(context: Arc<NodeContext>) -> turmoil::Result {
     tokio::spawn(follow_applied(Arc::clone(&context), node.clone(), metrics));
     tokio::spawn(follow_published(Arc::clone(&context), Arc::clone(&live)));
     for number in 0..CLIENTS {
-        tokio::spawn(client::run(Arc::clone(&context), node.clone(), start, number));
+        tokio::spawn(client::run(
+            Arc::clone(&context),
+            node.clone(),
+            start,
+            number,
+        ));
     }
     up_to_date(&node).await;
     // Sending cannot fail, because the publisher runs as long as this host.

@@ -67,8 +67,20 @@ pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duratio
             ),
             5 | 6 => {
                 for &id in &order[1..] {
-                    both(&mut events, at, end, Event::Cut(one, id), Event::Repair(one, id));
-                    both(&mut events, at, end, Event::Cut(id, one), Event::Repair(id, one));
+                    both(
+                        &mut events,
+                        at,
+                        end,
+                        Event::Cut(one, id),
+                        Event::Repair(one, id),
+                    );
+                    both(
+                        &mut events,
+                        at,
+                        end,
+                        Event::Cut(id, one),
+                        Event::Repair(id, one),
+                    );
                 }
             }
             7 => both(
@@ -78,7 +90,13 @@ pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duratio
                 Event::Latency(one, other, random.u64(20..300)),
                 Event::Latency(one, other, LATENCY_MS),
             ),
-            _ => both(&mut events, at, end, Event::SlowDisk(one), Event::FastDisk(one)),
+            _ => both(
+                &mut events,
+                at,
+                end,
+                Event::SlowDisk(one),
+                Event::FastDisk(one),
+            ),
         }
         at += Duration::from_millis(random.u64(200..1_800));
     }
@@ -86,6 +104,12 @@ pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duratio
     events
 }
 
-fn both(events: &mut Vec<(Duration, Event)>, at: Duration, end: Duration, fault: Event, heal: Event) {
+fn both(
+    events: &mut Vec<(Duration, Event)>,
+    at: Duration,
+    end: Duration,
+    fault: Event,
+    heal: Event,
+) {
     events.extend([(at, fault), (end, heal)]);
 }

@@ -94,7 +94,10 @@ async fn next(
     match receiver.recv().await {
         Some(Piece::Data(data)) => Some((Ok(data), receiver)),
         Some(Piece::End) => None,
-        None => Some((Err(io::Error::other("the backup was interrupted")), receiver)),
+        None => Some((
+            Err(io::Error::other("the backup was interrupted")),
+            receiver,
+        )),
     }
 }
 

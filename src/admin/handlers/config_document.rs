@@ -22,7 +22,7 @@ use super::reads::state_for;
 use crate::admin::Shared;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::Format;
-use crate::admin::protocol::headers::{REVISION, already_has, answer_format, tag_of};
+use crate::admin::protocol::headers::{REVISION, already_has, response_format, tag_of};
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{key_value, shown, shown_value};
@@ -41,7 +41,7 @@ pub(crate) async fn get(
     let mut response = if already_has(request.headers(), &tag) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        stream_config(state, answer_format(request.headers()))
+        stream_config(state, response_format(request.headers()))
     };
     response.headers_mut().insert(header::ETAG, tag);
     response
@@ -114,7 +114,11 @@ impl Cursor {
     fn write(&mut self, resource: &Resource, chunk: &mut String) {
         match self.format {
             Format::Json => {
-                chunk.push_str(if self.has_items { ",\n" } else { "{\"items\":[\n" });
+                chunk.push_str(if self.has_items {
+                    ",\n"
+                } else {
+                    "{\"items\":[\n"
+                });
                 // Kinds and names never contain characters that need JSON escaping.
                 let kind = resource.key.kind;
                 let name = &resource.key.name;

@@ -64,7 +64,7 @@ pub(crate) struct DesiredConfig {
     pub(crate) omitted: usize,
     /// The facts collected from the documents, used for warnings and limit checks.
     pub(crate) findings: Findings,
-    /// The services and certificates to be deleted.
+    /// The resources to be deleted that other resources can refer to.
     pub(crate) gone: BTreeSet<ResourceKey>,
 }
 
@@ -224,9 +224,9 @@ impl Reading {
             Err(ReadError::Sink(Halt::Abandoned)) => {
                 Err(Problem::unavailable("the upload was cancelled"))
             }
-            Err(ReadError::Io(error)) => {
-                Err(Problem::malformed(format!("the request body was interrupted: {error}")))
-            }
+            Err(ReadError::Io(error)) => Err(Problem::malformed(format!(
+                "the request body was interrupted: {error}"
+            ))),
             Err(ReadError::Syntax { message, .. }) => Err(Problem::malformed(format!(
                 "the body is not valid {language}: {message}"
             ))),
@@ -271,9 +271,10 @@ impl Sink for Reader {
             item: None,
         });
         match form {
-            Form::List => self
-                .draft
-                .errors([at(pointer, "expected an object with an items field, found a list")]),
+            Form::List => self.draft.errors([at(
+                pointer,
+                "expected an object with an items field, found a list",
+            )]),
             Form::Items => self.draft.errors(
                 Fields::read(&Value::Object(fields), &pointer, &["items"])
                     .err()

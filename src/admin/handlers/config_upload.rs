@@ -42,7 +42,7 @@ use crate::admin::protocol::query::Parameters;
 use crate::admin::write::write_result::{WriteResult, deleted};
 use crate::admin::write::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::admin::write::{
-    Shape, WRITE_PARAMETERS, WriteOptions, await_live, done_of, dry_run, propose, refused,
+    Shape, WRITE_PARAMETERS, WriteOptions, await_live, dry_run, propose, refused, result_of,
 };
 use crate::model::{
     Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal,
@@ -80,7 +80,7 @@ pub(crate) async fn put(
             "too many configurations are being sent to this node; retry later",
         ));
     };
-    let mut pace = Pace::new(&call);
+    let mut pace = StepDeadlines::new(&call);
     let base = shared
         .admin
         .cluster
@@ -147,16 +147,16 @@ pub(crate) async fn put(
 }
 
 /// The per-step and overall deadlines of an upload.
-pub(crate) struct Pace {
+pub(crate) struct StepDeadlines {
     call: Call,
     timeout: Duration,
     end: Instant,
 }
 
-impl Pace {
-    pub(crate) fn new(call: &Call) -> Pace {
+impl StepDeadlines {
+    pub(crate) fn new(call: &Call) -> StepDeadlines {
         let now = Instant::now();
-        Pace {
+        StepDeadlines {
             call: call.clone(),
             timeout: call.deadline - now,
             end: now + UPLOAD_TIME_MAX,
@@ -178,11 +178,12 @@ async fn read_and_stage(
     reading: Reading,
     batches: mpsc::Receiver<Vec<Operation>>,
     upload: &mut Upload,
-    pace: &mut Pace,
+    pace: &mut StepDeadlines,
 ) -> Result<(DesiredConfig, [u8; 32]), Problem> {
     let (pieces, receiver) = mpsc::channel(PIECES_MAX);
-    let reader = tokio::task::spawn_blocking(move || reading.run(BodyReader::new(receiver), format));
-    let mut body_pace = Pace {
+    let reader =
+        tokio::task::spawn_blocking(move || reading.run(BodyReader::new(receiver), format));
+    let mut body_pace = StepDeadlines {
         call: pace.call.clone(),
         ..*pace
     };
@@ -202,7 +203,7 @@ async fn read_and_stage(
 async fn pump(
     mut body: Body,
     pieces: mpsc::Sender<io::Result<Bytes>>,
-    pace: &mut Pace,
+    pace: &mut StepDeadlines,
 ) -> Result<[u8; 32], Problem> {
     let mut hasher = Sha256::new();
     loop {
@@ -221,8 +222,12 @@ async fn pump(
                 }
                 continue;
             }
-            Ok(Some(Err(error))) => Problem::malformed(format!("the request body was interrupted: {error}")),
-            Err(_) => Problem::slow_request("no more of the request body arrived within Raftgate-Timeout"),
+            Ok(Some(Err(error))) => {
+                Problem::malformed(format!("the request body was interrupted: {error}"))
+            }
+            Err(_) => {
+                Problem::slow_request("no more of the request body arrived within Raftgate-Timeout")
+            }
         };
         // A truncated body must not be mistaken for a complete one.
         let _ = pieces.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
@@ -233,7 +238,7 @@ async fn pump(
 async fn stage_all(
     mut batches: mpsc::Receiver<Vec<Operation>>,
     upload: &mut Upload,
-    pace: &mut Pace,
+    pace: &mut StepDeadlines,
 ) -> Result<(), Problem> {
     while let Some(operations) = batches.recv().await {
         upload.stage(operations, pace).await?;
@@ -266,7 +271,7 @@ impl Upload {
     pub(crate) async fn stage(
         &mut self,
         operations: Vec<Operation>,
-        pace: &mut Pace,
+        pace: &mut StepDeadlines,
     ) -> Result<(), Problem> {
         let deletes = operations
             .iter()
@@ -308,7 +313,7 @@ impl Upload {
         revision: Revision,
         idempotency: Option<IdempotencyKey>,
         attempt: u64,
-        pace: &mut Pace,
+        pace: &mut StepDeadlines,
     ) -> Result<Outcome, Problem> {
         let precondition = Precondition::State { revision };
         if self.chunk_count == 0 {
@@ -378,7 +383,7 @@ impl Upload {
         (expected, present): (Option<Revision>, Revision),
         options: &WriteOptions,
         attempt: u64,
-        pace: &mut Pace,
+        pace: &mut StepDeadlines,
     ) -> Result<Option<WriteResult>, Problem> {
         let idempotency = options
             .idempotency
@@ -403,7 +408,7 @@ impl Upload {
         {
             return Ok(None);
         }
-        let result = done_of(outcome, Shape::Single)?;
+        let result = result_of(outcome, Shape::Single)?;
         let longer = self.activation_time();
         let result = result.with_uploaded(self.finish());
         Ok(Some(
@@ -442,7 +447,7 @@ impl Drop for Upload {
 
 async fn apply_config(
     shared: &Shared,
-    pace: &mut Pace,
+    pace: &mut StepDeadlines,
     base: State,
     desired: &mut DesiredConfig,
     mut upload: Upload,

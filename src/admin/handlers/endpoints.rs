@@ -29,7 +29,8 @@ pub(crate) async fn list(
         .ok()
         .and_then(|name| table.service(&name));
     let found = found.ok_or_else(|| {
-        Problem::not_found(format!("service {service:?} does not exist on this node")).at(table.revision)
+        Problem::not_found(format!("service {service:?} does not exist on this node"))
+            .at(table.revision)
     })?;
     let statuses = shared.admin.endpoints.endpoints(found);
     let state = shared

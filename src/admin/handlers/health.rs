@@ -160,9 +160,16 @@ fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterato
         None => table.counts().certificates == 0,
     };
     listeners.iter().filter(lacks_certificate).map(|listener| {
-        let host = listener.hostname.as_deref().map(|hostname| format!(" for {hostname}")).unwrap_or_default();
-        format!("listener {:?} uses TLS, but the table has no certificate{host}: every handshake is \
-             refused", listener.name)
+        let host = listener
+            .hostname
+            .as_deref()
+            .map(|hostname| format!(" for {hostname}"))
+            .unwrap_or_default();
+        format!(
+            "listener {:?} uses TLS, but the table has no certificate{host}: every handshake is \
+             refused",
+            listener.name
+        )
     })
 }
 

@@ -119,7 +119,8 @@ pub(crate) async fn raise_feature_level(
     let fields = Fields::read(&body, "", &["level"]).map_err(Problem::invalid)?;
     let level = fields.required("level").map_err(invalid)?;
     let level = level.as_u64().and_then(|level| u32::try_from(level).ok());
-    let level = level.ok_or_else(|| Problem::invalid_at("/level", "expected a non-negative integer"))?;
+    let level =
+        level.ok_or_else(|| Problem::invalid_at("/level", "expected a non-negative integer"))?;
     shared
         .admin
         .cluster

@@ -19,7 +19,7 @@ use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{resource_text, text_at};
 use crate::admin::write::content::{Content, Draft, check_limits};
 use crate::admin::write::sealing::{Sealer, SecretUse};
-use crate::admin::write::write_warnings::advise;
+use crate::admin::write::write_warnings::check_against_table;
 use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, perform};
 use crate::model::spelling::suggested_resource;
 use crate::model::{Operation, Transaction};
@@ -35,7 +35,9 @@ pub(crate) async fn get(
     let state = state_for(&shared, &call, &parameters).await?;
     let Some(resource) = state.get(&key) else {
         let suggestion = suggested_resource(&key.name, key.kind, &state);
-        return Err(Problem::not_found(format!("{key} does not exist{suggestion}")).at(state.revision()));
+        return Err(
+            Problem::not_found(format!("{key} does not exist{suggestion}")).at(state.revision()),
+        );
     };
     let tag = tag_of(resource.revision);
     let mut response = if already_has(request.headers(), &tag) {
@@ -80,7 +82,7 @@ pub(crate) async fn put(
     .await?;
     check_limits(&content.operations)?;
     let options = options.guarded(&shared, content.findings.had_plain_secret);
-    let (content, warnings) = advise(&shared, content).await?;
+    let (content, warnings) = check_against_table(&shared, content).await?;
     options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
@@ -88,7 +90,7 @@ pub(crate) async fn put(
         idempotency: options.idempotency.clone(),
     };
     let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
-    Ok(result.answer_of_one(true, &warnings.lines()))
+    Ok(result.single_response(true, &warnings.lines()))
 }
 
 /// `DELETE /v1/{kind-plural}/{name}`
@@ -106,7 +108,7 @@ pub(crate) async fn delete(
         operations: vec![Operation::Delete { key }],
         ..Content::default()
     };
-    let (content, warnings) = advise(&shared, content).await?;
+    let (content, warnings) = check_against_table(&shared, content).await?;
     options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
@@ -114,5 +116,5 @@ pub(crate) async fn delete(
         idempotency: options.idempotency.clone(),
     };
     let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
-    Ok(result.answer_of_one(false, &warnings.lines()))
+    Ok(result.single_response(false, &warnings.lines()))
 }

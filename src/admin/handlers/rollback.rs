@@ -21,7 +21,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::config_reader::Batch;
-use super::config_upload::{Pace, Upload};
+use super::config_upload::{StepDeadlines, Upload};
 use super::revisions::{check_present, no_longer_kept};
 use crate::admin::Shared;
 use crate::admin::protocol::body::Received;
@@ -87,7 +87,7 @@ async fn roll_back(
     expected: Option<Revision>,
     options: &WriteOptions,
 ) -> Result<(WriteResult, Warnings), Problem> {
-    let mut pace = Pace::new(call);
+    let mut pace = StepDeadlines::new(call);
     for attempt in 0_u64.. {
         let state = shared
             .admin

@@ -18,7 +18,7 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::admin::write::content::{Content, Draft, Fields, at, check_limits, type_of};
 use crate::admin::write::sealing::{Sealer, SecretUse, secret_use};
-use crate::admin::write::write_warnings::advise;
+use crate::admin::write::write_warnings::check_against_table;
 use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, perform};
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::model::spec::FieldError;
@@ -49,7 +49,7 @@ pub(crate) async fn post(
     };
     check_limits(&content.operations)?;
     let options = options.guarded(&shared, content.findings.had_plain_secret);
-    let (content, warnings) = advise(&shared, content).await?;
+    let (content, warnings) = check_against_table(&shared, content).await?;
     options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
@@ -186,7 +186,7 @@ mod tests {
             ),
             (
                 json!({"operations": [{"op": "put", "kind": "Rout", "name": "a"}]}),
-                "/operations/0/kind: kind \"Rout\" is not known",
+                "/operations/0/kind: unknown kind \"Rout\"",
             ),
             (
                 json!({"operations": [{"op": "put", "kind": "Route", "name": "A"}]}),

@@ -103,9 +103,11 @@ fn seen(parameters: &Parameters, headers: &HeaderMap) -> Result<Option<Revision>
         (None, None) => return Ok(None),
     };
     let revision = number(text).map(Revision);
-    revision
-        .map(Some)
-        .ok_or_else(|| Problem::malformed(format!("{name} must be a revision (a number), not {text:?}")))
+    revision.map(Some).ok_or_else(|| {
+        Problem::malformed(format!(
+            "{name} must be a revision (a number), not {text:?}"
+        ))
+    })
 }
 
 /// Returns true if the revision after `seen` has been dropped from the history.

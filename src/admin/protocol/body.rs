@@ -90,15 +90,17 @@ impl Received {
 async fn collect(mut body: Body, budget: &Arc<Semaphore>) -> Result<Received, Problem> {
     // If the announced length does not fit, reject the body without buffering any of it.
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    if announced <= BODY_BYTES_MAX && announced * MEMORY_PER_BODY_BYTE > budget.available_permits() {
+    if announced <= BODY_BYTES_MAX && announced * MEMORY_PER_BODY_BYTE > budget.available_permits()
+    {
         discard(body).await;
         return Err(no_room());
     }
     let mut bytes = BytesMut::new();
     let mut share = Share::default();
     while let Some(frame) = body.frame().await {
-        let frame =
-            frame.map_err(|error| Problem::malformed(format!("the request body was interrupted: {error}")))?;
+        let frame = frame.map_err(|error| {
+            Problem::malformed(format!("the request body was interrupted: {error}"))
+        })?;
         let Ok(data) = frame.into_data() else {
             continue;
         };
@@ -160,9 +162,11 @@ pub(crate) async fn offload<T: Send + 'static>(
         let _permit = permit;
         work()
     });
-    worked
-        .await
-        .map_err(|error| Problem::internal(format!("the task that processes the request failed: {error}")))?
+    worked.await.map_err(|error| {
+        Problem::internal(format!(
+            "the task that processes the request failed: {error}"
+        ))
+    })?
 }
 
 #[cfg(test)]

@@ -88,7 +88,11 @@ pub(crate) async fn admit(
     next: Next,
 ) -> Response {
     let certificate_name = request.extensions().get::<CallerName>();
-    let caller = match shared.admin.callers.caller(request.headers(), certificate_name) {
+    let caller = match shared
+        .admin
+        .callers
+        .caller(request.headers(), certificate_name)
+    {
         Ok(caller) => caller,
         Err(problem) => return problem.into_response(),
     };
@@ -133,14 +137,17 @@ async fn prepare_call(
     if let Some(revision) = options.min_revision {
         wait_published(shared, revision, deadline).await?;
     }
-    let Caller(actor) = caller.ok_or_else(|| Problem::internal("the call has no authenticated client"))?;
+    let Caller(actor) =
+        caller.ok_or_else(|| Problem::internal("the call has no authenticated client"))?;
     Ok(Call { actor, deadline })
 }
 
 /// Rejects a call that is addressed to another cluster, because neither its minimum revision nor
 /// its writes would make sense here.
 fn check_cluster(shared: &Shared, expected: Option<&str>) -> Result<(), Problem> {
-    let Some(expected) = expected else { return Ok(()) };
+    let Some(expected) = expected else {
+        return Ok(());
+    };
     match shared.admin.cluster.cluster_id() {
         Some(id) if *id == *expected => Ok(()),
         Some(id) => Err(Problem::other_cluster(format!(

@@ -124,7 +124,11 @@ pub(crate) fn conditions(
 /// Returns the revision that `If-Match` requires of the whole state.
 pub(crate) fn state_condition(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     if let Some(tag) = text(headers, &header::IF_NONE_MATCH)? {
-        return Err(bad(&header::IF_NONE_MATCH, tag, "no such header in this request"));
+        return Err(bad(
+            &header::IF_NONE_MATCH,
+            tag,
+            "no such header in this request",
+        ));
     }
     text(headers, &header::IF_MATCH)?
         .map(revision_of_tag)
@@ -218,7 +222,7 @@ pub(crate) fn body_format(headers: &HeaderMap, accepted: &[Format]) -> Result<Fo
 
 /// Returns the response format according to `Accept`: YAML if it is listed before JSON, otherwise
 /// JSON.
-pub(crate) fn answer_format(headers: &HeaderMap) -> Format {
+pub(crate) fn response_format(headers: &HeaderMap) -> Format {
     let given = headers
         .get_all(header::ACCEPT)
         .iter()
@@ -385,10 +389,13 @@ mod tests {
             )
             .is_err()
         );
-        let negotiate = |value| answer_format(&headers(&[("accept", value)]));
+        let negotiate = |value| response_format(&headers(&[("accept", value)]));
         assert_eq!(negotiate("*/*"), Format::Json);
         assert_eq!(negotiate("text/html, application/yaml;q=0.9"), Format::Yaml);
-        assert_eq!(negotiate("application/json, application/yaml"), Format::Json);
+        assert_eq!(
+            negotiate("application/json, application/yaml"),
+            Format::Json
+        );
     }
 
     #[test]

@@ -96,7 +96,11 @@ impl Callers {
     }
 
     /// Returns true if the client may read resources.
-    pub(crate) fn may_read(&self, headers: &HeaderMap, certificate_name: Option<&CallerName>) -> bool {
+    pub(crate) fn may_read(
+        &self,
+        headers: &HeaderMap,
+        certificate_name: Option<&CallerName>,
+    ) -> bool {
         self.caller(headers, certificate_name)
             .is_ok_and(|caller| !self.restricted.contains_key(&*caller))
     }
@@ -175,13 +179,17 @@ impl Callers {
 /// control. A page can hide its origin but not `Accept-Language`, which few other clients send
 /// (Node.js `fetch` does).
 fn is_from_foreign_page(headers: &HeaderMap) -> bool {
-    const BROWSER_HEADERS: [HeaderName; 3] = [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE];
+    const BROWSER_HEADERS: [HeaderName; 3] =
+        [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE];
     let is_browser = || {
         headers
             .get(header::USER_AGENT)
             .is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
     };
-    let is_from_page = BROWSER_HEADERS.iter().any(|name| headers.contains_key(name)) || is_browser();
+    let is_from_page = BROWSER_HEADERS
+        .iter()
+        .any(|name| headers.contains_key(name))
+        || is_browser();
     is_from_page
         && headers
             .get(header::HOST)
@@ -228,7 +236,10 @@ mod tests {
                 .is_ok()
         };
         let is_accepted = |callers: &Callers, host| {
-            assert!(is_accepted_with(callers, None, host), "{host}, not of a page");
+            assert!(
+                is_accepted_with(callers, None, host),
+                "{host}, not of a page"
+            );
             let browser_headers = [
                 header::ORIGIN,
                 header::REFERER,
@@ -276,12 +287,15 @@ mod tests {
             ]
         };
         let named = CallerName(Arc::from("alice"));
-        let caller =
-            |callers: &Callers, value: Option<&'static str>, certificate_name: Option<&CallerName>| {
-                let headers =
-                    value.map(|value| (header::AUTHORIZATION, HeaderValue::from_static(value)));
-                callers.caller(&HeaderMap::from_iter(headers), certificate_name).ok()
-            };
+        let caller = |callers: &Callers,
+                      value: Option<&'static str>,
+                      certificate_name: Option<&CallerName>| {
+            let headers =
+                value.map(|value| (header::AUTHORIZATION, HeaderValue::from_static(value)));
+            callers
+                .caller(&HeaderMap::from_iter(headers), certificate_name)
+                .ok()
+        };
         let by_token = Callers::new(tokens(), false);
         assert_eq!(
             caller(&by_token, Some("Bearer s3cret"), None).as_deref(),

@@ -120,7 +120,7 @@ impl Activity {
     /// Records the start of a call.
     pub(crate) fn begin(self: &Arc<Self>) -> ActiveCall {
         let mut calls = self.calls();
-        calls.in_flight = calls.in_flight + 1;
+        calls.in_flight += 1;
         calls.since = Instant::now();
         calls.has_had_call = true;
         ActiveCall {
@@ -174,7 +174,7 @@ impl Drop for ActiveCall {
     fn drop(&mut self) {
         self.set_waiting(false);
         let mut calls = self.activity.calls();
-        calls.in_flight = calls.in_flight - 1;
+        calls.in_flight -= 1;
         calls.since = Instant::now();
     }
 }

@@ -36,7 +36,7 @@ pub(super) enum Fault {
     None,
     NoLeader,
     /// The command is applied, but the response is lost.
-    AnswerLost,
+    ResponseLost,
     /// The other nodes apply a command, but this node does not.
     Behind,
     OneNotLive,
@@ -47,7 +47,7 @@ pub(super) struct FakeCluster {
     live: Arc<Live>,
     fault: Mutex<Fault>,
     /// The number of concurrent writes to inject between a read and a proposal.
-    pub(super) intruders: AtomicU32,
+    pub(super) concurrent_writes: AtomicU32,
     /// Whether publishing of the routing table is paused.
     pub(super) is_late: AtomicBool,
 }
@@ -75,7 +75,7 @@ impl FakeCluster {
         *self.fault.lock().expect("the fault")
     }
 
-    pub(super) fn intrude(&self, number: u32) {
+    pub(super) fn write_concurrently(&self, number: u32) {
         let key = ResourceKey::new(
             Kind::Service,
             Name::new(&format!("intruder-{number}")).expect("a name"),
@@ -104,19 +104,19 @@ impl Cluster for FakeCluster {
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
         Box::pin(async move {
             if let Ok(left) =
-                self.intruders
+                self.concurrent_writes
                     .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| {
                         left.checked_sub(1)
                     })
             {
-                self.intrude(left);
+                self.write_concurrently(left);
             }
             match self.fault() {
                 Fault::NoLeader => Err(ProposeError::NotApplied {
                     kind: NotAppliedKind::NoLeader,
                     reason: "no leader".to_owned(),
                 }),
-                Fault::AnswerLost => {
+                Fault::ResponseLost => {
                     self.apply(&command);
                     Err(ProposeError::Unknown {
                         reason: "the leader did not answer".to_owned(),
@@ -135,7 +135,7 @@ impl Cluster for FakeCluster {
                 Fault::Behind => Err(ReadError::Unavailable(
                     "the node did not catch up in time".to_owned(),
                 )),
-                Fault::None | Fault::AnswerLost | Fault::OneNotLive => Ok(self.state()),
+                Fault::None | Fault::ResponseLost | Fault::OneNotLive => Ok(self.state()),
             }
         })
     }
@@ -202,7 +202,7 @@ impl Cluster for FakeCluster {
             match level {
                 0 => Ok(()),
                 _ => Err(MemberError::Refused(format!(
-                    "this node's version knows feature levels up to 0, not {level}"
+                    "this node's version supports feature levels up to 0, not {level}"
                 ))),
             }
         })
@@ -224,7 +224,7 @@ impl Cluster for FakeCluster {
         Box::pin(async move {
             match change {
                 MemberChange::Remove(9) => {
-                    Err(MemberError::NotFound("node 9 is no member".to_owned()))
+                    Err(MemberError::NotFound("node 9 is not a member".to_owned()))
                 }
                 MemberChange::Promote(3) => {
                     Err(MemberError::Conflict("node 3 does not answer".to_owned()))
@@ -247,14 +247,14 @@ pub(super) struct Api {
 }
 
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct TestResponse {
     pub(super) status: u16,
     pub(super) headers: HeaderMap,
     pub(super) body: Value,
     pub(super) text: String,
 }
 
-impl Answer {
+impl TestResponse {
     pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
@@ -279,7 +279,7 @@ impl Api {
             state: Mutex::default(),
             live: Arc::clone(&live),
             fault: Mutex::new(Fault::None),
-            intruders: AtomicU32::new(0),
+            concurrent_writes: AtomicU32::new(0),
             is_late: AtomicBool::new(false),
         });
         let (phase, phase_receiver) = watch::channel(Phase::Serving);
@@ -327,11 +327,11 @@ impl Api {
         call: &str,
         headers: &[(&str, &str)],
         body: impl Into<Body>,
-    ) -> Answer {
+    ) -> TestResponse {
         let (parts, bytes) = self.fetch(call, headers, body).await;
         let text = String::from_utf8(bytes.to_vec()).expect("text");
         let body = serde_json::from_str(&text).unwrap_or_default();
-        Answer {
+        TestResponse {
             status: parts.status.as_u16(),
             headers: parts.headers,
             body,
@@ -360,11 +360,11 @@ impl Api {
         (parts, body.collect().await.expect("a body").to_bytes())
     }
 
-    pub(super) async fn get(&self, path: &str) -> Answer {
+    pub(super) async fn get(&self, path: &str) -> TestResponse {
         self.send(&format!("GET {path}"), &[], "").await
     }
 
-    pub(super) async fn put(&self, path: &str, body: &Value) -> Answer {
+    pub(super) async fn put(&self, path: &str, body: &Value) -> TestResponse {
         self.send(
             &format!("PUT {path}"),
             &[("content-type", "application/json")],

@@ -2,27 +2,27 @@
 
 use rcgen::{CertificateParams, KeyPair};
 
-use super::api::Answer;
+use super::api::TestResponse;
 use super::*;
 use crate::model::{Command, CommandBody, StateRecord, Timestamp};
 
 /// A certificate chain and its key in PEM format.
-pub(super) struct Made {
+pub(super) struct TestCertificate {
     chain: String,
     key: String,
 }
 
-impl Made {
-    pub(super) fn new(hosts: &[&str]) -> Made {
-        Made::with(hosts, |_| ())
+impl TestCertificate {
+    pub(super) fn new(hosts: &[&str]) -> TestCertificate {
+        TestCertificate::with(hosts, |_| ())
     }
 
-    fn with(hosts: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Made {
+    fn with(hosts: &[&str], change: impl FnOnce(&mut CertificateParams)) -> TestCertificate {
         let key = KeyPair::generate().expect("a key");
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut parameters = CertificateParams::new(hosts).expect("hosts");
         change(&mut parameters);
-        Made {
+        TestCertificate {
             chain: parameters.self_signed(&key).expect("a certificate").pem(),
             key: key.serialize_pem(),
         }
@@ -52,7 +52,7 @@ fn item(name: &str, spec: &Value) -> Value {
     json!({"kind": "Certificate", "name": name, "spec": spec})
 }
 
-async fn transact(api: &Api, query: &str, name: &str, spec: &Value) -> Answer {
+async fn transact(api: &Api, query: &str, name: &str, spec: &Value) -> TestResponse {
     let body = json!({"operations": [put_operation("Certificate", name, spec)]});
     api.send(
         &format!("POST /v1/transactions{query}"),
@@ -76,7 +76,7 @@ fn everything(api: &Api) -> String {
 async fn a_private_key_is_read_back_as_a_digest() {
     let api = Api::with_keys(&[1]);
     raise(&api, 2);
-    let certificate = Made::new(&["a.com"]);
+    let certificate = TestCertificate::new(&["a.com"]);
     let put = api.put("/v1/certificates/a", &certificate.spec()).await;
     assert_eq!(
         (put.status, &put.body["warnings"]),
@@ -112,12 +112,10 @@ async fn a_private_key_is_read_back_as_a_digest() {
     let yaml = api
         .send("GET /v1/config", &[("accept", "application/yaml")], "")
         .await;
-    let changed = json!({"certificate": certificate.chain, "privateKey": certificate.key, "default": true});
+    let changed =
+        json!({"certificate": certificate.chain, "privateKey": certificate.key, "default": true});
     let preview = transact(&api, "?dryRun=true", "a", &changed).await;
-    assert_eq!(
-        preview.body["changes"][0]["before"], shown,
-        "{preview:?}"
-    );
+    assert_eq!(preview.body["changes"][0]["before"], shown, "{preview:?}");
     assert_eq!(
         preview.body["changes"][0]["after"]["privateKey"],
         shown["privateKey"]
@@ -138,8 +136,7 @@ async fn a_private_key_is_read_back_as_a_digest() {
         (&table.body["certificates"], &table.body["notCompiled"]),
         (&json!(1), &json!([]))
     );
-    let both =
-        json!({"certificate": format!("{}{}", certificate.chain, certificate.key), "privateKey": certificate.key});
+    let both = json!({"certificate": format!("{}{}", certificate.chain, certificate.key), "privateKey": certificate.key});
     let both = api.put("/v1/certificates/both", &both).await;
     let errors = both.body["errors"].to_string();
     assert!(
@@ -159,9 +156,11 @@ async fn a_private_key_is_read_back_as_a_digest() {
 #[tokio::test]
 async fn an_unchanged_certificate_creates_no_revision() {
     let api = Api::with_keys(&[1]);
-    let certificate = Made::new(&["a.com"]);
+    let certificate = TestCertificate::new(&["a.com"]);
     assert_eq!(
-        api.put("/v1/certificates/a", &certificate.spec()).await.status,
+        api.put("/v1/certificates/a", &certificate.spec())
+            .await
+            .status,
         201
     );
     let shown = api.get("/v1/certificates/a").await.body["spec"].clone();
@@ -214,8 +213,7 @@ async fn an_unchanged_certificate_creates_no_revision() {
     assert_eq!(sealed(&api), before);
     assert!(api.live.load().certificate_for(None).is_some());
     // A renewed chain is checked against the stored key.
-    let foreign =
-        json!({"certificate": Made::new(&["a.com"]).chain, "privateKey": shown["privateKey"]});
+    let foreign = json!({"certificate": TestCertificate::new(&["a.com"]).chain, "privateKey": shown["privateKey"]});
     let refused = api.put("/v1/certificates/a", &foreign).await;
     assert!(
         refused.status == 422
@@ -225,7 +223,10 @@ async fn an_unchanged_certificate_creates_no_revision() {
         "{refused:?}"
     );
     let changed = api
-        .put("/v1/certificates/a", &Made::new(&["a.com"]).spec())
+        .put(
+            "/v1/certificates/a",
+            &TestCertificate::new(&["a.com"]).spec(),
+        )
         .await;
     assert_eq!(changed.body["changed"], json!(true));
     let stale = api.put("/v1/certificates/a", &default).await;
@@ -233,7 +234,7 @@ async fn an_unchanged_certificate_creates_no_revision() {
         stale.status == 422
             && stale
                 .text
-                .contains("/privateKey/secretDigest: it is not the digest of what is stored"),
+                .contains("/privateKey/secretDigest: does not match the stored digest"),
         "{stale:?}"
     );
 }
@@ -241,8 +242,8 @@ async fn an_unchanged_certificate_creates_no_revision() {
 #[tokio::test]
 async fn an_unusable_certificate_is_rejected_with_the_field_path() {
     let api = Api::with_keys(&[1]);
-    let a = Made::new(&["a.com"]);
-    let b = Made::new(&["b.com"]);
+    let a = TestCertificate::new(&["a.com"]);
+    let b = TestCertificate::new(&["b.com"]);
     assert_eq!(api.put("/v1/certificates/a", &a.spec()).await.status, 201);
     let digest = api.get("/v1/certificates/a").await.body["spec"]["privateKey"].clone();
     let sealed = json!({"sealed": "AAAA", "keyId": "k", "secretDigest": "d"});
@@ -274,7 +275,7 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
         (
             "c",
             of(&a.key, json!(a.key)),
-            "/certificate: it holds a section `PRIVATE KEY`: only certificates are allowed here",
+            "/certificate: it contains a `PRIVATE KEY` section, but only certificates are allowed here",
         ),
         (
             "c",
@@ -294,7 +295,7 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
         (
             "c",
             of(&a.chain, json!(a.chain)),
-            "/privateKey: it holds no private key",
+            "/privateKey: it contains no private key",
         ),
         (
             "c",
@@ -314,7 +315,7 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
         (
             "c",
             of(&a.chain, sealed),
-            "/privateKey: a sealed key is not taken",
+            "/privateKey: a sealed key is not accepted",
         ),
         (
             "c",
@@ -324,7 +325,7 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
         (
             "a",
             of(&a.chain, json!({"secretDigest": "x"})),
-            "/privateKey/secretDigest: it is not the digest of what is stored",
+            "/privateKey/secretDigest: does not match the stored digest",
         ),
     ] {
         let single = api.put(&format!("/v1/certificates/{name}"), &spec).await;
@@ -364,14 +365,16 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
 async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
     let with = Api::with_keys(&[1]);
     let without = Api::open();
-    let certificate = Made::new(&["a.com"]);
+    let certificate = TestCertificate::new(&["a.com"]);
     let refused = without.put("/v1/certificates/a", &certificate.spec()).await;
     assert!(
         refused.status == 422 && refused.text.contains("secrets.key_file"),
         "{refused:?}"
     );
     assert_eq!(
-        with.put("/v1/certificates/a", &certificate.spec()).await.status,
+        with.put("/v1/certificates/a", &certificate.spec())
+            .await
+            .status,
         201
     );
     // Load the same state on a node without a key and on a node with a different key.
@@ -401,7 +404,7 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
             json!(false)
         );
         let mut renewed = whole.body["items"][0]["spec"].clone();
-        renewed["certificate"] = json!(Made::new(&["a.com"]).chain);
+        renewed["certificate"] = json!(TestCertificate::new(&["a.com"]).chain);
         let refused = api.put("/v1/certificates/a", &renewed).await;
         assert!(
             refused.status == 422
@@ -422,7 +425,10 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
     // A node with a different sealing key seals a plaintext key with its own and warns the client,
     // for both new and existing certificates.
     let new = other
-        .put("/v1/certificates/b", &Made::new(&["b.com"]).spec())
+        .put(
+            "/v1/certificates/b",
+            &TestCertificate::new(&["b.com"]).spec(),
+        )
         .await;
     assert!(
         new.status == 201
@@ -432,7 +438,10 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
         "{new:?}"
     );
     let same = with
-        .put("/v1/certificates/b", &Made::new(&["b.com"]).spec())
+        .put(
+            "/v1/certificates/b",
+            &TestCertificate::new(&["b.com"]).spec(),
+        )
         .await;
     assert_eq!(
         (same.status, &same.body["warnings"]),
@@ -444,7 +453,7 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
     assert!(
         sealed.body["warnings"]
             .to_string()
-            .contains("nodes without that one stop serving it"),
+            .contains("nodes without this node's key stop serving the certificate"),
         "{sealed:?}"
     );
     assert_eq!(other.get("/v1/table").await.body["notCompiled"], json!([]));
@@ -453,13 +462,13 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
 #[tokio::test]
 async fn likely_mistakes_produce_warnings() {
     let api = Api::with_keys(&[1]);
-    let warnings = |response: &Answer| {
+    let warnings = |response: &TestResponse| {
         response.body["warnings"]
             .as_array()
             .expect("warnings")
             .clone()
     };
-    let old = Made::with(&["a.com", "*.a.com"], |parameters| {
+    let old = TestCertificate::with(&["a.com", "*.a.com"], |parameters| {
         parameters.not_after = rcgen::date_time_ymd(2001, 2, 3)
     });
     let reported = warnings(&api.put("/v1/certificates/old", &old.spec()).await);
@@ -469,41 +478,47 @@ async fn likely_mistakes_produce_warnings() {
             "Certificate \"old\": /certificate: it expired at 2001-02-03T00:00:00.000Z: clients refuse it"
         )]
     );
-    let early = Made::with(&["e.com"], |parameters| {
+    let early = TestCertificate::with(&["e.com"], |parameters| {
         parameters.not_before = rcgen::date_time_ymd(3001, 2, 3)
     });
     let reported = warnings(&api.put("/v1/certificates/early", &early.spec()).await);
     assert!(
-        reported.len() == 1 && reported[0].to_string().contains("not valid before 3001-02-03"),
+        reported.len() == 1
+            && reported[0]
+                .to_string()
+                .contains("not valid before 3001-02-03"),
         "{reported:?}"
     );
-    let twin = Made::new(&["b.com", "*.a.com"]);
+    let twin = TestCertificate::new(&["b.com", "*.a.com"]);
     let reported = warnings(&api.put("/v1/certificates/twin", &twin.spec()).await);
     let shared = "Certificate \"twin\": host \"*.a.com\" is also covered by certificate \"old\": the oldest is used";
     assert_eq!(reported, [json!(shared)]);
     // A certificate does not conflict with one that the same write replaces or deletes.
     let reported = warnings(
-        &api.put("/v1/certificates/old", &Made::new(&["a.com"]).spec())
-            .await,
+        &api.put(
+            "/v1/certificates/old",
+            &TestCertificate::new(&["a.com"]).spec(),
+        )
+        .await,
     );
     assert_eq!(
         reported,
         [json!(
-            "Certificate \"old\": it no longer covers the host \"*.a.com\""
+            "Certificate \"old\": no longer covers the host \"*.a.com\""
         )]
     );
     // A certificate without hosts gets no warning if it is only for client authentication to
     // backends.
-    let mut nameless = Made::new(&["*"]);
+    let mut nameless = TestCertificate::new(&["*"]);
     let reported = warnings(&api.put("/v1/certificates/nameless", &nameless.spec()).await);
     assert!(
         reported.len() == 1
             && reported[0]
                 .to_string()
-                .contains("no client of a listener gets it"),
+                .contains("no listener will present this certificate"),
         "{reported:?}"
     );
-    nameless = Made::with(&[], |parameters| {
+    nameless = TestCertificate::with(&[], |parameters| {
         parameters.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth]
     });
     assert_eq!(
@@ -519,7 +534,7 @@ async fn likely_mistakes_produce_warnings() {
         )
         .await;
     assert_eq!((heir.status, warnings(&heir)), (200, vec![]), "{heir:?}");
-    let mut first = Made::new(&["f.com"]).spec();
+    let mut first = TestCertificate::new(&["f.com"]).spec();
     first["default"] = json!(true);
     assert_eq!(
         warnings(&api.put("/v1/certificates/first", &first).await),
@@ -528,7 +543,9 @@ async fn likely_mistakes_produce_warnings() {
     let reported = warnings(&api.put("/v1/certificates/second", &first).await);
     assert!(
         reported[0].to_string().contains("is also covered by")
-            && reported[1].to_string().contains("is marked as default too"),
+            && reported[1]
+                .to_string()
+                .contains("is also marked as default"),
         "{reported:?}"
     );
     let items = json!({"items": [item("x", &first), item("y", &first)]});
@@ -539,7 +556,7 @@ async fn likely_mistakes_produce_warnings() {
 #[tokio::test]
 async fn an_idempotent_retry_is_recognized_without_leaking_the_key() {
     let api = Api::with_keys(&[1]);
-    let certificate = Made::new(&["a.com"]);
+    let certificate = TestCertificate::new(&["a.com"]);
     let key = [
         ("idempotency-key", "k"),
         ("content-type", "application/json"),
@@ -605,12 +622,24 @@ async fn an_idempotent_retry_is_recognized_without_leaking_the_key() {
 async fn a_low_feature_level_rejects_certificates() {
     let api = Api::with_keys(&[1]);
     raise(&api, 1);
-    let refused = transact(&api, "?dryRun=true", "a", &Made::new(&["a.com"]).spec()).await;
+    let refused = transact(
+        &api,
+        "?dryRun=true",
+        "a",
+        &TestCertificate::new(&["a.com"]).spec(),
+    )
+    .await;
     assert!(
         refused.status == 409 && refused.text.contains("raise-feature-level 2"),
         "{refused:?}"
     );
     raise(&api, 2);
-    let preview = transact(&api, "?dryRun=true", "a", &Made::new(&["a.com"]).spec()).await;
+    let preview = transact(
+        &api,
+        "?dryRun=true",
+        "a",
+        &TestCertificate::new(&["a.com"]).spec(),
+    )
+    .await;
     assert_eq!(preview.status, 200, "{preview:?}");
 }

@@ -7,7 +7,7 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 
-use super::api::Answer;
+use super::api::TestResponse;
 use super::*;
 use crate::model::StateRecord;
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
@@ -48,7 +48,7 @@ async fn until_nothing_is_staged(api: &Api) {
         .expect("the staged chunks are discarded");
 }
 
-async fn put(api: &Api, query: &str, body: impl Into<Body>) -> Answer {
+async fn put(api: &Api, query: &str, body: impl Into<Body>) -> TestResponse {
     api.send(&format!("PUT /v1/config{query}"), &JSON, body)
         .await
 }
@@ -102,7 +102,10 @@ async fn a_large_upload_becomes_live_in_one_revision() {
         (&uploaded.body["changed"], &uploaded.body["results"]),
         (&json!(true), &json!([]))
     );
-    assert_eq!(uploaded.body["operations"], json!({"put": MANY, "delete": 1}));
+    assert_eq!(
+        uploaded.body["operations"],
+        json!({"put": MANY, "delete": 1})
+    );
     assert_eq!((api.cluster.state().len(), staged(&api)), (MANY, 0));
     let again = put(&api, "?prune=true", items(0..MANY, "")).await;
     assert_eq!(
@@ -151,7 +154,11 @@ async fn a_large_upload_can_be_a_yaml_stream() {
         .send("PUT /v1/config", &yaml, documents.join("---\n"))
         .await;
     assert_eq!(
-        (uploaded.status, &uploaded.body["operations"]["put"], api.revision()),
+        (
+            uploaded.status,
+            &uploaded.body["operations"]["put"],
+            api.revision()
+        ),
         (200, &json!(MANY), 1),
         "{uploaded:?}"
     );
@@ -200,7 +207,7 @@ async fn a_yaml_export_of_any_size_can_be_uploaded() {
 #[tokio::test]
 async fn an_upload_catches_up_with_concurrent_writes() {
     let api = Api::open();
-    api.cluster.intruders.store(5, Ordering::SeqCst);
+    api.cluster.concurrent_writes.store(5, Ordering::SeqCst);
     let uploaded = put(&api, "?prune=true", items(0..MANY, "")).await;
     assert_eq!(uploaded.status, 200, "{uploaded:?}");
     assert_eq!(
@@ -219,7 +226,7 @@ async fn an_upload_catches_up_with_concurrent_writes() {
     assert_eq!(put(&api, "", all.clone()).await.status, 200);
     assert_eq!(put(&api, "?prune=true", items(0..1, "")).await.status, 200);
     api.put("/v1/services/intruder-1", &service(7)).await;
-    api.cluster.intruders.store(1, Ordering::SeqCst);
+    api.cluster.concurrent_writes.store(1, Ordering::SeqCst);
     let uploaded = put(&api, "", all).await;
     assert_eq!(
         (uploaded.status, &uploaded.body["operations"]),
@@ -299,7 +306,7 @@ async fn a_failed_upload_changes_nothing_and_leaves_nothing_staged() {
 #[tokio::test]
 async fn a_lost_staging_response_is_reported_as_not_applied() {
     let api = Api::open();
-    api.fail(Fault::AnswerLost);
+    api.fail(Fault::ResponseLost);
     let lost = put(&api, "", items(0..MANY, "")).await;
     assert_eq!(
         (lost.status, &lost.body["outcome"]),

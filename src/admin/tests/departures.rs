@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::api::{Api, put_operation, route, service};
-use super::certificates::{Made, raise};
+use super::certificates::{TestCertificate, raise};
 
 fn delete(kind: &str, name: &str) -> Value {
     json!({"op": "delete", "kind": kind, "name": name})
@@ -94,8 +94,11 @@ async fn deleting_a_referenced_service_warns() {
 async fn deleting_a_referenced_client_certificate_warns() {
     let api = Api::with_keys(&[1]);
     raise(&api, 2);
-    api.put("/v1/certificates/c", &Made::new(&["a.com"]).spec())
-        .await;
+    api.put(
+        "/v1/certificates/c",
+        &TestCertificate::new(&["a.com"]).spec(),
+    )
+    .await;
     let spec = json!({"endpoints": [], "protocol": "https", "tls": {"clientCertificate": "c"}});
     api.put("/v1/services/s", &spec).await;
     let expected = "Certificate \"c\": Service \"s\" refers to it; their requests get a 500 response until it exists again";

@@ -1,6 +1,6 @@
 //! Refusals that protect the cluster: origins, kept secrets, placeholders and strict writes.
 
-use super::api::Answer;
+use super::api::TestResponse;
 use super::certificates::raise;
 use super::*;
 use crate::admin::check_resources;
@@ -14,7 +14,7 @@ async fn write_each_way(
     plural: &str,
     spec: &Value,
     query: &str,
-) -> [Answer; 3] {
+) -> [TestResponse; 3] {
     let transaction = json!({"operations": [put_operation(kind, "x", spec)]});
     let config = json!({"items": [{"kind": kind, "name": "x", "spec": spec}]});
     [

@@ -169,7 +169,7 @@ async fn a_failed_write_says_whether_it_may_have_happened() {
     let read = api.get("/v1/services").await;
     assert_eq!((read.status, read.body.get("outcome")), (503, None));
     assert_eq!(api.get("/v1/services?consistency=local").await.status, 200);
-    api.fail(Fault::AnswerLost);
+    api.fail(Fault::ResponseLost);
     let lost = api.put("/v1/services/a", &service(1)).await;
     assert_eq!(
         (
@@ -277,7 +277,7 @@ async fn a_call_waits_for_its_minimum_revision() {
 async fn the_configuration_round_trips_in_json_and_yaml() {
     let api = Api::open();
     for n in 0..200 {
-        api.cluster.intrude(n);
+        api.cluster.write_concurrently(n);
     }
     api.put("/v1/routes/shop", &route("/", "intruder-1")).await;
     let digest = api.cluster.state().digest();
@@ -342,7 +342,7 @@ async fn the_configuration_round_trips_in_json_and_yaml() {
 #[tokio::test]
 async fn the_configuration_is_computed_again_when_others_write() {
     let api = Api::open();
-    api.cluster.intruders.store(2, Ordering::SeqCst);
+    api.cluster.concurrent_writes.store(2, Ordering::SeqCst);
     let document =
         json!({"items": [{"kind": "Service", "name": "a", "spec": service(1)}]}).to_string();
     let key = [("idempotency-key", "k")];
@@ -355,7 +355,7 @@ async fn the_configuration_is_computed_again_when_others_write() {
         "{created:?}"
     );
     assert_eq!(api.cluster.state().len(), 1);
-    api.cluster.intrude(7);
+    api.cluster.write_concurrently(7);
     let retried = api.send("PUT /v1/config?prune=true", &key, document).await;
     assert_eq!(
         (retried.status, retried.body["revision"].as_u64()),

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::certificates::{Made, raise};
+use super::certificates::{TestCertificate, raise};
 use super::*;
 use crate::model::limits::HISTORY_REVISIONS_MAX;
 use crate::model::{
@@ -150,8 +150,8 @@ async fn a_revision_that_is_too_large_to_be_kept_is_counted() {
 async fn a_private_key_is_in_neither_history_nor_backup() {
     let api = Api::with_keys(&[1]);
     raise(&api, 2);
-    let first = Made::new(&["a.com"]);
-    let second = Made::new(&["a.com"]);
+    let first = TestCertificate::new(&["a.com"]);
+    let second = TestCertificate::new(&["a.com"]);
     for made in [&first, &second] {
         assert!(api.put("/v1/certificates/a", &made.spec()).await.status < 300);
     }
@@ -189,7 +189,12 @@ async fn a_private_key_is_in_neither_history_nor_backup() {
             .windows(text.len())
             .any(|window| window == text.as_bytes())
     };
-    assert!(contains("\"sealed\"") && ![&first, &second].into_iter().any(|made| contains(made.body())));
+    assert!(
+        contains("\"sealed\"")
+            && ![&first, &second]
+                .into_iter()
+                .any(|made| contains(made.body()))
+    );
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("b");
     std::fs::write(&path, &bytes).expect("a file");
@@ -201,7 +206,7 @@ async fn a_private_key_is_in_neither_history_nor_backup() {
 async fn a_rollback_is_a_new_revision_with_the_old_resources() {
     let api = Api::with_keys(&[1]);
     raise(&api, 2);
-    let made = Made::new(&["a.com"]);
+    let made = TestCertificate::new(&["a.com"]);
     assert_eq!(
         api.put("/v1/certificates/c", &made.spec()).await.status,
         201
@@ -230,7 +235,7 @@ async fn a_rollback_is_a_new_revision_with_the_old_resources() {
 
     // Concurrent writes between the read and the proposal make the rollback start over and revert
     // them too.
-    api.cluster.intruders.store(2, Ordering::SeqCst);
+    api.cluster.concurrent_writes.store(2, Ordering::SeqCst);
     let key = [("idempotency-key", "k")];
     let rolled_back = api.send(&back(""), &key, body.clone()).await;
     assert_eq!(
@@ -323,7 +328,10 @@ async fn a_rollback_restores_the_winning_route() {
     );
     let rolled_back = api.send("POST /v1/rollback", &[], back.clone()).await;
     assert_eq!(
-        (&rolled_back.body["warnings"], &rolled_back.body["results"][0]["change"]),
+        (
+            &rolled_back.body["warnings"],
+            &rolled_back.body["results"][0]["change"]
+        ),
         (&json!([]), &json!("updated")),
         "{rolled_back:?}"
     );
@@ -346,7 +354,10 @@ async fn a_rollback_restores_the_winning_route() {
     api.send("DELETE /v1/routes/z-older", &[], "").await;
     let rolled_back = api.send("POST /v1/rollback", &[], back).await;
     assert_eq!(
-        (&rolled_back.body["warnings"], &rolled_back.body["results"][0]["created"]),
+        (
+            &rolled_back.body["warnings"],
+            &rolled_back.body["results"][0]["created"]
+        ),
         (&json!([]), &json!(true)),
         "{rolled_back:?}"
     );
@@ -477,7 +488,8 @@ async fn a_watch_sends_each_revision_once_and_in_order() {
         .map(|line| serde_json::from_str(line).expect("JSON"))
         .collect();
     assert!(
-        reported.iter()
+        reported
+            .iter()
             .map(|reported| reported["revision"].as_u64())
             .eq((4..=40).map(Some)),
         "{text}"

@@ -331,7 +331,11 @@ async fn a_request_is_explained_by_the_live_table() {
             &refused.body["candidates"],
             &refused.body["backends"],
         ];
-        assert_eq!(reported, [&Value::Null, &json!([]), &json!([])], "{refused:?}");
+        assert_eq!(
+            reported,
+            [&Value::Null, &json!([]), &json!([])],
+            "{refused:?}"
+        );
     }
     // Past revisions can be explained, but future ones cannot.
     api.put("/v1/routes/shop", &route("/store", "a")).await;

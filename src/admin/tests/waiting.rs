@@ -26,8 +26,8 @@ fn conflicts(body: &Value) -> Vec<&str> {
         .collect()
 }
 
-const GRPC_WAITS: &str = "GRPCRoute \"calls\": is kept and does not serve: Route \"web\" is older, or first by name, and has hostname \
-                          \"x.a.com\" on a listener that both share: a Route and a GRPCRoute cannot both serve there";
+const GRPC_WAITS: &str = "GRPCRoute \"calls\": is stored but does not serve requests: Route \"web\" is older, or first by name, and has hostname \
+                          \"x.a.com\" on a listener that both share: a Route and a GRPCRoute cannot share a hostname on one listener";
 
 #[tokio::test]
 async fn a_route_that_loses_a_conflict_gets_a_warning() {
@@ -49,7 +49,11 @@ async fn a_route_that_loses_a_conflict_gets_a_warning() {
         ("PUT /v1/config", items.clone()),
     ] {
         let written = api.send(call, &[], body).await;
-        assert_eq!(conflicts(&written.body), [GRPC_WAITS], "{call}: {written:?}");
+        assert_eq!(
+            conflicts(&written.body),
+            [GRPC_WAITS],
+            "{call}: {written:?}"
+        );
     }
     let table = api.get("/v1/table").await.body;
     assert!(
@@ -84,7 +88,7 @@ async fn a_route_that_waits_on_one_listener_serves_on_the_others() {
     let mut second = calls("a.com");
     second["listeners"] = json!(["default", "internal"]);
     let written = api.put("/v1/grpcroutes/calls", &second).await;
-    let end = "has hostname \"a.com\" on listener \"default\": a Route and a GRPCRoute cannot both serve there; it serves on its other listeners";
+    let end = "has hostname \"a.com\" on listener \"default\": a Route and a GRPCRoute cannot share a hostname on one listener; the route remains active on its other listeners";
     assert!(
         matches!(conflicts(&written.body)[..], [conflicts] if conflicts.ends_with(end)),
         "{written:?}"
@@ -94,7 +98,7 @@ async fn a_route_that_waits_on_one_listener_serves_on_the_others() {
     assert!(
         table["notCompiled"]
             .to_string()
-            .contains("it serves on its other listeners"),
+            .contains("the route remains active on its other listeners"),
         "{table}"
     );
 }
@@ -116,7 +120,7 @@ async fn a_route_that_is_displaced_is_a_warning() {
 #[tokio::test]
 async fn a_route_that_no_listener_reaches_is_a_warning() {
     let api = Api::open();
-    let warning = "Route \"web\": gets no request on this node: no hostname of it intersects with that of a listener which it is bound to";
+    let warning = "Route \"web\": gets no request on this node: none of its hostnames intersects with the hostname of a listener that it is bound to";
     for (listeners, hostname, is_unreached) in [
         (json!(["inner"]), "a.example", true),
         (json!(["inner"]), "inner.example", true),
@@ -186,7 +190,7 @@ async fn a_large_configuration_gets_the_same_warnings() {
         let written = api.send("PUT /v1/config", &[], waiting.clone()).await;
         assert_eq!(written.status, 200, "{written:?}");
         let lines = lines(&written.body);
-        let first = "Route \"r00000\": is kept and does not serve: GRPCRoute \"calls\" is older, or first by name, and has hostname";
+        let first = "Route \"r00000\": is stored but does not serve requests: GRPCRoute \"calls\" is older, or first by name, and has hostname";
         assert!(
             lines.len() == 101 && lines[0].starts_with(first),
             "{lines:?}"

@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::api::{Answer, Api, put_operation, route, service};
+use super::api::{Api, TestResponse, put_operation, route, service};
 use super::certificates::raise;
 use crate::admin::Cluster as _;
 
 /// Returns the name and change of each result.
-fn changes(response: &Answer) -> Vec<(&str, &str)> {
+fn changes(response: &TestResponse) -> Vec<(&str, &str)> {
     assert_eq!(response.status, 200, "{response:?}");
     let results = response.body["results"]
         .as_array()

@@ -126,7 +126,10 @@ impl Written {
                     .filter(|(other, outline)| outline.is_default && *other != name);
                 let mut others = present.chain(written.map(|(name, _)| name));
                 warnings.extend(others.next().map(|other| {
-                    format!("{key}: certificate {:?} is also marked as default: the oldest is used", other.as_str())
+                    format!(
+                        "{key}: certificate {:?} is also marked as default: the oldest is used",
+                        other.as_str()
+                    )
                 }));
             }
         }

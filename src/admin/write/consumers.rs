@@ -53,9 +53,11 @@ impl Sealer {
                 .flat_map(|stored| &stored.api_keys)
                 .find(|stored| stored.name == entry.name);
             had_plain_secret |= matches!(entry.key, HashedSecret::Plain(_));
-            let new_hash = admitted(&entry.key, same_name.map(|stored| &stored.key), |plain, _| {
-                Ok(sha256(plain.as_bytes()))
-            });
+            let new_hash = admitted(
+                &entry.key,
+                same_name.map(|stored| &stored.key),
+                |plain, _| Ok(sha256(plain.as_bytes())),
+            );
             match new_hash {
                 Ok(secret) => hashed["apiKeys"][index]["key"] = secret,
                 Err(message) => errors.push(at(format!("/apiKeys/{index}/key"), message)),

@@ -305,7 +305,7 @@ mod tests {
         let errors = fields.key().expect_err("two faults");
         assert!(
             errors[0].path == "/operations/3/kind"
-                && errors[0].message.contains("known are Route, Service"),
+                && errors[0].message.contains("valid kinds are Route, Service"),
             "{errors:?}"
         );
         assert_eq!(errors[1].path, "/operations/3/name");

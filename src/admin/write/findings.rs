@@ -288,7 +288,7 @@ pub(crate) struct Findings {
     left_out: Warnings,
     references: Vec<Reference>,
     /// Whether references were dropped because there were too many.
-    is_cut: bool,
+    is_truncated: bool,
     /// The location and listener name of each listener binding.
     bindings: Vec<(String, String)>,
     /// The route outlines. Above [`OUTLINES_MAX`] routes, only those added since the last
@@ -438,7 +438,7 @@ impl Findings {
         warnings.add(waiting);
         warnings.add(self.missing_ports.warnings(state, gone));
         let mut missing = Warnings::default();
-        missing.add_told(reference_warnings, |(warning, absent)| {
+        missing.add_with(reference_warnings, |(warning, absent)| {
             let stored = state
                 .resources_after(Kind::Service, None)
                 .map(|service| &service.key)
@@ -456,7 +456,7 @@ impl Findings {
             )
         });
         missing.add(self.named.warnings(state, gone));
-        if self.is_cut && missing != Warnings::default() {
+        if self.is_truncated && missing != Warnings::default() {
             // Some kept references are unresolved, so some of the dropped ones may be too.
             missing.cut();
         }
@@ -514,10 +514,10 @@ impl Findings {
                 .warning(self.service(&reference.service, present))
                 .is_some()
         });
-        let is_cut = references.len() > REFERENCES_MAX;
+        let is_truncated = references.len() > REFERENCES_MAX;
         references.truncate(REFERENCES_MAX);
         self.references = references;
-        self.is_cut |= self.named.settle(present) || is_cut;
+        self.is_truncated |= self.named.settle(present) || is_truncated;
         let mut left_out = std::mem::take(&mut self.left_out);
         left_out.add(self.unbound(listeners));
         self.bindings.clear();
@@ -593,7 +593,9 @@ impl Reference {
             "its share of requests gets UNAVAILABLE"
         };
         refused.then(|| {
-            format!("{place}: service {name:?} uses HTTP/1.1, which does not support gRPC: {effect}")
+            format!(
+                "{place}: service {name:?} uses HTTP/1.1, which does not support gRPC: {effect}"
+            )
         })
     }
 }

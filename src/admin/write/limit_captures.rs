@@ -58,7 +58,11 @@ impl LimitCaptures {
     /// Returns the warnings. Policies that are not part of the write are looked up in `table`.
     pub(super) fn warnings(&self, table: &Snapshot) -> impl Iterator<Item = String> {
         self.paths.iter().filter_map(move |(route, path, policy)| {
-            let counted = self.counted.get(policy).cloned().or_else(|| Some(counted_by(&table.policy(policy)?.spec)))?;
+            let counted = self
+                .counted
+                .get(policy)
+                .cloned()
+                .or_else(|| Some(counted_by(&table.policy(policy)?.spec)))?;
             let missing = counted.into_iter().find(|name| !captures(path, name))?;
             Some(format!(
                 "{route}: policy \"{policy}\" counts by capture:{missing}, but the path {:?} is \

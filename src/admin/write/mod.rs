@@ -197,7 +197,7 @@ pub(crate) async fn perform(
         return dry_run(call, transaction, state, shape).await;
     }
     let deleted = deleted(&transaction.operations);
-    let result = done_of(
+    let result = result_of(
         propose(shared, call, CommandBody::Transaction(transaction)).await?,
         shape,
     )?;
@@ -211,7 +211,7 @@ pub(crate) async fn perform(
 }
 
 /// Converts an outcome into a result, or into the problem that explains the rejection.
-pub(crate) fn done_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Problem> {
+pub(crate) fn result_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, Problem> {
     match outcome {
         Outcome::Refused { revision, refusal } => Err(refused(revision, &refusal, shape)),
         Outcome::Applied {
@@ -300,7 +300,7 @@ pub(crate) async fn dry_run(
         ) => {
             let result = WriteResult::applied(revision, changed, results)
                 .with_deleted(|key| after.get(key).is_none());
-            Ok(result.rehearsed(state.revision(), difference(&state, &after)))
+            Ok(result.into_dry_run(state.revision(), difference(&state, &after)))
         }
     })
     .await

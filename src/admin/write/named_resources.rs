@@ -59,9 +59,9 @@ impl NamedResources {
             self.written.contains(key) || present.is_some_and(|state| state.get(key).is_some())
         };
         self.named.retain(|(_, key)| !exists(key));
-        let is_cut = self.named.len() > REFERENCES_MAX;
+        let is_truncated = self.named.len() > REFERENCES_MAX;
         self.named.truncate(REFERENCES_MAX);
-        is_cut
+        is_truncated
     }
 }
 
@@ -109,7 +109,11 @@ mod tests {
             written
                 .into_iter()
                 .for_each(|written| references.write(&key(written)));
-            let gone = if is_deleted { gone.clone() } else { BTreeSet::new() };
+            let gone = if is_deleted {
+                gone.clone()
+            } else {
+                BTreeSet::new()
+            };
             let warnings: Vec<String> = references.warnings(&state, &gone).collect();
             let expected = format!(
                 "Service \"s\": /tls/clientCertificate: certificate {named:?} does not exist; requests to the service get a 500 \

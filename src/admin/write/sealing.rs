@@ -261,8 +261,10 @@ impl Sealer {
             Secret::Kept { digest } => {
                 let path = format!("/{PRIVATE_KEY}/secretDigest");
                 let (sealed, certificate) = stored.ok_or_else(|| {
-                    let message = format!("{key} does not exist, so there is no stored key to keep: send the key \
-                         in PEM format");
+                    let message = format!(
+                        "{key} does not exist, so there is no stored key to keep: send the key \
+                         in PEM format"
+                    );
                     at(path.clone(), message)
                 })?;
                 if sealed.digest != *digest {

@@ -12,18 +12,18 @@ pub(crate) struct Warnings {
     /// The number of warnings beyond [`LISTED_MAX`].
     omitted: usize,
     /// Whether there may be further warnings that were not counted.
-    is_cut: bool,
+    is_truncated: bool,
 }
 
 impl Warnings {
     /// Adds warnings.
     pub(crate) fn add(&mut self, warnings: impl IntoIterator<Item = String>) {
-        self.add_told(warnings.into_iter(), Some);
+        self.add_with(warnings.into_iter(), Some);
     }
 
     /// Adds the warning that `describe` returns for each item. Once the list is full, the remaining
     /// items are only counted.
-    pub(crate) fn add_told<T>(
+    pub(crate) fn add_with<T>(
         &mut self,
         mut items: impl Iterator<Item = T>,
         describe: impl Fn(T) -> Option<String>,
@@ -39,17 +39,17 @@ impl Warnings {
     pub(crate) fn append(&mut self, others: Warnings) {
         self.add(others.listed);
         self.omitted += others.omitted;
-        self.is_cut |= others.is_cut;
+        self.is_truncated |= others.is_truncated;
     }
 
     /// Records that there may be further, uncounted warnings.
     pub(crate) fn cut(&mut self) {
-        self.is_cut = true;
+        self.is_truncated = true;
     }
 
     /// Returns the lines for the response, ending with a summary of any omitted warnings.
     pub(crate) fn lines(mut self) -> Vec<String> {
-        let more = match (self.omitted, self.is_cut) {
+        let more = match (self.omitted, self.is_truncated) {
             (0, false) => None,
             (0, true) => Some("and there may be more warnings".to_owned()),
             (1, false) => Some("and 1 more warning".to_owned()),
@@ -70,12 +70,12 @@ mod tests {
 
     #[test]
     fn omitted_warnings_are_counted() {
-        let lines = |count: usize, is_cut: bool| {
+        let lines = |count: usize, is_truncated: bool| {
             let mut warnings = Warnings::default();
             warnings.add((0..count / 2).map(|number| number.to_string()));
             let mut others = Warnings::default();
-            others.add_told(count / 2..count, |number| Some(number.to_string()));
-            if is_cut {
+            others.add_with(count / 2..count, |number| Some(number.to_string()));
+            if is_truncated {
                 others.cut();
             }
             warnings.append(others);
@@ -83,13 +83,13 @@ mod tests {
         };
         assert_eq!(lines(0, false), Vec::<String>::new());
         assert_eq!(lines(100, false).last().map(String::as_str), Some("99"));
-        for (count, is_cut, expected) in [
+        for (count, is_truncated, expected) in [
             (101, false, "and 1 more warning"),
             (300, false, "and 200 more warnings"),
             (300, true, "and at least 200 more warnings"),
             (100, true, "and there may be more warnings"),
         ] {
-            let lines = lines(count, is_cut);
+            let lines = lines(count, is_truncated);
             assert_eq!(
                 (lines.len(), lines.last().map(String::as_str)),
                 (101, Some(expected))

@@ -116,7 +116,7 @@ impl WriteResult {
     }
 
     /// Marks the result as a dry run at revision `present` that would change `difference`.
-    pub(crate) fn rehearsed(self, present: Revision, difference: Value) -> WriteResult {
+    pub(crate) fn into_dry_run(self, present: Revision, difference: Value) -> WriteResult {
         WriteResult {
             revision: present,
             difference: Some(difference),
@@ -187,7 +187,7 @@ impl WriteResult {
     }
 
     /// Builds the response to a write of a single resource, with an `ETag` after a committed put.
-    pub(crate) fn answer_of_one(&self, is_put: bool, warnings: &[String]) -> Response {
+    pub(crate) fn single_response(&self, is_put: bool, warnings: &[String]) -> Response {
         let mut response = self.response(self.status(), warnings);
         if let [only] = self.results.as_slice()
             && is_put

@@ -27,14 +27,14 @@ const WINNERS_MAX: usize = 3;
 pub(crate) struct OtherResources {
     /// The state that contains those resources.
     pub(crate) state: State,
-    /// The services and certificates to be deleted.
+    /// The resources to be deleted that other resources can refer to.
     pub(crate) gone: BTreeSet<ResourceKey>,
     /// The routes and certificates to be deleted, or `None` for all of them.
     pub(crate) removed: Option<Vec<ResourceKey>>,
 }
 
 /// Runs the checks that need the whole table, and returns `content` with its warnings.
-pub(crate) async fn advise(
+pub(crate) async fn check_against_table(
     shared: &Arc<Shared>,
     mut content: Content,
 ) -> Result<(Content, Warnings), Problem> {
@@ -171,7 +171,12 @@ pub(crate) async fn warnings(
             );
         }
         collected.extend(findings.shared_credentials(&table));
-        Ok(findings.warnings(&rest.state, &rest.gone, collected, &shared.admin.listeners()))
+        Ok(findings.warnings(
+            &rest.state,
+            &rest.gone,
+            collected,
+            &shared.admin.listeners(),
+        ))
     })
     .await
 }
@@ -250,9 +255,12 @@ impl WriteWarnings {
         let after = shared.admin.live.load();
         let collected = offload(usize::MAX, move || {
             let mut warnings = Warnings::default();
-            let describe =
-                |key: &ResourceKey| after.reason_waiting(key).map(|reason| conflict_warning(key, &reason));
-            warnings.add_told(after.waiting_since(&self.before, is_written), describe);
+            let describe = |key: &ResourceKey| {
+                after
+                    .reason_waiting(key)
+                    .map(|reason| conflict_warning(key, &reason))
+            };
+            warnings.add_with(after.waiting_since(&self.before, is_written), describe);
             Ok(warnings)
         });
         collected.await.unwrap_or_else(|_| only(late))
@@ -275,9 +283,10 @@ pub(crate) fn unreached(outlines: &[RouteOutline], listeners: &[Listener]) -> Wa
         let mut bound = listeners.iter().filter(is_bound).peekable();
         bound.peek().is_some() && !bound.any(|listener| reaches(listener, &outline.hostnames))
     });
-    let reason = "none of its hostnames intersects with the hostname of a listener that it is bound to";
+    let reason =
+        "none of its hostnames intersects with the hostname of a listener that it is bound to";
     let mut warnings = Warnings::default();
-    warnings.add_told(unreached, |outline| {
+    warnings.add_with(unreached, |outline| {
         Some(format!(
             "{}: gets no request on this node: {reason}",
             outline.key

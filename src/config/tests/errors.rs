@@ -8,7 +8,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "= {",
             "= { 0 = \"h:1\",",
-            "`cluster.initial_members.0`: a member's id is a number from 1",
+            "`cluster.initial_members.0`: a member's id must be a number, starting from 1",
         ),
         (
             "node_id = 1",
@@ -38,7 +38,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[cluster]",
             "[cluster]\nadvertise = \"h:1\"",
-            "`cluster.advertise`: is for a node that joins",
+            "`cluster.advertise`: applies only to a node that joins",
         ),
         (
             "node_id = 1",
@@ -88,7 +88,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\nhostname = \"A.com\"",
-            "`listener[0].hostname`: a host name is written in lower case",
+            "`listener[0].hostname`: a host name must be written in lower case",
         ),
         (
             "[[listener]]",
@@ -143,7 +143,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\nheader_bytes_max = \"1KiB\"",
-            "`listener[0].header_bytes_max`: 1024 is not from 4096",
+            "`listener[0].header_bytes_max`: must be from 4096 to 1048576, found 1024",
         ),
         (
             "[[listener]]",
@@ -158,7 +158,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\nbody_rate_window = \"1ms\"",
-            "`listener[0].body_rate_window`: 1ms is not from 100ms to 24h",
+            "`listener[0].body_rate_window`: must be from 100ms to 24h, found 1ms",
         ),
         (
             "[[listener]]",
@@ -223,7 +223,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[cluster]",
             "[secrets]\nprevious_key_files = [\"a\"]\n[cluster]",
-            "`secrets.previous_key_files`: only opens what was sealed",
+            "`secrets.previous_key_files`: only decrypts existing secrets",
         ),
         (
             "[admin]",
@@ -258,7 +258,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[cluster]",
             "workers = 0\n[cluster]",
-            "`workers`: 0 is not from 1 to 1024",
+            "`workers`: must be from 1 to 1024, found 0",
         ),
         (
             "[cluster]",

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::ctl::client::{CallError, Client};
 use crate::ctl::documents::Files;
-use crate::ctl::kubernetes::{Created, Rivalry};
+use crate::ctl::kubernetes::{Conflict, Created};
 use crate::ctl::print::{check_strict, warning};
 use crate::ctl::reading::lock;
 use crate::ctl::stored::find;
@@ -32,10 +32,10 @@ pub(super) async fn check(
         let kubernetes = files.kubernetes();
         let everywhere = kubernetes.gateway_everywhere();
         (
-            kubernetes.gateways_not_met(),
+            kubernetes.unreferenced_gateways(),
             kubernetes.gateway_options(),
             everywhere,
-            kubernetes.rivalries(),
+            kubernetes.route_conflicts(),
         )
     };
     // Sort oldest first, which is the order in which the routes must be applied.
@@ -110,7 +110,7 @@ enum Verdict {
 
 async fn compare_winners(
     client: &Client,
-    Rivalry { first, second }: &Rivalry,
+    Conflict { first, second }: &Conflict,
 ) -> Result<Verdict, CallError> {
     let is_stored = async |route: &Created| {
         let plural = if route.kind == "GRPCRoute" {
@@ -140,7 +140,7 @@ fn describe(route: &Created) -> String {
     )
 }
 
-fn stored_route_warning(Rivalry { first, second }: &Rivalry) -> String {
+fn stored_route_warning(Conflict { first, second }: &Conflict) -> String {
     format!(
         "{} and {} match the same requests: the first wins in Kubernetes, but the second wins \
          here because it is already stored",
@@ -151,7 +151,7 @@ fn stored_route_warning(Rivalry { first, second }: &Rivalry) -> String {
 
 /// Builds the error for a conflict that the wrong route would win. The suggested command repeats
 /// the `--gateway` options in `gateways`, so that the route is served on the same listeners.
-fn conflict_error(Rivalry { first, second }: &Rivalry, gateways: &str) -> String {
+fn conflict_error(Conflict { first, second }: &Conflict, gateways: &str) -> String {
     let (namespace, name) = first.origin();
     let kind = first.kind.to_ascii_lowercase();
     format!(

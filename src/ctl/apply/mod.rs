@@ -25,7 +25,7 @@ pub(super) use output::{check_live, print_written};
 
 use super::arguments::{ApplyArguments, DiffArguments};
 use super::changes::change_lines;
-use super::client::{AGAIN, ANSWER_TIME_MAX, BROKEN_OFF, CallError, Client};
+use super::client::{CallError, Client, RESPONSE_TIME_MAX, RETRY_ADVICE, UPLOAD_ABORTED};
 use super::documents::{DocumentError, Files, Item};
 use super::node_warning::reworded;
 use super::print::{list, out, warning, warnings_of};
@@ -139,7 +139,7 @@ async fn transact(
 ) -> Result<Value, CallError> {
     let (method, path, begin, before, extra_time) = if arguments.prune || items.is_empty() {
         // Pruning may delete far more resources than the files contain, so allow extra time.
-        (Method::PUT, "/v1/config", BEGIN, "", ANSWER_TIME_MAX)
+        (Method::PUT, "/v1/config", BEGIN, "", RESPONSE_TIME_MAX)
     } else {
         (
             Method::POST,
@@ -196,7 +196,7 @@ async fn upload(
         .await;
     lock(&files).warnings().for_each(|text| warning(&text));
     if let Some(error) = lock(&failure).take() {
-        anyhow::bail!("{error}\n  {BROKEN_OFF}");
+        anyhow::bail!("{error}\n  {UPLOAD_ABORTED}");
     }
     let response =
         response.map_err(|error| with_retry_advice(located(error, &lock(&files), &[])))?;
@@ -303,7 +303,7 @@ fn with_retry_advice(error: CallError) -> CallError {
         CallError::Refused(mut problem) if problem.outcome.as_deref() == Some("unknown") => {
             let separator = if problem.detail.is_empty() { "" } else { "; " };
             problem.detail.push_str(separator);
-            problem.detail.push_str(AGAIN);
+            problem.detail.push_str(RETRY_ADVICE);
             CallError::Refused(problem)
         }
         other => other,

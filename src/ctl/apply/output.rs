@@ -249,11 +249,11 @@ mod tests {
             ),
             (
                 json!({"revision": 8, "results": [], "operations": {"put": 12000, "delete": 3}}),
-                "12000 resources put, 3 deleted\nrevision 8",
+                "12000 resources written, 3 deleted\nrevision 8",
             ),
             (
                 json!({"revision": 8, "results": [], "operations": {"put": 12000, "delete": 3}, "unchanged": 5}),
-                "12000 resources put, 3 deleted, 5 unchanged\nrevision 8",
+                "12000 resources written, 3 deleted, 5 unchanged\nrevision 8",
             ),
             (
                 json!({"revision": 7, "results": [result("a", 7, true)], "unchanged": 2}),
@@ -314,7 +314,7 @@ mod tests {
             {"id": 3, "revision": 5, "live": false, "reason": "no answer for 1 s"}]});
         let message = print_written(&behind, true).unwrap_err().to_string();
         assert!(
-            message.contains("revision 7 was made")
+            message.contains("revision 7 was committed")
                 && message.contains("node 3: at revision 5, no answer"),
             "{message}"
         );

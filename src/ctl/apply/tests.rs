@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
 use crate::ctl::arguments::{Connection, GatewayArgument};
-use crate::ctl::documents::{Taker as _, read_file};
+use crate::ctl::documents::{ItemReceiver as _, read_file};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -285,11 +285,11 @@ async fn a_bad_document_aborts_the_upload() {
     let ends = [
         (
             r#",{"kind":"Route"}]}"#,
-            "pipe: document 1, /items/12000: `name` is missing\n  the upload was broken off, and nothing was applied",
+            "pipe: document 1, /items/12000: `name` is missing\n  the upload was aborted, and nothing was applied",
         ),
         (
             r#"],"kind":"x"}"#,
-            "pipe: document 1: unknown field `kind` beside `items`\n  the upload was broken off",
+            "pipe: document 1: unknown field `kind` next to `items`\n  the upload was aborted",
         ),
         ("", "pipe: document 1: EOF while parsing a list"),
     ];
@@ -329,7 +329,7 @@ async fn a_reader_panic_is_not_treated_as_end_of_input() {
         .to_string();
     assert_eq!(
         error,
-        "the files were not read to their end\n  the upload was broken off, and nothing was applied"
+        "the files were not read completely\n  the upload was aborted, and nothing was applied"
     );
 }
 
@@ -386,7 +386,7 @@ async fn an_upload_without_a_response_may_have_been_applied() {
         .await
         .unwrap_err()
         .to_string();
-    let expected = "Timed out (504): d; the same command can be run again: what is so already is not changed\n  it may have";
+    let expected = "Timed out (504): d; the same command can be run again: unchanged resources are skipped\n  it may have";
     assert!(error.starts_with(expected), "{error}");
 }
 
@@ -506,7 +506,8 @@ async fn an_unreferenced_gateway_prevents_pruning() {
                 name: name.to_owned(),
                 listeners: Vec::new(),
             };
-            batches.with_files(|files| files.take_gateways(vec![gateway("edge"), gateway("egde")]));
+            batches
+                .with_files(|files| files.select_gateways(vec![gateway("edge"), gateway("egde")]));
             read_file("f.yaml", text.as_bytes(), batches)
         })
     };

@@ -7,7 +7,7 @@ use reqwest::Method;
 use reqwest::header::ACCEPT;
 use tokio::time::timeout;
 
-use super::{Attempt, Client, innermost, receive};
+use super::{Attempt, Client, receive, root_cause};
 
 /// The maximum time to wait for more data from the server.
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
@@ -31,14 +31,14 @@ impl Client {
         let sent = timeout(STALL_TIME_MAX, sent)
             .await
             .map_err(|_| truncated("no data was received for a minute".to_owned()))?;
-        let mut response = sent.map_err(|error| truncated(innermost(&error)))?;
+        let mut response = sent.map_err(|error| truncated(root_cause(&error)))?;
         if !response.status().is_success() {
             let (status, bytes) = receive(response)
                 .await
-                .map_err(|error| truncated(innermost(&error)))?;
+                .map_err(|error| truncated(root_cause(&error)))?;
             return match Attempt::of(&server, status, bytes)? {
                 Attempt::Refused(problem) => Err(super::CallError::Refused(problem).into()),
-                Attempt::Answered(_) | Attempt::Unreachable(_) => {
+                Attempt::Succeeded(_) | Attempt::Unreachable(_) => {
                     Err(truncated(status.to_string()))
                 }
             };
@@ -52,7 +52,7 @@ impl Client {
             let received = timeout(STALL_TIME_MAX, response.chunk()).await;
             let received = received
                 .map_err(|_| truncated("no more data was received for a minute".to_owned()))?;
-            match received.map_err(|error| truncated(innermost(&error)))? {
+            match received.map_err(|error| truncated(root_cause(&error)))? {
                 Some(chunk) => on_chunk(&chunk)?,
                 None => return Ok(revision),
             }

@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 use super::arguments::Connection;
 use crate::tls::{ClientFiles, advice, client_config};
-pub(super) use upload::ANSWER_TIME_MAX;
+pub(super) use upload::RESPONSE_TIME_MAX;
 
 /// The maximum size of a buffered response.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -42,7 +42,7 @@ pub(super) enum CallError {
     },
     /// An upload ended without a response.
     #[error("{server}: {message}\n  {}", after_upload(*.is_sent))]
-    BrokenOff {
+    Aborted {
         /// The server that the upload was sent to.
         server: String,
         /// The cause of the failure.
@@ -54,17 +54,18 @@ pub(super) enum CallError {
 
 fn after_upload(is_sent: bool) -> String {
     if is_sent {
-        format!("it may have been applied anyway; {AGAIN}")
+        format!("it may have been applied anyway; {RETRY_ADVICE}")
     } else {
-        BROKEN_OFF.to_owned()
+        UPLOAD_ABORTED.to_owned()
     }
 }
 
 /// The message for an upload that did not complete.
-pub(super) const BROKEN_OFF: &str = "the upload was aborted, and nothing was applied";
+pub(super) const UPLOAD_ABORTED: &str = "the upload was aborted, and nothing was applied";
 
 /// The advice for an upload that may have been applied.
-pub(super) const AGAIN: &str = "the same command can be run again: unchanged resources are skipped";
+pub(super) const RETRY_ADVICE: &str =
+    "the same command can be run again: unchanged resources are skipped";
 
 fn lines(reasons: &[String]) -> String {
     reasons
@@ -183,7 +184,7 @@ impl<'a> Call<'a> {
 
 /// The result of sending a call to one server.
 enum Attempt {
-    Answered(Value),
+    Succeeded(Value),
     Refused(Problem),
     /// The server did not respond, but another one may.
     Unreachable(String),
@@ -259,15 +260,17 @@ impl Client {
     }
 
     async fn call(&self, call: &Call<'_>) -> Result<Value, CallError> {
-        self.first_answer(call).await.map(|(_, response)| response)
+        self.first_response(call)
+            .await
+            .map(|(_, response)| response)
     }
 
     /// Returns the first server that responds, and its response.
-    async fn first_answer(&self, call: &Call<'_>) -> Result<(&str, Value), CallError> {
+    async fn first_response(&self, call: &Call<'_>) -> Result<(&str, Value), CallError> {
         let mut unreachable = Vec::new();
         for server in &self.servers {
             match self.attempt(server, call).await? {
-                Attempt::Answered(body) => return Ok((server, body)),
+                Attempt::Succeeded(body) => return Ok((server, body)),
                 // A removed node has applied nothing and never will, so try the next server.
                 Attempt::Refused(problem)
                     if problem.is_from_removed_node() && self.servers.len() > 1 =>
@@ -303,7 +306,7 @@ impl Client {
             Ok((status, bytes)) => Attempt::of(server, status, bytes),
             Err(error) => Ok(Attempt::Unreachable(format!(
                 "{server}: {}",
-                innermost(&error)
+                root_cause(&error)
             ))),
         }
     }
@@ -337,7 +340,7 @@ impl Attempt {
             )));
         };
         match serde_json::from_slice(&bytes) {
-            Ok(body) if status.is_success() => Ok(Attempt::Answered(body)),
+            Ok(body) if status.is_success() => Ok(Attempt::Succeeded(body)),
             Ok(body) => Ok(Attempt::Refused(Problem::read(status, &body))),
             Err(_) => Err(invalid_response(format!(
                 "{status} without JSON; is this an admin address?"
@@ -408,7 +411,7 @@ fn base(server: &str, is_secured: bool) -> String {
 
 /// Returns the root cause of `error`, such as `connection refused` instead of
 /// `error sending request`. Adds advice if the cause is related to TLS.
-fn innermost(error: &reqwest::Error) -> String {
+fn root_cause(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     loop {
         // `io::Error::source` skips the wrapped error, so unwrap it explicitly.

@@ -15,7 +15,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Attempt, Call, CallError, Client, innermost, receive};
+use super::{Attempt, Call, CallError, Client, receive, root_cause};
 
 /// The server-side timeout for each step of an upload, sent as `Raftgate-Timeout`. This is the
 /// largest allowed value, because reading a file can delay the next chunk.
@@ -27,7 +27,7 @@ const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum time to wait for a response after sending the body. The server applies the whole
 /// configuration during this time.
-pub(in crate::ctl) const ANSWER_TIME_MAX: Duration = Duration::from_secs(600);
+pub(in crate::ctl) const RESPONSE_TIME_MAX: Duration = Duration::from_secs(600);
 
 /// The progress of an upload.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +50,7 @@ impl Progress {
                 "stopped reading the body for a minute",
             )),
             Progress::Sent(since) => Some((
-                since + ANSWER_TIME_MAX,
+                since + RESPONSE_TIME_MAX,
                 "did not respond within ten minutes",
             )),
         }
@@ -61,7 +61,7 @@ impl Client {
     /// Returns the first server that responds.
     pub(in crate::ctl) async fn choose(&self) -> Result<String, CallError> {
         let (server, _) = self
-            .first_answer(&Call::new(&Method::GET, "/v1/cluster", None))
+            .first_response(&Call::new(&Method::GET, "/v1/cluster", None))
             .await?;
         Ok(server.to_owned())
     }
@@ -80,16 +80,16 @@ impl Client {
         let request = request.header(CONTENT_TYPE, "application/json").body(body);
         let response = async { receive(request.send().await?).await };
         let received = tokio::select! {
-            received = response => received.map_err(|error| innermost(&error)),
+            received = response => received.map_err(|error| root_cause(&error)),
             message = stalled(progress.clone()) => Err(message.to_owned()),
         };
-        let (status, bytes) = received.map_err(|message| CallError::BrokenOff {
+        let (status, bytes) = received.map_err(|message| CallError::Aborted {
             server: server.to_owned(),
             message,
             is_sent: matches!(*progress.borrow_and_update(), Progress::Sent(_)),
         })?;
         match Attempt::of(server, status, bytes)? {
-            Attempt::Answered(response) => Ok(response),
+            Attempt::Succeeded(response) => Ok(response),
             Attempt::Refused(problem) => Err(CallError::Refused(problem)),
             Attempt::Unreachable(reason) => Err(CallError::Unreachable(vec![reason])),
         }
@@ -100,13 +100,13 @@ impl Client {
 fn reported(
     chunks: impl Stream<Item = Option<Bytes>> + Send + 'static,
     report: watch::Sender<Progress>,
-) -> impl Stream<Item = Result<Bytes, BrokenOff>> + Send + 'static {
+) -> impl Stream<Item = Result<Bytes, Aborted>> + Send + 'static {
     stream::unfold(
         (Box::pin(chunks), report),
         |(mut chunks, report)| async move {
             if report.is_closed() {
                 // The response arrived before the end of the body.
-                return Some((Err(BrokenOff), (chunks, report)));
+                return Some((Err(Aborted), (chunks, report)));
             }
             report.send_replace(Progress::Waiting);
             let chunk = chunks.next().await;
@@ -116,14 +116,14 @@ fn reported(
             } else {
                 Progress::Sent(now)
             });
-            Some((chunk?.ok_or(BrokenOff), (chunks, report)))
+            Some((chunk?.ok_or(Aborted), (chunks, report)))
         },
     )
 }
 
 #[derive(Debug, Error)]
 #[error("the upload was aborted")]
-struct BrokenOff;
+struct Aborted;
 
 /// Waits until the upload has stalled for too long, and returns the error message.
 async fn stalled(mut progress: watch::Receiver<Progress>) -> &'static str {
@@ -168,7 +168,7 @@ mod tests {
         let now = now.max(Instant::now());
         assert_eq!(
             time_until_stalled(Progress::Sending(now)).await,
-            Some((60, "took nothing more of the body for a minute"))
+            Some((60, "stopped reading the body for a minute"))
         );
         let now = now.max(Instant::now());
         assert_eq!(
@@ -190,7 +190,7 @@ mod tests {
         let (message, ()) = tokio::join!(stalled(seen), chunks);
         assert_eq!(
             (begin.elapsed().as_secs(), message),
-            (560, "took nothing more of the body for a minute")
+            (560, "stopped reading the body for a minute")
         );
     }
 }

@@ -65,7 +65,7 @@ pub(super) enum DocumentError {
     },
     /// The receiver of the resources or the reader thread stopped early.
     #[error("the files were not read completely")]
-    GivenUp,
+    Interrupted,
 }
 
 /// A resource to create or update.
@@ -189,8 +189,8 @@ impl Files {
     }
 
     /// Imports only the Kubernetes routes of these Gateways. Must be called before reading.
-    pub(super) fn take_gateways(&mut self, gateways: Vec<GatewayArgument>) {
-        self.kubernetes.take_gateways(gateways);
+    pub(super) fn select_gateways(&mut self, gateways: Vec<GatewayArgument>) {
+        self.kubernetes.select_gateways(gateways);
     }
 
     /// Returns the state collected from Kubernetes documents.
@@ -270,7 +270,7 @@ impl Files {
 }
 
 /// A receiver for the resources read from files.
-pub(super) trait Taker {
+pub(super) trait ItemReceiver {
     /// Calls `work` with the shared [`Files`] state.
     fn with_files<T>(&mut self, work: impl FnOnce(&mut Files) -> T) -> T;
 
@@ -281,7 +281,7 @@ pub(super) trait Taker {
 /// Reads files and directories in order. The path `-` means standard input.
 pub(super) fn read_files(
     paths: &[PathBuf],
-    receiver: &mut impl Taker,
+    receiver: &mut impl ItemReceiver,
 ) -> Result<(), DocumentError> {
     for path in paths {
         if path == Path::new("-") {
@@ -324,7 +324,7 @@ pub(super) fn read_files(
     }
 }
 
-fn empty(name: String, receiver: &mut impl Taker) -> DocumentError {
+fn empty(name: String, receiver: &mut impl ItemReceiver) -> DocumentError {
     DocumentError::Empty {
         name,
         left_out: receiver.with_files(|files| files.warnings().collect()),
@@ -335,7 +335,7 @@ fn empty(name: String, receiver: &mut impl Taker) -> DocumentError {
 pub(super) fn read_file(
     name: &str,
     text: impl Read,
-    receiver: &mut impl Taker,
+    receiver: &mut impl ItemReceiver,
 ) -> Result<(), DocumentError> {
     let before = receiver.with_files(|files| {
         files.names.push(name.to_owned());
@@ -376,7 +376,7 @@ pub(super) fn read_file(
             place: format_location(place),
             message,
         }),
-        Err(ReadError::Sink(Stop::GivenUp)) => Err(DocumentError::GivenUp),
+        Err(ReadError::Sink(Stop::Interrupted)) => Err(DocumentError::Interrupted),
     }
 }
 
@@ -390,10 +390,10 @@ struct Resources<'a, T> {
 /// The reason for stopping before the end of a file.
 enum Stop {
     Form(ResourceLocation, String),
-    GivenUp,
+    Interrupted,
 }
 
-impl<T: Taker> Sink for Resources<'_, T> {
+impl<T: ItemReceiver> Sink for Resources<'_, T> {
     type Error = Stop;
 
     fn resource(&mut self, place: ResourceLocation, value: Value) -> Result<(), Stop> {
@@ -409,7 +409,7 @@ impl<T: Taker> Sink for Resources<'_, T> {
         if converted.is_none_or(|item| self.taker.take(item)) {
             Ok(())
         } else {
-            Err(Stop::GivenUp)
+            Err(Stop::Interrupted)
         }
     }
 
@@ -482,7 +482,7 @@ pub(super) struct Kept {
 }
 
 #[cfg(test)]
-impl Taker for Kept {
+impl ItemReceiver for Kept {
     fn with_files<T>(&mut self, work: impl FnOnce(&mut Files) -> T) -> T {
         work(&mut self.files)
     }

@@ -62,11 +62,11 @@ fn errors_name_the_file_and_document() {
         ),
         (
             "items: []\ncontinue: x",
-            "document 2: unknown field `continue` beside `items`",
+            "document 2: unknown field `continue` next to `items`",
         ),
         (
             "items: []\nkind: RouteList",
-            "document 2: unknown field `kind` beside `items`",
+            "document 2: unknown field `kind` next to `items`",
         ),
         ("items: {}", "document 2: `kind` is missing"),
     ];

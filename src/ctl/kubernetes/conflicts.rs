@@ -3,7 +3,7 @@
 //! In Kubernetes the oldest route wins (`metadata.creationTimestamp`), then the first by namespace
 //! and name. Here the route with the lowest `createdRevision` wins, then the first by name, and all
 //! routes of one `apply` share a revision. Traffic could therefore go to a different service than
-//! in Kubernetes. [`super::super::apply`] prevents this by checking each [`Rivalry`] found here.
+//! in Kubernetes. [`super::super::apply`] prevents this by checking each [`Conflict`] found here.
 //!
 //! The files may not fit in memory, so at most [`MATCHES_MAX`] matches are tracked.
 
@@ -61,7 +61,7 @@ impl Created {
 
 /// Two routes with an equal match for the same host on the same listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::ctl) struct Rivalry {
+pub(in crate::ctl) struct Conflict {
     /// The route that wins in Kubernetes.
     pub(in crate::ctl) first: Created,
     /// The route that loses in Kubernetes.
@@ -70,17 +70,17 @@ pub(in crate::ctl) struct Rivalry {
 
 /// An index of a command's routes, used to find conflicts.
 #[derive(Debug, Default)]
-pub(super) struct Rivals {
+pub(super) struct ConflictFinder {
     routes: Vec<Created>,
     /// The winning routes, keyed by the hash of a host and a match.
     by_match: HashMap<u64, Vec<usize>>,
     hasher: RandomState,
-    found: Vec<Rivalry>,
+    found: Vec<Conflict>,
     /// Whether a limit on tracked matches or reported conflicts was reached.
-    is_cut: bool,
+    is_truncated: bool,
 }
 
-impl Rivals {
+impl ConflictFinder {
     /// Adds a route. `spec` must already be converted to this gateway's format.
     pub(super) fn add(&mut self, kind: &'static str, name: &str, at: SystemTime, spec: &Value) {
         let listeners = strings(&spec["listeners"])
@@ -139,14 +139,14 @@ impl Rivals {
             } else {
                 (other, route)
             };
-            let conflict = Rivalry {
+            let conflict = Conflict {
                 first: first.clone(),
                 second: second.clone(),
             };
             if self.found.len() < CONFLICTS_MAX && !self.found.contains(&conflict) {
                 self.found.push(conflict);
             } else if self.found.len() >= CONFLICTS_MAX {
-                self.is_cut = true;
+                self.is_truncated = true;
             }
             if route.listeners == other.listeners {
                 place = Some((position, route.is_before(other)));
@@ -159,7 +159,7 @@ impl Rivals {
             || self.by_match.len() >= MATCHES_MAX
             || others.len() >= ROUTES_PER_MATCH_MAX;
         if is_full {
-            self.is_cut = true;
+            self.is_truncated = true;
             return false;
         }
         let others = self.by_match.entry(key).or_default();
@@ -171,13 +171,13 @@ impl Rivals {
     }
 
     /// Returns the conflicts found so far.
-    pub(super) fn found(&self) -> &[Rivalry] {
+    pub(super) fn found(&self) -> &[Conflict] {
         &self.found
     }
 
     /// Returns true if a limit was reached, so more conflicts may exist.
-    pub(super) fn is_cut(&self) -> bool {
-        self.is_cut
+    pub(super) fn is_truncated(&self) -> bool {
+        self.is_truncated
     }
 }
 
@@ -261,7 +261,7 @@ mod tests {
     }
 
     /// Returns the names in each conflict, with the Kubernetes winner first.
-    fn pairs(finder: &Rivals) -> Vec<(&str, &str)> {
+    fn pairs(finder: &ConflictFinder) -> Vec<(&str, &str)> {
         finder
             .found()
             .iter()
@@ -288,7 +288,7 @@ mod tests {
             // Only the second match is equal.
             other["rules"][0]["matches"][0] = json!({"path": {"value": "/other"}});
             for (first, second) in [(old, young), (young, old)] {
-                let mut finder = Rivals::default();
+                let mut finder = ConflictFinder::default();
                 finder.add(
                     "HTTPRoute",
                     "a",
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn each_route_is_compared_with_the_current_winner() {
-        let mut finder = Rivals::default();
+        let mut finder = ConflictFinder::default();
         let all = json!({"rules": [{}]});
         for (name, at) in [
             ("b", 2024),
@@ -333,7 +333,7 @@ mod tests {
             [("b", "c"), ("a", "b"), ("a", "shop_d"), ("a", "d")]
         );
         // Equal timestamps are ordered by Kubernetes namespace and name.
-        let mut finder = Rivals::default();
+        let mut finder = ConflictFinder::default();
         for name in ["shop_a", "z", "a_a"] {
             finder.add("HTTPRoute", name, year(2023), &all);
         }
@@ -342,26 +342,30 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let mut finder = Rivals::default();
+        let mut finder = ConflictFinder::default();
         for number in 0..MATCHES_MAX + 10 {
             let rule = json!({"rules": [{"matches": [{"path": {"value": format!("/{number}")}}]}]});
             finder.add("HTTPRoute", "a", year(2023), &rule);
         }
-        assert!(finder.is_cut() && finder.found().is_empty());
+        assert!(finder.is_truncated() && finder.found().is_empty());
         assert_eq!(
             (finder.routes.len(), finder.by_match.len()),
             (MATCHES_MAX, MATCHES_MAX)
         );
         let all = json!({"rules": [{}]});
-        let mut finder = Rivals::default();
+        let mut finder = ConflictFinder::default();
         (0..1000)
             .for_each(|number| finder.add("HTTPRoute", &format!("r{number:04}"), year(2023), &all));
         assert_eq!(
-            (finder.found().len(), finder.routes.len(), finder.is_cut()),
+            (
+                finder.found().len(),
+                finder.routes.len(),
+                finder.is_truncated()
+            ),
             (CONFLICTS_MAX, 1, true)
         );
         // Each new route is older than all previous ones, so it becomes the winner.
-        let mut finder = Rivals::default();
+        let mut finder = ConflictFinder::default();
         for number in 0..MATCHES_MAX as u64 + 10 {
             finder.add(
                 "HTTPRoute",

@@ -100,7 +100,7 @@ impl Gateways {
     }
 
     /// Returns the `--gateway` options that no route referred to.
-    pub(super) fn not_met(&self) -> impl Iterator<Item = &GatewayArgument> {
+    pub(super) fn unreferenced(&self) -> impl Iterator<Item = &GatewayArgument> {
         self.selected
             .iter()
             .filter(|selected| selected.matched.is_none())

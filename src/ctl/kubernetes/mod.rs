@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value, json};
 
-use self::conflicts::Rivals;
-pub(super) use self::conflicts::{Created, Rivalry};
+use self::conflicts::ConflictFinder;
+pub(super) use self::conflicts::{Conflict, Created};
 use self::gateways::Gateways;
 use super::arguments::GatewayArgument;
 use super::formats::other_gateway;
@@ -70,7 +70,7 @@ pub(super) struct Kubernetes {
     /// The port that each service is referenced with, and the location of its first reference.
     ports: BTreeMap<String, (Value, String)>,
     gateways: Gateways,
-    conflicts: Rivals,
+    conflicts: ConflictFinder,
     /// The number of routes skipped because `--gateway` selects none of their Gateways.
     others_count: usize,
 }
@@ -159,7 +159,7 @@ impl Kubernetes {
     }
 
     /// Imports only the routes of these Gateways. Must be called before reading.
-    pub(super) fn take_gateways(&mut self, arguments: Vec<GatewayArgument>) {
+    pub(super) fn select_gateways(&mut self, arguments: Vec<GatewayArgument>) {
         self.gateways = Gateways::of(arguments);
     }
 
@@ -174,8 +174,11 @@ impl Kubernetes {
     }
 
     /// Returns the `--gateway` names that no route has referred to so far.
-    pub(super) fn gateways_not_met(&self) -> Vec<String> {
-        self.gateways.not_met().map(ToString::to_string).collect()
+    pub(super) fn unreferenced_gateways(&self) -> Vec<String> {
+        self.gateways
+            .unreferenced()
+            .map(ToString::to_string)
+            .collect()
     }
 
     /// Returns the number of routes skipped because they belong to other Gateways.
@@ -185,8 +188,11 @@ impl Kubernetes {
 
     /// Returns the pairs of timestamped routes that match the same requests, and whether the list
     /// may be incomplete.
-    pub(super) fn rivalries(&self) -> (Vec<Rivalry>, bool) {
-        (self.conflicts.found().to_vec(), self.conflicts.is_cut())
+    pub(super) fn route_conflicts(&self) -> (Vec<Conflict>, bool) {
+        (
+            self.conflicts.found().to_vec(),
+            self.conflicts.is_truncated(),
+        )
     }
 
     /// Records a warning for a document of an unused kind.

@@ -91,15 +91,15 @@ fn a_printed_list_becomes_routes() {
 fn each_ignored_field_is_reported_once_with_its_location() {
     let (_, warnings) = read(PRINTED).unwrap();
     let expected = [
-        "/metadata/annotations is not used here: is not kept (and in one more place)",
-        "/metadata/generation is not used here: is not kept",
-        "/metadata/resourceVersion is not used here: is not kept",
-        "/metadata/uid is not used here: is not kept",
-        "/status is not used here: is not kept",
-        "/spec/parentRefs/2/port is not used here: the listener that is named has its own port",
+        "/metadata/annotations is not used here: it is not stored (and in one more place)",
+        "/metadata/generation is not used here: it is not stored",
+        "/metadata/resourceVersion is not used here: it is not stored",
+        "/metadata/uid is not used here: it is not stored",
+        "/status is not used here: it is not stored",
+        "/spec/parentRefs/2/port is not used here: the named listener has its own port",
         "/spec/rules/0/backendRefs/0/group is not used here: a backend is always a Service (and in one more place)",
         "/spec/rules/0/backendRefs/0/kind is not used here: a backend is always a Service (and in one more place)",
-        "/spec/rules/0/backendRefs/0/port is not used here: the endpoints of a Service have their ports (and in 2 more places)",
+        "/spec/rules/0/backendRefs/0/port is not used here: each endpoint of a Service has its own port (and in 2 more places)",
         "/spec/rules/0/backendRefs/1/namespace: ReferenceGrant is not checked here",
     ];
     let expected = expected
@@ -111,7 +111,7 @@ fn each_ignored_field_is_reported_once_with_its_location() {
     assert_eq!(
         rest,
         [
-            "f.yaml: document 1, /items/1 (HTTPRoute default/old.orders): /metadata/labels is not used here: is not kept"
+            "f.yaml: document 1, /items/1 (HTTPRoute default/old.orders): /metadata/labels is not used here: it is not stored"
         ]
     );
     let text = "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {name: a}\nspec: {rules: []}";
@@ -119,7 +119,7 @@ fn each_ignored_field_is_reported_once_with_its_location() {
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(
         warnings[0]
-            .ends_with("/spec/parentRefs: there are none; the route serves on all listeners"),
+            .ends_with("/spec/parentRefs: there are none; the route is served on all listeners"),
         "{warnings:?}"
     );
 }
@@ -199,7 +199,7 @@ fn unsupported_fields_that_affect_routing_are_rejected() {
         ),
         (
             "[{backendRefs: [{name: a, port: 1}, {name: a, port: 2}]}]",
-            "/spec/rules/0/backendRefs/1/port: 2, and 1 at f.yaml",
+            "/spec/rules/0/backendRefs/1/port: port 2 conflicts with port 1 at f.yaml",
         ),
         (
             "[{filters: [{requestMirror: {backendRef: {name: a, kind: Pod}}}]}]",
@@ -278,7 +278,9 @@ fn unsupported_fields_that_affect_routing_are_rejected() {
         ))
         .unwrap_err();
         assert!(
-            message.contains("of Kubernetes, HTTPRoute of gateway.networking.k8s.io/v1"),
+            message.contains(
+                "supported Kubernetes kinds are HTTPRoute of gateway.networking.k8s.io/v1"
+            ),
             "{kind}\n  gave {message}"
         );
     }
@@ -310,7 +312,7 @@ fn other_kinds_are_skipped_with_a_warning() {
     for expected in [
         "f.yaml: document 1: Kubernetes kind GatewayClass is not used here",
         "document 2: Kubernetes kind Gateway is",
-        "document 3: Kubernetes kind Service is not used here and was skipped: give its endpoints as a Service of this gateway (and in one more place)",
+        "document 3: Kubernetes kind Service is not used here and was skipped: define its endpoints in a raftgate Service (and in one more place)",
         "document 5: Kubernetes kind Deployment is",
     ] {
         assert!(
@@ -370,7 +372,7 @@ fn bound(
     else {
         panic!()
     };
-    kept.files.take_gateways(apply.gateways);
+    kept.files.select_gateways(apply.gateways);
     for (namespace, name, parents) in routes {
         let text = format!(
             "apiVersion: gateway.networking.k8s.io/v1\nkind: HTTPRoute\nmetadata: {{name: {name}, namespace: {namespace}}}\nspec: \
@@ -408,7 +410,7 @@ const INTERNAL_AND_EXTERNAL: [(&str, &str, &str); 2] = [
 fn routes_of_several_gateways_need_a_listener_each() {
     let error = bound(&[], &INTERNAL_AND_EXTERNAL).unwrap_err();
     for part in [
-        "shop.yaml: document 1: HTTPRoute default/shop: /spec/parentRefs/0: Gateway default/external, and Gateway default/internal at",
+        "shop.yaml: document 1: HTTPRoute default/shop: /spec/parentRefs/0: Gateway default/external conflicts with Gateway default/internal at",
         "admin.yaml: document 1 (HTTPRoute default/admin): /spec/parentRefs/0",
         "`--gateway default/internal=LISTENER,... --gateway default/external=LISTENER,...`",
     ] {
@@ -444,7 +446,7 @@ fn selected_gateways_bind_their_routes_to_listeners() {
     assert!(
         warnings
             .iter()
-            .any(|text| text.contains("admin.yaml") && text.contains("the route is left out")),
+            .any(|text| text.contains("admin.yaml") && text.contains("the route was skipped")),
         "{warnings:?}"
     );
 
@@ -491,7 +493,7 @@ fn selected_gateways_bind_their_routes_to_listeners() {
     assert!(
         bound(&["x=one"], &namespaces)
             .unwrap_err()
-            .contains("means Gateway a/x and Gateway b/x: name each with its namespace")
+            .contains("matches both Gateway a/x and Gateway b/x: name each with its namespace")
     );
 
     // A route has several parents, including one that is not a Gateway.
@@ -506,7 +508,8 @@ fn selected_gateways_bind_their_routes_to_listeners() {
     assert!(
         warnings
             .iter()
-            .any(|text| text.contains("serves on all listeners, those of other Gateways too")),
+            .any(|text| text
+                .contains("is served on all listeners, including those of other Gateways")),
         "{warnings:?}"
     );
 }

@@ -210,7 +210,7 @@ let writes = Arc::clone(&writes);
         assert!(
             set.unwrap_err()
                 .to_string()
-                .contains("others changed it 5 times")
+                .contains("was changed concurrently on all 5 attempts")
                 && writes.len() == ATTEMPTS_MAX
         );
     }

@@ -165,8 +165,9 @@ impl Client {
         let mut request = Request::get(self.target(service, index));
         if let Some(token) = &self.consul.token {
             let token = access.open("token", token)?;
-            let mut token = HeaderValue::from_str(&token)
-                .map_err(|_| "/token contains characters that are not valid in a token".to_owned())?;
+            let mut token = HeaderValue::from_str(&token).map_err(|_| {
+                "/token contains characters that are not valid in a token".to_owned()
+            })?;
             token.set_sensitive(true);
             request = request.header(TOKEN, token);
         }

@@ -152,7 +152,9 @@ impl RecordSource for SecuredResolver {
     ) -> Result<Records<RData>, LookupError> {
         let mut ttl = None;
         for aliases in 0..ALIASES_MAX {
-            let response = self.query_any_server(&Query::query(name.clone(), record_type)).await;
+            let response = self
+                .query_any_server(&Query::query(name.clone(), record_type))
+                .await;
             let response = response.map_err(|error| {
                 if aliases == 0 {
                     error

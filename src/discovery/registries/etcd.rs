@@ -448,7 +448,11 @@ fn end_of(prefix: &str) -> Bytes {
 
 /// Returns the next message of a watch, or the reason why the watch ended.
 async fn receive(watch: &mut Streaming<WatchResponse>) -> Result<WatchResponse, String> {
-    let message = watch.message().await.map_err(describe_status)?.ok_or(WATCH_ENDED)?;
+    let message = watch
+        .message()
+        .await
+        .map_err(describe_status)?
+        .ok_or(WATCH_ENDED)?;
     if message.canceled {
         return Err(format!("{WATCH_ENDED}: {}", message.cancel_reason));
     }

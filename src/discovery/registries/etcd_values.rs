@@ -88,7 +88,9 @@ fn parse_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
         Some(port) if authority(text).parse::<Ipv6Addr>().is_ok() => {
             parse_address(&format!("{}:{port}", authority(text)))?
         }
-        Some(port) => parse_address(&format!("{}:{port}", authority(text))).or_else(|| parse_address(text))?,
+        Some(port) => {
+            parse_address(&format!("{}:{port}", authority(text))).or_else(|| parse_address(text))?
+        }
         None => parse_address(text)?,
     };
     let (tags, labels) = match field(&["tags"]) {

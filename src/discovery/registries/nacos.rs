@@ -229,7 +229,10 @@ impl Session<'_> {
         let call = async {
             self.grpc.ready().await.map_err(|error| error.to_string())?;
             let codec = ProstCodec::<Payload, Payload>::default();
-            let response = self.grpc.unary(tonic::Request::new(payload), path, codec).await;
+            let response = self
+                .grpc
+                .unary(tonic::Request::new(payload), path, codec)
+                .await;
             response.map_err(|status| status.message().to_owned())
         };
         let response = timeout(CALL_TIMEOUT, call)

@@ -37,8 +37,7 @@ fn nested_flow_collections_are_bounded() {
             panic!("{:.40} gave {read:?}", text)
         };
         assert!(
-            message
-                .contains("more than 128 lists and mappings in brackets in one another at line "),
+            message.contains("more than 128 levels of nested brackets at line "),
             "{message}"
         );
     }

@@ -491,7 +491,7 @@ fn aliases_of_many_small_documents_are_bounded_together() {
     let document = "--- [&a [1,2,3,4,5,6,7,8,9,0], *a, *a, *a, *a, *a]\n";
     let outcome = read(Yaml, &document.repeat(100)).expect_err("aliases");
     assert!(
-        outcome.contains("is aliases that stand for too many values"),
+        outcome.contains("is too large after expanding its aliases"),
         "{outcome}"
     );
     assert!(read(Yaml, document).is_ok());

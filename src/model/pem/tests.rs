@@ -162,7 +162,7 @@ fn errors_name_the_line() {
         (
             leaf.replace("END CERTIFICATE", "END PRIVATE KEY"),
             lines,
-            "`END PRIVATE KEY` does not fit `BEGIN CERTIFICATE` in line 1",
+            "`END PRIVATE KEY` does not match `BEGIN CERTIFICATE` in line 1",
         ),
         (leaf.replacen('\n', "\n\n!", 1), 3, "is not base64"),
         (leaf.replace('\n', "\\n"), 1, "written as `\\n`"),

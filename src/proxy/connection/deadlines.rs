@@ -38,7 +38,7 @@ impl ClientConnection {
         if self.is_too_slow(now) {
             self.worker().metrics.slow_clients.inc();
             // Once the response has started, closing is the only way to report an error.
-            return if self.is_answered.get() {
+            return if self.has_response_started.get() {
                 self.close()
             } else {
                 self.stall_or_close(now)
@@ -47,7 +47,7 @@ impl ClientConnection {
         let inactive_for = now.saturating_duration_since(self.since.get());
         if self.phase.get() == Phase::Idle
             && inactive_for >= REST_AFTER
-            && !self.is_to_rest.replace(true)
+            && !self.should_rest.replace(true)
         {
             self.worker().note_rest(now);
             self.wake();
@@ -110,7 +110,7 @@ impl ClientConnection {
     /// Marks the exchange as stalled, so that it sends an error response. Closes the connection
     /// instead if it was already marked or the response has started.
     fn stall_or_close(&self, now: Instant) {
-        if self.is_stalled.replace(true) || self.is_answered.get() {
+        if self.is_stalled.replace(true) || self.has_response_started.get() {
             return self.end_for("stream_idle_timeout");
         }
         self.since.set(now);
@@ -119,7 +119,9 @@ impl ClientConnection {
 
     /// Returns true if the client of the current exchange is below the minimum rate.
     fn is_too_slow(&self, now: Instant) -> bool {
-        let Some(pace) = &self.pace else { return false };
+        let Some(min_rate) = &self.min_rate else {
+            return false;
+        };
         let progress = self.progress.borrow();
         let sent = progress
             .as_ref()
@@ -127,7 +129,7 @@ impl ClientConnection {
         let is_clients_turn = progress
             .as_ref()
             .is_some_and(|progress| progress.state() == BodyState::Awaited);
-        pace.is_too_slow(sent, is_clients_turn, now) && self.phase.get() == Phase::Exchange
+        min_rate.is_too_slow(sent, is_clients_turn, now) && self.phase.get() == Phase::Exchange
     }
 
     /// Updates the timer for HTTP/2 header blocks after a read. `is_open` is true within a block,

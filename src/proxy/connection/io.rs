@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use super::http2::{Passing, reason_name};
+use super::http2::{FrameInspectors, reason_name};
 use super::{ClientConnection, Protocol};
 use crate::wire::poll_write_gathered;
 
@@ -27,12 +27,12 @@ pub(super) struct Watched<I> {
     /// Bytes that were read ahead and not consumed yet.
     early: Bytes,
     /// The frame inspectors, for HTTP/2 only.
-    frames: Option<Box<Passing>>,
+    frames: Option<Box<FrameInspectors>>,
 }
 
 impl<I> Watched<I> {
     /// Starts inspecting the traffic as HTTP/2 frames.
-    pub(super) fn follow_frames(&mut self, frames: Passing) {
+    pub(super) fn follow_frames(&mut self, frames: FrameInspectors) {
         self.frames = Some(Box::new(frames));
     }
 

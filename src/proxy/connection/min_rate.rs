@@ -75,7 +75,7 @@ impl MinRate {
     }
 
     /// Records that the client has read all available response data.
-    pub(super) fn note_answer_awaited(&self) {
+    pub(super) fn note_awaiting_backend(&self) {
         self.has_unread_response.set(false);
     }
 
@@ -168,7 +168,7 @@ mod tests {
             if second == 1 {
                 min_rate.note_response_chunk(1);
             }
-            min_rate.note_answer_awaited();
+            min_rate.note_awaiting_backend();
             (0, false)
         });
         assert_eq!(silent, None);

@@ -120,7 +120,7 @@ pub(super) struct ClientConnection {
     since: Cell<Instant>,
     is_stalled: Cell<bool>,
     /// Whether the connection has been idle long enough to free its buffers (HTTP/1.1 only).
-    is_to_rest: Cell<bool>,
+    should_rest: Cell<bool>,
     /// Whether all responses are completely written and no further request has started (HTTP/1.1
     /// only).
     is_flushed: Cell<bool>,
@@ -131,14 +131,14 @@ pub(super) struct ClientConnection {
     /// The time at which the current HTTP/2 header block started to arrive.
     block_since: Cell<Option<Instant>>,
     /// Whether part of the current response body has been passed on to be written.
-    is_answered: Cell<bool>,
+    has_response_started: Cell<bool>,
     /// Whether the connection is shutting down with GOAWAY (HTTP/2 only).
     is_leaving: Cell<bool>,
     is_closed: Cell<bool>,
     exchanges_ended: Cell<u64>,
     waker: RefCell<Option<Waker>>,
     /// The rate check, if the listener sets a minimum rate.
-    pace: Option<Box<MinRate>>,
+    min_rate: Option<Box<MinRate>>,
     /// The progress of the request body, tracked for HTTP/2 streams and for the rate check.
     progress: RefCell<Option<Rc<BodyProgress>>>,
     /// The unsent interim responses of the current exchange.
@@ -155,12 +155,12 @@ impl ClientConnection {
     ) -> ClientConnection {
         let options = &peer.listener.options;
         let now = peer.worker.now();
-        let pace = options
+        let min_rate = options
             .body_rate_min
             .map(|rate| Box::new(MinRate::new(rate, options.body_rate_window, now)));
         ClientConnection {
             since: Cell::new(now),
-            pace,
+            min_rate,
             peer,
             parent,
             protocol: Cell::new(protocol),
@@ -168,12 +168,12 @@ impl ClientConnection {
             streams: Cell::new(0),
             abandoned: Cell::new(0),
             is_stalled: Cell::new(false),
-            is_to_rest: Cell::new(false),
+            should_rest: Cell::new(false),
             is_flushed: Cell::new(true),
             unfinished: Cell::new(None),
             messages_begun: Cell::new(0),
             block_since: Cell::new(None),
-            is_answered: Cell::new(false),
+            has_response_started: Cell::new(false),
             is_leaving: Cell::new(false),
             is_closed: Cell::new(false),
             exchanges_ended: Cell::new(0),
@@ -240,9 +240,9 @@ impl ClientConnection {
 
     pub(super) fn begin_exchange(&self) {
         self.enter(Phase::Exchange);
-        self.is_answered.set(false);
-        if let Some(pace) = &self.pace {
-            pace.begin();
+        self.has_response_started.set(false);
+        if let Some(min_rate) = &self.min_rate {
+            min_rate.begin();
         }
     }
 
@@ -254,7 +254,7 @@ impl ClientConnection {
 
     /// Returns true if the connection has been idle long enough to free its buffers.
     fn is_at_rest(&self) -> bool {
-        self.is_to_rest.get() && self.is_flushed.get() && self.phase.get() == Phase::Idle
+        self.should_rest.get() && self.is_flushed.get() && self.phase.get() == Phase::Idle
     }
 
     /// Returns true if part of the current request has not arrived yet (HTTP/1.1 only).
@@ -297,18 +297,18 @@ impl ClientConnection {
     }
 
     /// Records that a response chunk was passed on to be written.
-    pub(super) fn note_answered(&self, bytes: usize) {
+    pub(super) fn note_response_bytes(&self, bytes: usize) {
         self.note_progress();
-        self.is_answered.set(true);
-        if let Some(pace) = &self.pace {
-            pace.note_response_chunk(bytes);
+        self.has_response_started.set(true);
+        if let Some(min_rate) = &self.min_rate {
+            min_rate.note_response_chunk(bytes);
         }
     }
 
     /// Records that the client has read all available response data.
-    pub(super) fn note_answer_awaited(&self) {
-        if let Some(pace) = &self.pace {
-            pace.note_answer_awaited();
+    pub(super) fn note_awaiting_backend(&self) {
+        if let Some(min_rate) = &self.min_rate {
+            min_rate.note_awaiting_backend();
         }
     }
 
@@ -319,8 +319,8 @@ impl ClientConnection {
         progress: Option<Rc<BodyProgress>>,
         is_grpc: impl FnOnce() -> bool,
     ) {
-        if let Some(pace) = self.pace.as_ref().filter(|_| is_grpc()) {
-            pace.exempt();
+        if let Some(min_rate) = self.min_rate.as_ref().filter(|_| is_grpc()) {
+            min_rate.exempt();
         }
         self.progress.replace(progress);
     }
@@ -334,7 +334,7 @@ impl ClientConnection {
     }
 
     /// Records an interim response as activity, whether or not it is forwarded to the client.
-    pub(super) fn note_informed(&self) {
+    pub(super) fn note_interim_response(&self) {
         self.since.set(self.worker().now());
     }
 
@@ -423,7 +423,7 @@ impl ClientConnection {
         self.phase.set(phase);
         self.since.set(self.worker().now());
         self.is_stalled.set(false);
-        self.is_to_rest.set(false);
+        self.should_rest.set(false);
     }
 
     fn note_read(&self) {
@@ -532,7 +532,10 @@ mod tests {
         let task = size(serve::<TcpStream>);
         let exchange = size_of_exchange(exchange::serve);
         let own = size_of::<ClientConnection>();
-        assert!(task + own <= 1536, "the task has {task} bytes and the connection {own}");
+        assert!(
+            task + own <= 1536,
+            "the task has {task} bytes and the connection {own}"
+        );
         // A connection that is not resting keeps this memory between requests.
         assert!(exchange <= 5 * 1024, "{exchange} bytes of an exchange");
     }

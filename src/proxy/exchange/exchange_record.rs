@@ -305,13 +305,13 @@ impl ExchangeRecord {
 
     pub(crate) fn add_bytes(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
-        self.connection.note_answered(bytes);
+        self.connection.note_response_bytes(bytes);
     }
 
     /// Records that the client has read all available data and the gateway is waiting for the
     /// backend.
     pub(crate) fn note_awaiting(&self) {
-        self.connection.note_answer_awaited();
+        self.connection.note_awaiting_backend();
     }
 
     /// Returns the kind of the matched route, or an empty string if no route matched.

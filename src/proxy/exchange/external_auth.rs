@@ -138,8 +138,7 @@ impl AuthServices<'_> {
                 };
             let request = self.request(settings, hidden);
             *is_excused = request.is_none();
-            let request =
-                request.ok_or("the request to the authorization service is not valid")?;
+            let request = request.ok_or("the request to the authorization service is not valid")?;
             let error = match timeout_at(
                 deadline,
                 connection.send(&endpoint, Box::new(request), |_| {}),
@@ -273,7 +272,7 @@ async fn interpret_response(
     }
     let present = HeaderSet::of(&head.headers);
     let no_filters: [&[Filter]; 2] = [&[], &[]];
-    headers::prepare_answer(&mut head.headers, present, head.version, no_filters);
+    headers::prepare_response(&mut head.headers, present, head.version, no_filters);
     head.headers.remove(CONTENT_LENGTH);
     Ok(AuthAnswer::Responds(Box::new(passed_on(
         status,

@@ -30,7 +30,7 @@ pub(super) async fn await_first_report(
     };
     let is_settled = || same_service().is_none_or(|newer| !newer.awaits_registry);
     worker
-        .parking
+        .revision_waiters
         .wait_until(
             timeout.map_or(WAIT_MAX, |timeout| timeout.min(WAIT_MAX)),
             is_settled,

@@ -153,7 +153,8 @@ pub(crate) async fn forward(
             }
             Step::NotConnected(request, failure) => {
                 tried.push(endpoint);
-                match attempts.may_try_another_endpoint() && upstreams.has_untried(service, &tried) {
+                match attempts.may_try_another_endpoint() && upstreams.has_untried(service, &tried)
+                {
                     true => Next {
                         request,
                         wait: Duration::ZERO,
@@ -165,7 +166,7 @@ pub(crate) async fn forward(
         };
         if !next.wait.is_zero() {
             let waited = within(connection, None, pin!(tokio::time::sleep(next.wait))).await;
-            waited.ok_or_else(|| ProxyError::no_answer_in_time(&service.id.name))?;
+            waited.ok_or_else(|| ProxyError::response_timeout(&service.id.name))?;
         }
         request = next.request;
         may_reuse = next.may_reuse;
@@ -270,7 +271,8 @@ impl Attempts<'_> {
                 return self.timed_out(progress.as_deref(), FailedRequest::Unsent(request), true);
             }
         };
-        let failed_request = FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
+        let failed_request =
+            FailedRequest::Exposed(self.retries.copy(&request, upstream.gives_back()));
         let inform = |interim| self.send_interim(interim);
         let sent = within(
             self.connection,
@@ -371,12 +373,12 @@ impl Attempts<'_> {
             .upstream_informational
             .with_label_values(&[status])
             .inc();
-        self.connection.note_informed();
+        self.connection.note_interim_response();
         if !self.options.is_http10 {
             let version = interim.version();
             let headers = interim.headers_mut();
             let present = HeaderSet::of(headers);
-            headers::prepare_answer(
+            headers::prepare_response(
                 headers,
                 present,
                 version,
@@ -401,7 +403,7 @@ impl Attempts<'_> {
                 .upgrade
                 .as_ref()
                 .ok_or_else(|| ProxyError::unexpected_upgrade(name))?;
-            if !upgrade.is_taken_up(&response) {
+            if !upgrade.is_accepted_by(&response) {
                 return Err(ProxyError::wrong_upgrade(name));
             }
         }
@@ -416,15 +418,15 @@ impl Attempts<'_> {
         let random = || self.connection.worker().random();
         match self
             .retries
-            .after_answer(response.status(), failed_request, Instant::now, random)
+            .after_response(response.status(), failed_request, Instant::now, random)
         {
-            Decision::Stands => Ok(Step::Responded((response, deadline))),
+            Decision::NoRetry => Ok(Step::Responded((response, deadline))),
             // Drop the rest of the response instead of waiting for it. This closes its connection.
             Decision::Again(next) => {
                 self.is_unreachable = false;
                 Ok(Step::Again(next))
             }
-            Decision::OutOfTime => Err(ProxyError::no_answer_in_time(name)),
+            Decision::OutOfTime => Err(ProxyError::response_timeout(name)),
         }
     }
 
@@ -488,11 +490,11 @@ impl Attempts<'_> {
         let name = &self.backend.service.id.name;
         match decision {
             Decision::Again(next) => Ok(next),
-            Decision::OutOfTime => Err(ProxyError::no_answer_in_time(name)),
-            Decision::Stands if self.rule.retry.is_some() && self.is_unreachable => {
+            Decision::OutOfTime => Err(ProxyError::response_timeout(name)),
+            Decision::NoRetry if self.rule.retry.is_some() && self.is_unreachable => {
                 Err(ProxyError::unreachable(name, failure))
             }
-            Decision::Stands => Err(ProxyError::upstream(name, failure)),
+            Decision::NoRetry => Err(ProxyError::upstream(name, failure)),
         }
     }
 
@@ -518,7 +520,7 @@ impl Attempts<'_> {
                 may_reuse: next.may_reuse || is_unsent,
                 ..next
             })),
-            Decision::Stands | Decision::OutOfTime => Err(error),
+            Decision::NoRetry | Decision::OutOfTime => Err(error),
         }
     }
 }
@@ -538,13 +540,17 @@ fn body_error(progress: Option<&BodyProgress>) -> Option<ProxyError> {
 
 /// Returns the error for a timeout. The client is blamed instead of the service if part of its
 /// request is still missing.
-fn timeout_error(progress: Option<&BodyProgress>, total: Option<Instant>, name: &Name) -> ProxyError {
+fn timeout_error(
+    progress: Option<&BodyProgress>,
+    total: Option<Instant>,
+    name: &Name,
+) -> ProxyError {
     if let Some(error) = body_error(progress) {
         return error;
     }
     let is_awaited = progress.is_some_and(|progress| progress.state() == BodyState::Awaited);
     match total.is_some_and(|total| Instant::now() >= total) {
-        _ if !is_awaited => ProxyError::no_answer_in_time(name),
+        _ if !is_awaited => ProxyError::response_timeout(name),
         true => ProxyError::request_incomplete(),
         false => ProxyError::request_timeout(),
     }

@@ -149,10 +149,7 @@ pub(super) async fn serve(
         )
         .compressed(coding),
         Content::Tunnel(upstream) => {
-            connection.set_tunnel(Tunnel {
-                upstream,
-                record,
-            });
+            connection.set_tunnel(Tunnel { upstream, record });
             ResponseBody::none()
         }
     };
@@ -184,7 +181,7 @@ async fn run<'c>(
     }
 
     if admitted.options.min_revision {
-        Box::pin(connection.worker().parking.wait(&head.headers)).await?;
+        Box::pin(connection.worker().revision_waiters.wait(&head.headers)).await?;
     }
 
     if head.method == Method::OPTIONS && !body.is_end_stream() {

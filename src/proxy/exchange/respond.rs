@@ -133,7 +133,7 @@ pub(super) fn respond(
         head.headers.remove(TRAILER);
     }
     let demanded = headers::demanded_upgrade(head.status, &head.headers);
-    headers::prepare_answer(&mut head.headers, present, head.version, filters);
+    headers::prepare_response(&mut head.headers, present, head.version, filters);
     if let Some(protocol) = demanded {
         head.headers.insert(UPGRADE, protocol);
         head.headers

@@ -133,7 +133,7 @@ pub(crate) enum Decision {
     /// Retry the request.
     Again(Next),
     /// Do not retry: the result of the last attempt is final.
-    Stands,
+    NoRetry,
     /// Do not retry, because the backoff would end after the request's deadline.
     OutOfTime,
 }
@@ -209,7 +209,7 @@ impl<'a> Retries<'a> {
     }
 
     /// Decides whether to retry after a response with `status`.
-    pub(crate) fn after_answer(
+    pub(crate) fn after_response(
         &mut self,
         status: StatusCode,
         failed_request: FailedRequest,
@@ -220,11 +220,13 @@ impl<'a> Retries<'a> {
             .policy
             .is_some_and(|policy| policy.codes.contains(&status))
         {
-            return Decision::Stands;
+            return Decision::NoRetry;
         }
-        failed_request.into_request().map_or(Decision::Stands, |request| {
-            self.next(request, None, true, now(), random)
-        })
+        failed_request
+            .into_request()
+            .map_or(Decision::NoRetry, |request| {
+                self.next(request, None, true, now(), random)
+            })
     }
 
     /// Decides whether to retry after connecting to all eligible endpoints has failed.
@@ -237,7 +239,7 @@ impl<'a> Retries<'a> {
     ) -> Decision {
         match delivery {
             // All endpoints have been tried.
-            Delivery::Unknown if self.policy.is_none() => Decision::Stands,
+            Delivery::Unknown if self.policy.is_none() => Decision::NoRetry,
             delivery => self.after_failure(delivery, FailedRequest::Unsent(request), now, random),
         }
     }
@@ -257,14 +259,16 @@ impl<'a> Retries<'a> {
             Delivery::Unknown => is_idempotent && self.policy.is_some(),
         };
         match failed_request.is_exposed() && !is_safe {
-            true => Decision::Stands,
+            true => Decision::NoRetry,
             false => {
                 // Only requests that a backend may have processed are charged to the retry budget.
                 let uses_budget = failed_request.is_exposed()
                     && !matches!(delivery, Delivery::NotProcessed | Delivery::Rejected);
-                failed_request.into_request().map_or(Decision::Stands, |request| {
-                    self.next(request, Some(delivery), uses_budget, now, random)
-                })
+                failed_request
+                    .into_request()
+                    .map_or(Decision::NoRetry, |request| {
+                        self.next(request, Some(delivery), uses_budget, now, random)
+                    })
             }
         }
     }
@@ -285,7 +289,7 @@ impl<'a> Retries<'a> {
         };
         let allowed = self.policy.map_or(allowed_always, |policy| policy.attempts);
         if self.made >= allowed || !request.body().is_whole() {
-            return Decision::Stands;
+            return Decision::NoRetry;
         }
         let wait = self.policy.map_or(Duration::ZERO, |policy| {
             wait(policy.backoff, self.made, random())
@@ -299,7 +303,7 @@ impl<'a> Retries<'a> {
                 .admission
                 .is_some_and(|admission| !admission.may_retry())
         {
-            return Decision::Stands;
+            return Decision::NoRetry;
         }
         self.made += 1;
         Decision::Again(Next {
@@ -408,7 +412,9 @@ mod tests {
         ] {
             let mut retries = Retries::new(None, None, true);
             let failed_request = exposed(&retries, method.clone());
-            let next = retries.after_failure(delivery, failed_request, now, || 0).again();
+            let next = retries
+                .after_failure(delivery, failed_request, now, || 0)
+                .again();
             assert_eq!(next.is_some(), expected, "{method} {delivery:?}");
             let again = |retries: &mut Retries<'_>| {
                 let failed_request = exposed(retries, method.clone());
@@ -447,7 +453,7 @@ mod tests {
         let mut retries = Retries::new(None, None, false);
         assert!(
             retries
-                .after_answer(StatusCode::BAD_GATEWAY, unsent(Method::GET), || now, || 0)
+                .after_response(StatusCode::BAD_GATEWAY, unsent(Method::GET), || now, || 0)
                 .again()
                 .is_none()
         );
@@ -481,7 +487,12 @@ mod tests {
             let mut retries = Retries::new(Some(&policy), None, false);
             let failed_request = exposed(&retries, method.clone());
             let next = retries
-                .after_answer(StatusCode::from_u16(status).unwrap(), failed_request, || now, || 0)
+                .after_response(
+                    StatusCode::from_u16(status).unwrap(),
+                    failed_request,
+                    || now,
+                    || 0,
+                )
                 .again();
             assert_eq!(
                 next.map(|next| next.wait),
@@ -524,7 +535,12 @@ mod tests {
             let failed_request = exposed(&retries, Method::GET);
             assert_eq!(
                 retries
-                    .after_answer(StatusCode::SERVICE_UNAVAILABLE, failed_request, || now, || 0)
+                    .after_response(
+                        StatusCode::SERVICE_UNAVAILABLE,
+                        failed_request,
+                        || now,
+                        || 0
+                    )
                     .again()
                     .is_some(),
                 expected

@@ -111,7 +111,7 @@ impl FramingChecker {
             match self.step(&bytes[at..]) {
                 Ok(count) => {
                     self.head.unescaped.shift(unescaped, at);
-                    at = at + count;
+                    at += count;
                     unescaped = self.head.unescaped.places().len();
                 }
                 Err((valid, flaw)) => {

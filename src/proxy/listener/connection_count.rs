@@ -86,7 +86,7 @@ impl ConnectionCounts {
     }
 
     /// Wakes all tasks that are waiting for room.
-    pub(crate) fn tell_changed(&self) {
+    pub(crate) fn notify_changed(&self) {
         self.0.changed.notify_waiters();
     }
 
@@ -113,7 +113,7 @@ impl Drop for CountedConnection {
             load.fetch_sub(1, Ordering::Relaxed);
         }
         self.loads.0.all.fetch_sub(1, Ordering::Relaxed);
-        self.loads.tell_changed();
+        self.loads.notify_changed();
     }
 }
 

@@ -143,7 +143,7 @@ impl Listener {
 
 /// A connection that one worker accepted and hands over to another.
 #[derive(Debug)]
-pub(super) struct Handed {
+pub(super) struct HandedOver {
     pub(super) place: SocketAddr,
     stream: std::net::TcpStream,
     peer: SocketAddr,
@@ -231,9 +231,9 @@ fn begin_where_counted(
     let Ok(stream) = stream.into_std() else {
         return;
     };
-    if let Err(Handed { stream, load, .. }) = worker.hand_over(
+    if let Err(HandedOver { stream, load, .. }) = worker.hand_over(
         other,
-        Handed {
+        HandedOver {
             place: listener.address,
             stream,
             peer,
@@ -243,7 +243,7 @@ fn begin_where_counted(
         take_over(
             worker,
             listener,
-            Handed {
+            HandedOver {
                 place: listener.address,
                 stream,
                 peer,
@@ -254,7 +254,7 @@ fn begin_where_counted(
 }
 
 /// Serves a connection that another worker accepted.
-pub(super) fn take_over(worker: &Rc<Worker>, listener: &Rc<Listener>, handed: Handed) {
+pub(super) fn take_over(worker: &Rc<Worker>, listener: &Rc<Listener>, handed: HandedOver) {
     match TcpStream::from_std(handed.stream) {
         Ok(stream) => begin(worker, listener, stream, handed.peer, handed.load),
         Err(error) => {

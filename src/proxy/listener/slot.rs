@@ -42,7 +42,7 @@ impl ListenerSlot {
         let replaced = self.listener().replaced_by(options, sharing);
         self.listener.replace(Rc::new(replaced));
         // Wake the tasks that are waiting for room, because the limit may have been raised.
-        self.listener().loads.tell_changed();
+        self.listener().loads.notify_changed();
     }
 
     /// Stops accepting connections. `closed` is dropped once the socket is closed.

@@ -63,7 +63,9 @@ pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> 
     }
     let host_text = host.map(|host| host.to_str().ok().and_then(host_of));
     if host_text == Some(None) {
-        return Err(ProxyError::bad_request("Host is not a valid host with an optional port"));
+        return Err(ProxyError::bad_request(
+            "Host is not a valid host with an optional port",
+        ));
     }
     match (head.uri.authority(), host) {
         (None, None) => Err(ProxyError::bad_request(if is_http2 {

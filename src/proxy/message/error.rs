@@ -156,8 +156,7 @@ impl ProxyError {
     /// (RFC 9110 15.5.20). A client that shares a connection between hosts then retries on a new
     /// one.
     pub(crate) fn misdirected() -> ProxyError {
-        let detail =
-            "this host belongs to a different listener than the TLS connection; open a new \
+        let detail = "this host belongs to a different listener than the TLS connection; open a new \
              connection";
         ProxyError {
             is_http_only: true,
@@ -314,7 +313,7 @@ impl ProxyError {
     }
 
     /// Returns 504 for a backend that did not send response headers in time.
-    pub(crate) fn no_answer_in_time(name: &Name) -> ProxyError {
+    pub(crate) fn response_timeout(name: &Name) -> ProxyError {
         ProxyError::new(
             StatusCode::GATEWAY_TIMEOUT,
             "http_response_timeout",
@@ -343,7 +342,8 @@ impl ProxyError {
 
     /// Returns 502 for an upgrade request to a service whose protocol does not support upgrades.
     pub(crate) fn no_upgrade(name: &Name) -> ProxyError {
-        let detail = format!("service {name} uses HTTP/2, which does not support connection upgrades");
+        let detail =
+            format!("service {name} uses HTTP/2, which does not support connection upgrades");
         ProxyError::new(StatusCode::BAD_GATEWAY, "http_upgrade_failed", detail)
     }
 

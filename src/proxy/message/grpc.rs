@@ -113,7 +113,7 @@ mod tests {
             (ProxyError::no_endpoint(&name, NoEndpoint::None), Some(14)),
             (ProxyError::no_grpc(&name), Some(14)),
             (ProxyError::unexpected_upgrade(&name), Some(14)),
-            (ProxyError::no_answer_in_time(&name), Some(4)),
+            (ProxyError::response_timeout(&name), Some(4)),
             (ProxyError::request_timeout(), Some(4)),
             (ProxyError::body_too_large(), Some(8)),
             (ProxyError::refused(&framing::HEAD_LONG), Some(8)),

@@ -61,7 +61,7 @@ pub(crate) fn demanded_upgrade(status: StatusCode, headers: &HeaderMap) -> Optio
 }
 
 /// Prepares a backend's response headers for the client. `version` is the backend's HTTP version.
-pub(crate) fn prepare_answer(
+pub(crate) fn prepare_response(
     headers: &mut HeaderMap,
     present: HeaderSet,
     version: Version,

@@ -141,10 +141,11 @@ impl Upgrade {
 
     /// Returns true if the backend accepted the upgrade: status 101, the same protocol, and for a
     /// WebSocket the correct `Sec-WebSocket-Accept`.
-    pub(crate) fn is_taken_up<B>(&self, response: &Response<B>) -> bool {
+    pub(crate) fn is_accepted_by<B>(&self, response: &Response<B>) -> bool {
         let headers = response.headers();
         let is_same = headers.get(UPGRADE).is_some_and(|value| {
-            value.as_bytes()
+            value
+                .as_bytes()
                 .eq_ignore_ascii_case(self.protocol.as_bytes())
         });
         let is_accepted = match &self.accept {
@@ -212,7 +213,9 @@ fn is_http2(protocol: &HeaderValue) -> bool {
 /// Validates a WebSocket handshake and returns its key (RFC 6455 4.2.1).
 fn websocket_key(head: &request::Parts) -> Result<&[u8], ProxyError> {
     if head.method != Method::GET {
-        return Err(ProxyError::bad_request("a WebSocket handshake must use GET"));
+        return Err(ProxyError::bad_request(
+            "a WebSocket handshake must use GET",
+        ));
     }
     if head
         .headers
@@ -390,7 +393,11 @@ mod tests {
         for (status, fields, expected) in table {
             let mut response = Response::builder().status(status).body(()).unwrap();
             *response.headers_mut() = head("GET", &fields).headers;
-            assert_eq!(upgrade.is_taken_up(&response), expected, "{status} {fields}");
+            assert_eq!(
+                upgrade.is_accepted_by(&response),
+                expected,
+                "{status} {fields}"
+            );
         }
     }
 }

@@ -71,7 +71,8 @@ fn requests_over_the_limit_wait_or_are_refused() {
         if expected == 503 {
             let response = second.response();
             assert!(
-                status(&response) == 503 && response.contains("as many requests in progress"),
+                status(&response) == 503
+                    && response.contains("reached its limit of requests in progress"),
                 "{response}"
             );
             assert!(

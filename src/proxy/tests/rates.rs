@@ -60,7 +60,7 @@ fn a_slow_upload_is_aborted_and_its_backend_released() {
         "{response}"
     );
     assert!(
-        response.contains("the request's body did not come in time"),
+        response.contains("the request body did not arrive in time"),
         "{response}"
     );
     ended.recv_timeout(Duration::from_secs(10)).unwrap();

@@ -66,7 +66,7 @@ pub(super) fn a_refusal_waits_for_the_responses_before_it() {
             "{pieces:?}: {refusal}"
         );
         assert!(
-            refusal.contains("a field's name is not a token followed by a colon"),
+            refusal.contains("a header name is not a token followed by a colon"),
             "{refusal}"
         );
         assert!(client.is_closed());

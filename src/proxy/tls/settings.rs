@@ -175,7 +175,8 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
         };
-        let mut server_config = builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        let mut server_config =
+            builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
         server_config.alpn_protocols = match http2 {
             true => vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()],
             false => vec![ALPN_HTTP1.to_vec()],
@@ -183,7 +184,9 @@ impl Tls {
         // Encrypted tickets contain the whole session, so the server stores nothing per client.
         server_config.session_storage = Arc::new(NoServerSessionStorage {});
         match config.session_tickets {
-            true => server_config.ticketer = crypto::ring::Ticketer::new().map_err(TlsError::Tickets)?,
+            true => {
+                server_config.ticketer = crypto::ring::Ticketer::new().map_err(TlsError::Tickets)?
+            }
             false => server_config.send_tls13_tickets = 0,
         }
         let origin = Arc::new(Origin {

@@ -22,7 +22,7 @@ use super::exchange::counters::Counters;
 use super::exchange::min_revision::RevisionWaiters;
 use super::exchange::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
-use super::listener::{Handed, Listener, ListenerOptions, accept_all, take_over};
+use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::Checks;
 use crate::table::Live;
@@ -58,14 +58,14 @@ pub(super) struct Setup {
     pub(super) sinks: RequestSinks,
     pub(super) checks: Arc<Checks>,
     pub(super) draining: watch::Receiver<bool>,
-    pub(super) orders: mpsc::UnboundedReceiver<Order>,
+    pub(super) commands: mpsc::UnboundedReceiver<Command>,
     /// The command channels of all workers.
-    pub(super) workers: Arc<[mpsc::UnboundedSender<Order>]>,
+    pub(super) workers: Arc<[mpsc::UnboundedSender<Command>]>,
 }
 
 /// A command for a running worker.
 #[derive(Debug)]
-pub(super) enum Order {
+pub(super) enum Command {
     /// Accept connections on an additional socket.
     Listen(Box<(Listener, std::net::TcpListener)>),
     /// Replace the listeners of an address for new connections. The first one's options apply to
@@ -75,7 +75,7 @@ pub(super) enum Order {
     /// socket is closed.
     Close(SocketAddr, oneshot::Sender<()>),
     /// Serve a connection that another worker accepted.
-    Serve(Handed),
+    Serve(HandedOver),
 }
 
 /// Starts a worker thread. The returned receiver completes when the worker has stopped.
@@ -120,7 +120,7 @@ pub(super) struct Worker {
     pub(super) counters: Counters,
     pub(super) sinks: RequestSinks,
     pub(super) checks: Arc<Checks>,
-    pub(super) parking: RevisionWaiters,
+    pub(super) revision_waiters: RevisionWaiters,
     pub(super) mirrors: Mirrors,
     points: RefCell<Points>,
     random: RefCell<fastrand::Rng>,
@@ -131,7 +131,7 @@ pub(super) struct Worker {
     resting: Cell<Option<(Instant, Instant)>>,
     connections: RefCell<HashMap<u64, Rc<ClientConnection>, foldhash::fast::RandomState>>,
     next_id: Cell<u64>,
-    workers: Arc<[mpsc::UnboundedSender<Order>]>,
+    workers: Arc<[mpsc::UnboundedSender<Command>]>,
 }
 
 impl Worker {
@@ -142,11 +142,11 @@ impl Worker {
         metrics: Metrics,
         sinks: RequestSinks,
         checks: Arc<Checks>,
-        workers: Arc<[mpsc::UnboundedSender<Order>]>,
+        workers: Arc<[mpsc::UnboundedSender<Command>]>,
     ) -> Worker {
         Worker {
             counters: Counters::new(&metrics),
-            parking: RevisionWaiters::new(&live),
+            revision_waiters: RevisionWaiters::new(&live),
             mirrors: Mirrors::default(),
             live,
             upstreams: Upstreams::new(clients, endpoints, metrics.upstream_connects.clone()),
@@ -184,12 +184,12 @@ impl Worker {
 
     /// Hands a connection over to another worker. Returns it as an error if that worker has
     /// stopped.
-    pub(super) fn hand_over(&self, other: usize, handed: Handed) -> Result<(), Handed> {
+    pub(super) fn hand_over(&self, other: usize, handed: HandedOver) -> Result<(), HandedOver> {
         let Some(other) = self.workers.get(other) else {
             return Err(handed);
         };
-        match other.send(Order::Serve(handed)) {
-            Err(mpsc::error::SendError(Order::Serve(handed))) => Err(handed),
+        match other.send(Command::Serve(handed)) {
+            Err(mpsc::error::SendError(Command::Serve(handed))) => Err(handed),
             Err(_) | Ok(()) => Ok(()),
         }
     }
@@ -284,7 +284,7 @@ async fn run_worker(setup: Setup) {
     let Setup {
         index,
         draining,
-        mut orders,
+        mut commands,
         ..
     } = setup;
     let Setup {
@@ -316,7 +316,7 @@ async fn run_worker(setup: Setup) {
     loop {
         tokio::select! {
             biased;
-            Some(command) = orders.recv() => {
+            Some(command) = commands.recv() => {
                 slots.follow(command);
                 continue;
             }
@@ -339,7 +339,7 @@ async fn run_worker(setup: Setup) {
         while slots.accepting.try_join_next().is_some() {}
         if worker.is_draining()
             && slots.accepting.is_empty()
-            && orders.is_empty()
+            && commands.is_empty()
             && worker.connections.borrow().is_empty()
         {
             return;
@@ -368,20 +368,20 @@ impl ListenerSlots {
         self.all.insert(address, slot);
     }
 
-    fn follow(&mut self, command: Order) {
+    fn follow(&mut self, command: Command) {
         match command {
-            Order::Listen(new) => self.listen(new.0, new.1),
-            Order::Set(address, new) => {
+            Command::Listen(new) => self.listen(new.0, new.1),
+            Command::Set(address, new) => {
                 if let Some(slot) = self.all.get(&address) {
                     slot.set(new.0, new.1);
                 }
             }
-            Order::Close(address, closed) => {
+            Command::Close(address, closed) => {
                 if let Some(slot) = self.all.get(&address) {
                     slot.close(closed);
                 }
             }
-            Order::Serve(handed) => {
+            Command::Serve(handed) => {
                 // The connection is counted for this slot, so the slot still exists.
                 if let Some(slot) = self.all.get(&handed.place) {
                     take_over(&self.worker, &slot.listener(), handed);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{DRAIN_GRACE, Order, Setup, TICK, start_worker};
+use super::{Command, DRAIN_GRACE, Setup, TICK, start_worker};
 use crate::limits::Limits;
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::{Checks, IssuerKeys};
@@ -72,7 +72,7 @@ impl Proxy {
             .max()
             .unwrap_or_default();
         let mut listeners = options.listeners;
-        let (workers, orders): (Vec<_>, Vec<_>) = (0..options.workers.max(1))
+        let (workers, commands): (Vec<_>, Vec<_>) = (0..options.workers.max(1))
             .map(|_| mpsc::unbounded_channel())
             .unzip();
         let workers: Arc<[_]> = workers.into();
@@ -86,7 +86,7 @@ impl Proxy {
         let monitor = monitor.map_err(StartError::Monitor)?;
         let checks = Arc::new(Checks::new(options.issuer_keys, options.limits));
         let mut ended = Vec::new();
-        for (index, orders) in orders.into_iter().enumerate() {
+        for (index, commands) in commands.into_iter().enumerate() {
             let setup = Setup {
                 index,
                 clients: Arc::clone(&clients),
@@ -100,7 +100,7 @@ impl Proxy {
                 sinks: options.sinks.clone(),
                 checks: Arc::clone(&checks),
                 draining: draining.subscribe(),
-                orders,
+                commands,
                 workers: Arc::clone(&workers),
             };
             ended.push(start_worker(setup).map_err(|error| StartError::Worker(index, error))?);
@@ -121,7 +121,7 @@ impl Proxy {
 pub struct ProxyHandle {
     live: Arc<Live>,
     draining: watch::Sender<bool>,
-    workers: Arc<[mpsc::UnboundedSender<Order>]>,
+    workers: Arc<[mpsc::UnboundedSender<Command>]>,
     ended: Vec<oneshot::Receiver<()>>,
     /// The longest drain timeout of all current and former listeners.
     drain_timeout: Duration,
@@ -141,7 +141,7 @@ impl ProxyHandle {
         for (index, worker) in self.workers.iter().enumerate() {
             if let Some(part) = bound.part(index, &self.live) {
                 // Sending fails only if the worker has stopped, which can be ignored.
-                let _ = worker.send(Order::Listen(Box::new(part)));
+                let _ = worker.send(Command::Listen(Box::new(part)));
             }
         }
     }
@@ -159,7 +159,7 @@ impl ProxyHandle {
             let with_certificates =
                 |options: &ListenerOptions| options.with_certificates_of(&self.live);
             let sharing = sharing.iter().map(with_certificates).collect();
-            let _ = worker.send(Order::Set(
+            let _ = worker.send(Command::Set(
                 address,
                 Box::new((with_certificates(options), sharing)),
             ));
@@ -174,7 +174,7 @@ impl ProxyHandle {
             .iter()
             .map(|worker| {
                 let (closed, wait) = oneshot::channel();
-                let _ = worker.send(Order::Close(address, closed));
+                let _ = worker.send(Command::Close(address, closed));
                 wait
             })
             .collect();

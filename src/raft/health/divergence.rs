@@ -386,7 +386,7 @@ impl Shared {
 ///
 /// From then on, it transfers leadership whenever it becomes the leader, because it may still win
 /// an election that was already in progress.
-pub(crate) async fn stand_aside(shared: Arc<Shared>) {
+pub(crate) async fn isolate_on_divergence(shared: Arc<Shared>) {
     let isolation = async {
         if shared
             .divergence
@@ -587,7 +587,7 @@ mod tests {
         let report = found.report(1, &three);
         assert_eq!(
             report.summary.as_deref(),
-            Some("node 3 has another digest at revision 7; no side has a majority that is known")
+            Some("node 3 has a different digest at revision 7; no side has a majority yet")
         );
         assert_eq!(report.members.keys().copied().collect::<Vec<_>>(), [1, 3]);
         found.inner().outside.insert(3, "why".to_owned());
@@ -595,7 +595,7 @@ mod tests {
         assert_eq!(
             report.summary.as_deref(),
             Some(
-                "node 3 has another digest at revision 7; this node agrees with the majority and goes on"
+                "node 3 has a different digest at revision 7; this node agrees with the majority and continues normally"
             )
         );
         assert_eq!(report.members, BTreeMap::from([(3, "why".to_owned())]));

@@ -216,7 +216,7 @@ impl Shared {
         tracing::debug!(peer = id, %error, "status request to a peer failed");
         // A single lost or late response is not worth a warning.
         let is_unreachable = self
-            .board
+            .member_reports
             .silent_since(id)
             .is_none_or(|since| since.elapsed() > REACHABLE_FOR);
         if is_unreachable && let Some(questions) = throttle.note(id, std::time::Instant::now()) {
@@ -242,7 +242,7 @@ impl Shared {
 
     /// Requests one member's status and stores the report.
     pub(crate) async fn poll(&self, id: NodeId, limit: Duration) -> Result<Report, CallError> {
-        self.board
+        self.member_reports
             .inner()
             .first_polled_at
             .entry(id)
@@ -262,7 +262,10 @@ impl Shared {
         let report =
             Report::read(response).map_err(|error| CallError::Broken(error.to_string()))?;
         self.compare(id, &report.samples);
-        self.board.inner().reports.insert(id, report.clone());
+        self.member_reports
+            .inner()
+            .reports
+            .insert(id, report.clone());
         Ok(report)
     }
 
@@ -273,7 +276,7 @@ impl Shared {
             if id == self.node_id() {
                 self.leads_with_quorum()
             } else {
-                self.board
+                self.member_reports
                     .report(id)
                     .is_some_and(|report| report.leads && report.is_fresh())
             }
@@ -282,7 +285,7 @@ impl Shared {
 
     /// Counts the terms that have started since the previous observation.
     fn count_elections(&self, term: u64) {
-        let Some(before) = self.board.inner().term.replace(term) else {
+        let Some(before) = self.member_reports.inner().term.replace(term) else {
             return;
         };
         let starved = self.scheduling_gap.worst() > self.settings.election_timeout_min / 2;
@@ -312,7 +315,12 @@ impl Shared {
         };
         self.count_elections(term);
         if let Some(leader) = leader
-            && self.board.inner().last_leader.replace((term, leader)) != Some((term, leader))
+            && self
+                .member_reports
+                .inner()
+                .last_leader
+                .replace((term, leader))
+                != Some((term, leader))
         {
             tracing::info!(leader, term, "the cluster has a leader");
         }
@@ -332,7 +340,7 @@ impl Shared {
             .raft_stands_aside
             .set(i64::from(self.divergence.isolation_reason().is_some()));
         self.metrics.raft_apply_lag_entries.set(gauge(
-            last.max(self.board.applied_elsewhere())
+            last.max(self.member_reports.applied_elsewhere())
                 .saturating_sub(applied),
         ));
     }

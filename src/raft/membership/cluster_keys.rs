@@ -80,7 +80,7 @@ impl Shared {
         let others: Vec<_> = self
             .other_members()
             .into_iter()
-            .map(|id| (id, self.board.report(id)))
+            .map(|id| (id, self.member_reports.report(id)))
             .collect();
         let own = sharing.keys.keys();
         for (id, report) in &others {

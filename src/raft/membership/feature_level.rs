@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::ANSWER_TIMEOUT;
+use super::MEMBER_POLL_TIMEOUT;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Command, CommandBody, NodeId, Timestamp};
 use crate::raft::error::MemberError;
@@ -72,7 +72,7 @@ impl Shared {
     async fn poll_others(&self) -> Result<Vec<(NodeId, Report)>, MemberError> {
         let mut reports = Vec::new();
         for id in self.other_members() {
-            let report = self.poll(id, ANSWER_TIMEOUT).await;
+            let report = self.poll(id, MEMBER_POLL_TIMEOUT).await;
             let report = report.map_err(|error| {
                 MemberError::Conflict(format!(
                     "node {id} did not report its supported feature level: {error}"

@@ -311,7 +311,7 @@ impl Shared {
     }
 
     /// Accepts an invitation if this node has no cluster and is waiting for one.
-    pub(crate) fn take_invitation(&self, request: &pb::InviteRequest) -> pb::InviteResponse {
+    pub(crate) fn accept_invitation(&self, request: &pb::InviteRequest) -> pb::InviteResponse {
         let refuse = |refused: String| pb::InviteResponse {
             refused,
             incarnation: Bytes::new(),
@@ -519,7 +519,7 @@ mod tests {
             (
                 Some(5),
                 member(3, 3),
-                "node 5 was removed, and ids are never used again",
+                "node 5 was removed, and IDs are never used again",
             ),
             (None, member(2, 3), "h:2 is the address of member 2"),
             (Some(3), member(2, 2), "it is member 2 at h:2 already"),

@@ -17,7 +17,7 @@ use crate::raft::shared::{Raft, Shared};
 const SUCCESSOR_POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// The time for which a leader searches for a successor. Other nodes wait equally long to see the
 /// new leader.
-pub(crate) const HAND_OVER_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Shared {
     /// Transfers leadership to `wanted`, or to any responsive voter that has this node's entire
@@ -78,7 +78,7 @@ impl Shared {
         wanted: Option<NodeId>,
         deadline: Instant,
     ) -> Option<NodeId> {
-        let give_up = deadline.min(Instant::now() + HAND_OVER_PATIENCE);
+        let give_up = deadline.min(Instant::now() + HAND_OVER_TIMEOUT);
         loop {
             if let Some(target) = self.successor(raft, wanted).await {
                 return Some(target);

@@ -28,7 +28,7 @@ use openraft::raft::Precondition;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use self::leader_transfer::HAND_OVER_PATIENCE;
+use self::leader_transfer::HAND_OVER_TIMEOUT;
 use super::error::{MemberError, NotAppliedKind};
 use super::peers::{CallError, call, wire_outcome};
 use super::shared::{Raft, Shared};
@@ -40,7 +40,7 @@ use crate::store::{LogId, Member, StoredMembership, TypeConfig};
 /// simply be in flight.
 const CAUGHT_UP_ENTRIES: u64 = 128;
 /// The timeout of a status request that a membership change depends on.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const MEMBER_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval at which a leader checks for an abandoned joint configuration.
 const JOINT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -117,7 +117,7 @@ impl Shared {
                 }
                 Err(error) => error,
             };
-            if !error.may_be_tried_again() || !self.pause(deadline).await {
+            if !error.is_retryable() || !self.pause(deadline).await {
                 return Err(error);
             }
         }
@@ -211,7 +211,7 @@ impl Shared {
 
     pub(super) fn turn(&self) -> Result<Turn, MemberError> {
         let busy = || MemberError::Conflict("another membership change is in progress".to_owned());
-        Arc::clone(&self.member_turn)
+        Arc::clone(&self.membership_lock)
             .try_lock_owned()
             .map_err(|_| busy())
     }
@@ -304,7 +304,7 @@ impl Shared {
     /// reports may be a second old or missing.
     async fn check_majority(&self, voters: &[NodeId]) -> Result<(), MemberError> {
         let polls = voters.iter().map(|&id| async move {
-            id == self.node_id() || self.poll(id, ANSWER_TIMEOUT).await.is_ok()
+            id == self.node_id() || self.poll(id, MEMBER_POLL_TIMEOUT).await.is_ok()
         });
         let reachable = join_all(polls)
             .await
@@ -357,7 +357,7 @@ impl Shared {
                 .saturating_sub(matched.map_or(0, |id| id.index))
         };
         let reason = if !self
-            .board
+            .member_reports
             .report(id)
             .is_some_and(|report| report.is_fresh())
         {
@@ -421,7 +421,7 @@ impl Shared {
         let _ = tokio::time::timeout_at(deadline, reached).await;
         // The new leader may lose leadership again before this node sees it as the leader.
         let give_up = if matches!(change, MemberChange::Lead(_)) {
-            deadline.min(Instant::now() + HAND_OVER_PATIENCE)
+            deadline.min(Instant::now() + HAND_OVER_TIMEOUT)
         } else {
             deadline
         };
@@ -430,7 +430,7 @@ impl Shared {
                 && id != self.node_id()
             {
                 // The regular poll runs every 100 ms, but a transfer takes less time than that.
-                let _ = self.poll(id, ANSWER_TIMEOUT).await;
+                let _ = self.poll(id, MEMBER_POLL_TIMEOUT).await;
             }
             if self.is_visible(change, index) || !self.pause(give_up).await {
                 return;

@@ -18,16 +18,16 @@ const WAITING_MAX: usize = 8192;
 
 /// The result of a round: a log ID that covers everything committed when the round began, or an
 /// error message.
-pub(crate) type RoundAnswer = Result<LogId, String>;
+pub(crate) type RoundResult = Result<LogId, String>;
 
 /// The handle through which readers join rounds.
 #[derive(Debug)]
 pub(crate) struct Rounds {
-    readers: mpsc::Sender<oneshot::Sender<RoundAnswer>>,
+    readers: mpsc::Sender<oneshot::Sender<RoundResult>>,
 }
 
 /// The queue from which [`run`] receives readers.
-pub(crate) type Waiting = mpsc::Receiver<oneshot::Sender<RoundAnswer>>;
+pub(crate) type Waiting = mpsc::Receiver<oneshot::Sender<RoundResult>>;
 
 impl Rounds {
     pub(crate) fn new() -> (Rounds, Waiting) {
@@ -36,7 +36,7 @@ impl Rounds {
     }
 
     /// Joins the next round and waits for its result.
-    pub(crate) async fn join(&self) -> RoundAnswer {
+    pub(crate) async fn join(&self) -> RoundResult {
         let (sender, receiver) = oneshot::channel();
         self.readers
             .try_send(sender)
@@ -50,7 +50,7 @@ impl Rounds {
 /// Runs `round` repeatedly while readers are waiting, until `stopping` is cancelled.
 pub(crate) async fn run<F>(mut waiting: Waiting, stopping: CancellationToken, round: impl Fn() -> F)
 where
-    F: Future<Output = RoundAnswer>,
+    F: Future<Output = RoundResult>,
 {
     let rounds = async {
         let mut readers = Vec::new();

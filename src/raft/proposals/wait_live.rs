@@ -89,11 +89,18 @@ impl Shared {
     /// Waits until one member serves `awaited`. A member that is known to be unresponsive gets one
     /// short request, because it may have just recovered.
     async fn wait_for_member(&self, id: NodeId, awaited: Awaited, deadline: Instant) -> MemberLive {
-        let mut published = self.board.report(id).map(|report| report.published);
-        let mut responded_at = self.board.silent_since(id).unwrap_or_else(Instant::now);
+        let mut published = self
+            .member_reports
+            .report(id)
+            .map(|report| report.published);
+        let mut responded_at = self
+            .member_reports
+            .silent_since(id)
+            .unwrap_or_else(Instant::now);
         let mut last_try = responded_at.elapsed() >= SILENCE_MAX;
         loop {
-            responded_at = responded_at.max(self.board.silent_since(id).unwrap_or(responded_at));
+            responded_at =
+                responded_at.max(self.member_reports.silent_since(id).unwrap_or(responded_at));
             let now = Instant::now();
             let silent_at = responded_at + SILENCE_MAX;
             let reason = if now >= silent_at && !last_try {
@@ -172,7 +179,7 @@ impl Shared {
         };
         let response = call(limit, client.await_published(request)).await.ok()?;
         let published = Revision(response.revision);
-        self.board.note_published(id, published);
+        self.member_reports.note_published(id, published);
         Some((published, response.endpoints_version))
     }
 }

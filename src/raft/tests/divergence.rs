@@ -109,7 +109,10 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
                 .iter()
                 .filter(|member| member.diverged.is_some())
                 .map(|member| member.id);
-            diverged.eq([victim]) && status.diverged.is_some_and(|text| text.contains("goes on"))
+            diverged.eq([victim])
+                && status
+                    .diverged
+                    .is_some_and(|text| text.contains("continues normally"))
         })
         .await;
         assert_eq!(running.metrics.raft_stands_aside.get(), 0);

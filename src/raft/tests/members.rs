@@ -193,7 +193,7 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
         cluster
             .refuses(5)
             .await
-            .contains("ids are never used again")
+            .contains("IDs are never used again")
     );
     cluster.join(6, None, Some(1)).await;
     eventually("another node joins", || cluster.node(6).node_id() == 5).await;
@@ -414,7 +414,7 @@ async fn an_invalid_join_request_is_refused() {
         cluster
             .refuses(2)
             .await
-            .contains("its cluster.name is \"other\", here it is \"test\"")
+            .contains("its cluster.name is \"other\", but this cluster's is \"test\"")
     );
     cluster.name = "test";
     // A candidate claims the first node's address.

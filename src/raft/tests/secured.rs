@@ -91,7 +91,7 @@ async fn a_sender_that_differs_from_its_certificate_is_refused_and_counted() {
     assert!(
         refused
             .message()
-            .contains("the message is of node 2, and the certificate of node 3"),
+            .contains("the message is from node 2, but the certificate belongs to node 3"),
         "{refused}"
     );
     assert_eq!(refusals(), 1);

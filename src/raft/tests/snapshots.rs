@@ -172,12 +172,12 @@ async fn a_snapshot_that_is_damaged_mislabelled_or_unwanted_leaves_nothing_behin
         .send(receiving.head.clone(), &damaged)
         .await
         .unwrap_err();
-    assert!(error.message().contains("the sender says"), "{error}");
+    assert!(error.message().contains("the sender reported"), "{error}");
     let error = receiving
         .send(receiving.head.clone(), &receiving.bytes[..middle])
         .await
         .unwrap_err();
-    assert!(error.message().contains("the sender says"), "{error}");
+    assert!(error.message().contains("the sender reported"), "{error}");
     let longer = [receiving.bytes.as_slice(), b"x"].concat();
     let error = receiving
         .send(receiving.head.clone(), &longer)
@@ -199,7 +199,12 @@ async fn a_snapshot_that_is_damaged_mislabelled_or_unwanted_leaves_nothing_behin
         ..receiving.head.clone()
     };
     let error = receiving.send(head, &receiving.bytes).await.unwrap_err();
-    assert!(error.message().contains("covers something else"), "{error}");
+    assert!(
+        error
+            .message()
+            .contains("metadata does not match its header"),
+        "{error}"
+    );
     receiving.check().await;
 
     // An intact snapshot from a deposed leader.

@@ -139,7 +139,7 @@ async fn invalid_peers_are_refused_and_counted() {
         for refused in refusals {
             assert!(
                 refused.message().contains(&format!(
-                    "the message is of node 9, and its vote of node {voter}"
+                    "the message is from node 9, but its vote belongs to node {voter}"
                 )),
                 "{refused}"
             );

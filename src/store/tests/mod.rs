@@ -423,7 +423,7 @@ async fn a_vote_older_than_the_log_is_rejected() {
     fs::remove_file(directory.path().join("vote")).unwrap();
     let error = open(options(directory.path())).unwrap_err().to_string();
     assert!(
-        error.contains("the vote is of term 0, the log of term 1"),
+        error.contains("the vote is from term 0, but the log reaches term 1"),
         "{error}"
     );
 }

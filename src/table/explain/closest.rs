@@ -38,7 +38,7 @@ impl Snapshot {
             };
         }
         let routes = self.routes.values().take(CLOSEST_SCANNED_MAX);
-        let serving = routes.filter(|route| self.contest.serves(route));
+        let serving = routes.filter(|route| self.conflicts.serves(route));
         let candidates = serving.flat_map(|route| route.candidates());
         let same_host =
             candidates.filter(|candidate| patterns.contains(&HostPattern::parse(candidate.host())));
@@ -63,7 +63,7 @@ impl Snapshot {
             .routes
             .values()
             .take(CLOSEST_SCANNED_MAX)
-            .filter(|route| self.contest.serves(route));
+            .filter(|route| self.conflicts.serves(route));
         let hosts = serving
             .filter_map(|route| route.rules.first())
             .flat_map(|rule| &rule.scope.hostnames);

@@ -41,7 +41,7 @@ impl Snapshot {
     /// Returns true if `written` contains the table's first gRPC route, in which case
     /// [`Snapshot::waiting_after`] must scan every route.
     pub fn opens_contest(&self, written: &[RouteOutline]) -> bool {
-        !self.contest.is_open()
+        !self.conflicts.is_open()
             && written
                 .iter()
                 .any(|outline| outline.key.kind == Kind::GrpcRoute)
@@ -56,30 +56,30 @@ impl Snapshot {
         written: &[RouteOutline],
         others: Others<'_>,
     ) -> Vec<(ResourceKey, String)> {
-        if !self.contest.is_open() && !self.opens_contest(written) {
+        if !self.conflicts.is_open() && !self.opens_contest(written) {
             return Vec::new();
         }
         match others {
             Others::Go => self.judged(RouteConflicts::default(), written, &|_| false),
             Others::StayBut(removed) => {
-                let mut contest = self.contest.clone();
+                let mut conflicts = self.conflicts.clone();
                 let gone = removed.iter().filter_map(|key| self.routes.get(key));
                 for route in gone {
-                    contest.leave(route);
+                    conflicts.leave(route);
                 }
                 let touched: BTreeSet<&ResourceKey> = written
                     .iter()
                     .map(|outline| &outline.key)
                     .chain(removed)
                     .collect();
-                self.judged(contest, written, &|key| !touched.contains(key))
+                self.judged(conflicts, written, &|key| !touched.contains(key))
             }
         }
     }
 
     /// Returns true if a gRPC route has ever been added, which makes conflicts possible.
     pub fn has_contest(&self) -> bool {
-        self.contest.is_open()
+        self.conflicts.is_open()
     }
 
     /// Returns the inactive routes that were just written or have become inactive since `before`,
@@ -90,11 +90,11 @@ impl Snapshot {
         is_written: impl Fn(&ResourceKey) -> bool + 't,
     ) -> impl Iterator<Item = &'t ResourceKey> {
         let new: BTreeSet<&ResourceKey> = self
-            .contest
-            .waiting_unlike(&before.contest)
+            .conflicts
+            .waiting_unlike(&before.conflicts)
             .map(|route| &route.key)
             .collect();
-        self.contest
+        self.conflicts
             .waiting()
             .map(|route| &route.key)
             .filter(move |key| is_written(key) || new.contains(key))
@@ -102,19 +102,19 @@ impl Snapshot {
 
     /// Returns the reason why a route is inactive, or `None` if it has no conflict.
     pub fn reason_waiting(&self, key: &ResourceKey) -> Option<String> {
-        self.contest.reason(self.routes.get(key)?)
+        self.conflicts.reason(self.routes.get(key)?)
     }
 
     /// Adds `written` to the conflict state of the remaining routes and returns the newly inactive
     /// routes.
     fn judged(
         &self,
-        mut contest: RouteConflicts,
+        mut conflicts: RouteConflicts,
         written: &[RouteOutline],
         is_untouched: &dyn Fn(&ResourceKey) -> bool,
     ) -> Vec<(ResourceKey, String)> {
         // No routes are tracked before the first gRPC route, so in that case all must be added.
-        let is_open = contest.is_open();
+        let is_open = conflicts.is_open();
         let mut judged = Vec::with_capacity(written.len());
         let mut entering = Vec::new();
         for outline in written {
@@ -123,7 +123,7 @@ impl Snapshot {
             let old = old.filter(|_| is_open);
             if old.is_none_or(|old| !new.claims_same(old)) {
                 if let Some(old) = old {
-                    contest.leave(old);
+                    conflicts.leave(old);
                 }
                 entering.push(Arc::clone(&new));
             }
@@ -134,15 +134,15 @@ impl Snapshot {
                 .routes
                 .values()
                 .filter(|route| is_untouched(&route.key));
-            contest.enter(route, untouched.chain(&entering[..index]));
+            conflicts.enter(route, untouched.chain(&entering[..index]));
         }
-        let of_written = judged.iter().filter(|route| contest.waits(route));
-        let displaced = contest
-            .waiting_unlike(&self.contest)
+        let of_written = judged.iter().filter(|route| conflicts.waits(route));
+        let displaced = conflicts
+            .waiting_unlike(&self.conflicts)
             .filter(|route| is_untouched(&route.key));
         let waiting = of_written.chain(displaced);
         waiting
-            .filter_map(|route| Some((route.key.clone(), contest.reason(route)?)))
+            .filter_map(|route| Some((route.key.clone(), conflicts.reason(route)?)))
             .collect()
     }
 

@@ -107,7 +107,7 @@ pub(crate) fn first_failure<'t>(
     candidate: &'t Candidate,
     request: &RequestView<'_>,
 ) -> Option<Failure<'t>> {
-    if !candidate.takes_all
+    if !candidate.is_unrestricted
         && let Some(failure) = scope_failure(&candidate.rule, request)
     {
         return Some(failure);
@@ -123,7 +123,7 @@ pub(crate) fn first_failure<'t>(
     if let Some(header) = conditions
         .headers
         .iter()
-        .find(|header| !header_holds(header, request.headers))
+        .find(|header| !header_matches(header, request.headers))
     {
         return Some(Failure::Header(header));
     }
@@ -144,7 +144,7 @@ fn scope_failure<'t>(rule: &'t CompiledRule, request: &RequestView<'_>) -> Optio
 
 /// Returns true if the header matches. Repeated values are joined with commas (RFC 9110 5.3).
 /// `Cookie` values, which HTTP/2 may split, are joined with semicolons (RFC 9113 8.2.3).
-pub(crate) fn header_holds(expected: &HeaderMatch, headers: &http::HeaderMap) -> bool {
+pub(crate) fn header_matches(expected: &HeaderMatch, headers: &http::HeaderMap) -> bool {
     let separator: &[u8] = if expected.name == http::header::COOKIE {
         b"; "
     } else {
@@ -192,7 +192,7 @@ fn is_joined<'v>(
 }
 
 /// Returns true if all query parameter conditions match.
-pub(crate) fn queries_hold(conditions: &RouteMatch, query: Option<&str>) -> bool {
+pub(crate) fn queries_match(conditions: &RouteMatch, query: Option<&str>) -> bool {
     conditions
         .query_params
         .iter()

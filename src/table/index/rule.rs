@@ -151,7 +151,7 @@ impl CompiledRoute {
 
     /// Returns true if the candidates of both routes have the same patterns and precedence. The
     /// routes must have the same claims.
-    pub(crate) fn stands_as(&self, other: &CompiledRoute) -> bool {
+    pub(crate) fn has_same_positions(&self, other: &CompiledRoute) -> bool {
         let same =
             |one: Candidate, other: Candidate| one == other && one.pattern() == other.pattern();
         self.candidates()
@@ -228,19 +228,19 @@ pub(crate) struct Candidate {
     pub(crate) host_index: u16,
     /// Whether the route accepts both HTTP and gRPC requests on every listener. If so, a lookup
     /// does not have to read the scope.
-    pub(crate) takes_all: bool,
+    pub(crate) is_unrestricted: bool,
 }
 
 impl Candidate {
     /// Returns one candidate for each hostname and match of a rule.
     pub(crate) fn all_of(rule: &Arc<CompiledRule>) -> impl Iterator<Item = Candidate> {
-        let takes_all = !rule.is_grpc && rule.scope.listeners.is_empty();
+        let is_unrestricted = !rule.is_grpc && rule.scope.listeners.is_empty();
         (0..rule.scope.hostnames.len()).flat_map(move |host| {
             (0..rule.rule.matches.len()).map(move |index| Candidate {
                 rule: Arc::clone(rule),
                 match_index: index as u16,
                 host_index: host as u16,
-                takes_all,
+                is_unrestricted,
             })
         })
     }
@@ -269,7 +269,7 @@ impl Candidate {
 
     /// Returns false if the candidate has a regular expression that does not match `path`. The
     /// index checks all other path types.
-    pub(crate) fn pattern_holds(&self, path: &str) -> bool {
+    pub(crate) fn pattern_matches(&self, path: &str) -> bool {
         self.route_match()
             .path
             .pattern

@@ -120,7 +120,7 @@ impl Index {
             .kmerge()
             .filter(|placed| level.contains(placed))
             .map(|placed| &placed.candidate);
-        let mut matching = of_level.filter(|candidate| candidate.pattern_holds(path));
+        let mut matching = of_level.filter(|candidate| candidate.pattern_matches(path));
         matching.try_for_each(&mut *visit)
     }
 }

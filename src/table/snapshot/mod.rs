@@ -54,7 +54,7 @@ pub struct Snapshot {
     /// The routes by key, used to find a route's candidates when it is removed.
     pub(super) routes: Routes,
     /// The conflict state, which determines the active routes.
-    pub(super) contest: RouteConflicts,
+    pub(super) conflicts: RouteConflicts,
     services: TextMap<Name, Arc<Service>>,
     monitored: MonitoredServices,
     pub(super) discovering: DiscoveringServices,
@@ -110,7 +110,7 @@ impl Snapshot {
             index: Index::default(),
             guards: Guards::new(std::iter::empty(), false),
             routes: Routes::default(),
-            contest: RouteConflicts::default(),
+            conflicts: RouteConflicts::default(),
             services: text_map(),
             monitored: MonitoredServices::default(),
             discovering: DiscoveringServices::default(),
@@ -317,9 +317,9 @@ impl Snapshot {
     /// Returns the routes that a conflict makes inactive on at least one listener, each with the
     /// reason. They become active when the conflict ends.
     pub fn waiting(&self) -> impl Iterator<Item = (ResourceKey, String)> {
-        self.contest
+        self.conflicts
             .waiting()
-            .filter_map(|route| Some((route.key.clone(), self.contest.reason(route)?)))
+            .filter_map(|route| Some((route.key.clone(), self.conflicts.reason(route)?)))
     }
 
     /// Returns the resource's compilation error, if it has one.
@@ -330,10 +330,10 @@ impl Snapshot {
     /// Returns the number of resources of each type.
     pub fn counts(&self) -> Counts {
         Counts {
-            routes: self.routes.len() - self.contest.idle_count(),
+            routes: self.routes.len() - self.conflicts.idle_count(),
             services: self.services.len(),
             certificates: self.certificates.len(),
-            not_compiled: self.not_compiled.len() + self.contest.waiting_count(),
+            not_compiled: self.not_compiled.len() + self.conflicts.waiting_count(),
         }
     }
 
@@ -409,7 +409,7 @@ impl Snapshot {
         candidate: &'t Candidate,
         request: &RequestView<'_>,
     ) -> Option<Failure<'t>> {
-        match self.contest.waits_on(&candidate.rule, request.listener) {
+        match self.conflicts.waits_on(&candidate.rule, request.listener) {
             true => Some(Failure::Waits),
             false => first_failure(candidate, request),
         }

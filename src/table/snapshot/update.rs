@@ -6,7 +6,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::Snapshot;
 use crate::model::{Kind, Resource, ResourceKey, State};
-use crate::table::compile::{Compilation, Compiled, PARALLEL_MIN, compile, side_by_side};
+use crate::table::compile::{Compilation, Compiled, PARALLEL_MIN, compile, run_in_parallel};
 use crate::table::conflicts::Verdict;
 use crate::table::guards::Guards;
 use crate::table::index::Index;
@@ -23,7 +23,7 @@ impl Snapshot {
         for route in self
             .routes
             .values()
-            .filter(|route| self.contest.serves(route))
+            .filter(|route| self.conflicts.serves(route))
         {
             guards.insert(route);
         }
@@ -82,7 +82,7 @@ impl Snapshot {
 
     pub(in crate::table) fn add_route(&mut self, route: Arc<CompiledRoute>) {
         self.pattern_count += route.pattern_count();
-        let verdicts = self.contest.enter(&route, self.routes.values());
+        let verdicts = self.conflicts.enter(&route, self.routes.values());
         self.routes.insert(route);
         self.apply_verdicts(verdicts);
     }
@@ -100,7 +100,7 @@ impl Snapshot {
                 .for_each(|new| new.share_scope(&old));
             self.not_compiled.remove(&resource.key);
             self.pattern_count = self.pattern_count - old.pattern_count() + new.pattern_count();
-            if self.contest.swap(&old, new) {
+            if self.conflicts.swap(&old, new) {
                 self.reindex_route(&old, new);
             }
             self.routes.insert(Arc::clone(new));
@@ -114,7 +114,7 @@ impl Snapshot {
 
     /// Replaces an active route in the index.
     fn reindex_route(&mut self, old: &CompiledRoute, new: &CompiledRoute) {
-        if new.stands_as(old) {
+        if new.has_same_positions(old) {
             self.guards.remove(old);
             self.guards.insert(new);
             return new
@@ -131,12 +131,12 @@ impl Snapshot {
         if routes.iter().any(|route| route.key.kind == Kind::GrpcRoute) {
             for (entered, route) in routes.iter().enumerate() {
                 // The verdicts are ignored, because they are not final until all routes are added.
-                self.contest.enter(route, routes[..entered].iter());
+                self.conflicts.enter(route, routes[..entered].iter());
             }
         }
-        let contest = &self.contest;
-        let serving = || routes.iter().filter(|route| contest.serves(route));
-        let (index, (by_key, bound, pattern_count)) = side_by_side(
+        let conflicts = &self.conflicts;
+        let serving = || routes.iter().filter(|route| conflicts.serves(route));
+        let (index, (by_key, bound, pattern_count)) = run_in_parallel(
             routes.len() >= PARALLEL_MIN,
             || Index::of(serving().flat_map(|route| route.candidates())),
             || {
@@ -195,7 +195,7 @@ impl Snapshot {
             Kind::Route | Kind::GrpcRoute => {
                 if let Some(route) = self.routes.remove(key) {
                     self.pattern_count -= route.pattern_count();
-                    let verdicts = self.contest.leave(&route);
+                    let verdicts = self.conflicts.leave(&route);
                     self.apply_verdicts(verdicts);
                 }
             }

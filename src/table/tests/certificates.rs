@@ -198,7 +198,7 @@ fn an_invalid_certificate_is_reported_and_not_served() {
         ),
         (
             self::document(&ring, "d", &good, false),
-            "/privateKey: it is not what the key".to_owned(),
+            "/privateKey: it cannot be decrypted with the key".to_owned(),
         ),
     ] {
         let mut state = State::default();
@@ -515,12 +515,12 @@ fn the_check_detects_a_certificate_that_differs_from_its_resource() {
     assert!(
         good.check(&later, None, 10)
             .unwrap_err()
-            .contains("another one")
+            .contains("differs from its resource")
     );
     assert!(
         good.check(&State::default(), None, 10)
             .unwrap_err()
-            .contains("stands for 1 resources, and there are 0")
+            .contains("has 1 resources, but the state has 0")
     );
     let mut damaged = good.clone();
     damaged.certificates.damage("a.com");
@@ -528,7 +528,7 @@ fn the_check_detects_a_certificate_that_differs_from_its_resource() {
         damaged
             .check(&state, None, 10)
             .unwrap_err()
-            .contains("does not lead to it")
+            .contains("a host of the certificate is not in the index")
     );
     // A document from a later version passes the check, although it does not compile.
     let unread = put_certificate("a", &json!({"later": 1}));

@@ -72,14 +72,14 @@ fn predicted_conflicts_equal_actual_conflicts() {
             );
 
             let before: BTreeSet<(ResourceKey, String)> =
-                snapshot.contest.waiting_attachments().collect();
+                snapshot.conflicts.waiting_attachments().collect();
             let old = state.clone();
             if !operations.is_empty() {
                 apply(&mut state, operations);
             }
             snapshot = Arc::new(snapshot.updated(&old, &state));
             let mut newly_inactive = snapshot
-                .contest
+                .conflicts
                 .waiting_attachments()
                 .collect::<BTreeSet<_>>();
             newly_inactive.retain(|attachment| !before.contains(attachment));

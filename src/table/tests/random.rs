@@ -373,9 +373,9 @@ fn an_incremental_table_equals_a_rebuilt_one_and_leaves_no_residue() {
             snapshot.index
         );
         assert!(
-            snapshot.contest.is_empty(),
+            snapshot.conflicts.is_empty(),
             "seed {seed}: {:?}",
-            snapshot.contest
+            snapshot.conflicts
         );
         assert!(
             snapshot.routes.is_empty() && snapshot.pattern_count() == 0,

@@ -37,7 +37,10 @@ async fn handshake(
         Ok(mut stream) => {
             let mut bytes = [0; 8];
             stream.read_exact(&mut bytes).await.unwrap();
-            assert_eq!(&bytes, b"settings", "the bytes that `connect` waited for are not consumed");
+            assert_eq!(
+                &bytes, b"settings",
+                "the bytes that `connect` waited for are not consumed"
+            );
             Ok(())
         }
     };
@@ -82,7 +85,7 @@ async fn peers_verify_the_ca_host_and_node_id() {
         connected
             .unwrap_err()
             .to_string()
-            .contains("is not signed by the CA that this side knows")
+            .contains("is not signed by a CA that this side trusts")
     );
     assert_eq!(accepted.unwrap_err().reason(), "alert");
 
@@ -96,7 +99,7 @@ async fn peers_verify_the_ca_host_and_node_id() {
         accepted
             .unwrap_err()
             .to_string()
-            .contains("is not signed by the CA that this side knows")
+            .contains("is not signed by a CA that this side trusts")
     );
     assert!(
         matches!(

@@ -209,9 +209,9 @@ impl RequestBody {
     }
 
     /// Records that the response has started, so the buffer for retries is no longer needed.
-    pub(super) fn note_answered(&mut self) {
+    pub(super) fn note_response_started(&mut self) {
         if let RequestBody::Replay(replay) = self {
-            replay.note_answered();
+            replay.note_response_started();
         }
     }
 

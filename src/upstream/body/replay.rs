@@ -184,7 +184,7 @@ impl Replay {
 
     /// Records that the response has started. The next read frees the buffer, unless the response
     /// may still cause a retry.
-    pub(crate) fn note_answered(&mut self) {
+    pub(crate) fn note_response_started(&mut self) {
         self.has_response = true;
     }
 

@@ -138,7 +138,7 @@ impl Connection {
         let Channel::Http1(connection) = &mut self.0 else {
             return;
         };
-        while connection.listen() == crate::upstream::http1::Heard::Nothing {
+        while connection.listen() == crate::upstream::http1::IdleInput::Nothing {
             tokio::time::sleep(std::time::Duration::from_millis(1)).await;
         }
     }

@@ -37,7 +37,7 @@ use self::wait_queue::WaitQueue;
 use super::addresses::{EndpointId, ResolvedEndpoint, Target};
 use super::body::RequestBody;
 use super::error::{ExchangeError, SendError, SendFailure};
-use super::http1::{Heard, Http1};
+use super::http1::{Http1, IdleInput};
 use super::http2::{self, Http2Pool};
 use super::monitor::health::{EndpointHealth, Exclusion};
 use super::overload::{ServiceLoad, Slot};
@@ -420,7 +420,7 @@ impl Endpoint {
         let mut idle = self.idle.borrow_mut();
         let before = idle.len();
         idle.retain_mut(|(since, connection)| {
-            now.duration_since(*since) < IDLE_MAX && connection.listen() == Heard::Nothing
+            now.duration_since(*since) < IDLE_MAX && connection.listen() == IdleInput::Nothing
         });
         self.budget.remove(before - idle.len());
         self.shared.sweep(now, IDLE_MAX);
@@ -432,7 +432,7 @@ impl Endpoint {
         self.is_retired.set(true);
         let idle = std::mem::take(&mut *self.idle.borrow_mut());
         self.budget.remove(idle.len());
-        self.shared.let_go();
+        self.shared.release_all();
     }
 
     fn take_idle(&self) -> Option<Box<Http1>> {
@@ -441,18 +441,18 @@ impl Endpoint {
             let (since, mut connection) = self.idle.borrow_mut().pop_back()?;
             self.budget.remove(1);
             match connection.listen() {
-                Heard::Nothing => return Some(connection),
+                IdleInput::Nothing => return Some(connection),
                 // Only bytes right after a response are suspicious. Some backends send 408 before
                 // they close an idle connection.
-                Heard::Bytes if since == self.budget.now() => self.distrust(),
-                Heard::Bytes | Heard::End => {}
+                IdleInput::Bytes if since == self.budget.now() => self.distrust(),
+                IdleInput::Bytes | IdleInput::End => {}
             }
         }
     }
 
     /// Ends the exchange on `connection`, and returns it to the pool if it can be reused.
     pub(super) fn take_back(self: &Rc<Self>, mut connection: Box<Http1>) {
-        if connection.says_more() {
+        if connection.has_extra_bytes() {
             self.distrust();
         }
         if connection.end() {
@@ -471,14 +471,14 @@ impl Endpoint {
             // response.
             yield_now().await;
             match connection.listen() {
-                Heard::Nothing if endpoint.is_distrusted() => connection.spare_port(),
-                Heard::Nothing => endpoint
+                IdleInput::Nothing if endpoint.is_distrusted() => connection.spare_port(),
+                IdleInput::Nothing => endpoint
                     .waiting
                     .hand_over(connection)
                     .into_iter()
                     .for_each(|unneeded| endpoint.set_aside(unneeded)),
-                Heard::Bytes => endpoint.distrust(),
-                Heard::End => {}
+                IdleInput::Bytes => endpoint.distrust(),
+                IdleInput::End => {}
             }
         });
     }

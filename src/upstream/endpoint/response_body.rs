@@ -10,7 +10,7 @@ use http_body::{Body, Frame, SizeHint};
 use super::Endpoint;
 use crate::upstream::error::ExchangeError;
 use crate::upstream::http1::{Http1, Switched};
-use crate::upstream::http2::AnswerStream;
+use crate::upstream::http2::ResponseStream;
 
 /// The body of a backend's response, which owns its connection until the body ends.
 ///
@@ -28,7 +28,7 @@ enum Source {
         connection: Box<Http1>,
         endpoint: Rc<Endpoint>,
     },
-    Http2(Box<AnswerStream>),
+    Http2(Box<ResponseStream>),
     /// The body failed, and the error has not been returned yet.
     Broken(Option<ExchangeError>),
 }
@@ -47,7 +47,7 @@ impl UpstreamBody {
                 endpoint,
             });
         }
-        if connection.is_answered() {
+        if connection.is_response_complete() {
             endpoint.take_back(connection);
             return UpstreamBody(Source::Done);
         }
@@ -65,7 +65,7 @@ impl UpstreamBody {
 
     /// Creates the body of an HTTP/2 response. `rest` is `None` if the stream ended with the
     /// headers.
-    pub(crate) fn of_http2(rest: Option<AnswerStream>) -> UpstreamBody {
+    pub(crate) fn of_http2(rest: Option<ResponseStream>) -> UpstreamBody {
         UpstreamBody(rest.map_or(Source::Done, |rest| Source::Http2(Box::new(rest))))
     }
 
@@ -110,7 +110,7 @@ impl Body for UpstreamBody {
                 let polled = ready!(connection.poll_frame(cx));
                 (
                     polled.map(|polled| polled.map_err(ExchangeError::Http1)),
-                    connection.is_answered(),
+                    connection.is_response_complete(),
                 )
             }
             Source::Broken(error) => (error.take().map(Err), true),

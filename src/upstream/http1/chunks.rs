@@ -36,7 +36,7 @@ pub(super) enum Part {
     /// The end of the body, with the trailers if there are any.
     End(Option<HeaderMap>),
     /// More input is needed.
-    Starved,
+    NeedsInput,
 }
 
 impl Chunks {
@@ -67,7 +67,7 @@ impl Chunks {
                 Ok(Part::Data(data))
             }
             ParserState::Done => Ok(Part::End(self.take_trailers()?)),
-            ParserState::Chunks(_) | ParserState::Trailers => Ok(Part::Starved),
+            ParserState::Chunks(_) | ParserState::Trailers => Ok(Part::NeedsInput),
         }
     }
 

@@ -14,7 +14,7 @@ use super::error::Http1Error;
 use super::framing::{Content, Piece};
 use super::incoming::Incoming;
 use super::outgoing::Outgoing;
-use super::wire::{Heard, Wire};
+use super::wire::{IdleInput, Wire};
 use crate::upstream::overload::Slot;
 
 /// An HTTP/1.1 connection to a backend.
@@ -93,12 +93,12 @@ impl Http1 {
                 ..
             } = self;
             let mut got_continue = false;
-            let is_to_head = outgoing.is_to_head();
+            let is_head_request = outgoing.is_head_request();
             let on_interim = |interim: Response<()>| match interim.status() {
                 StatusCode::CONTINUE => got_continue = true,
                 _ => inform(interim),
             };
-            let head = incoming.take_head(|| outgoing.take_room(), is_to_head, on_interim)?;
+            let head = incoming.take_head(|| outgoing.take_room(), is_head_request, on_interim)?;
             if let Some(head) = head {
                 self.content = head.content;
                 self.is_kept = head.is_kept;
@@ -186,7 +186,7 @@ impl Http1 {
                     return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
                 }
                 Piece::End => return Poll::Ready(None),
-                Piece::Starved => {}
+                Piece::NeedsInput => {}
             }
             let left = self.content.size_hint().lower();
             if ready!(self.incoming.poll_body(cx, &mut self.wire, left))? == 0 {
@@ -213,7 +213,7 @@ impl Http1 {
     }
 
     /// Returns true if the whole response has been read.
-    pub(in crate::upstream) fn is_answered(&self) -> bool {
+    pub(in crate::upstream) fn is_response_complete(&self) -> bool {
         self.content.is_done()
     }
 
@@ -223,7 +223,7 @@ impl Http1 {
     }
 
     /// Returns true if bytes arrived after the end of the response.
-    pub(in crate::upstream) fn says_more(&self) -> bool {
+    pub(in crate::upstream) fn has_extra_bytes(&self) -> bool {
         self.content.is_done() && !self.incoming.is_empty()
     }
 
@@ -245,7 +245,7 @@ impl Http1 {
 
     /// Checks for input since the last exchange. The connection can be reused only if there is
     /// none.
-    pub(in crate::upstream) fn listen(&mut self) -> Heard {
+    pub(in crate::upstream) fn listen(&mut self) -> IdleInput {
         self.wire.listen()
     }
 
@@ -268,7 +268,7 @@ impl Http1 {
 impl Drop for Http1 {
     fn drop(&mut self) {
         match self.is_between_exchanges {
-            true => self.wire.say_goodbye(),
+            true => self.wire.send_close_notify(),
             false if self.is_switched => {}
             false => self.wire.spare_port(),
         }

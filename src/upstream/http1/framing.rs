@@ -13,7 +13,7 @@ const LENGTH_MAX: u64 = i64::MAX as u64;
 
 /// The headers of a response that affect its framing, collected in one pass.
 #[derive(Debug, Default)]
-pub(super) struct Said {
+pub(super) struct FramingHeaders {
     length: Option<u64>,
     /// True if the same length was declared more than once.
     is_length_repeated: bool,
@@ -23,7 +23,7 @@ pub(super) struct Said {
     keeps: bool,
 }
 
-impl Said {
+impl FramingHeaders {
     /// Records one header.
     pub(super) fn read(
         &mut self,
@@ -66,7 +66,7 @@ impl Said {
         &self,
         status: StatusCode,
         version: Version,
-        is_to_head: bool,
+        is_head_request: bool,
         headers: &mut HeaderMap,
     ) -> Result<(Content, bool), Http1Error> {
         let is_kept = !self.closes && (version == Version::HTTP_11 || self.keeps);
@@ -81,7 +81,7 @@ impl Said {
         if status == StatusCode::SWITCHING_PROTOCOLS {
             return Ok((Content::Done, false));
         }
-        if is_to_head || status == StatusCode::NOT_MODIFIED {
+        if is_head_request || status == StatusCode::NOT_MODIFIED {
             return Ok((Content::Done, is_kept));
         }
         if status == StatusCode::NO_CONTENT {
@@ -158,7 +158,7 @@ pub(super) enum Piece {
     /// The end of the body.
     End,
     /// More input is needed.
-    Starved,
+    NeedsInput,
 }
 
 impl Content {
@@ -166,7 +166,7 @@ impl Content {
     pub(super) fn next(&mut self, input: &mut Bytes) -> Result<Piece, Http1Error> {
         match self {
             Content::Done => Ok(Piece::End),
-            Content::Length(_) | Content::UntilClose if input.is_empty() => Ok(Piece::Starved),
+            Content::Length(_) | Content::UntilClose if input.is_empty() => Ok(Piece::NeedsInput),
             Content::Length(left) => {
                 let count =
                     usize::try_from(*left).map_or(input.len(), |left| left.min(input.len()));
@@ -181,7 +181,7 @@ impl Content {
                     Part::Data(data) => Piece::Data(data),
                     Part::End(Some(trailers)) => Piece::Trailers(trailers),
                     Part::End(None) => Piece::End,
-                    Part::Starved => Piece::Starved,
+                    Part::NeedsInput => Piece::NeedsInput,
                 };
                 if chunks.is_done() {
                     *self = Content::Done;

@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Ve
 use httparse::{ParserConfig, Status};
 
 use super::error::Http1Error;
-use super::framing::{self, Content, Said};
+use super::framing::{self, Content, FramingHeaders};
 use super::outgoing::Form;
 
 /// The maximum size of a response's status line and headers.
@@ -111,7 +111,7 @@ fn is_interim(status: StatusCode) -> bool {
 pub(super) fn parse(
     buffer: &mut BytesMut,
     room: impl FnOnce() -> HeaderMap,
-    is_to_head: bool,
+    is_head_request: bool,
 ) -> Result<Option<Head>, Http1Error> {
     let bytes = std::mem::take(buffer).freeze();
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
@@ -147,7 +147,7 @@ pub(super) fn parse(
         room()
     };
     headers.reserve(parsed.headers.len());
-    let mut framing_headers = Said::default();
+    let mut framing_headers = FramingHeaders::default();
     for field in &*parsed.headers {
         let name = HeaderName::from_bytes(field.name.as_bytes())
             .map_err(|_| httparse::Error::HeaderName)?;
@@ -157,7 +157,8 @@ pub(super) fn parse(
         framing_headers.read(&name, &value)?;
         headers.append(name, value);
     }
-    let (content, is_kept) = framing_headers.content(status, version, is_to_head, &mut headers)?;
+    let (content, is_kept) =
+        framing_headers.content(status, version, is_head_request, &mut headers)?;
     let mut response = Response::new(());
     *response.status_mut() = status;
     *response.version_mut() = version;

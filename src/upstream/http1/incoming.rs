@@ -80,14 +80,14 @@ impl Incoming {
     pub(super) fn take_head(
         &mut self,
         mut room: impl FnMut() -> HeaderMap,
-        is_to_head: bool,
+        is_head_request: bool,
         mut on_interim: impl FnMut(Response<()>),
     ) -> Result<Option<Head>, Http1Error> {
         loop {
             if self.buffer.is_empty() || !self.may_hold_head() {
                 return Ok(None);
             }
-            match head::parse(&mut self.buffer, &mut room, is_to_head)? {
+            match head::parse(&mut self.buffer, &mut room, is_head_request)? {
                 Some(head) if head.is_interim() => {
                     let counted = self.interim.count(&head.response);
                     // The headers share the read buffer. Release them first, so that the rest of

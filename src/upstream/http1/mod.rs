@@ -35,4 +35,4 @@ pub(super) use connection::Http1;
 pub use connection::Switched;
 pub use error::Http1Error;
 pub use head::write_field;
-pub(super) use wire::{Heard, Wire};
+pub(super) use wire::{IdleInput, Wire};

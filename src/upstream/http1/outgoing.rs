@@ -71,7 +71,7 @@ pub(super) struct Outgoing {
     after: &'static [u8],
     has_waited: bool,
     is_unflushed: bool,
-    is_to_head: bool,
+    is_head_request: bool,
 }
 
 impl Outgoing {
@@ -88,13 +88,13 @@ impl Outgoing {
             after: b"",
             has_waited: false,
             is_unflushed: false,
-            is_to_head: false,
+            is_head_request: false,
         }
     }
 
     /// Starts sending `request`.
     pub(super) fn begin(&mut self, mut request: Box<Request<RequestBody>>) {
-        self.is_to_head = *request.method() == Method::HEAD;
+        self.is_head_request = *request.method() == Method::HEAD;
         self.body = std::mem::replace(request.body_mut(), RequestBody::Empty);
         self.request = Some(request);
         self.is_exposed = false;
@@ -103,8 +103,8 @@ impl Outgoing {
     }
 
     /// Returns true if the request method is HEAD.
-    pub(super) fn is_to_head(&self) -> bool {
-        self.is_to_head
+    pub(super) fn is_head_request(&self) -> bool {
+        self.is_head_request
     }
 
     /// Returns true if there is a body to send.
@@ -314,7 +314,7 @@ impl Outgoing {
         wire: &mut Wire,
     ) -> Poll<Result<(), Http1Error>> {
         // TLS accepts bytes before it knows whether they can be sent.
-        self.is_exposed |= wire.takes_early();
+        self.is_exposed |= wire.buffers_writes();
         let wire = Pin::new(wire);
         let before = &self.before[self.sent..];
         let polled = match self.data.is_empty() && self.after.is_empty() {

@@ -20,7 +20,7 @@ thread_local! {
 
 /// The input found on an idle connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::upstream) enum Heard {
+pub(in crate::upstream) enum IdleInput {
     Nothing,
     /// Unsolicited bytes.
     Bytes,
@@ -41,7 +41,7 @@ pub(in crate::upstream) enum Wire {
 impl Wire {
     /// Returns true if bytes may have been sent even though the write failed, because TLS buffers
     /// them first.
-    pub(super) fn takes_early(&self) -> bool {
+    pub(super) fn buffers_writes(&self) -> bool {
         matches!(self, Wire::Secured(_))
     }
 
@@ -56,7 +56,7 @@ impl Wire {
 
     /// Checks for input that the runtime has already noticed, which needs no system call. TLS
     /// messages such as session tickets are consumed.
-    pub(super) fn listen(&mut self) -> Heard {
+    pub(super) fn listen(&mut self) -> IdleInput {
         let mut byte = [0];
         let read = match self {
             Wire::Clear(socket) => socket.try_read(&mut byte),
@@ -65,15 +65,15 @@ impl Wire {
                 match Pin::new(stream)
                     .poll_read(&mut Context::from_waker(Waker::noop()), &mut buffer)
                 {
-                    Poll::Pending => return Heard::Nothing,
+                    Poll::Pending => return IdleInput::Nothing,
                     Poll::Ready(read) => read.map(|()| buffer.filled().len()),
                 }
             }
         };
         match read {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Heard::Nothing,
-            Err(_) | Ok(0) => Heard::End,
-            Ok(_) => Heard::Bytes,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => IdleInput::Nothing,
+            Err(_) | Ok(0) => IdleInput::End,
+            Ok(_) => IdleInput::Bytes,
         }
     }
 
@@ -96,7 +96,7 @@ impl Wire {
     }
 
     /// Sends a TLS `close_notify` (RFC 8446 6.1) if the socket accepts it immediately. Never waits.
-    pub(super) fn say_goodbye(&mut self) {
+    pub(super) fn send_close_notify(&mut self) {
         if let Wire::Secured(stream) = self {
             let _ = Pin::new(stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));
         }

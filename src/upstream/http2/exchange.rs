@@ -87,7 +87,7 @@ impl Exchange {
     pub(in crate::upstream) async fn head(
         mut self,
         mut inform: impl FnMut(Response<()>),
-    ) -> Result<Response<Option<AnswerStream>>, ExchangeError> {
+    ) -> Result<Response<Option<ResponseStream>>, ExchangeError> {
         let (mut head, receiving) = poll_fn(|cx| self.poll_head(cx, &mut inform))
             .await?
             .into_parts();
@@ -99,7 +99,7 @@ impl Exchange {
         }
         let received = Received::new(receiving, &head.headers);
         let mut rest = (!received.is_end_stream())
-            .then(|| AnswerStream::new(received, self.upload, self.slot));
+            .then(|| ResponseStream::new(received, self.upload, self.slot));
         if matches!(
             head.status,
             StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
@@ -161,7 +161,7 @@ impl Exchange {
 
 /// The body and trailers of a response. Dropping it early resets the stream and stops the upload.
 #[derive(Debug)]
-pub(crate) struct AnswerStream {
+pub(crate) struct ResponseStream {
     received: Received,
     /// The task that sends the rest of the request, so that a client can keep sending without
     /// reading.
@@ -169,19 +169,19 @@ pub(crate) struct AnswerStream {
     _slot: Slot,
 }
 
-impl AnswerStream {
+impl ResponseStream {
     fn new(
         received: Received,
         mut upload: Option<Sending<RequestBody>>,
         slot: Slot,
-    ) -> AnswerStream {
+    ) -> ResponseStream {
         upload
             .iter_mut()
-            .for_each(|upload| upload.body_mut().note_answered());
+            .for_each(|upload| upload.body_mut().note_response_started());
         let sending = |upload| {
             AbortOnDropHandle::new(tokio::task::spawn_local(async { log_end(upload.await) }))
         };
-        AnswerStream {
+        ResponseStream {
             received,
             _upload: upload.map(sending),
             _slot: slot,

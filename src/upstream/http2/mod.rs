@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, Notify};
 
 pub(super) use self::connection::{Begun, HandshakeError, handshake};
-pub(super) use self::exchange::{AnswerStream, Exchange, Unsent};
+pub(super) use self::exchange::{Exchange, ResponseStream, Unsent};
 use super::error::SendFailure;
 
 /// The maximum number of streams per connection, even if the endpoint allows more.
@@ -119,7 +119,7 @@ impl Http2Pool {
     }
 
     /// Releases all connections. Exchanges in flight still finish on theirs.
-    pub(super) fn let_go(&self) {
+    pub(super) fn release_all(&self) {
         self.connections.borrow_mut().clear();
         self.freed.notify_waiters();
     }

@@ -57,9 +57,8 @@ pub(crate) async fn post(
         explanation.truncated = false;
         explanation.unmatched = None;
     }
-    let mut report = serde_json::to_value(&explanation).map_err(|error| {
-        Problem::internal(format!("cannot serialize the explanation: {error}"))
-    })?;
+    let mut report = serde_json::to_value(&explanation)
+        .map_err(|error| Problem::internal(format!("cannot serialize the explanation: {error}")))?;
     report["request"] = json!({"listener": view.listener, "host": view.host, "path": view.path, "method": view.method.as_str()});
     // Whether errors would be reported as a gRPC status.
     report["grpc"] = json!(refusal.is_none() && is_grpc(view.method, view.headers));

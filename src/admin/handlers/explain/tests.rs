@@ -28,10 +28,9 @@ fn read(body: Value) -> Result<Question, Vec<FieldError>> {
 
 #[test]
 fn parses_a_request_like_the_proxy() {
-    let question = read(
-        json!({"url": "http://Shop.Example:8080/a/../b?x=1", "headers": {"x-a": ["1", "2"]}}),
-    )
-    .expect("a question");
+    let question =
+        read(json!({"url": "http://Shop.Example:8080/a/../b?x=1", "headers": {"x-a": ["1", "2"]}}))
+            .expect("a question");
     assert_eq!(
         (
             question.host.as_str(),

@@ -334,7 +334,7 @@ mod tests {
             (
                 with_match(json!({})),
                 "/rules/0/matches/0/method",
-                "names a service, a method or both",
+                "must name a service, a method or both",
             ),
             (
                 with_match(json!({"type": "RegularExpression", "service": "a("})),
@@ -344,7 +344,7 @@ mod tests {
             (
                 with_match(json!({"type": "RegularExpression"})),
                 "/rules/0/matches/0/method",
-                "names a service, a method or both",
+                "must name a service, a method or both",
             ),
             (
                 with_match(json!({"type": "Prefix", "service": "a"})),

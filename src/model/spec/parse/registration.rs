@@ -77,7 +77,7 @@ mod tests {
             (
                 json!({"address": "0.0.0.0:80"}),
                 "/address",
-                "is where a server listens",
+                "is a wildcard listen address",
             ),
             (
                 json!({"address": "a:1", "ttl": "1s"}),
@@ -92,7 +92,7 @@ mod tests {
             (
                 json!({"address": "a:1", "status": "up"}),
                 "/status",
-                "known are Ready, Draining",
+                "valid values are Ready, Draining",
             ),
             (
                 json!({"address": "a:1", "tags": []}),

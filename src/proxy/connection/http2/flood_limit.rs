@@ -70,7 +70,7 @@ impl FloodLimit {
     }
 
     /// Charges for requests that the client reset right after sending them.
-    pub(super) fn note_given_up(&mut self, requests: u64) {
+    pub(super) fn note_cancelled(&mut self, requests: u64) {
         self.requests_left = self.requests_left.saturating_sub(requests);
     }
 
@@ -127,15 +127,15 @@ mod tests {
     fn rapid_resets_are_limited() {
         let mut limit = after(0);
         for _ in 0..RAPID_RESETS_MAX {
-            limit.note_given_up(1);
+            limit.note_cancelled(1);
             limit.note_sent(1, 0);
         }
-        limit.note_given_up(RAPID_RESETS_MAX - 1);
+        limit.note_cancelled(RAPID_RESETS_MAX - 1);
         assert!(!limit.is_exhausted());
         limit.count_time(limit.refilled_at + Duration::from_secs(1));
-        limit.note_given_up(REFILL);
+        limit.note_cancelled(REFILL);
         assert!(!limit.is_exhausted());
-        limit.note_given_up(1);
+        limit.note_cancelled(1);
         limit.note_sent(9, 0);
         assert!(limit.is_exhausted());
     }

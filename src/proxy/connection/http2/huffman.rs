@@ -79,7 +79,7 @@ impl Symbol {
             .zip(ENDS)
             .take_while(|((bits, _), _)| *bits < self.bits)
         {
-            before = before + count;
+            before += count;
             start = end;
         }
         CHARACTERS

@@ -78,7 +78,7 @@ const GRACEFUL_GOAWAY: &[u8] = &[
 
 /// The inspectors for the frames of a connection.
 #[derive(Debug)]
-pub(super) struct Passing {
+pub(super) struct FrameInspectors {
     /// The inspector for received frames.
     pub(super) blocks: Blocks,
     /// The inspector for sent frames.
@@ -103,7 +103,7 @@ where
         Rc::clone(&findings),
         connection.worker().now(),
     );
-    io.follow_frames(Passing {
+    io.follow_frames(FrameInspectors {
         blocks,
         sent: Sent::default(),
     });

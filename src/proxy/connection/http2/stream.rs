@@ -97,10 +97,13 @@ pub(super) async fn serve(
         ClientBody::Empty | ClientBody::Http1(_) => None,
     };
     let response = {
-        let mut exchanging = pin!(run_exchange(Rc::clone(&stream), Request::from_parts(head, body)));
+        let mut exchanging = pin!(run_exchange(
+            Rc::clone(&stream),
+            Request::from_parts(head, body)
+        ));
         let response = reply.unless_reset(&stream, exchanging.as_mut()).await;
         if response.is_none() {
-            note_given_up(&stream, begun, &findings);
+            note_cancelled(&stream, begun, &findings);
             if stream.phase.get() == Phase::Exchange {
                 linger(exchanging).await;
             }
@@ -183,7 +186,7 @@ async fn run_exchange(
 }
 
 /// Counts a stream that started at `begun` and was cancelled before its response started.
-fn note_given_up(stream: &ClientConnection, begun: Instant, findings: &Findings) {
+fn note_cancelled(stream: &ClientConnection, begun: Instant, findings: &Findings) {
     let worker = stream.worker();
     worker.metrics.requests_given_up.inc();
     if let Some(connection) = &stream.parent {
@@ -193,7 +196,7 @@ fn note_given_up(stream: &ClientConnection, begun: Instant, findings: &Findings)
     }
     // The worker's clock is coarse, so this means within 100 to 200 ms.
     if worker.now().saturating_duration_since(begun) <= TICK {
-        findings.note_given_up();
+        findings.note_cancelled();
     }
 }
 

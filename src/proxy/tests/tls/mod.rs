@@ -509,7 +509,7 @@ fn a_configuration_error_names_its_key() {
                 ..all()
             },
             "cipher_suites",
-            "none of these is of TLS 1.3",
+            "none of these cipher suites supports TLS 1.3",
         ),
         (
             ListenerTlsConfig {

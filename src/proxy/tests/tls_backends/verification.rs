@@ -298,7 +298,7 @@ fn endpoints_that_do_not_speak_tls_get_distinct_errors() {
             at(silent.address, "200ms"),
             504,
             "connection_timeout",
-            "in time",
+            "the connection attempt timed out",
         ),
     ];
     for (spec, code, kind, detail) in table {

@@ -165,14 +165,14 @@ fn answers() {
     check!()
         .with_test_time(Duration::from_secs(seconds))
         .with_generator(generator)
-        .for_each(|(is_to_head, choices)| {
+        .for_each(|(is_head_request, choices)| {
             let bytes = input(&mut Choices(choices));
             let text = bytes.escape_ascii();
-            let Ok(ours) = read([&bytes[..]], *is_to_head) else {
+            let Ok(ours) = read([&bytes[..]], *is_head_request) else {
                 return;
             };
             assert_eq!(
-                read(bytes.chunks(3), *is_to_head).as_ref(),
+                read(bytes.chunks(3), *is_head_request).as_ref(),
                 Ok(&ours),
                 "{text}"
             );
@@ -181,7 +181,7 @@ fn answers() {
             }
             let theirs = runtime.block_on(read_by_hyper(
                 &bytes,
-                if *is_to_head { "HEAD" } else { "GET" },
+                if *is_head_request { "HEAD" } else { "GET" },
             ));
             let Some((status, mut headers, body, trailers)) = theirs else {
                 panic!("only read here: {text}")

@@ -73,14 +73,14 @@ pub(super) struct Read {
 /// text if there is no valid response.
 pub(super) fn read<'a>(
     pieces: impl IntoIterator<Item = &'a [u8]>,
-    is_to_head: bool,
+    is_head_request: bool,
 ) -> Result<Read, String> {
     let mut incoming = Incoming::new();
     let mut interim_count = 0;
     let mut pieces = pieces.into_iter();
     let head = loop {
         let taken = incoming
-            .take_head(HeaderMap::new, is_to_head, |_| interim_count += 1)
+            .take_head(HeaderMap::new, is_head_request, |_| interim_count += 1)
             .map_err(|error| error.to_string())?;
         match (taken, pieces.next()) {
             (Some(head), next) => {
@@ -111,7 +111,7 @@ pub(super) fn read<'a>(
             Ok(Piece::Data(data)) => read.body.extend_from_slice(&data),
             Ok(Piece::Trailers(trailers)) => read.trailers = Some(trailers),
             Ok(Piece::End) => break,
-            Ok(Piece::Starved) => match rest.next() {
+            Ok(Piece::NeedsInput) => match rest.next() {
                 Some(piece) => incoming.input = Bytes::copy_from_slice(piece),
                 None if content.end().is_ok() => break,
                 None => return Ok(read),

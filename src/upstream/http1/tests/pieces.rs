@@ -33,7 +33,7 @@ proptest! {
         second in prop::sample::select(&RESPONSES[..]),
         cut in 0..200_usize,
         lengths in prop::collection::vec(1..40_usize, 1..60),
-        is_to_head in any::<bool>(),
+        is_head_request in any::<bool>(),
     ) {
         let mut bytes = [first, second].concat().into_bytes();
         bytes.truncate(bytes.len().saturating_sub(cut % 60));
@@ -45,9 +45,9 @@ proptest! {
             rest = after;
         }
         pieces.push(rest);
-        let whole = read([&bytes[..]], is_to_head);
-        prop_assert_eq!(&read(pieces, is_to_head), &whole);
-        prop_assert_eq!(&read(bytes.chunks(1), is_to_head), &whole);
+        let whole = read([&bytes[..]], is_head_request);
+        prop_assert_eq!(&read(pieces, is_head_request), &whole);
+        prop_assert_eq!(&read(bytes.chunks(1), is_head_request), &whole);
     }
 }
 
@@ -98,10 +98,10 @@ fn at_most_one_content_length_is_forwarded() {
         ("", &[]),
     ];
     for (fields, expected) in table {
-        for is_to_head in [false, true] {
+        for is_head_request in [false, true] {
             let read = read(
                 [format!("HTTP/1.1 200 OK\r\n{fields}\r\n").as_bytes()],
-                is_to_head,
+                is_head_request,
             )
             .unwrap();
             let lengths: Vec<&str> = read

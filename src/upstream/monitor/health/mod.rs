@@ -406,7 +406,7 @@ impl EndpointHealth {
     }
 
     /// Ends the ejection and forgets earlier ones, because the policy has changed.
-    pub(in crate::upstream) fn pardon(&self) {
+    pub(in crate::upstream) fn reset_ejections(&self) {
         let mut details = self.lock();
         details.ejected = None;
         details.ejections = (0, None);

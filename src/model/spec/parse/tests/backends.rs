@@ -86,13 +86,13 @@ fn invalid_backend_filters_are_reported() {
             json!({}),
             json!([redirect, redirect]),
             "/1".to_owned(),
-            "a list of filters has this type once",
+            "this filter type may occur only once in a list",
         ),
         (
             json!({}),
             json!([replace_prefix(), replace_prefix()]),
             "/1".to_owned(),
-            "once; /rules/0/backendRefs/0/filters/0 is",
+            "once in a list; the other filter is /rules/0/backendRefs/0/filters/0",
         ),
         (
             json!({"matches": [{"path": {"type": "Exact", "value": "/a"}}]}),

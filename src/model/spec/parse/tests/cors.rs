@@ -140,12 +140,12 @@ fn invalid_cors_filters_are_reported() {
         (
             json!({"allowOrigins": ["https://a.example:0"]}),
             "/allowOrigins/0",
-            "maybe a port",
+            "an optional port",
         ),
         (
             json!({"allowOrigins": ["https://a.example:http"]}),
             "/allowOrigins/0",
-            "maybe a port",
+            "an optional port",
         ),
         (
             json!({"allowOrigins": ["https://"]}),
@@ -185,7 +185,7 @@ fn invalid_cors_filters_are_reported() {
         (
             json!({"allowMethods": ["get"]}),
             "/allowMethods/0",
-            "known are GET, HEAD",
+            "valid values are GET, HEAD",
         ),
         (
             json!({"allowMethods": ["GET", "*"]}),
@@ -227,7 +227,7 @@ fn invalid_cors_filters_are_reported() {
         &twice,
         &[(
             "/rules/0/filters/1",
-            "once; /rules/0/filters/0 is the other",
+            "once in a list; the other filter is /rules/0/filters/0",
         )],
     );
     let on_backend = json!({"rules": [{"backendRefs": [{"name": "a", "filters": [cors]}]}]});
@@ -235,7 +235,7 @@ fn invalid_cors_filters_are_reported() {
         &on_backend,
         &[(
             "/rules/0/backendRefs/0/filters/0",
-            "move it to the filters of the rule",
+            "move it to the rule's `filters`",
         )],
     );
     let modifier = json!({"type": "ResponseHeaderModifier", "responseHeaderModifier": {"remove": ["Access-Control-Allow-Origin"]}});

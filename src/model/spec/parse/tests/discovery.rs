@@ -54,7 +54,7 @@ fn invalid_specs_are_reported() {
         (
             json!({"type": "consul", "addresses": address}),
             "/type",
-            "known are Consul, Etcd, Nacos, DNS",
+            "valid values are Consul, Etcd, Nacos, DNS",
         ),
         (json!({"type": "Consul"}), "/addresses", "is required"),
         (
@@ -75,7 +75,7 @@ fn invalid_specs_are_reported() {
         (
             json!({"type": "Consul", "addresses": address, "group": "g"}),
             "/group",
-            "is for type Nacos; this is Consul",
+            "applies only to type Nacos, not to Consul",
         ),
         (
             json!({"type": "Consul", "addresses": address, "tls": {}}),
@@ -105,7 +105,7 @@ fn invalid_specs_are_reported() {
         (
             json!({"type": "Consul", "addresses": address, "routes": {"service": {"protocol": "x"}}}),
             "/routes/service/protocol",
-            "known",
+            "valid values are",
         ),
         (
             json!({"type": "Etcd", "addresses": address, "routes": {}}),
@@ -115,7 +115,7 @@ fn invalid_specs_are_reported() {
         (
             json!({"type": "DNS", "routes": {}}),
             "/routes",
-            "is for type Consul, Etcd, Nacos; this is DNS",
+            "applies only to type Consul, Etcd, Nacos, not to DNS",
         ),
         (json!({"type": "DNS", "tls": {}}), "/tls", "needs `servers`"),
         (

@@ -15,7 +15,7 @@ fn invalid_filters_are_reported() {
         ),
         (
             with_filter(json!({"type": "Redirect"})),
-            vec![(under("/type"), "known are RequestHeaderModifier")],
+            vec![(under("/type"), "valid values are RequestHeaderModifier")],
         ),
         (
             with_filter(json!({"type": "URLRewrite"})),
@@ -32,7 +32,7 @@ fn invalid_filters_are_reported() {
             with_rule(json!({"filters": [rewrite, rewrite]})),
             vec![(
                 "/rules/0/filters/1".into(),
-                "once; /rules/0/filters/0 is the other",
+                "once in a list; the other filter is /rules/0/filters/0",
             )],
         ),
         (
@@ -74,20 +74,36 @@ fn invalid_filters_are_reported() {
 fn invalid_header_modifiers_are_reported() {
     let set = |name: &str, value: &str| json!({"set": [{"name": name, "value": value}]});
     let table = [
-        (set("Connection", "close"), "/set/0/name", "gateway's own"),
+        (
+            set("Connection", "close"),
+            "/set/0/name",
+            "managed by the gateway",
+        ),
         (
             set("transfer-encoding", "x"),
             "/set/0/name",
-            "gateway's own",
+            "managed by the gateway",
         ),
-        (set("Content-Length", "1"), "/set/0/name", "gateway's own"),
+        (
+            set("Content-Length", "1"),
+            "/set/0/name",
+            "managed by the gateway",
+        ),
         (
             set("Raftgate-Revision", "1"),
             "/set/0/name",
-            "gateway's own",
+            "managed by the gateway",
         ),
-        (json!({"remove": ["Upgrade"]}), "/remove/0", "gateway's own"),
-        (json!({"remove": ["TE"]}), "/remove/0", "gateway's own"),
+        (
+            json!({"remove": ["Upgrade"]}),
+            "/remove/0",
+            "managed by the gateway",
+        ),
+        (
+            json!({"remove": ["TE"]}),
+            "/remove/0",
+            "managed by the gateway",
+        ),
         (
             json!({"remove": ["Host"]}),
             "/remove/0",
@@ -136,7 +152,7 @@ fn invalid_header_modifiers_are_reported() {
         let path = "/rules/0/filters/0/requestHeaderModifier/set/0/value";
         assert_bad_route(
             &with_modifier(set("Host", host)),
-            &[(path, "a `host` is a name or an address")],
+            &[(path, "a `host` must be a name or an address")],
         );
     }
 }
@@ -144,7 +160,11 @@ fn invalid_header_modifiers_are_reported() {
 #[test]
 fn invalid_redirects_and_rewrites_are_reported() {
     let table = [
-        (json!({"scheme": "ftp"}), "/scheme", "known are http, https"),
+        (
+            json!({"scheme": "ftp"}),
+            "/scheme",
+            "valid values are http, https",
+        ),
         (json!({"hostname": "*.a"}), "/hostname", "wildcard"),
         (json!({"hostname": ""}), "/hostname", "must not be empty"),
         (json!({"hostname": "10.1.1.1"}), "/hostname", "IP address"),
@@ -171,7 +191,7 @@ fn invalid_redirects_and_rewrites_are_reported() {
         (
             json!({"path": {"type": "Replace"}}),
             "/path/type",
-            "known are ReplaceFullPath, ReplacePrefixMatch",
+            "valid values are ReplaceFullPath, ReplacePrefixMatch",
         ),
         (
             json!({"path": {"type": "ReplaceFullPath"}}),

@@ -68,17 +68,17 @@ fn errors_name_the_field_and_the_fix() {
         (
             json!({"active": {"path": "/a b"}}),
             "/active/path",
-            "percent-encoded",
+            "percent-encode characters",
         ),
         (
             json!({"active": {"type": "TCP", "path": "/"}}),
             "/active/path",
-            "is for type HTTP; this is TCP",
+            "applies only to type HTTP, not to TCP",
         ),
         (
             json!({"active": {"service": "a"}}),
             "/active/service",
-            "is for type GRPC; this is HTTP",
+            "applies only to type GRPC, not to HTTP",
         ),
         (
             json!({"active": {"type": "GRPC"}}),
@@ -88,7 +88,7 @@ fn errors_name_the_field_and_the_fix() {
         (
             json!({"active": {"type": "http"}}),
             "/active/type",
-            "known are HTTP, GRPC, TCP",
+            "valid values are HTTP, GRPC, TCP",
         ),
         (
             json!({"active": {"expectedStatuses": []}}),
@@ -153,7 +153,7 @@ fn errors_name_the_field_and_the_fix() {
         (
             json!({"active": {"type": "TCP", "headers": [{"name": "a", "value": "b"}]}}),
             "/active/headers/0",
-            "this is TCP",
+            "not to TCP",
         ),
         (
             json!({"active": {"host": "a", "headers": [{"name": "Host", "value": "b"}]}}),
@@ -163,7 +163,7 @@ fn errors_name_the_field_and_the_fix() {
         (
             json!({"active": {"headers": [{"name": "connection", "value": "b"}]}}),
             "/active/headers/0/name",
-            "gateway's own",
+            "managed by the gateway",
         ),
         (
             json!({"active": {"headers": [{"name": "a", "value": "b\nc"}]}}),

@@ -32,7 +32,7 @@ fn invalid_matches_are_reported() {
             with_path("Prefix", "/a"),
             vec![(
                 "/rules/0/matches/0/path/type",
-                "known are Exact, PathPrefix, PathTemplate",
+                "valid values are Exact, PathPrefix, PathTemplate",
             )],
         ),
         (
@@ -45,7 +45,7 @@ fn invalid_matches_are_reported() {
         ),
         (
             with_match(json!({"method": "get"})),
-            vec![("/rules/0/matches/0/method", "known are GET, HEAD")],
+            vec![("/rules/0/matches/0/method", "valid values are GET, HEAD")],
         ),
         (
             with_match(json!({"headers": {}})),
@@ -104,7 +104,7 @@ fn invalid_matches_are_reported() {
             with_match(json!({"queryParams": [{"type": "Regex", "name": "a", "value": "b"}]})),
             vec![(
                 "/rules/0/matches/0/queryParams/0/type",
-                "known are Exact, RegularExpression",
+                "valid values are Exact, RegularExpression",
             )],
         ),
     ];

@@ -94,7 +94,7 @@ fn invalid_mirrors_are_reported() {
         (
             with("fraction", json!({"numerator": 101})),
             "/fraction",
-            "over the denominator, which is 100",
+            "exceed the denominator, which is 100",
         ),
         (
             with("fraction", json!({"numerator": 3, "denominator": 2})),
@@ -104,7 +104,7 @@ fn invalid_mirrors_are_reported() {
         (
             json!({"backendRef": {"name": "a"}, "percent": 1, "fraction": {"numerator": 1}}),
             "/percent",
-            "exclude each other",
+            "are mutually exclusive",
         ),
     ];
     for (mirror, path, part) in table {
@@ -124,7 +124,7 @@ fn invalid_mirrors_are_reported() {
         &on_backend,
         &[(
             "/rules/0/backendRefs/0/filters/0",
-            "move it to the filters of the rule",
+            "move it to the rule's `filters`",
         )],
     );
 }

@@ -58,7 +58,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"rateLimit": {"requests": 1, "per": "1s", "by": ["ip"]}}),
             "/rateLimit/by/0",
-            "known are address",
+            "valid values are address",
         ),
         (
             json!({"rateLimit": {"requests": 1, "per": "1s", "by": ["header:"]}}),
@@ -73,7 +73,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"plugins": {}}),
             "/plugins",
-            "known are enabled, listeners, addresses",
+            "valid fields are enabled, listeners, addresses",
         ),
         (
             json!({"addresses": {"allow": ["10.0.0.1/8"]}}),
@@ -98,7 +98,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"authentication": {}}),
             "/authentication",
-            "nobody could pass",
+            "every request would be refused",
         ),
         (
             json!({"authentication": {"basic": {"realm": "a\"b"}}}),
@@ -108,7 +108,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"access": {"allow": []}}),
             "/access/allow",
-            "nobody could pass",
+            "every request would be refused",
         ),
         (
             json!({"access": {"allow": [{}]}}),
@@ -199,7 +199,7 @@ fn invalid_consumers_are_reported() {
         (
             json!({"passwords": [{"username": "a", "password": "x", "hash": bcrypt}]}),
             "/passwords/0/hash",
-            "exclude each other",
+            "are mutually exclusive",
         ),
         (
             hash("$apr1$r31.....$HqJZimcKQFAMYayBlzkrA/"),
@@ -220,7 +220,7 @@ fn invalid_consumers_are_reported() {
         (
             json!({"certificates": [{}]}),
             "/certificates/0",
-            "by one of",
+            "exactly one of",
         ),
         (
             json!({"certificates": [{"sha256": "ab"}]}),
@@ -264,7 +264,7 @@ fn invalid_issuers_are_reported() {
         (
             json!({"issuer": "http://login.example.com"}),
             "/issuer",
-            "others could answer",
+            "an attacker could substitute their own keys",
         ),
         (
             json!({"issuer": issuer, "algorithms": ["none"]}),
@@ -279,7 +279,7 @@ fn invalid_issuers_are_reported() {
         (
             json!({"issuer": issuer, "algorithms": ["RS265"]}),
             "/algorithms/0",
-            "known are RS256",
+            "valid values are RS256",
         ),
         (
             json!({"issuer": issuer, "keys": {"keys": []}}),

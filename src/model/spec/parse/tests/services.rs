@@ -16,7 +16,7 @@ fn invalid_services_are_reported() {
         (
             json!({"protocol": "HTTP1"}),
             "/protocol",
-            "known are http1, h2c, https, h2",
+            "valid values are http1, h2c, https, h2",
         ),
         (
             json!({"loadBalancing": {"policy": "Random"}}),
@@ -26,7 +26,7 @@ fn invalid_services_are_reported() {
         (
             json!({"loadBalancing": {"policy": "Best"}}),
             "/loadBalancing/policy",
-            "known are RoundRobin",
+            "valid values are RoundRobin",
         ),
         (
             json!({"loadBalancing": {"hashOn": {}}}),

@@ -60,7 +60,7 @@ fn invalid_tls_settings_are_reported() {
         (
             json!({"minVersion": "1.1"}),
             "/tls/minVersion",
-            "known are 1.2, 1.3",
+            "valid values are 1.2, 1.3",
         ),
         (
             json!({"insecureSkipVerify": "yes"}),

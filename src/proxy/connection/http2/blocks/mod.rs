@@ -92,7 +92,7 @@ impl Findings {
     }
 
     /// Records that the client reset a request right after sending it.
-    pub(super) fn note_given_up(&self) {
+    pub(super) fn note_cancelled(&self) {
         self.rapid_resets.set(self.rapid_resets.get() + 1);
     }
 
@@ -222,7 +222,8 @@ impl Blocks {
     ) {
         let passed = self.follow(&buffer.filled()[start..], now, refuse);
         buffer.set_filled(start + passed);
-        self.patcher.apply(buffer, start, self.assembler.payload.len());
+        self.patcher
+            .apply(buffer, start, self.assembler.payload.len());
     }
 
     /// Moves already inspected bytes to `buffer`. Returns false if there are none.
@@ -245,7 +246,7 @@ impl Blocks {
         let mut idle = None;
         let mut lost = None;
         flood_limit.count_time(now);
-        flood_limit.note_given_up(self.assembler.findings.rapid_resets.take());
+        flood_limit.note_cancelled(self.assembler.findings.rapid_resets.take());
         self.frames.follow(bytes, |head, part| {
             match head.kind {
                 _ if idle.or(lost).is_some() => return,
@@ -265,7 +266,10 @@ impl Blocks {
             lost = self.assembler.findings.is_exhausted().then_some(part.end);
         });
         if idle.is_some() {
-            self.assembler.findings.end.set(Some(Reason::PROTOCOL_ERROR));
+            self.assembler
+                .findings
+                .end
+                .set(Some(Reason::PROTOCOL_ERROR));
         } else if self.flood_limit.is_exhausted() {
             self.assembler
                 .findings
@@ -377,7 +381,12 @@ impl Assembler {
         outline?.patch
     }
 
-    fn check_block(&mut self, stream: u32, outline: &Outline, refuse: &mut impl FnMut(FramingError)) {
+    fn check_block(
+        &mut self,
+        stream: u32,
+        outline: &Outline,
+        refuse: &mut impl FnMut(FramingError),
+    ) {
         let is_head = stream > self.last_stream;
         self.last_stream = self.last_stream.max(stream);
         let error = match is_head {

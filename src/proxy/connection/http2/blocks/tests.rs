@@ -288,7 +288,7 @@ fn nothing_passes_after_data_on_an_idle_stream() {
             "{stream}"
         );
         assert_eq!(
-            blocks.joined.findings.end(),
+            blocks.assembler.findings.end(),
             is_idle.then_some(Reason::PROTOCOL_ERROR),
             "{stream}"
         );
