@@ -1,17 +1,17 @@
-//! Measures the cost of routing table lookups and changes, by number of routes.
+//! Measures the cost of routing-table lookups and changes for different numbers of routes.
 //!
-//! `cargo bench --bench table` measures 1,000 and 100,000 routes. Other sizes can be passed as
-//! arguments: `cargo bench --bench table -- 1000000`. Shapes with a fixed size (a chain of
-//! prefixes, header variants, wildcard hosts, regular expressions) are measured last.
+//! `cargo bench --bench table` measures tables of 1,000 and 100,000 routes. Other sizes can be
+//! passed as arguments: `cargo bench --bench table -- 1000000`. Table shapes with a fixed size (a
+//! chain of prefixes, header variants, wildcard hosts, regular expressions) are measured last.
 //!
-//! Keys are uniformly random, so the request's path is in the CPU cache but the table is not. A
-//! lookup includes loading the live snapshot, matching host and method, and fetching the rule. A
-//! change replaces one route in a transaction, and includes applying, compiling and publishing it.
-//! A transaction that replaces 10,000 routes is measured too.
+//! Keys are chosen uniformly at random, so the request's path is in the CPU cache but the table is
+//! not. A lookup includes loading the live snapshot, matching the host and method, and fetching the
+//! rule. A change replaces one route in a transaction, and its time includes applying, compiling
+//! and publishing the change. A transaction that replaces 10,000 routes is also measured.
 //!
-//! Lookups are timed in batches, and reported as minimum, median and 99th percentile. On a busy
-//! machine, the minimum is closest to the result on an idle one. Changes are reported as median and
-//! 99th percentile.
+//! Lookups are timed in batches, and the minimum, median and 99th percentile are reported. On a
+//! busy machine, the minimum is the best estimate of the result on an idle machine. For changes,
+//! the median and 99th percentile are reported.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its table")]
 #![expect(clippy::unwrap_used, reason = "a benchmark should stop on any error")]
@@ -27,7 +27,7 @@ use raftgate::model::{
 };
 use raftgate::table::{Live, RequestView, Snapshot};
 
-/// The same allocator as in the raftgate executable.
+/// The same allocator that the raftgate executable uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -193,7 +193,7 @@ fn changes_of_many(live: &Live, state: &mut State, size: usize, shape: Shape) ->
     changes(live, state, size, shape, LARGE_OPERATIONS, LARGE_CHANGES)
 }
 
-/// Returns the seconds per lookup for each batch, sorted.
+/// Returns the time per lookup for each batch, in seconds and in ascending order.
 fn look_ups(live: &Live, size: usize, shape: Shape) -> Vec<f64> {
     let mut rng = fastrand::Rng::with_seed(1);
     let batch = |rng: &mut fastrand::Rng| {
@@ -226,8 +226,8 @@ fn look_ups(live: &Live, size: usize, shape: Shape) -> Vec<f64> {
     sorted((0..BATCHES).map(|_| batch(&mut rng)).collect())
 }
 
-/// Runs `count` transactions of `operations` each, and returns the seconds until each was
-/// published, sorted.
+/// Runs `count` transactions, each with `operations` operations. Returns the time it took to
+/// publish each transaction, in seconds and in ascending order.
 fn changes(
     live: &Live,
     state: &mut State,
@@ -299,11 +299,11 @@ fn percentile(times: &[f64], percent: usize) -> f64 {
     times[(times.len() - 1) * percent / 100]
 }
 
-/// Estimates the memory of one table from the growth of resident memory, or returns 0 if that is
-/// unavailable.
+/// Estimates the memory used by one table from the growth in resident memory. Returns 0 if the
+/// resident memory size is unavailable.
 ///
-/// The allocator keeps and reuses the temporary memory of a build. So the first builds are not
-/// counted, and each later one adds only the memory that its table retains.
+/// The allocator keeps and reuses the temporary memory that a build needs. The first few builds are
+/// therefore not counted, and each later build adds only the memory that its table retains.
 fn bytes_of_a_table(state: &State) -> usize {
     let build = || Snapshot::build(state);
     let _first = [build(), build()];

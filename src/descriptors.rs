@@ -1,10 +1,11 @@
 //! Manages the process's limit on open file descriptors.
 //!
-//! Every connection uses a descriptor. A process at its limit cannot open any file, not even the
-//! next Raft log file, which would stop Raft. Proxied connections must therefore leave a reserve.
+//! Every connection uses a descriptor. A process that has reached its limit cannot open any file,
+//! and failing to open the next Raft log file would stop Raft. Proxied connections must therefore
+//! leave some descriptors in reserve.
 //!
 //! A new descriptor always gets the lowest free number (POSIX 2.6), so a new socket's number is a
-//! lower bound on the descriptors in use.
+//! lower bound on the number of descriptors in use.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -12,7 +13,8 @@ use std::sync::atomic::{AtomicI32, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// The highest limit that the process requests. Some systems allow a billion.
+/// The highest limit that the process requests, because some systems allow as many as a billion
+/// descriptors.
 const FILES_MAX: u64 = 1024 * 1024;
 /// The maximum number of descriptors reserved for uses other than proxied connections. The reserve
 /// is at most a quarter of the limit.

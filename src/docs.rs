@@ -1,5 +1,5 @@
 //! Tests that the manual in `docs/` covers the configuration keys, API calls, fields, metrics and
-//! commands in the code. Its examples must parse, and its links must resolve.
+//! commands in the code. The manual's examples must parse, and its links must resolve.
 
 use std::collections::BTreeSet;
 use std::fs;

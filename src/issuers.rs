@@ -1,9 +1,10 @@
-//! Fetches the keys that verify callers' tokens, in the background.
+//! Runs a background task that fetches the keys used to verify callers' tokens.
 //!
-//! Each node fetches its own keys, because they are public and a partitioned node still needs them.
-//! Keys are fetched when a policy first names the issuer, every five minutes, and immediately if a
-//! token names an unknown key. If fetching fails, the last keys remain valid for a day. They are
-//! cached in the data directory, so that a node can start while an issuer is unreachable.
+//! Each node fetches the keys independently, because they are public and a partitioned node still
+//! needs them. Keys are fetched when a policy first refers to the issuer, every five minutes after
+//! that, and immediately if a token refers to an unknown key. If fetching fails, the last keys
+//! remain valid for a day. They are cached in the data directory, so that a node can start while an
+//! issuer is unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -31,7 +32,7 @@ use crate::upstream::{Connector, HttpClient};
 const INTERVAL: Duration = Duration::from_secs(300);
 /// The delay before retrying a failed fetch.
 const RETRY: Duration = Duration::from_secs(10);
-/// The interval between checks of the table for new issuers.
+/// The interval at which the table is checked for new issuers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for one HTTP request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -92,7 +93,8 @@ impl Issuers {
                 }
             }
             for (source, next) in due.iter_mut().filter(|(_, next)| **next <= Instant::now()) {
-                // Schedule the next fetch now, so that this one is not started again while it runs.
+                // Schedule the next fetch now, so that a duplicate is not started while this fetch
+                // is running.
                 *next = Instant::now() + INTERVAL.mul_f64(1.0 + fastrand::f64() / 10.0);
                 running.spawn(fetch(source.clone(), Arc::clone(&self.live)));
             }
@@ -150,8 +152,8 @@ impl Issuers {
     }
 }
 
-/// Returns a source's name in the cache file. It includes the TLS settings, so that keys are not
-/// reused if those change.
+/// Returns a source's name in the cache file. The name includes the TLS settings, so that cached
+/// keys are not reused if the settings change.
 fn stored_name(source: &KeySource) -> String {
     let url = source.url().unwrap_or_default();
     source
@@ -198,7 +200,7 @@ async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Result<Value, Strin
     // Without this check, one issuer could impersonate another (OpenID Connect Discovery 4.3).
     if document.get("issuer").and_then(Value::as_str) != Some(issuer) {
         return Err(format!(
-            "{url} is about the issuer {}, not {issuer}",
+            "{url} describes the issuer {}, not {issuer}",
             document.get("issuer").unwrap_or(&Value::Null)
         ));
     }
@@ -213,7 +215,7 @@ async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Result<Value, Strin
 struct Client<'a> {
     live: &'a Arc<Live>,
     tls: Arc<ServiceTls>,
-    /// The configured URL. `tls.hostname` applies only to its host.
+    /// The configured URL. `tls.hostname` applies only to this URL's host.
     first: Uri,
 }
 
@@ -241,12 +243,14 @@ impl Client<'_> {
             })?;
             if uri.scheme_str() != Some("https") {
                 return Err(format!(
-                    "{url} redirects to a URL that is not https: set `jwksUrl` to the keys' own URL"
+                    "{url} redirects to a URL that is not https; set `jwksUrl` to the direct \
+                     URL of the keys"
                 ));
             }
         }
         Err(format!(
-            "{url} redirects more than {REDIRECTS_MAX} times: set `jwksUrl` to the keys' own URL"
+            "{url} redirects more than {REDIRECTS_MAX} times; set `jwksUrl` to the direct URL \
+             of the keys"
         ))
     }
 

@@ -188,7 +188,7 @@ impl<'ast> Visit<'ast> for Imports {
     }
 }
 
-/// Collects every source file except tests, with its top-level module and depth.
+/// Collects every non-test source file, along with its top-level module and depth.
 fn sources(dir: &Path, found: &mut Vec<(PathBuf, String, usize)>) {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     for path in fs::read_dir(dir)

@@ -1,8 +1,8 @@
 //! raftgate: an HTTP gateway that replicates its own configuration with Raft.
 //!
 //! Each node is a reverse proxy and a Raft member, so no external store is needed. A change can be
-//! sent to any node, and takes effect atomically on all nodes. Traffic continues during crashes and
-//! partitions.
+//! sent to any node, and takes effect atomically on all nodes. Traffic keeps flowing during node
+//! crashes and network partitions.
 //!
 //! # Control flow and data flow
 //!
@@ -24,7 +24,7 @@
 //! State into a [`table::Snapshot`]. Each request loads one snapshot and uses it throughout. The
 //! proxy does not depend on Raft, and keeps serving the last table if there is no quorum.
 //!
-//! A configuration of any size follows the same path. `PUT /v1/config` is streamed, and a
+//! Every configuration takes this path, however large. `PUT /v1/config` is streamed, and a
 //! configuration too large for one transaction is staged in State ([`model::Chunk`]) until one
 //! command activates all of it in a single revision ([`model::Activation`]).
 //!
@@ -36,16 +36,16 @@
 //! |---|---|
 //! | 5 | `main`: dispatches to `serve`, `demo`, `recover`, `restore`, `secrets`, `certs` or a client command |
 //! | 4 | [`server`]: assembles a node; [`ctl`]: the command line, a client of the admin API |
-//! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher; [`discovery`]: endpoints from service registries; [`issuers`]: keys of token issuers |
+//! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher; [`discovery`]: endpoints from service registries; [`issuers`]: token issuers' keys |
 //! | 2 | [`raft`]: proposals, linearizable reads, peers; [`upstream`]: endpoints, load balancing, connections; [`policy`]: access control |
 //! | 1 | [`store`]: the data directory; [`table`]: the state compiled for matching; [`limits`]: rate limit buckets |
-//! | 0 | [`model`]: resources, commands, State; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: encryption of private keys; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
+//! | 0 | [`model`]: resources, commands, State; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
 //!
 //! `CONTRIBUTING.md` lists where to start for each kind of change.
 //!
 //! # Tests
 //!
-//! Unit tests are next to each module. `tests/processes` starts real nodes. `tests/simulation` runs
+//! Unit tests sit next to each module. `tests/processes` starts real nodes. `tests/simulation` runs
 //! nodes with a simulated network, clock and disk, through [`raft::Transport`], [`store::LogFile`]
 //! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 

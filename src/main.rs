@@ -16,7 +16,7 @@ use raftgate::{admin, observe, server};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The time that a stopping node waits for leftover blocking tasks.
+/// How long a node waits for remaining blocking tasks during shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {

@@ -17,7 +17,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Sender = SendRequest<Empty<Bytes>>;
 
-/// The request rate and connection usage of a client.
+/// A client's request rate and the way it uses connections.
 #[derive(Clone, Copy)]
 pub(super) struct Schedule {
     address: SocketAddr,
@@ -51,7 +51,7 @@ impl Schedule {
     }
 }
 
-/// The latencies and failures of one schedule.
+/// The latencies and failures recorded while running one schedule.
 #[derive(Default)]
 pub(super) struct Report {
     times: Vec<Duration>,

@@ -10,9 +10,9 @@ use crate::frames::{
     WINDOW_UPDATE, Wire, block, frame, get, string,
 };
 
-/// The number of connections that flood concurrently.
+/// The number of concurrent connections in a flood.
 const CONNECTIONS: usize = 8;
-/// The number of connections for an attack that only holds them open.
+/// The number of connections used by attacks that only keep connections open.
 const HOLDERS: usize = 100;
 /// The delay before reconnecting after a connection closes or stalls.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -21,7 +21,7 @@ const PAUSE: Duration = Duration::from_millis(5);
 pub(super) struct Flood {
     pub(super) name: &'static str,
     connections: usize,
-    /// Builds the bytes for each turn after the preface, given the turn number.
+    /// Builds the bytes to send in the given turn. Turns start after the connection preface.
     bytes: fn(u32) -> Vec<u8>,
     /// The number of turns per connection. After the last turn, the connection stays open and idle.
     turns: u32,
@@ -144,7 +144,7 @@ fn resets(turn: u32) -> Vec<u8> {
         .collect()
 }
 
-/// Makes the server reset its own streams, by overflowing their windows (CVE-2025-8671).
+/// Makes the server reset streams itself by overflowing their flow-control windows (CVE-2025-8671).
 fn own_errors(turn: u32) -> Vec<u8> {
     let streams = (turn * 50..turn * 50 + 50).map(stream);
     streams
@@ -198,7 +198,7 @@ fn empty_data(turn: u32) -> Vec<u8> {
     }
 }
 
-/// Requests a hundred large responses on streams with a window of zero.
+/// Requests 100 large responses on streams whose flow-control window is zero.
 fn without_window(_: u32) -> Vec<u8> {
     let requests = (0..100).flat_map(|number| get(stream(number), "/large"));
     frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])

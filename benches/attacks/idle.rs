@@ -55,7 +55,7 @@ async fn open(target: &Target, count: usize) -> Vec<TcpStream> {
                     .unwrap();
                 let mut response = [0; 4096];
                 let mut length = 0;
-                // The body is 1 KiB of the same letter.
+                // The body is a single letter repeated to fill 1 KiB.
                 while length < 1024 || !response[..length].ends_with(b"xxxx") {
                     let read = stream.read(&mut response[length..]).await.unwrap();
                     assert!(read > 0, "the target closed");

@@ -1,27 +1,28 @@
 //! Compares one node with HAProxy under attack: `cargo bench --bench attacks`.
 //!
-//! The attacks are slow clients from slowhttptest (headers, bodies, ranges, reading) and floods of
-//! HTTP/2 frames. Each runs against one target at a time. Meanwhile, a well-behaved client sends
-//! 100 requests per second over keep-alive connections and 20 over new ones. It is open-loop, so
-//! latency is measured from the time at which a request was due.
+//! The attacks are slowhttptest's slow clients (slow headers, slow bodies, ranges and slow reads)
+//! and HTTP/2 frame floods. Each attack runs against one target at a time. Meanwhile, a
+//! well-behaved client sends 100 requests per second over keep-alive connections and 20 per second
+//! over new connections. The client is open-loop, so latency is measured from each request's
+//! scheduled send time.
 //!
-//! The output shows the client's median and 99th percentile latency, its failures, and the target's
-//! memory (PSS) before the attack, at its peak, and ten seconds after it. The target runs one
-//! worker on core 0, and everything else runs on core 1.
+//! The output shows the client's median and 99th-percentile latency and its failure count. It also
+//! shows the target's memory usage (PSS) before the attack, at its peak, and ten seconds after the
+//! attack. The target runs one worker on core 0, and everything else runs on core 1.
 //!
-//! `-- NAME ...` runs only the named attacks. `-- idle [COUNT]` measures the memory of a connection
-//! that is idle after one request, averaged over `COUNT` connections (default 10,000; `ulimit -n`
-//! must be at least twice that).
+//! `-- NAME ...` runs only the named attacks. `-- idle [COUNT]` measures the memory used by a
+//! connection that is idle after one request, averaged over `COUNT` connections (default 10,000;
+//! `ulimit -n` must be at least twice `COUNT`).
 //!
-//! `SECONDS_PER_ATTACK` sets the length of each attack (default 60). The benchmark needs
-//! slowhttptest, and HAProxy for the comparison (Debian packages: slowhttptest, haproxy).
+//! `SECONDS_PER_ATTACK` sets the duration of each attack (default 60). The benchmark requires
+//! slowhttptest, and also HAProxy for the comparison (Debian packages: slowhttptest, haproxy).
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its table")]
 #![expect(clippy::unwrap_used, reason = "a benchmark should stop on any error")]
 
 mod client;
 mod floods;
-#[expect(dead_code, reason = "the tests of the proxy use more of it")]
+#[expect(dead_code, reason = "only the proxy tests use the rest of this module")]
 #[path = "../../src/proxy/tests/frames.rs"]
 mod frames;
 mod idle;
@@ -37,7 +38,7 @@ use floods::FLOODS;
 use slow::SLOW;
 use targets::Target;
 
-/// The time that a target rests after an attack before its memory is read again.
+/// How long to wait after an attack before measuring the target's memory usage again.
 const RECOVERY: Duration = Duration::from_secs(10);
 
 /// The parameters and shared state of a running attack.
@@ -164,7 +165,7 @@ async fn main() {
         .find(|name| !known.contains(&name.as_str()))
     {
         println!(
-            "no attack is named {unknown}; there are {}",
+            "unknown attack {unknown}; valid values are {}",
             known.join(", ")
         );
         return;

@@ -83,7 +83,10 @@ pub(super) async fn start() -> (JoinHandle<()>, Vec<Arc<Target>>) {
     match haproxy(address).await {
         Some(target) => targets.push(Arc::new(target)),
         None => {
-            println!("HAProxy is not installed (Debian package haproxy): only raftgate is attacked")
+            println!(
+                "HAProxy is not installed (Debian package haproxy), so only raftgate will be \
+                 tested"
+            )
         }
     }
     for target in &targets {
@@ -213,8 +216,8 @@ async fn put(admin: SocketAddr, path: &str, spec: &Value) -> Option<()> {
         .map(|_| ())
 }
 
-/// Starts HAProxy with limits like a raftgate listener's defaults, or returns `None` if it is not
-/// installed.
+/// Starts HAProxy with limits similar to the defaults of a raftgate listener. Returns `None` if
+/// HAProxy is not installed.
 async fn haproxy(backend: SocketAddr) -> Option<Target> {
     let program = ["haproxy", "/usr/sbin/haproxy"].into_iter();
     let program = program.into_iter().find(|program| {

@@ -2,13 +2,14 @@
 //! table size.
 //!
 //! The first node runs alone on core 0. The other nodes, the backend and the load generator run on
-//! core 1. Requests go to random routes over keep-alive connections. They are open-loop at a fixed
-//! rate, so latency is measured from the time at which a request was due.
+//! core 1. Requests go to random routes over keep-alive connections. The load is open-loop at a
+//! fixed rate, so latency is measured from each request's scheduled send time.
 //!
 //! Rounds without changes alternate with rounds of 500 changes per second (`CHANGES_A_SECOND`).
-//! Each change replaces a random route, and changes go to all nodes in turn. The changes then
-//! continue for ten minutes. The node's memory is reported before the rounds, after them, and after
-//! each minute. Its CPU usage without changes shows how much of its capacity the traffic needs.
+//! Each change replaces a random route, and changes are sent to the nodes in round-robin order.
+//! After the rounds, the changes continue for ten minutes. The first node's memory usage is
+//! reported before the rounds, after the rounds, and then once a minute. Its CPU usage in the
+//! rounds without changes shows how much of its capacity the traffic alone consumes.
 
 use std::convert::Infallible;
 use std::fs;
@@ -37,7 +38,7 @@ const REQUESTS_PER_SECOND: u64 = 2_000;
 pub(super) const CONNECTIONS: u64 = 32;
 /// The maximum number of changes in flight.
 const CHANGES_MAX: usize = 256;
-/// The number of routes per chunk of the request body that fills the table.
+/// The number of routes in each chunk of the request body that populates the table.
 const LOAD_ITEMS: usize = 1_000;
 /// The index of the measured node.
 pub(super) const MEASURED: usize = 0;
@@ -56,7 +57,7 @@ struct Round {
 pub(crate) struct Plan {
     pub(crate) rounds: u64,
     pub(crate) length: Duration,
-    /// The time that changes continue after the rounds, while memory is sampled.
+    /// How long changes continue after the rounds while memory usage is sampled.
     pub(crate) changing: Duration,
     pub(crate) changes_a_second: u64,
 }
@@ -124,7 +125,8 @@ async fn measure_size(size: usize, plan: Plan) {
         .map(|kibibytes| kibibytes >> 10)
         .collect();
     println!(
-        "{size:>9} memory of the node, MiB: {samples:?} at first, after the rounds and then by the minute; {} after {} s, {:+.1} % since the rounds",
+        "{size:>9} node memory in MiB: {samples:?} (at the start, after the rounds, then once a \
+         minute); {} after {} s, {:+.1} % since the rounds ended",
         last >> 10,
         changing.as_secs(),
         (last as f64 / first as f64 - 1.0) * 100.0
@@ -164,7 +166,7 @@ async fn fill(raftgate: &Raftgate, size: usize, backend: SocketAddr) {
 }
 
 /// Sends the whole configuration in one call, and waits until it is live on all nodes. `weights`
-/// are the backend weights of the first route and of all others.
+/// holds the backend weight for the first route, followed by the weight for all other routes.
 pub(super) async fn put_configuration(
     raftgate: &Raftgate,
     size: usize,
@@ -279,14 +281,14 @@ async fn round(
 /// The request schedule of one connection.
 pub(super) struct Pace {
     pub(super) first: Instant,
-    /// The interval between requests. Zero sends each request as soon as the previous one
-    /// completes.
+    /// The interval between requests. If it is zero, each request is sent as soon as the previous
+    /// one completes.
     pub(super) period: Duration,
     pub(super) length: Duration,
 }
 
-/// Sends requests over one connection, and returns their latencies, measured from when each was
-/// due.
+/// Sends requests over one connection and returns their latencies, measured from each request's
+/// scheduled send time.
 pub(super) async fn requests(
     address: String,
     size: usize,

@@ -1,10 +1,11 @@
-//! `-- endpoints`: measures the effect on clients when one of three endpoints fails, compared with
-//! HAProxy and its usual health checks.
+//! `-- endpoints`: measures the effect on clients when one of three endpoints fails, and compares
+//! it with HAProxy using typical health checks.
 //!
-//! Three nodes and three HAProxy instances, in separate runs, each receive [`RATE`] requests per
-//! second. After two seconds, an endpoint is killed, frozen, made to respond with 500, or cut off
-//! from the network. Both proxies use the same timeouts, retries and check interval. The benchmark
-//! runs in its own network namespace, so it needs root, iproute2 and nftables.
+//! Three nodes and three HAProxy instances are measured in separate runs. Each receives [`RATE`]
+//! requests per second. After two seconds, an endpoint is killed, frozen, made to respond with 500,
+//! or cut off from the network. Both proxies use the same timeouts, retries and health-check
+//! interval. The benchmark runs in its own network namespace, so it requires root, iproute2 and
+//! nftables.
 
 use std::fs;
 use std::path::PathBuf;
@@ -30,7 +31,7 @@ const BEFORE: Duration = Duration::from_secs(2);
 const AFTER: Duration = Duration::from_secs(10);
 const SLOW: Duration = Duration::from_millis(100);
 const BACKENDS: [&str; 3] = ["127.210.0.1:8000", "127.210.0.2:8000", "127.210.0.3:8000"];
-/// The variable that marks the process running inside the network namespace.
+/// The environment variable that tells the process that it is running inside the network namespace.
 const INSIDE: &str = "BENCH_HAS_NAMESPACE";
 
 #[derive(Debug, Clone, Copy)]
@@ -204,7 +205,7 @@ fn nft(rule: &str) {
     );
 }
 
-/// The proxy processes of one measurement, which stop on drop.
+/// The proxy processes for one measurement. They are stopped on drop.
 enum Proxies {
     Nodes(#[expect(dead_code, reason = "held")] Box<Raftgate>),
     Haproxies(Vec<Child>, PathBuf),

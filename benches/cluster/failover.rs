@@ -1,12 +1,12 @@
-//! `-- failover`: measures how long no write is acknowledged after the leader is killed.
+//! `-- failover`: measures how long writes are unavailable after the leader is killed.
 //!
-//! Writes are open-loop, one every 5 ms, spread over the two followers. A trial's gap is the
-//! longest time between two acknowledgements, or between the kill and the first one, in the three
-//! seconds after the kill.
+//! Writes are sent open-loop, one every 5 ms, and are spread across the two followers. Each trial
+//! covers the three seconds after the kill. Its gap is the longest interval between two
+//! acknowledgements, or between the kill and the first acknowledgement.
 //!
-//! raftgate is measured with its default timing, and with 20 ms heartbeats and a 60 to 100 ms
-//! election timeout. etcd is measured with its default timing, and with 50 ms heartbeats and a 300
-//! ms election timeout, which is close to raftgate's default.
+//! raftgate is measured with its default timing, and again with 20 ms heartbeats and an election
+//! timeout of 60 to 100 ms. etcd is measured with its default timing, and again with 50 ms
+//! heartbeats and a 300 ms election timeout, which is close to raftgate's default.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +29,7 @@ const TIGHTER: [(&str, &str); 3] = [
     ("RAFTGATE_CLUSTER__ELECTION_TIMEOUT_MAX", "100ms"),
 ];
 
-/// A cluster under test, which accepts writes and whose nodes can be killed.
+/// A cluster under test. It accepts writes and allows its nodes to be killed.
 trait Target: Send + Sync + 'static {
     /// Returns the index of the leader.
     fn leader(&self) -> impl Future<Output = Option<usize>> + Send;
@@ -172,7 +172,10 @@ async fn leader<T: Target>(target: &T) -> usize {
 async fn wait_for_recovery<T: Target>(target: &T, node: usize) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !target.write(node, fastrand::u64(..)).await {
-        assert!(Instant::now() < deadline, "node {node} does not recover");
+        assert!(
+            Instant::now() < deadline,
+            "node {node} did not recover in time"
+        );
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
@@ -193,7 +196,8 @@ async fn kill_leaders<T: Target>(label: &str, target: Arc<T>, trials: u64) {
     print_times(label, gaps);
 }
 
-/// Measures leadership transfers: the duration of the call, and the gap in writes across all nodes.
+/// Measures leadership transfers: how long the call takes, and how long no node acknowledges a
+/// write.
 async fn transfer(target: Arc<Raftgate>, trials: u64) {
     let mut calls = Vec::new();
     let mut gaps = Vec::new();
@@ -242,7 +246,8 @@ pub(crate) async fn measure(trials: u64) {
                 kill_leaders(&format!("{label}, write gap"), Arc::new(etcd), trials).await
             }
             None => println!(
-                "etcd is not installed (Debian package etcd-server): only raftgate is measured"
+                "etcd is not installed (Debian package etcd-server), so only raftgate will be \
+                 measured"
             ),
         }
     }

@@ -1,39 +1,39 @@
 //! Benchmarks a three-node cluster: `cargo bench --bench cluster`.
 //!
-//! The nodes run as processes on loopback, with their data under the target directory and real
-//! syncs. The default run measures:
+//! The nodes run as processes on the loopback interface. They store their data under the target
+//! directory and perform real disk syncs. The default run measures:
 //!
 //! - committed writes per second and their latency, with 1, 16 and 64 clients
 //! - linearizable reads, with 64 clients
-//! - the time from a write's response until the change is live on all nodes, both idle and at 500
-//!   changes per second, using the nodes' own monotonic publication timestamps
+//! - the time from a write's response until the change is live on all nodes, both on an idle
+//!   cluster and at 500 changes per second, using the nodes' own monotonic publication timestamps
 //!
-//! If etcd is installed (Debian package `etcd-server`), three etcd members are measured in
-//! alternating rounds. Their values are as long as raftgate's documents, and their reads are
-//! linearizable. Both clients use one HTTP/2 connection per node. CPU time is per operation, summed
-//! over the three nodes, and excludes the client.
+//! If etcd is installed (Debian package `etcd-server`), a three-member etcd cluster is measured in
+//! alternating rounds. The etcd values are the same size as raftgate's documents, and the etcd
+//! reads are linearizable. Both clients use one HTTP/2 connection per node. CPU time is reported
+//! per operation, summed over the three nodes, and excludes the client.
 //!
 //! Other modes:
 //!
-//! - `-- failover`: the gap in writes after `kill -9` of the leader, and the duration of a
-//!   leadership transfer.
-//! - `-- changes 10000 1000000`: the effect of 500 changes per second on proxied requests with that
-//!   many routes, and the node's memory before and after ten minutes of changes.
-//! - `-- scale 1000000`: the time to apply a configuration of that size on all nodes, to send it
-//!   again with one change, to read it, to restart a node from disk, and to send it to a learner as
-//!   a snapshot.
-//! - `-- soak 10`: ten minutes at 70 % of saturation while routes change.
+//! - `-- failover`: the gap in writes after the leader is killed with `kill -9`, and the duration
+//!   of a leadership transfer.
+//! - `-- changes 10000 1000000`: the effect of 500 changes per second on proxied requests for each
+//!   given number of routes, and the node's memory usage before and after ten minutes of changes.
+//! - `-- scale 1000000`: the time to apply a configuration with the given number of routes on all
+//!   nodes, to send it again with one change, to read it, to restart a node from disk, and to send
+//!   the configuration to a learner as a snapshot.
+//! - `-- soak 10`: a ten-minute run at 70 % of the maximum request rate while routes change.
 //! - `-- endpoints`: the effect of a failing backend on clients, compared with HAProxy.
 //! - `-- registry`: the time for a change in Consul to reach all nodes, compared with Traefik.
 //!
 //! | Variable | Default | Meaning |
 //! |---|---|---|
 //! | `ROUNDS` | 3 | The number of rounds |
-//! | `SECONDS_PER_ROUND` | 5 | The length of a round |
+//! | `SECONDS_PER_ROUND` | 5 | The duration of a round |
 //! | `TRIALS` | 20 | The number of failover trials |
-//! | `SECONDS_OF_CHANGES` | 600 | The time that memory is sampled after the rounds |
-//! | `CHANGES` | 60 | The number of changes in the registry |
-//! | `CHANGES_A_SECOND` | 500 | The change rate of `-- changes` |
+//! | `SECONDS_OF_CHANGES` | 600 | How long memory usage is sampled after the rounds |
+//! | `CHANGES` | 60 | The number of registry changes |
+//! | `CHANGES_A_SECOND` | 500 | The change rate for `-- changes` |
 //! | `PROGRAM` | this build | The executable that the nodes run |
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its table")]
@@ -234,8 +234,8 @@ fn report(label: &str, ours: Vec<Round>, theirs: Vec<Round>) {
     }
 }
 
-/// Measures the time from a write's response until it is live on all nodes. The time is zero if the
-/// write was live before the response arrived.
+/// Measures the time from a write's response until the change is live on all nodes. The time is
+/// zero if the change was live before the response arrived.
 async fn measure_live(raftgate: &Arc<Raftgate>) {
     let mut idle = Vec::new();
     for number in 0..300 {
@@ -341,7 +341,10 @@ async fn main() {
     let raftgate = Arc::new(Raftgate::start(&[]).await);
     let etcd = Etcd::start(&[]).await.map(Arc::new);
     if etcd.is_none() {
-        println!("etcd is not installed (Debian package etcd-server): only raftgate is measured");
+        println!(
+            "etcd is not installed (Debian package etcd-server), so only raftgate will be \
+             measured"
+        );
     }
     for key in 0..100 {
         raftgate

@@ -217,7 +217,7 @@ impl Raftgate {
         sender
     }
 
-    /// Returns the connection to a node, reconnecting if the node closed it as idle.
+    /// Returns the connection to a node, reconnecting if the node closed it for being idle.
     async fn connection(&self, index: usize) -> SendRequest<Full<Bytes>> {
         let present = self.connections[index].lock().unwrap().clone();
         if !present.is_closed() {
@@ -315,9 +315,10 @@ impl Raftgate {
                 .unwrap();
             let body: Value = response.json().await.unwrap();
             let stamp = body["publications"][0]["monotonicNanos"].as_u64();
-            latest = latest.max(u128::from(
-                stamp.unwrap_or_else(|| panic!("no stamp of {revision}: {body}")),
-            ));
+            latest =
+                latest.max(u128::from(stamp.unwrap_or_else(|| {
+                    panic!("no timestamp for revision {revision}: {body}")
+                })));
         }
         latest
     }
@@ -418,7 +419,7 @@ impl Etcd {
         };
         let deadline = Instant::now() + Duration::from_secs(30);
         while etcd.put(0, "ready").await.is_err() {
-            assert!(Instant::now() < deadline, "etcd does not come up");
+            assert!(Instant::now() < deadline, "etcd did not start in time");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Some(etcd)

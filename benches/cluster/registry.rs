@@ -1,14 +1,15 @@
 //! `-- registry`: measures the time from a change in Consul until all three nodes route to the new
-//! instance, compared with three Traefik instances.
+//! instance, and compares it with three Traefik instances.
 //!
-//! Each change adds a second instance of a service, and removes the first once the new one is
-//! served. The proxies are polled every millisecond. All groups follow the same Consul, but only
-//! one group runs at a time, so that their loads do not interfere.
+//! Each change adds a second instance of a service, and removes the first once the new instance is
+//! receiving traffic. The proxies are polled every millisecond. All groups of proxies watch the
+//! same Consul agent, but only one group runs at a time so that the groups do not interfere with
+//! each other.
 //!
-//! Traefik watches Consul's catalog (`watch=true`), which is faster than its default. That watch
-//! only sees instances with a check, so each instance has one. Traefik also gets a default
-//! certificate, because it would otherwise generate one on each change. It runs both with and
-//! without its default pause of 2 s after each change.
+//! Traefik is configured to watch Consul's catalog (`watch=true`), which is faster than its
+//! default. The watch only detects instances that have a health check, so every instance has one.
+//! Traefik is also given a default certificate, because it would otherwise generate one on each
+//! change. Traefik is measured both with and without its default 2 s pause after each change.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,17 +27,17 @@ use serde_json::json;
 use crate::nodes::{Raftgate, directory};
 use crate::print_times;
 
-/// The time between changes, which is longer than Traefik's pause.
+/// The interval between changes. It is longer than Traefik's pause.
 const INTERVAL: Duration = Duration::from_millis(2_500);
-/// The time after which a proxy counts as having missed a change. It still takes part in the next
-/// one.
+/// The time after which a proxy counts as having missed a change. The proxy is still measured for
+/// the next change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The name of each Traefik group, and its `providersThrottleDuration`.
 const TRAEFIKS: [(&str, &str); 2] = [("Traefik", "2s"), ("Traefik, no pause", "1ms")];
 const ROUNDS: u64 = 3;
 const CONSUL: &str = "127.212.0.9";
-/// The port of the first instance. Each later instance uses the next port, because a reused address
-/// would be excluded as flapping.
+/// The port of the first instance. Each later instance uses the next port, because the gateway
+/// would treat a reused address as flapping and exclude it.
 const PORT: u16 = 9000;
 
 struct Programs(Vec<Child>);
@@ -72,7 +73,7 @@ fn start_traefik(address: &str, throttle: &str, tls_file: &Path) -> Option<Child
     start("traefik", &[format!("--configfile={}", file.display())])
 }
 
-/// Three proxies that follow Consul, and stop on drop.
+/// Three proxies that watch Consul. They are stopped on drop.
 struct Group {
     urls: Vec<String>,
     _nodes: Option<Raftgate>,
@@ -82,7 +83,8 @@ struct Group {
 impl Group {
     async fn of_nodes() -> Group {
         let raftgate = Raftgate::start(&[]).await;
-        // Disable the guard, because held instances would take requests from the new one.
+        // Disable the guard, because it would retain removed instances and they would divert
+        // requests from the new instance.
         let guard = json!({"hold": "0s"});
         for (path, spec) in [
             (
@@ -128,15 +130,15 @@ impl Group {
         })
     }
 
-    /// Replaces the instance at `port` `changes` times. Returns the time until all proxies served
-    /// each new instance, omitting changes that a proxy missed.
+    /// Replaces the instance at `port`, repeating this `changes` times. Returns how long it took
+    /// for all proxies to route to each new instance, omitting any change that a proxy missed.
     async fn measure(&self, client: &Client, port: &mut u16, changes: u64) -> Vec<Duration> {
         let started = Instant::now();
         for url in &self.urls {
             while served(client, url, *port).await.is_none() {
                 assert!(
                     started.elapsed() < 15 * CHANGE_TIMEOUT,
-                    "{url} does not serve the first instance"
+                    "{url} is not routing to the first instance"
                 );
             }
         }
@@ -211,12 +213,12 @@ pub(crate) async fn measure(changes: u64) {
         }
     }
     if times.len() == 1 {
-        println!("traefik is not installed: only raftgate is measured");
+        println!("traefik is not installed, so only raftgate will be measured");
     }
     for (name, times) in times {
         let all = ROUNDS * per_round;
         println!(
-            "{name:<17} {} of {all} changes were missed by a node for {}s",
+            "{name:<17} {} of {all} changes did not reach every node within {}s",
             all - times.len() as u64,
             CHANGE_TIMEOUT.as_secs()
         );
@@ -227,7 +229,7 @@ pub(crate) async fn measure(changes: u64) {
     let _ = fs::remove_dir_all(directory);
 }
 
-/// Starts an instance that responds with its port.
+/// Starts an instance that responds with its own port number.
 async fn start_instance(port: u16) {
     let listener = tokio::net::TcpListener::bind((CONSUL, port)).await.unwrap();
     let router = Router::new().fallback(move || async move { port.to_string() });

@@ -57,7 +57,7 @@ async fn measure_size(size: usize, backend: SocketAddr) {
         started.elapsed(),
     );
     println!(
-        "{size:>9} memory of a node at its highest, MiB: {} before, {} after",
+        "{size:>9} peak node memory in MiB: {} before, {} after",
         before >> 10,
         high_water(&raftgate) >> 10
     );
@@ -96,7 +96,7 @@ async fn measure_size(size: usize, backend: SocketAddr) {
     stop.store(true, Ordering::Relaxed);
     traffic.await.unwrap();
     println!(
-        "{size:>9} requests through another node meanwhile: {}, failed {}",
+        "{size:>9} concurrent requests through another node: {} ({} failed)",
         sent.load(Ordering::Relaxed),
         failed.load(Ordering::Relaxed)
     );
@@ -123,7 +123,8 @@ fn high_water(raftgate: &Raftgate) -> u64 {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Returns the size of the newest snapshot. The log after it may be just as large.
+/// Returns the size of the newest snapshot. The log entries that follow the snapshot may take up
+/// just as much space.
 async fn snapshot_bytes(raftgate: &Raftgate) -> u64 {
     let text = raftgate
         .client
@@ -147,7 +148,7 @@ async fn serves(address: &str, size: usize) {
     while !request(address, size).await {
         assert!(
             Instant::now() < deadline,
-            "the node does not serve requests"
+            "the node is not serving requests"
         );
         sleep(POLL_INTERVAL).await;
     }

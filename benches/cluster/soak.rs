@@ -1,13 +1,13 @@
 //! `-- soak MINUTES`: sends requests at 70 % of the node's capacity while routes change.
 //!
-//! As in `-- changes`, the first node runs on core 0 and everything else on core 1. The run has
-//! three phases:
+//! As in `-- changes`, the first node runs on core 0 and everything else runs on core 1. The run
+//! has three phases:
 //!
-//! 1. Enough changes to fill the history and the log to their limits, so that later memory growth
-//!    indicates a leak.
-//! 2. A closed-loop measurement of the maximum request rate, while changes continue.
-//! 3. Open-loop requests at 70 % of that rate. Each minute reports requests, failures, latency, and
-//!    the node's memory and CPU time.
+//! 1. Make enough changes to fill the history and the log to their limits, so that any later memory
+//!    growth indicates a leak.
+//! 2. Measure the maximum request rate with a closed-loop load while changes continue.
+//! 3. Send open-loop requests at 70 % of that rate. The request count, failures, latency, and the
+//!    node's memory usage and CPU time are reported once a minute.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,8 +27,8 @@ const CHANGES_PER_SECOND: u64 = 20;
 /// The number of requests per second during the first phase.
 const FILLING_RATE: f64 = 2_000.0;
 const SHARE_OF_SATURATION: f64 = 0.7;
-/// The change rate of the first phase. Its 48,000 changes fill both the history (10,000 revisions)
-/// and the log (16 MiB).
+/// The change rate during the first phase. The phase makes 48,000 changes, which fill both the
+/// history (10,000 revisions) and the log (16 MiB).
 const FILLING_CHANGES_PER_SECOND: u64 = 800;
 const FILLING_TIME: Duration = Duration::from_secs(60);
 const SATURATION_TIME: Duration = Duration::from_secs(10);
@@ -61,7 +61,8 @@ pub(crate) async fn measure(minutes: u64) {
     let before = before as f64 / 1024.0;
     let after = memory(&raftgate) as f64 / 1024.0;
     println!(
-        "{changes} changes at first, {} requests failed: {before:.1} MiB before, {after:.1} after",
+        "warm-up: {changes} changes, {} failed requests; memory {before:.1} MiB before, \
+         {after:.1} MiB after",
         filled.failed
     );
     stop.store(false, Ordering::Relaxed);
@@ -75,7 +76,8 @@ pub(crate) async fn measure(minutes: u64) {
     let max_rate = saturated.times.len() as f64 / SATURATION_TIME.as_secs_f64();
     let rate = max_rate * SHARE_OF_SATURATION;
     println!(
-        "saturation: {max_rate:.0} requests a second, {} failed; from now on {rate:.0}",
+        "saturation: {max_rate:.0} requests per second, {} failed; continuing at {rate:.0} per \
+         second",
         saturated.failed
     );
     println!(

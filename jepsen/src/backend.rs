@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use crate::routes::BACKEND_HEADER;
 
-/// The response delay of a slow backend, far below every timeout.
+/// The response delay of a slow backend. It is well below all timeouts.
 const SLOW_DELAY: Duration = Duration::from_millis(400);
 /// The delay between attempts to rebind the backend's port, which another connection may be using.
 const REBIND_INTERVAL: Duration = Duration::from_millis(20);
@@ -137,8 +137,8 @@ async fn respond(stream: TcpStream, name: HeaderValue, behaviour: Behaviour) {
         .await;
 }
 
-/// Reads part of a request and ends the connection without a response. Errors only mean that the
-/// peer closed it first.
+/// Reads part of a request and closes the connection without responding. Errors are ignored because
+/// they only mean that the peer closed the connection first.
 async fn break_off(mut stream: TcpStream, behaviour: Behaviour) {
     let mut buffer = [0u8; 4096];
     if stream.read(&mut buffer).await.is_err() {
@@ -153,7 +153,7 @@ async fn break_off(mut stream: TcpStream, behaviour: Behaviour) {
     while stream.read(&mut buffer).await.is_ok_and(|count| count > 0) {}
 }
 
-/// Sends a request directly to a backend, and returns the behaviour that it observes.
+/// Sends a request directly to a backend and returns the observed behaviour.
 pub(crate) async fn probe(address: SocketAddr) -> Behaviour {
     let Ok(mut stream) = TcpStream::connect(address).await else {
         return Behaviour::Gone;

@@ -1,11 +1,11 @@
-//! Tests the suite itself. It must catch each known bug within a limited number of seeds, and the
-//! correct program must pass with the seed that caught the bug.
+//! Tests the suite itself. The suite must catch each known bug within a limited number of seeds,
+//! and the bug-free program must pass with the seed that caught the bug.
 //!
 //! The program under test must be built with the `known-bugs` feature. It behaves correctly unless
 //! `RAFTGATE_KNOWN_BUG` is set.
 //!
-//! A bug counts as caught only if a verdict that it can affect fails. A run whose fault never took
-//! effect also fails, but does not count.
+//! A bug counts as caught only if one of the verdicts that the bug can affect fails. A run also
+//! fails if its fault never took effect, but that does not count as catching the bug.
 
 use std::fmt::Write as _;
 use std::process::{ExitCode, Termination as _};
@@ -30,7 +30,8 @@ pub(crate) struct Bugs {
     /// Run only the bug with this name.
     #[arg(long)]
     only: Option<String>,
-    /// The maximum number of seeds per bug. The seed that catches a bug can vary between runs.
+    /// The maximum number of seeds to try per bug. The seed that catches a bug can vary between
+    /// runs.
     #[arg(long, default_value_t = 10)]
     seeds: u64,
     /// The first seed.
@@ -49,8 +50,8 @@ struct Case {
     nemesis: &'static str,
     /// The verdicts whose failure counts as catching the bug.
     by: &'static [&'static str],
-    /// The maximum delay added to each disk sync, in milliseconds. Also applies to the correct
-    /// program.
+    /// The maximum delay added to each disk sync, in milliseconds. The delay also applies to the
+    /// bug-free run.
     delay_ms: u32,
 }
 
@@ -284,7 +285,8 @@ impl Bugs {
             let is_built = log.contains("built with known bugs") && log.contains(bug);
             anyhow::ensure!(
                 is_built,
-                "the program does not have the bug {bug}: build it with --features known-bugs, and name it with --binary"
+                "the program was built without the bug {bug}; build it with --features \
+                 known-bugs and pass its path with --binary"
             );
         }
         Ok(finished.results)

@@ -18,10 +18,10 @@ use crate::terminal::say;
 use crate::test::Outcome;
 use crate::{check, report, verdict};
 
-/// The variable that passes the scratch directory to the suite inside its namespaces. It has no
-/// `RAFTGATE_` prefix, because the nodes would read it.
+/// The environment variable that passes the scratch directory to the suite inside its namespaces.
+/// The name has no `RAFTGATE_` prefix, because the nodes would then read it as a setting.
 const SCRATCH: &str = "JEPSEN_SCRATCH";
-/// The prefix of scratch directory names. The suite's process ID follows it.
+/// The prefix of scratch-directory names. It is followed by the suite's process ID.
 const SCRATCH_PREFIX: &str = "raftgate-jepsen-";
 /// The locations of libfaketime on Debian.
 const FAKETIME: [&str; 3] = [
@@ -35,7 +35,7 @@ const GATEWAY_FAILED: u8 = 1;
 const SUITE_FAILED: u8 = 2;
 const INTERRUPTED: u8 = 130;
 
-/// The time that the suite inside the namespaces gets to exit after Ctrl-C.
+/// How long to wait after Ctrl-C for the suite inside the namespaces to exit.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a raftgate cluster, injects faults, and checks the history of its clients.
@@ -54,17 +54,17 @@ enum Action {
     Test(Request),
     /// Runs every fault with the workload best suited to it, and prints a table.
     Matrix(matrix::Matrix),
-    /// Runs builds with known bugs until each is caught, then the correct build with the same
-    /// seeds.
+    /// Runs the build with each known bug until the bug is caught, then runs the bug-free build
+    /// with the same seed.
     Bugs(bugs::Bugs),
     /// Repeats a test with the same seed and faults.
     Replay {
         /// A test's directory in the store.
         directory: PathBuf,
     },
-    /// Checks a history again and regenerates its reports. A truncated history does not pass.
+    /// Rechecks a history and regenerates its reports. A truncated history never passes.
     Check {
-        /// The path of a `history.edn`. Its `test.edn` must be in the same directory.
+        /// The path to a `history.edn` file. The matching `test.edn` must be in the same directory.
         history: PathBuf,
     },
 }
@@ -77,12 +77,12 @@ pub(crate) fn main() -> ExitCode {
         _ => inherit_replay_options(arguments).and_then(|arguments| prepare_and_run(&arguments)),
     };
     done.unwrap_or_else(|error| {
-        say!("the suite failed (this says nothing about the gateway): {error:#}");
+        say!("the suite itself failed (this does not indicate a gateway problem): {error:#}");
         ExitCode::from(SUITE_FAILED)
     })
 }
 
-/// For a replay, fills in options that were not given from the original run.
+/// For a replay, copies any unspecified options from the original run.
 fn inherit_replay_options(mut arguments: Arguments) -> anyhow::Result<Arguments> {
     if let Action::Replay { directory } = &arguments.action {
         let (_, earlier) = Request::load(directory)?;
@@ -102,8 +102,9 @@ fn check_again(history: &Path) -> anyhow::Result<ExitCode> {
     Ok(verdict::print(&results))
 }
 
-/// Builds the gateway, chooses the isolation, creates the scratch directory and runs the command,
-/// in new namespaces if possible. Inside those namespaces, only runs the command.
+/// Builds the gateway, chooses the isolation method, creates the scratch directory and runs the
+/// command, in new namespaces if possible. If this process is already inside those namespaces, it
+/// only runs the command.
 fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -142,7 +143,8 @@ fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     done
 }
 
-/// Removes the scratch directories of killed suites, which leave nothing else behind.
+/// Removes the scratch directories of suite runs that were killed. Such runs leave nothing else
+/// behind.
 fn remove_abandoned(parent: &Path) -> anyhow::Result<()> {
     for entry in std::fs::read_dir(parent)?.flatten() {
         let name = entry.file_name();
@@ -182,8 +184,8 @@ async fn run_inside(scratch: &Path, binary: &Path) -> anyhow::Result<ExitCode> {
     let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         status = child.wait() => return Ok(exit_code(status?)),
-        // A terminal also sends SIGINT to the inner suite, which cleans up and exits. A `kill` does
-        // not, so the wait is limited.
+        // A terminal also sends SIGINT to the inner suite, which cleans up and exits. A signal sent
+        // with `kill` reaches only this process, so the wait needs a timeout.
         _ = tokio::signal::ctrl_c() => {
             if let Ok(status) = tokio::time::timeout(INTERRUPT_TIMEOUT, child.wait()).await {
                 return Ok(exit_code(status?));

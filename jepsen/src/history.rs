@@ -1,7 +1,7 @@
 //! The history of client operations and faults, which is the only input to the checkers.
 //!
-//! A complete history finishes with an end event. It contains the number of preceding events, their
-//! checksum, and the runner's own verdicts.
+//! A complete history finishes with an end event, which contains the number of preceding events,
+//! their checksum, and the runner's own verdicts.
 //!
 //! Each operation is invoked once and completes at most once, as `ok` (it happened), `fail` (it
 //! definitely did not) or `info` (the outcome is unknown, and the process is never used again). An
@@ -60,7 +60,8 @@ pub(crate) enum Op {
         idempotency_key: Option<String>,
         made: Option<Written>,
     },
-    /// A linearizable read of all routes of the `set` workload, done occasionally and at the end.
+    /// A linearizable read of all routes in the `set` workload, performed occasionally during the
+    /// test and again at the end.
     ReadAll { seen: Option<ReadAll> },
     /// A read of the revision and digest that a node currently serves, from `/v1/table`.
     Poll { seen: Option<Polled> },
@@ -78,8 +79,8 @@ pub(crate) enum Op {
     },
     /// A membership change, with its description and the node that it removes, if any.
     Membership { change: String, leaves: Option<u32> },
-    /// A fault that begins (`invoke`), took effect (`ok`) or did not (`fail`). If `heals` is set,
-    /// the operation ends the fault with that name.
+    /// A fault. Its events record that it began (`invoke`), took effect (`ok`) or had no effect
+    /// (`fail`). If `heals` is set, the operation instead ends the fault with the given name.
     Fault {
         name: String,
         nodes: Vec<u32>,
@@ -95,8 +96,8 @@ pub(crate) enum Op {
     },
 }
 
-/// The count and checksum of the events before the end event, which reveal missing or changed
-/// events.
+/// The count and checksum of the events before the end event. They are used to detect missing or
+/// modified events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seal {
     /// The number of events.
@@ -105,8 +106,8 @@ pub(crate) struct Seal {
     pub(crate) crc32c: u32,
 }
 
-/// A period in which the suite was not scheduled, in nanoseconds. Timings from that period may
-/// reflect the machine rather than the gateway.
+/// A period during which the suite was not scheduled. Times are in nanoseconds. Timings measured in
+/// this period may reflect the machine's load rather than the gateway's performance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stall {
     /// The start, relative to the beginning of the test.
@@ -125,7 +126,8 @@ pub(crate) type Value = u64;
 pub(crate) struct Read {
     /// The revision of the response (`Raftgate-Revision`).
     pub(crate) revision: u64,
-    /// The revision and value of each requested route, in order, or `None` if it does not exist.
+    /// The revision and value of each requested route, in order, or `None` for a route that does
+    /// not exist.
     pub(crate) items: Vec<Option<(u64, Value)>>,
 }
 
@@ -155,7 +157,7 @@ pub(crate) struct Polled {
 /// The result of a watch stream.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Watched {
-    /// The revisions, in the order of their arrival.
+    /// The revisions, in arrival order.
     pub(crate) deliveries: Vec<Delivery>,
     pub(crate) end: WatchEnd,
 }
@@ -172,7 +174,7 @@ pub(crate) struct Delivery {
 /// The reason why a watch stream ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WatchEnd {
-    /// Either side closed the connection, or it broke.
+    /// The connection was closed by either side, or was lost.
     Closed,
     /// The node's history no longer has the next revision.
     Gone,
@@ -186,7 +188,7 @@ pub(crate) struct ProxyResponse {
     pub(crate) status: u16,
     /// The `Raftgate-Revision` header.
     pub(crate) revision: Option<u64>,
-    /// The route's value, from a response header that its filter sets.
+    /// The route's value, taken from a response header that the route's filter sets.
     pub(crate) value: Option<Value>,
     /// The name of the backend that responded.
     pub(crate) backend: Option<String>,

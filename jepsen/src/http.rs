@@ -1,9 +1,9 @@
 //! Builds all of the suite's HTTP clients.
 //!
 //! The suite does not use TLS, but Cargo unifies features across a workspace build. The gateway
-//! enables reqwest's TLS without a crypto provider, which panics unless the process has installed
-//! one. The suite therefore enables the same feature, so that it behaves the same however it is
-//! built, and installs the provider before it creates a client.
+//! enables reqwest's TLS support without a crypto provider, so reqwest panics unless the process
+//! has installed one. The suite therefore installs a provider before it creates a client. It also
+//! enables the same reqwest feature, so that it behaves identically regardless of how it is built.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use reqwest::{Client, ClientBuilder};
 pub(crate) fn builder(connect: Duration, response: Duration) -> ClientBuilder {
     // An error only means that an earlier call installed the provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // The suite verifies no certificates, so do not require or load the system's roots.
+    // The suite never verifies certificates, so do not require or load the system's root
+    // certificates.
     Client::builder()
         .no_proxy()
         .tls_certs_only([])

@@ -1,5 +1,5 @@
-//! Determines before a test begins which faults can be injected. Otherwise a test with an
-//! unavailable fault would run to its end and show nothing.
+//! Determines which faults can be injected before a test begins. Without this check, a test with an
+//! unavailable fault would run to completion and prove nothing.
 
 use crate::cluster::Settings;
 use crate::nemesis::{self, Fault};

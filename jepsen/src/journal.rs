@@ -16,7 +16,7 @@ use crate::record::Recorder;
 use crate::report;
 use crate::terminal::say;
 
-/// The interval between writes, which bounds how much history a killed suite loses.
+/// The interval between writes, which limits how much history is lost if the suite is killed.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// A writer that appends a recorder's events to a file. Dropping it writes the remaining events.
@@ -68,7 +68,7 @@ impl Journal {
 impl Drop for Journal {
     fn drop(&mut self) {
         if let Err(error) = self.catch_up() {
-            say!("the history is not complete: {error:#}");
+            say!("the history is incomplete: {error:#}");
         }
     }
 }

@@ -28,7 +28,7 @@ pub(crate) struct Matrix {
     /// The seed of the first test. It increases by one for each test.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Run only tests whose name contains this text.
+    /// Run only tests whose name contains this string.
     #[arg(long)]
     only: Option<String>,
 }
@@ -156,19 +156,21 @@ const WORKLOADS: [&str; 8] = [
 /// The number of columns in the table of tests.
 const COLUMNS: usize = 12;
 
-/// Faults that the nemesis does not inject, each with the reason.
+/// Faults that the nemesis does not inject, each paired with the reason.
 const ELSEWHERE: [(&str, &str); 3] = [
     (
         "reorder",
-        "packets are reordered below TCP, for which this kernel has no netem; a stream through a proxy has one order, and TCP restores it",
+        "packet reordering happens below TCP and requires netem, which this kernel lacks; a \
+         proxied stream cannot be reordered, because TCP restores the order",
     ),
     (
         "a sync that fails once and then succeeds",
-        "needs a library before the C library's own: tests/processes/disk.rs",
+        "requires a library preloaded ahead of the C library; see tests/processes/disk.rs",
     ),
     (
         "a node of another cluster",
-        "its first message is refused before it could do anything: src/raft/tests/strangers.rs",
+        "its first message is rejected before it can have any effect; see \
+         src/raft/tests/strangers.rs",
     ),
 ];
 
@@ -214,7 +216,7 @@ impl Matrix {
                     ));
                 }
             }
-            // Save after every test, so that an interruption keeps the results so far.
+            // Save after every test, so that the results so far survive an interruption.
             let text = self.text(&rows, requests.len(), &totals);
             std::fs::write(test_env.store.join("matrix.md"), text).context("write matrix.md")?;
         }
@@ -236,7 +238,7 @@ impl Matrix {
             .map(|only| format!(" --only {only}"))
             .unwrap_or_default();
         let so_far = if rows.len() < of {
-            format!(" (so far {} tests of {of})", rows.len())
+            format!(" ({} of {of} tests so far)", rows.len())
         } else {
             String::new()
         };
@@ -431,7 +433,7 @@ mod tests {
         let text = |rows: &[String]| matrix.text(rows, 2, &Totals::default());
         let one = text(std::slice::from_ref(&row));
         assert!(
-            one.contains("`matrix --nodes 3 --time 9 --seed 4` (so far 1 tests of 2)")
+            one.contains("`matrix --nodes 3 --time 9 --seed 4` (1 of 2 tests so far)")
                 && one.contains(&row),
             "{one}"
         );

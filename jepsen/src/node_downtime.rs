@@ -19,7 +19,7 @@ impl fmt::Display for Down {
 }
 
 impl Down {
-    /// Parses all downtimes in a semicolon-separated detail text, and ignores anything else.
+    /// Parses all downtimes in a semicolon-separated detail string, ignoring any other content.
     pub(crate) fn all_in(detail: &str) -> Vec<Down> {
         detail.split(';').filter_map(Down::read).collect()
     }

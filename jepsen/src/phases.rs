@@ -17,7 +17,7 @@ pub(crate) struct Phases {
 }
 
 impl Phases {
-    /// Runs a phase. If it exceeds its time limit, cancels it and returns `None`.
+    /// Runs a phase. If the phase exceeds its time limit, it is cancelled and `None` is returned.
     pub(crate) async fn run<T>(
         &mut self,
         name: &str,

@@ -1,9 +1,10 @@
-//! Records the invocation and completion of every operation, in one order and with one clock.
+//! Records the invocation and completion of every operation, in a single total order and using a
+//! single clock.
 //!
 //! An invocation is recorded before the request is sent, and a completion after the whole response
 //! is received, both under the same lock. An operation that ended before another began therefore
-//! precedes it in the history. The recorder also allocates process numbers, so that none is reused
-//! after an unknown outcome.
+//! precedes it in the history. The recorder also allocates process numbers, so that no number is
+//! reused after an unknown outcome.
 
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -71,8 +72,8 @@ impl Recorder {
         self.add(process, kind, node, op, error);
     }
 
-    /// Builds the end event from all earlier events and records it, under one lock so that no event
-    /// can intervene.
+    /// Builds the end event from all earlier events and records it. Both steps happen under one
+    /// lock, so no other event can be recorded in between.
     pub(crate) fn finish(&self, end: impl FnOnce(&[Event]) -> Op) {
         let mut state = self.lock();
         let op = end(&state.events);

@@ -31,7 +31,7 @@ pub(crate) struct Request {
     /// The number of cluster members.
     #[arg(long, default_value = "3", value_parser = nodes, value_name = "3|5")]
     pub(crate) nodes: u32,
-    /// The duration of operations and faults in seconds, before all faults are healed.
+    /// How long to run operations and faults, in seconds, before healing all faults.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=TIME_MAX))]
     pub(crate) time: u64,
     /// The random seed. The same seed produces the same fault schedule and client choices.
@@ -62,17 +62,18 @@ struct Saved {
 /// Options for file locations and node isolation.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Places {
-    /// The raftgate executable to test. Default: the one next to this program, built if it is
-    /// missing.
+    /// The raftgate executable to test. Defaults to the executable next to this program, which is
+    /// built if it is missing.
     #[arg(long, global = true, overrides_with = "binary")]
     pub(crate) binary: Option<PathBuf>,
-    /// A second build of raftgate, which a rolling upgrade switches to and back from.
+    /// A second build of raftgate. A rolling upgrade switches to this build and then back to the
+    /// original.
     #[arg(long, global = true)]
     pub(crate) other_binary: Option<PathBuf>,
     /// The directory for results.
     #[arg(long, global = true, default_value = "store")]
     pub(crate) store: PathBuf,
-    /// The method that isolates nodes. Default: the best that the machine allows.
+    /// How to isolate the nodes. Defaults to the best method that the machine supports.
     #[arg(long, global = true, value_enum)]
     pub(crate) isolation: Option<Kept>,
     /// Additional environment variables for the nodes, restored for a replay.
@@ -81,7 +82,7 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// Fills in options that the command line did not set from an earlier run.
+    /// Copies any options that were not set on the command line from an earlier run.
     pub(crate) fn take_over(&mut self, earlier: Circumstances) {
         let Circumstances {
             binary,
@@ -133,13 +134,13 @@ fn nemeses() -> PossibleValuesParser {
     )
 }
 
-/// Parses the cluster size. An even size tolerates no more failures than the odd size below it, and
-/// no fault needs other sizes.
+/// Parses the cluster size, which must be 3 or 5. An even size tolerates no more failures than the
+/// odd size below it, and no fault requires any other size.
 pub(crate) fn nodes(text: &str) -> Result<u32, String> {
     match text {
         "3" => Ok(3),
         "5" => Ok(5),
-        _ => Err("a cluster has 3 or 5 nodes".to_owned()),
+        _ => Err("a cluster must have 3 or 5 nodes".to_owned()),
     }
 }
 
@@ -311,7 +312,10 @@ mod tests {
             )
             .unwrap();
             let error = format!("{:#}", Request::load(directory.path()).unwrap_err());
-            assert!(error.contains("a cluster has 3 or 5 nodes"), "{error}");
+            assert!(
+                error.contains("a cluster must have 3 or 5 nodes"),
+                "{error}"
+            );
             assert!(nodes(&refused.to_string()).is_err());
         }
         assert_eq!((nodes("3"), nodes("5")), (Ok(3), Ok(5)));

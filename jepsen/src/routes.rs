@@ -11,8 +11,8 @@ pub(crate) const BACKEND_HEADER: &str = "x-test-backend";
 /// The name prefix of all routes in a test.
 pub(crate) const PREFIX: &str = "key-";
 
-/// Returns the name of a key's route. The keys of a pair share a prefix, so that one request can
-/// read both.
+/// Returns the name of a key's route. The two routes of a pair share a name prefix, so that one
+/// request can read both.
 pub(crate) fn name(key: Key) -> String {
     format!("{}{}", pair_prefix(key), key % 2)
 }
@@ -55,7 +55,7 @@ pub(crate) struct Item {
     pub(crate) value: Value,
 }
 
-/// Parses a route from the admin API. Returns `None` if it is not a route of the test.
+/// Parses a route from the admin API. Returns `None` if it is not one of the test's routes.
 pub(crate) fn read(resource: &Json) -> Option<Item> {
     let (pair, half) = resource["name"]
         .as_str()?

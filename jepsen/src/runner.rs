@@ -1,9 +1,9 @@
 //! Runs one test from setup to verdict.
 //!
-//! The runner starts the cluster, the clients and the faults. It then heals all faults, times the
-//! recovery, uses every key once more at every node, and runs the checkers. Each phase has a time
-//! limit. A failure of the suite is returned as an error, and a failure of the gateway as a
-//! verdict.
+//! The runner starts the cluster, the clients and the faults. It then heals all faults, measures
+//! the recovery time, exercises every key once more at every node, and runs the checkers. Each
+//! phase has a time limit. A suite failure is returned as an error, whereas a gateway failure is
+//! reported as a verdict.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,11 +39,11 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time limit for the last faults to finish after the fault phase ends. It covers the longest
 /// wait for a snapshot.
 const FAULTS_TIMEOUT: Duration = Duration::from_secs(150);
-/// The time for which clients continue after the last fault.
+/// How long clients keep running after the last fault.
 const AFTERMATH: Duration = Duration::from_secs(2);
-/// The time limit for clients to finish their operations in flight.
+/// The time limit for clients to finish their in-flight operations.
 const CLIENTS_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time limit for healing everything, until each node responds or exits.
+/// The time limit for healing all faults, including waiting for each node to respond or exit.
 const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
 /// The time limit for a started node's first response.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -217,12 +217,12 @@ struct Played {
     not_injectable: Vec<(Fault, String)>,
     /// The reason why the membership workload could not make changes.
     no_changes: Option<String>,
-    /// The verdict on I11, if the workload tests rate limits.
+    /// The I11 verdict, if the workload tests rate limits.
     limits: Option<Verdict>,
 }
 
 impl Played {
-    /// Returns the verdict on the runner's final checks.
+    /// Returns the verdict for the runner's final checks.
     fn verdict(&self) -> Verdict {
         let (outcome, detail) = match (self.wrong.as_slice(), self.recovery) {
             ([], Some(recovery)) => (
@@ -248,7 +248,7 @@ impl Played {
     /// Returns a verdict that fails if any node exited unexpectedly.
     fn nodes(&self) -> Verdict {
         let (outcome, detail) = match self.ended.as_slice() {
-            [] => (Outcome::Pass, "no node ended by itself".to_owned()),
+            [] => (Outcome::Pass, "no node exited unexpectedly".to_owned()),
             ended => (Outcome::Fail, ended.join("; ")),
         };
         Verdict {
@@ -281,7 +281,7 @@ impl Played {
             Some(reason) => (Outcome::NotTested, reason.clone()),
             None if ok.is_empty() => (
                 Outcome::Fail,
-                format!("no change of membership was made: {errors}"),
+                format!("no membership change was made: {errors}"),
             ),
             None => (
                 Outcome::Pass,
@@ -369,8 +369,8 @@ async fn play(
     Ok(played)
 }
 
-/// Forms the cluster and writes every route once. Also returns the reason if the workload cannot
-/// change the membership. The inner error describes a gateway failure.
+/// Forms the cluster and writes every route once. If the workload cannot change the membership,
+/// also returns the reason. The inner error describes a gateway failure.
 async fn set_up(
     request: &Request,
     cluster: &Arc<Cluster>,
@@ -426,7 +426,7 @@ async fn set_up(
     })
 }
 
-/// Heals all faults, times the recovery, and uses every key at every running node.
+/// Heals all faults, measures the recovery time, and exercises every key at every running node.
 async fn conclude(
     context: &TestContext,
     phases: &mut Phases,
@@ -512,7 +512,7 @@ async fn heal(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     }
     for id in cluster.members() {
         let node = cluster.node(id);
-        // The recovery check reports a node that neither responds nor exits.
+        // If a node neither responds nor exits, the recovery check will report it.
         wait_for(START_TIMEOUT, || async {
             (!node.runs().await || cluster.get(id, "/v1/cluster").await.is_some()).then_some(())
         })
@@ -521,7 +521,8 @@ async fn heal(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     Ok(ended_nodes(cluster).await)
 }
 
-/// Describes all unexpected exits of members, including those that were restarted since.
+/// Describes all unexpected member exits, including exits of members that have since been
+/// restarted.
 async fn ended_nodes(cluster: &Cluster) -> Vec<String> {
     let mut ended = Vec::new();
     for id in cluster.members() {
@@ -530,7 +531,7 @@ async fn ended_nodes(cluster: &Cluster) -> Vec<String> {
     ended
 }
 
-/// Stops the cluster. If `kept` is set, first copies the nodes' data there.
+/// Stops the cluster. If `kept` is set, first copies the nodes' data to that directory.
 async fn stop(cluster: &Cluster, kept: Option<&Path>) -> anyhow::Result<()> {
     if let Some(directory) = kept {
         keep_data(cluster, directory).await;
@@ -581,7 +582,7 @@ async fn watch_progress(recorder: &Recorder, length: Duration) {
     }
 }
 
-/// Copies the nodes' data next to the logs, and skips any that cannot be copied.
+/// Copies each node's data next to the logs, skipping nodes whose data cannot be copied.
 async fn keep_data(cluster: &Cluster, directory: &Path) {
     for node in &cluster.nodes {
         if node.runs().await && node.kill().await.is_err() {

@@ -1,5 +1,6 @@
-//! Detects scheduling stalls with a thread that sleeps and records late wakeups. During a stall the
-//! host had no CPU time for the suite, so timings from that period do not reflect only the gateway.
+//! Detects scheduling stalls using a thread that sleeps and records late wakeups. During a stall,
+//! the host gives the suite no CPU time, so timings from that period reflect the host's load as
+//! well as the gateway's performance.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +12,8 @@ use crate::record::Recorder;
 
 /// The duration of each sleep.
 const SLEEP: Duration = Duration::from_millis(5);
-/// The minimum delay that counts as a stall, a quarter of the tightest time limit of any checker.
+/// The minimum delay that counts as a stall. It is a quarter of the tightest time limit that any
+/// checker enforces.
 const STALL_MIN: Duration = Duration::from_millis(50);
 /// The maximum number of stalls kept. The shortest are dropped first.
 const STALLS_MAX: usize = 1_000;

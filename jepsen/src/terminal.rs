@@ -1,10 +1,11 @@
-//! Progress output. It goes to standard error, which is unbuffered and separate from the results.
+//! Progress output. It is written to stderr, which is unbuffered and keeps it separate from the
+//! results.
 
 /// Prints a line of progress.
 macro_rules! say {
     ($($words:tt)*) => {{
         use std::io::Write as _;
-        // The test continues even if standard error is closed.
+        // The test continues even if stderr is closed.
         let _ = writeln!(std::io::stderr().lock(), $($words)*);
     }};
 }

@@ -31,7 +31,7 @@ pub(crate) enum Workload {
 /// The output of the checkers.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Results {
-    /// One verdict per invariant, plus those on the run itself, such as coverage.
+    /// One verdict per invariant, plus verdicts about the run itself, such as coverage.
     pub(crate) verdicts: Vec<Verdict>,
     /// Statistics by name, such as operation counts, lost writes and recovery time.
     pub(crate) numbers: Vec<(String, f64)>,
@@ -43,7 +43,7 @@ pub(crate) struct Verdict {
     /// An invariant (`I1` to `I11`), or a check such as `coverage` or `operations`.
     pub(crate) name: String,
     pub(crate) outcome: Outcome,
-    /// A summary of the evidence. For a failure, the first events that show it.
+    /// A summary of the evidence. For a failure, this lists the first events that demonstrate it.
     pub(crate) detail: String,
 }
 

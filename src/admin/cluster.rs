@@ -18,13 +18,13 @@ use crate::raft::{
 /// The serving state of this node's proxy, set by `server`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Phase {
-    /// No committed table is served yet.
+    /// The node is not yet serving a committed table.
     #[default]
     Starting,
-    /// A committed table is served.
+    /// The node is serving a committed table.
     Serving,
-    /// The node is stopping. In-flight requests complete, and new requests should go to another
-    /// node.
+    /// The node is shutting down. In-flight requests will complete, but new requests should go to
+    /// another node.
     Draining,
 }
 
@@ -33,7 +33,8 @@ pub enum Phase {
 pub struct Listener {
     /// The listener's name.
     pub name: String,
-    /// The configured address. Listeners with the same address share its requests.
+    /// The configured address. If several listeners have the same address, its requests are divided
+    /// among them.
     pub address: SocketAddr,
     /// The hostname pattern that the listener accepts, or `None` for all hosts.
     pub hostname: Option<String>,
@@ -41,7 +42,7 @@ pub struct Listener {
     pub tls: bool,
     /// The networks whose forwarding headers are trusted.
     pub trusted_proxies: Vec<(IpAddr, u8)>,
-    /// The handling of `%2f` in a path.
+    /// How `%2f` in a path is handled.
     pub escaped_slashes: EscapedSlashes,
 }
 
@@ -64,7 +65,7 @@ pub trait Cluster: Send + Sync + 'static {
     fn status(&self) -> ClusterStatus;
     /// Waits until every reachable member has published `revision`.
     fn wait_live(&self, revision: Revision, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>>;
-    /// Waits until every member that responds serves the endpoints of `version`.
+    /// Waits until every responsive member serves endpoints version `version` or later.
     fn wait_endpoints_live(
         &self,
         version: u64,
@@ -83,9 +84,11 @@ pub trait Cluster: Send + Sync + 'static {
         level: u32,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), MemberError>>;
-    /// Renews a registered endpoint. Returns the time since a leader last acknowledged renewals.
+    /// Renews a registered endpoint. Returns the time since a leader last acknowledged this node's
+    /// renewals.
     fn renew_endpoint(&self, key: EndpointKey) -> Duration;
-    /// Returns the node that watches the service registries and its latest status report.
+    /// Returns the ID of the node that watches the service registries, and that node's latest
+    /// status report.
     fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)>;
     /// Promotes, demotes or removes a member, or makes it the leader.
     fn change_member(

@@ -1,25 +1,25 @@
 //! The admin API: REST and JSON, built on axum.
 //!
-//! Every node serves every call. A read uses a state that [`crate::raft::Node::read`] has confirmed
-//! to be up to date, or the node's own state with `consistency=local`. A write is fully validated
-//! here and becomes one transaction, which [`crate::raft::Node::propose`] sends to the leader.
-//! Validation errors are reported with their field paths before anything is proposed. A rejection
-//! by `apply` is an outcome on which all nodes agree.
+//! Any node can handle any call. A read uses a state that [`crate::raft::Node::read`] has confirmed
+//! to be up to date, or the node's local state if the request has `consistency=local`. A write is
+//! fully validated here and becomes one transaction, which [`crate::raft::Node::propose`] sends to
+//! the leader. Validation errors are reported with their field paths before anything is proposed.
+//! If `apply` rejects a transaction, all nodes agree on that outcome.
 //!
 //! | folder | purpose |
 //! |---|---|
 //! | `server` | connections, TLS, authentication, origin checks |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `handlers` | one module per group of calls |
-//! | `write` | the write path: validation, encryption of secrets, warnings, proposal |
+//! | `write` | the write path: validation, secret encryption, warnings, proposal |
 //!
-//! Imports point down this table, except that [`router`] refers to the handlers. Configurations of
-//! any size are streamed: `config_upload` receives them, and `config_reader` turns them into
-//! operations.
+//! Each folder imports only from the folders below it in this table, except that [`router`] refers
+//! to the handlers. Configurations are streamed, so they can be of any size: `config_upload`
+//! receives them, and `config_reader` turns them into operations.
 //!
-//! Planned calls return 501 rather than 404, so that a client can distinguish them from a wrong
-//! path. There are deliberately no caches and no redirects to the leader, because a client never
-//! needs to know which node leads.
+//! Calls that are planned but not yet implemented return 501 rather than 404, so that a client can
+//! distinguish them from an incorrect path. There are deliberately no caches and no redirects to
+//! the leader, because a client never needs to know which node is the leader.
 
 mod cluster;
 mod handlers;
@@ -65,14 +65,14 @@ pub struct AdminState {
     pub metrics: Metrics,
     /// This node's view of endpoint health.
     pub endpoints: Arc<EndpointRegistry>,
-    /// The issuer keys that verify the tokens of proxied requests.
+    /// The issuer keys used to verify the tokens in proxied requests.
     pub issuer_keys: Arc<IssuerKeys>,
     /// The rate limit counters.
     pub limits: Arc<Limits>,
     /// The clients that may call the API.
     pub callers: Callers,
-    /// This node's listeners, used by `/v1/explain` and to warn about routes bound to unknown
-    /// listeners.
+    /// This node's listeners. They are used by `/v1/explain`, and to warn about routes bound to
+    /// unknown listeners.
     pub listeners: Receiver<Arc<[Listener]>>,
     /// The serving state of the proxy.
     pub phase: Receiver<Phase>,
@@ -85,13 +85,13 @@ impl AdminState {
     }
 }
 
-/// The number of blocking threads that the admin API needs so that no task waits for a thread. Each
-/// configuration upload and each backup occupies one until it ends.
+/// The number of blocking threads that the admin API needs so that no task has to wait for a
+/// thread. Each configuration upload and each backup occupies a thread until it finishes.
 pub const BLOCKING_THREADS_MAX: usize = handlers::config_upload::CONFIGURATIONS_MAX
     + handlers::backup::BACKUPS_MAX
     + protocol::body::OFFLOADED_MAX;
 
-/// The maximum number of in-flight calls. Additional calls get 503.
+/// The maximum number of in-flight calls. Additional calls are rejected with 503.
 const CALLS_MAX: usize = 1024;
 
 /// The state shared by all handlers.

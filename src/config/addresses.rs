@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 
 use super::{ConfigError, ListenerConfig, NodeConfig};
 
-/// Rejects unencrypted peer traffic, and an unencrypted or unauthenticated admin API, on
-/// non-loopback addresses unless `insecure` is set.
+/// Rejects unencrypted peer traffic and an unencrypted or unauthenticated admin API. The check
+/// applies only to non-loopback addresses and is skipped if `insecure` is set.
 pub(super) fn check_exposure(config: &NodeConfig) -> Result<(), ConfigError> {
     if config.insecure {
         return Ok(());
@@ -14,8 +14,9 @@ pub(super) fn check_exposure(config: &NodeConfig) -> Result<(), ConfigError> {
     let peer = config.cluster.peer_address;
     if !peer.ip().is_loopback() && config.cluster.tls.is_none() {
         let message = format!(
-            "{peer} is not a loopback address, and traffic between nodes would be unencrypted: set `cluster.tls` (`raftgate certs` makes what it needs), or \
-             `insecure = true` to allow it"
+            "{peer} is not a loopback address, and traffic between nodes would be unencrypted: \
+             set `cluster.tls` (`raftgate certs` creates the required files), or `insecure = \
+             true` to allow it"
         );
         return Err(ConfigError::key("cluster.peer_address", message));
     }
@@ -38,7 +39,7 @@ pub(super) fn check_exposure(config: &NodeConfig) -> Result<(), ConfigError> {
     ))
 }
 
-/// Rejects addresses that are used twice, except by listeners that can share a socket.
+/// Rejects addresses that are used more than once, except by listeners that can share a socket.
 pub(super) fn check_address_conflicts(config: &NodeConfig) -> Result<(), ConfigError> {
     let mut seen: BTreeMap<SocketAddr, &str> = BTreeMap::new();
     let fixed = [
@@ -49,13 +50,13 @@ pub(super) fn check_address_conflicts(config: &NodeConfig) -> Result<(), ConfigE
         if let Some(other) = seen.insert(address, key) {
             return Err(ConfigError::key(
                 key,
-                format!("{address} is the address of `{other}` too"),
+                format!("{address} is already used by `{other}`"),
             ));
         }
     }
     for (index, listener) in config.listeners.iter().enumerate() {
         if let Some(other) = seen.get(&listener.address) {
-            let message = format!("{} is the address of `{other}` too", listener.address);
+            let message = format!("{} is already used by `{other}`", listener.address);
             return Err(ConfigError::key(
                 format!("listener[{index}].address"),
                 message,
@@ -77,8 +78,8 @@ fn shares_socket(listener: &ListenerConfig, other: &ListenerConfig) -> bool {
     listener.address == other.address && listener.address.port() != 0
 }
 
-/// Checks two listeners that share an address. They must differ in hostname, and agree on every
-/// setting that applies before the host is known.
+/// Checks two listeners that share an address. They must have different hostnames and agree on
+/// every setting that applies before the host is known.
 fn check_shared_address(
     index: usize,
     listener: &ListenerConfig,
@@ -87,7 +88,7 @@ fn check_shared_address(
 ) -> Result<(), ConfigError> {
     if listener.hostname == other.hostname {
         let message = format!(
-            "{} is the address of `listener[{other_index}].address` too, with the same `hostname`",
+            "{} is already used by `listener[{other_index}].address` with the same `hostname`",
             listener.address
         );
         return Err(ConfigError::key(

@@ -53,7 +53,8 @@ impl<'de> Deserialize<'de> for ListenerTlsFile {
     }
 }
 
-/// A TLS version. It may be a number, because `1.3` in an environment variable is parsed as one.
+/// A TLS version. A number is also accepted, because `1.3` in an environment variable is parsed as
+/// a number.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum TlsVersionChoice {
@@ -68,7 +69,7 @@ enum ClientAuthChoice {
     Request,
 }
 
-/// Validates a listener's `tls`. `key` is its path, for error messages.
+/// Validates a listener's `tls` setting. `key` is the path of the setting, used in error messages.
 pub(super) fn resolve(
     key: &str,
     file: Option<ListenerTlsFile>,
@@ -86,20 +87,20 @@ pub(super) fn resolve(
         None | Some("1.2") => TlsVersion::Tls12,
         Some("1.3") => TlsVersion::Tls13,
         Some(other) => {
-            let message = format!("`{other}` is not a supported version: \"1.2\" or \"1.3\"");
+            let message = format!("`{other}` is not a supported version; use \"1.2\" or \"1.3\"");
             return Err(ConfigError::key(format!("{key}.min_version"), message));
         }
     };
     if section.cipher_suites.as_ref().is_some_and(Vec::is_empty) {
         return Err(ConfigError::key(
             format!("{key}.cipher_suites"),
-            "is empty; remove the key to allow all suites",
+            "must not be empty; remove the key to allow all suites",
         ));
     }
     if section.client_auth.is_some() && section.client_ca.is_none() {
         return Err(ConfigError::key(
             format!("{key}.client_auth"),
-            format!("needs `{key}.client_ca`, the CA that signs client certificates"),
+            format!("requires `{key}.client_ca`, the CA that issues client certificates"),
         ));
     }
     Ok(Some(ListenerTlsConfig {

@@ -1,16 +1,17 @@
 //! The configuration of a single node.
 //!
-//! It is read at startup, and again on SIGHUP to reload the listeners. There are three sources,
-//! each overriding the previous one: a TOML file, `RAFTGATE_...` environment variables, and flags.
-//! [`source`] merges them into one TOML value. [`mod@file`] deserialises that value and rejects
-//! unknown keys by name. [`validate`] converts it into the types in this module and rejects invalid
-//! or unsupported settings. No other part of the program reads the environment or the file.
+//! The configuration is read at startup, and again on SIGHUP to reload the listeners. There are
+//! three sources, each overriding the previous one: a TOML file, `RAFTGATE_...` environment
+//! variables, and flags. [`source`] merges them into one TOML value. [`mod@file`] deserialises that
+//! value and rejects unknown keys by name. [`validate`] converts the result into the types in this
+//! module and rejects invalid or unsupported settings. No other part of the program reads the
+//! environment or the file.
 //!
 //! A variable's name is the key's path in upper case, with two underscores between sections:
-//! `RAFTGATE_NODE_ID`, `RAFTGATE_ADMIN__ADDRESS`, `RAFTGATE_LISTENER__0__ADDRESS`. Its value is
-//! parsed as TOML if it is a number, a boolean, a quoted string, an array or an inline table, and
-//! is plain text otherwise. Variables that Kubernetes sets for Services named `raftgate...` are
-//! ignored ([`service_links`]).
+//! `RAFTGATE_NODE_ID`, `RAFTGATE_ADMIN__ADDRESS`, `RAFTGATE_LISTENER__0__ADDRESS`. The value is
+//! parsed as TOML if it is a number, a boolean, a quoted string, an array or an inline table. Any
+//! other value is treated as plain text. Variables that Kubernetes sets for Services named
+//! `raftgate...` are ignored ([`service_links`]).
 
 mod addresses;
 mod differences;
@@ -45,14 +46,14 @@ pub use crate::model::path::EscapedSlashes;
 /// `listeners` is written `[[listener]]`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeConfig {
-    /// This node's id in its cluster, at least 1. A node that joins a running cluster may omit it,
-    /// and the cluster then assigns one.
+    /// This node's id in its cluster, which must be at least 1. A node that joins a running cluster
+    /// may omit the id, in which case the cluster assigns one.
     pub node_id: Option<u64>,
     /// The directory for persistent data. Default `data`.
     pub data_dir: PathBuf,
     /// The settings for cluster membership and Raft.
     pub cluster: ClusterConfig,
-    /// The settings of the admin API.
+    /// The admin API settings.
     pub admin: AdminConfig,
     /// The proxy's listeners. Never empty.
     pub listeners: Vec<ListenerConfig>,
@@ -61,13 +62,13 @@ pub struct NodeConfig {
     pub insecure: bool,
     /// The number of proxy threads, from 1 to 1,024. Default: the number of CPU cores.
     pub workers: usize,
-    /// The time that a restarted node waits for recovery before it serves the committed state from
-    /// its disk. Default 1 s.
+    /// How long a restarted node waits for recovery before serving the committed state from its
+    /// disk. Default 1 s.
     pub cold_start_wait: Duration,
-    /// The time that a stopping node keeps accepting requests while `/readyz` returns 503. Default
-    /// 0 s; capped at the listeners' shortest `drain_timeout`.
+    /// How long a stopping node keeps accepting requests while `/readyz` returns 503. The delay is
+    /// capped at the shortest `drain_timeout` of any listener. Default 0 s.
     pub shutdown_delay: Duration,
-    /// The settings of the access log.
+    /// The access log settings.
     pub access_log: AccessLogConfig,
     /// The settings for OpenTelemetry traces. Default: no tracing.
     pub tracing: Option<TracingConfig>,
@@ -75,8 +76,8 @@ pub struct NodeConfig {
     pub secrets: SecretsConfig,
     /// The node's behaviour after a storage error. Default [`OnStorageFailure::Serve`].
     pub on_storage_failure: OnStorageFailure,
-    /// The log filter, in the syntax of `tracing-subscriber`. Default `info,openraft=warn`. Each
-    /// warning from the Raft library is logged at most once a minute.
+    /// The log filter, in `tracing-subscriber` syntax. Default `info,openraft=warn`. Each warning
+    /// from the Raft library is logged at most once a minute.
     pub log: String,
 }
 
@@ -101,8 +102,8 @@ impl NodeConfig {
             } == Overrides::default()
     }
 
-    /// Returns the configuration of a single-node cluster on loopback, for starting without a
-    /// configuration.
+    /// Returns the settings for a single-node cluster on loopback, which are used when the node
+    /// starts without a configuration.
     ///
     /// # Errors
     ///
@@ -127,8 +128,8 @@ impl NodeConfig {
         }
     }
 
-    /// Returns true if a file looks like a node's configuration: it has the extension `.toml` or
-    /// parses as TOML.
+    /// Returns true if a file looks like a node configuration, meaning that it has the `.toml`
+    /// extension or parses as TOML.
     pub fn is_in(path: &Path) -> bool {
         source::is_configuration(path)
     }
@@ -152,17 +153,19 @@ pub struct ClusterConfig {
     /// The `host:port` of every member of a new cluster, including this node. If empty, this node
     /// joins a running cluster.
     pub initial_members: BTreeMap<u64, String>,
-    /// The peer address of any member of the cluster to join. Without this and without initial
-    /// members, an empty node waits to be added. Ignored once the node belongs to a cluster.
+    /// The peer address of any member of the cluster to join. If neither this key nor
+    /// `initial_members` is set, an empty node waits to be added. Ignored once the node belongs to
+    /// a cluster.
     pub join: Option<String>,
     /// The interval between the leader's heartbeats. Default 50 ms.
     pub heartbeat: Duration,
-    /// The shortest time without a leader before an election. Default 150 ms.
+    /// The minimum time without a leader before an election starts. Default 150 ms.
     pub election_timeout_min: Duration,
-    /// The longest time without a leader before an election, and the leader's lease. Default 250 ms.
+    /// The maximum time without a leader before an election starts. This is also the duration of
+    /// the leader's lease. Default 250 ms.
     pub election_timeout_max: Duration,
-    /// The settings for mutual TLS between peers, which all nodes or none must use. Without it,
-    /// `peer_address` must be loopback or `insecure` must be set.
+    /// The settings for mutual TLS between peers, which must be enabled on all nodes or on none.
+    /// Without TLS, `peer_address` must be a loopback address or `insecure` must be set.
     pub tls: Option<PeerTlsConfig>,
 }
 
@@ -173,9 +176,10 @@ pub struct PeerTlsConfig {
     /// The CA certificates that sign the nodes' certificates. There may be several during a CA
     /// rotation.
     pub ca: PathBuf,
-    /// This node's certificate, followed by its chain. Its alternative names must include the host
-    /// at which peers reach this node, and the URI `raftgate://CLUSTER/node/N` with `cluster.name`
-    /// and `node_id`. A node that joins without `node_id` takes its id from that URI.
+    /// This node's certificate, followed by its chain. The subject alternative names must include
+    /// the host at which peers reach this node, and the URI `raftgate://CLUSTER/node/N`, where
+    /// `CLUSTER` is `cluster.name` and `N` is `node_id`. A node that joins without `node_id` takes
+    /// its id from that URI.
     pub cert: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
@@ -189,18 +193,20 @@ pub struct AdminConfig {
     /// The accepted bearer tokens. If there are none and `tls.client_ca` is not set, anyone who can
     /// reach the address may use the API.
     pub tokens: Vec<AdminToken>,
-    /// The `host:port` at which clients reach the API, as shown by `/v1/cluster`. Default: the
-    /// bound address or, if that is a wildcard, the node's peer host with the API's port.
+    /// The `host:port` at which clients reach the API, as shown by `/v1/cluster`. Defaults to the
+    /// bound address. If that is a wildcard address, the node's peer host is used with the API's
+    /// port.
     pub advertise: Option<String>,
-    /// The settings for HTTPS. Unless `insecure` is set, a non-loopback address requires this,
-    /// together with `tokens` or `client_ca`.
+    /// The HTTPS settings. Unless `insecure` is set, a non-loopback address requires both HTTPS and
+    /// either `tokens` or `client_ca`.
     pub tls: Option<AdminTlsConfig>,
 }
 
 impl AdminConfig {
     /// Returns an error for each token that is a placeholder, such as `${TOKEN}`.
     ///
-    /// Loading accepts these, so that a restarted node keeps proxying. The admin API rejects them.
+    /// Placeholder tokens do not prevent the configuration from loading, so a restarted node keeps
+    /// proxying. However, the admin API rejects them.
     pub fn placeholder_errors(&self) -> impl Iterator<Item = ConfigError> {
         let placeholders = self
             .tokens
@@ -221,9 +227,10 @@ pub struct AdminTlsConfig {
     pub cert: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
-    /// The CAs that sign client certificates. A caller with such a certificate needs no token, and
-    /// appears in the history under the certificate's common name (or else its first name). Other
-    /// callers need a token, except for `/livez` and `/readyz`.
+    /// The CAs that issue client certificates. A caller with such a certificate needs no token, and
+    /// appears in the history under the certificate's common name (or the first name listed in the
+    /// certificate if there is no common name). Other callers need a token, except for `/livez` and
+    /// `/readyz`.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -232,10 +239,10 @@ pub struct AdminTlsConfig {
 pub struct AdminToken {
     /// The caller's unique name, which is recorded as the actor in the history.
     pub name: String,
-    /// The secret token, in visible ASCII.
+    /// The secret token, which must consist of visible ASCII characters.
     pub token: String,
-    /// The services whose endpoints this token may register, which is then its only permission.
-    /// `None` grants full access.
+    /// The services for which this token may register endpoints. If set, the token has no other
+    /// permissions. `None` grants full access.
     pub endpoints_of: Option<Vec<Name>>,
 }
 
@@ -252,57 +259,59 @@ impl fmt::Debug for AdminToken {
 pub struct ListenerConfig {
     /// The unique name that routes use in their `listeners` field. Default `default`.
     pub name: String,
-    /// The address to listen on. Listeners that share an address must differ in `hostname` and
-    /// agree on all connection-level settings: the presence of `tls`, `http2`, `proxy_protocol`,
-    /// `trusted_proxies`, `connections_max`, `connections_per_address_max`, `header_bytes_max`,
-    /// `body_rate_*` and all timeouts.
+    /// The address to listen on. Listeners that share an address must have different `hostname`
+    /// values and agree on all connection-level settings: the presence of `tls`, `http2`,
+    /// `proxy_protocol`, `trusted_proxies`, `connections_max`, `connections_per_address_max`,
+    /// `header_bytes_max`, `body_rate_*` and all timeouts.
     pub address: SocketAddr,
     /// The hosts that this listener handles, unless another listener on the same address has a more
     /// specific hostname (Gateway API's listener isolation). Default: all hosts.
     pub hostname: Option<String>,
-    /// The TLS settings. A TLS listener accepts only TLS and uses the `Certificate` resources.
-    /// `tls = true` selects all defaults, and a `[listener.tls]` section overrides them. Default
-    /// `false` (clear text).
+    /// The TLS settings. A TLS listener accepts only TLS connections and uses the `Certificate`
+    /// resources. `tls = true` enables TLS with the default settings, and a `[listener.tls]`
+    /// section overrides those defaults. Default `false` (cleartext).
     pub tls: Option<ListenerTlsConfig>,
-    /// Whether HTTP/2 is offered in addition to HTTP/1.1: by ALPN over TLS, and by prior knowledge
-    /// in clear text (RFC 9113 3.3). Default true.
+    /// Whether HTTP/2 is offered in addition to HTTP/1.1. It is selected via ALPN on TLS
+    /// connections and via prior knowledge on cleartext connections (RFC 9113 3.3). Default true.
     pub http2: bool,
     /// Whether every connection must start with a PROXY protocol header (version 1 or 2), which
-    /// supplies the client's address. Use it only if the listener is reachable only by load
-    /// balancers. Default false.
+    /// supplies the client's address. Enable this only if nothing but load balancers can reach the
+    /// listener. Default false.
     pub proxy_protocol: bool,
     /// Whether to add `Raftgate-Revision` to every response. Default false.
     pub debug_headers: bool,
     /// Whether to honour the `Raftgate-Min-Revision` request header. Default false.
     pub min_revision: bool,
-    /// The networks of clients whose `X-Forwarded-*` headers are trusted. Default: none.
+    /// The client networks whose `X-Forwarded-*` headers are trusted. Default: none.
     pub trusted_proxies: Vec<IpNet>,
-    /// The time that requests in flight get to finish at shutdown. Default 30 s.
+    /// The grace period for in-flight requests at shutdown. Default 30 s.
     pub drain_timeout: Duration,
     /// The handling of `%2F` and `%5C` in paths. Default `"refuse"`.
     pub escaped_slashes: EscapedSlashes,
     /// The maximum size of a request's headers, from 4 KiB to 1 MiB. Default 64 KiB.
     pub header_bytes_max: usize,
-    /// The time that a client may take to send a request's headers. Default 10 s.
+    /// The time allowed for a client to send a request's headers. Default 10 s.
     pub header_read_timeout: Duration,
-    /// The time that a connection may be idle between requests. Default 620 s.
+    /// How long a connection may be idle between requests. Default 620 s.
     ///
-    /// A load balancer in front must close first, or it may send a request on a connection that is
-    /// just closing. AWS load balancers keep connections for 60 s by default, and Google's always
-    /// for 600 s. At `connections_max`, connections that have been idle for 60 s are closed to make
+    /// A load balancer in front of the gateway must close idle connections first. Otherwise, it may
+    /// send a request on a connection that the gateway is closing. AWS load balancers keep idle
+    /// connections for 60 s by default, and Google's always keep them for 600 s. When
+    /// `connections_max` is reached, connections that have been idle for 60 s are closed to make
     /// room.
     pub idle_timeout: Duration,
-    /// The time that an exchange may go without any data in either direction. Default 300 s.
+    /// How long an exchange may go without data in either direction. Default 300 s.
     pub stream_idle_timeout: Duration,
     /// The maximum size of a request body, unless the rule sets `limits.maxRequestBody`. Default:
     /// no limit, because bodies are streamed.
     pub body_bytes_max: Option<u64>,
     /// The minimum rate, in bytes per second, at which a client must send a request body or read a
-    /// response while the gateway is waiting only for that client. Slower clients are cut off. gRPC
-    /// calls and tunnels are exempt because they may be idle. Kestrel uses `"240B"` and Apache 500.
-    /// Default: no minimum, as in nginx, HAProxy and Envoy.
+    /// response while the gateway is waiting only for that client. Slower clients are disconnected.
+    /// gRPC calls and tunnels are exempt because they may be idle. For comparison, Kestrel uses 240
+    /// bytes per second (`"240B"`) and Apache uses 500. Default: no minimum, as in nginx, HAProxy
+    /// and Envoy.
     pub body_rate_min: Option<u64>,
-    /// The time by which a client may lag behind `body_rate_min`. Default 10 s.
+    /// How far a client may fall behind `body_rate_min`, measured in time. Default 10 s.
     pub body_rate_window: Duration,
     /// The maximum number of open connections. Default 16,384.
     pub connections_max: usize,
@@ -311,9 +320,9 @@ pub struct ListenerConfig {
     pub connections_per_address_max: Option<usize>,
 }
 
-/// A listener's TLS settings. The certificate is not configured here: it is chosen from the route
-/// table by the client's server name (SNI). If listeners share an address, the settings of the
-/// listener selected by that name apply.
+/// A listener's TLS settings. The certificate is not configured here, because it is chosen from the
+/// route table based on the server name (SNI) that the client sends. If listeners share an address,
+/// that name also determines which listener's settings apply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerTlsConfig {
     /// The minimum TLS version, `"1.2"` or `"1.3"`. Default `"1.2"`.
@@ -322,15 +331,16 @@ pub struct ListenerTlsConfig {
     /// (empty) allows all supported suites, which are all secure. The client's order of preference
     /// is used.
     pub cipher_suites: Vec<String>,
-    /// A PEM file of CAs. If set, clients are asked for a certificate signed by one of them, which
-    /// is passed on in `X-Forwarded-Client-Cert`. Read at startup and on SIGHUP. Default: no client
-    /// certificates.
+    /// A PEM file of CA certificates. If set, clients are asked for a certificate issued by one of
+    /// these CAs, and the client certificate is forwarded in `X-Forwarded-Client-Cert`. The file is
+    /// read at startup and on SIGHUP. Default: no client certificates.
     pub client_ca: Option<PathBuf>,
-    /// Whether a client certificate is mandatory (`"require"`) or optional (`"request"`). A
-    /// presented certificate must be valid in either case. Needs `client_ca`. Default `"require"`.
+    /// Whether a client certificate is mandatory (`"require"`) or optional (`"request"`). In either
+    /// case, any certificate that the client presents must be valid. Requires `client_ca`. Default
+    /// `"require"`.
     pub client_auth: ClientAuth,
-    /// Whether clients may resume sessions (RFC 8446 2.2, RFC 5077). The ticket key is generated in
-    /// the process and rotated every six hours. Default true.
+    /// Whether clients may resume sessions (RFC 8446 2.2, RFC 5077). Each process generates its own
+    /// ticket key and rotates it every six hours. Default true.
     pub session_tickets: bool,
 }
 
@@ -346,7 +356,7 @@ impl Default for ListenerTlsConfig {
     }
 }
 
-/// A version of TLS.
+/// A TLS version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TlsVersion {
     /// TLS 1.2 (RFC 5246).
@@ -355,7 +365,7 @@ pub enum TlsVersion {
     Tls13,
 }
 
-/// Whether clients of a listener need a certificate.
+/// Whether a listener requires client certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientAuth {
     /// The handshake fails without a client certificate.
@@ -364,34 +374,35 @@ pub enum ClientAuth {
     Request,
 }
 
-/// The settings of the access log, which has one JSON object per request. It is off by default.
+/// The access log settings. The log contains one JSON object per request and is off by default.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessLogConfig {
-    /// The file to append to, or `-` for standard output. `None` disables the access log.
+    /// The file to append to, or `-` for stdout. `None` disables the access log.
     pub path: Option<PathBuf>,
 }
 
 /// The settings for exporting one span per sampled request, using OTLP over gRPC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TracingConfig {
-    /// The collector's address as `http://HOST:PORT`. It should run next to the node, because spans
-    /// are sent unencrypted.
+    /// The collector's address as `http://HOST:PORT`. The collector should run close to the node,
+    /// because spans are sent unencrypted.
     pub otlp_endpoint: String,
-    /// The sampling rate for requests without a `traceparent`: `tracing.sample_ratio` (0 to 1,
-    /// default 1) in millionths. Other requests follow the sampling flag of their `traceparent`.
+    /// The sampling rate, in parts per million, for requests without a `traceparent`. It is derived
+    /// from `tracing.sample_ratio` (0 to 1, default 1). Other requests follow the sampling flag in
+    /// their `traceparent`.
     pub sampled_per_million: u32,
     /// The `service.name` of the spans. Default `raftgate`.
     pub service_name: String,
 }
 
-/// The files of the sealing keys. Each contains 32 random bytes in base64 or hexadecimal, as
-/// created by `raftgate secrets new-key FILE`. All nodes of a cluster need the same keys.
+/// The sealing key files. Each contains 32 random bytes in base64 or hexadecimal, as created by
+/// `raftgate secrets new-key FILE`. All nodes in a cluster must have the same keys.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SecretsConfig {
     /// The key that seals new secrets. Without it, a node neither accepts nor serves resources with
     /// secrets. Default: none.
     pub key_file: Option<PathBuf>,
-    /// Earlier keys, which are used only to open existing secrets. Default: none.
+    /// Previous keys, which are used only to decrypt existing secrets. Default: none.
     pub previous_key_files: Vec<PathBuf>,
 }
 

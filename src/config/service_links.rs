@@ -1,5 +1,5 @@
-//! Recognises the environment variables that Kubernetes sets in every container for the Services of
-//! its namespace, and that Docker sets for linked containers.
+//! Recognises the environment variables that Kubernetes sets in every container for the Services in
+//! its namespace, and those that Docker sets for linked containers.
 //!
 //! A Service named `raftgate` or `raftgate-admin` produces variables that begin with `RAFTGATE_`,
 //! just like configuration keys:
@@ -11,12 +11,13 @@
 //! RAFTGATE_PORT_9081_TCP_PORT=9081     RAFTGATE_PORT_9081_TCP_ADDR=10.0.0.11
 //! ```
 //!
-//! Docker's `--link` adds `RAFTGATE_NAME=/web/raftgate`, and the other container's variables as
-//! `RAFTGATE_ENV_...`.
+//! Docker's `--link` adds `RAFTGATE_NAME=/web/raftgate` and exposes the other container's variables
+//! as `RAFTGATE_ENV_...`.
 //!
 //! A variable is ignored only if both its name and its value have one of these forms, so
-//! `RAFTGATE_PORT=8081` is reported as a misspelt key. No real key has such a name. Keys in
-//! sections contain two underscores, which a Service's name cannot produce.
+//! `RAFTGATE_PORT=8081` is reported as a misspelt key. No real key has such a name. In particular,
+//! variables for keys inside a section contain a double underscore, which a Service name cannot
+//! produce.
 
 use std::net::{IpAddr, SocketAddr};
 

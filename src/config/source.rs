@@ -14,7 +14,8 @@ use super::{ConfigError, NodeConfig, service_links, validate};
 /// The prefix of all configuration variables.
 const PREFIX: &str = "RAFTGATE_";
 
-/// Variables that are read elsewhere: by the command line, or by builds with known bugs.
+/// Variables that are not configuration keys. They are read by the command-line client or by builds
+/// with known bugs.
 const NOT_KEYS: &[&str] = &[
     "RAFTGATE_SERVER",
     "RAFTGATE_TOKEN",
@@ -64,8 +65,8 @@ pub(super) fn environment() -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Returns true if a variable sets a configuration key, even a misspelt one. Variables of other
-/// programs, the command line and Kubernetes are excluded.
+/// Returns true if a variable sets a configuration key, even a misspelt one. Variables that belong
+/// to other programs, the command-line client or Kubernetes are excluded.
 pub(crate) fn gives_key(name: &str, value: &str) -> bool {
     name.starts_with(PREFIX)
         && !NOT_KEYS.contains(&name)
@@ -86,8 +87,8 @@ pub(super) fn load(
     )
 }
 
-/// Returns the single-node configuration. It uses the addresses of node 1 of `raftgate init`, so
-/// that the generated file can replace it later.
+/// Returns the single-node configuration. It uses the addresses that `raftgate init` assigns to
+/// node 1, so that the generated file can replace this configuration later.
 pub(super) fn standalone(overrides: Overrides) -> Result<NodeConfig, ConfigError> {
     let root = toml::toml! {
         node_id = 1
@@ -179,7 +180,7 @@ fn with_hint(error: ConfigError) -> ConfigError {
     let hint = match parts {
         Some((section, rest)) if message.starts_with("unknown field") => {
             let variable = format!("{PREFIX}{section}__{rest}").to_ascii_uppercase();
-            format!("a section and its key are separated by two underscores: {variable}")
+            format!("a section and its key must be separated by two underscores: {variable}")
         }
         _ => message,
     };
@@ -207,7 +208,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
         source,
     })?;
     let root: Table = text.parse().map_err(|mut source: toml::de::Error| {
-        // The error quotes its line, which may contain a token.
+        // The error message quotes the offending line, which may contain a token.
         source.set_input(Some(&without_values(&text)));
         ConfigError::Syntax {
             path: path.to_owned(),
@@ -228,7 +229,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
     Ok(root)
 }
 
-/// Replaces everything but each line's key and the punctuation with `*`, keeping all offsets.
+/// Replaces everything except keys and punctuation with `*`, preserving all offsets.
 fn without_values(text: &str) -> String {
     let is_key = |key: &&str| {
         key.bytes()
@@ -303,8 +304,8 @@ fn flags(overrides: Overrides) -> Vec<(&'static str, Value)> {
     flags
 }
 
-/// Sets `value` at `path`, creating tables and array elements as needed. Returns the key as errors
-/// show it, such as `listener[0].address`.
+/// Sets `value` at `path`, creating tables and array elements as needed. Returns the key as it
+/// appears in error messages, such as `listener[0].address`.
 fn set(root: &mut Table, path: &[String], value: Value) -> Result<String, String> {
     let Some((first, rest)) = path.split_first() else {
         return Err("the key is empty".to_owned());
@@ -342,13 +343,13 @@ fn set_listener(root: &mut Table, path: &[String], value: Value) -> Result<Strin
         .as_array_mut()
         .ok_or("`listener` is not an array of tables")?;
     let (Some(index), key @ [_, ..]) = (path.first(), path.get(1..).unwrap_or_default()) else {
-        return Err("expected `listener`, a number from 0, and a key".to_owned());
+        return Err("expected `listener`, a zero-based index, and a key".to_owned());
     };
     let index: usize = index
         .parse()
         .map_err(|_| format!("`{index}` is not a listener index"))?;
     if index > listeners.len() {
-        return Err(format!("there is no listener {} before it", index - 1));
+        return Err(format!("listener {} must be defined first", index - 1));
     }
     if index == listeners.len() {
         listeners.push(Value::Table(Table::new()));

@@ -88,7 +88,8 @@ fn tracing(file: TracingFile) -> Checked<TracingConfig> {
         |message| ConfigError::key("tracing.otlp_endpoint", format!("`{endpoint}` {message}"));
     if endpoint.starts_with("https://") {
         return Err(refused(
-            "is not supported yet: send spans unencrypted to a collector on the same host, which forwards them",
+            "is not supported yet; send spans unencrypted to a collector on the same host and \
+             let the collector forward them",
         ));
     }
     let address = endpoint
@@ -96,15 +97,14 @@ fn tracing(file: TracingFile) -> Checked<TracingConfig> {
         .map(|rest| rest.strip_suffix('/').unwrap_or(rest));
     if address.is_none_or(|address| host_and_port("tracing.otlp_endpoint", address).is_err()) {
         return Err(refused(
-            "is not the address of a collector for OTLP over gRPC, such as \
-             http://127.0.0.1:4317",
+            "must be the address of an OTLP/gRPC collector, such as http://127.0.0.1:4317",
         ));
     }
     let ratio = file.sample_ratio.unwrap_or(1.0);
     if !(0.0..=1.0).contains(&ratio) {
         return Err(ConfigError::key(
             "tracing.sample_ratio",
-            format!("is {ratio}, and must be from 0 to 1"),
+            format!("must be between 0 and 1 (got {ratio})"),
         ));
     }
     let service_name = file.service_name.unwrap_or_else(|| "raftgate".to_owned());
@@ -134,8 +134,8 @@ fn secrets(file: SecretsFile) -> Checked<SecretsConfig> {
         previous_key_files,
     } = file;
     if key_file.is_none() && !previous_key_files.is_empty() {
-        let message = "only decrypts existing secrets: also set `secrets.key_file`, the key for new \
-             secrets";
+        let message = "only decrypts existing secrets, so `secrets.key_file` must also be set to encrypt \
+             new ones";
         return Err(ConfigError::key("secrets.previous_key_files", message));
     }
     within(
@@ -160,7 +160,8 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
     {
         return Err(ConfigError::key(
             "cluster.name",
-            "must be 1 to 253 characters of letters, digits, `-`, `.` and `_`",
+            "must be 1 to 253 characters long and contain only letters, digits, `-`, `.` and \
+             `_`",
         ));
     }
     let initial_members = members(file.initial_members, node_id)?;
@@ -173,11 +174,12 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
             .map_or(Ok(()), |address| host_and_port(key, address))?;
     }
     if file.join.is_some() && !initial_members.is_empty() {
-        let message = "joins a running cluster, `cluster.initial_members` forms a new one: leave one of them out";
+        let message = "cannot be combined with `cluster.initial_members`; either join a running cluster \
+             or form a new one";
         return Err(ConfigError::key("cluster.join", message));
     }
     if file.advertise.is_some() && !initial_members.is_empty() {
-        let message = "applies only to a node that joins; this node's address is already in \
+        let message = "applies only to a joining node, but this node's address is already in \
              `cluster.initial_members`";
         return Err(ConfigError::key("cluster.advertise", message));
     }
@@ -247,14 +249,13 @@ fn members(file: BTreeMap<String, String>, node_id: Option<u64>) -> Checked<BTre
             .parse::<u64>()
             .ok()
             .filter(|number| *number > 0 && number.to_string() == id);
-        let number = number.ok_or_else(|| {
-            ConfigError::key(&key, "a member's id must be a number, starting from 1")
-        })?;
+        let number = number
+            .ok_or_else(|| ConfigError::key(&key, "a member's id must be a positive integer"))?;
         host_and_port(&key, &address)?;
         if !addresses.insert(address.clone()) {
             return Err(ConfigError::key(
                 key,
-                format!("another member has the address {address} too"),
+                format!("another member already has the address {address}"),
             ));
         }
         members.insert(number, address);
@@ -271,7 +272,7 @@ fn members(file: BTreeMap<String, String>, node_id: Option<u64>) -> Checked<BTre
     if !members.contains_key(&node_id) {
         return Err(ConfigError::key(
             KEY,
-            format!("node_id is {node_id}, and no member has that id"),
+            format!("node_id is {node_id}, but no member has that id"),
         ));
     }
     Ok(members)
@@ -309,20 +310,20 @@ fn tokens(file: Vec<TokenFile>) -> Checked<Vec<AdminToken>> {
             || token.name.len() > 128
             || !token.name.bytes().all(|b| b.is_ascii_graphic())
         {
-            let message = "must be 1 to 128 characters of visible ASCII";
+            let message = "must be 1 to 128 visible ASCII characters";
             return Err(ConfigError::key(
                 format!("admin.tokens[{index}].name"),
                 message,
             ));
         }
         if !names.insert(&token.name) {
-            let message = "duplicate token name: give each token its own";
+            let message = "duplicate token name; each token must have a unique name";
             return Err(ConfigError::key(
                 format!("admin.tokens[{index}].name"),
                 message,
             ));
         }
-        // The node starts and rejects this token; see `AdminConfig::placeholder_errors`.
+        // The node still starts, but rejects this token. See `AdminConfig::placeholder_errors`.
         if is_placeholder(&token.token) {
             continue;
         }
@@ -333,7 +334,7 @@ fn tokens(file: Vec<TokenFile>) -> Checked<Vec<AdminToken>> {
         {
             return Err(ConfigError::key(
                 key(),
-                "must be 1 to 1024 characters of visible ASCII",
+                "must be 1 to 1024 visible ASCII characters",
             ));
         }
         if !secrets.insert(&token.token) {
@@ -361,7 +362,7 @@ fn tokens(file: Vec<TokenFile>) -> Checked<Vec<AdminToken>> {
     tokens.collect()
 }
 
-/// Returns the services that a token's role restricts it to, or `None` for full access.
+/// Returns the services to which a token is restricted by its role, or `None` for full access.
 fn endpoints_of(
     index: usize,
     role: Option<&str>,
@@ -409,7 +410,7 @@ fn listeners(file: Vec<ListenerFile>) -> Checked<Vec<ListenerConfig>> {
     let mut names = BTreeSet::new();
     for (index, listener) in listeners.iter().enumerate() {
         if !names.insert(&listener.name) {
-            let message = format!("another listener is named `{}` too", listener.name);
+            let message = format!("another listener is already named `{}`", listener.name);
             return Err(ConfigError::key(format!("listener[{index}].name"), message));
         }
     }
@@ -427,7 +428,8 @@ fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
     {
         return Err(ConfigError::key(
             key("name"),
-            "must be 1 to 253 characters of letters, digits, `-`, `.` and `_`",
+            "must be 1 to 253 characters long and contain only letters, digits, `-`, `.` and \
+             `_`",
         ));
     }
     let hostname = file
@@ -550,7 +552,7 @@ fn within(key: &str, value: usize, min: usize, max: usize) -> Checked<()> {
     } else {
         Err(ConfigError::key(
             key,
-            format!("must be from {min} to {max}, found {value}"),
+            format!("must be between {min} and {max} (got {value})"),
         ))
     }
 }
@@ -562,6 +564,6 @@ fn span(key: &str, value: Option<Duration>, default: Duration, min: Duration) ->
     }
     Err(ConfigError::key(
         key,
-        format!("must be from {min:?} to 24h, found {value:?}"),
+        format!("must be between {min:?} and 24h (got {value:?})"),
     ))
 }

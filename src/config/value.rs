@@ -15,7 +15,8 @@ impl<'de> Deserialize<'de> for Span {
         let text = String::deserialize(deserializer)?;
         parse_span(&text).map(Span).ok_or_else(|| {
             D::Error::custom(format!(
-                "`{text}` is not a duration: whole numbers with h, m, s or ms, such as \"1h30m\" or \"250ms\""
+                "`{text}` is not a duration; use whole numbers followed by h, m, s or ms, such \
+                 as \"1h30m\" or \"250ms\""
             ))
         })
     }
@@ -69,7 +70,8 @@ impl<'de> Deserialize<'de> for Size {
 
 fn size_error<E: Error>(text: &str) -> E {
     E::custom(format!(
-        "`{text}` is not a size: a number of bytes, or one with KiB, MiB or GiB, such as \"64KiB\""
+        "`{text}` is not a size; use a number of bytes, or a number followed by KiB, MiB or \
+         GiB, such as \"64KiB\""
     ))
 }
 

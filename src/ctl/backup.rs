@@ -1,4 +1,4 @@
-//! The `backup` command, which saves the response of `GET /v1/backup` to a file atomically.
+//! The `backup` command, which atomically saves the `GET /v1/backup` response to a file.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use super::client::Client;
 use super::print::{list, note, out};
 use crate::model::Kind;
 
-/// Owner-only permissions, because only the secrets in a backup are encrypted.
+/// Owner-only permissions, because a backup is unencrypted apart from its secrets.
 const MODE: u32 = 0o600;
 
 /// Runs `backup FILE`.
@@ -32,8 +32,8 @@ pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
     }
     if let Some(secrets) = encrypted_secrets(client).await {
         note(format!(
-            "the backup contains encrypted {secrets} but not the key to decrypt them; keep that \
-             key too (secrets.key_file, or raftgate secrets export)"
+            "the backup contains encrypted {secrets} but not the key to decrypt them; back up \
+             that key as well (secrets.key_file, or raftgate secrets export)"
         ));
     }
     Ok(())

@@ -2,9 +2,10 @@
 //! node.
 //!
 //! To renew a certificate, create it again with `--force` and replace the old files. Running nodes
-//! watch their files. Each file is written under a temporary name and then renamed, so readers
-//! never see a partial file. The key is replaced first. A node that reads between the two renames
-//! sees that the key and certificate do not match, and waits for the certificate.
+//! watch these files for changes. Each file is written under a temporary name and then renamed, so
+//! readers never see a partial file. The key is replaced first. If a node reads the files between
+//! the two renames, it sees that the key and certificate do not match and waits for the new
+//! certificate.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -21,7 +22,7 @@ use crate::tls::{Authority, Issued, Subject};
 pub(super) const KEY_MODE: u32 = 0o600;
 pub(super) const PUBLIC_MODE: u32 = 0o644;
 
-/// The two files of a certificate.
+/// A certificate file and its key file.
 struct Pair {
     certificate: PathBuf,
     key: PathBuf,

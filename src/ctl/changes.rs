@@ -40,7 +40,7 @@ pub(super) fn change_lines(response: &Value, verb: &str) -> Vec<String> {
     lines
 }
 
-/// Appends a line with the path and both values for each difference.
+/// Appends one line per difference, showing the path and both values.
 fn differences(before: &Value, after: &Value, path: &mut String, lines: &mut Vec<String>) {
     let length = path.len();
     let mut descend =

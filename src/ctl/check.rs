@@ -1,5 +1,5 @@
-//! The `check` command for resource files. Files are read as for `apply`, and the caller supplies
-//! the node's validation.
+//! The `check` command for resource files. Files are read in the same way as for `apply`, and the
+//! caller supplies the validation function that nodes use.
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use super::print::{check_strict, out, warning};
 use super::reading::{Reading, lock};
 use crate::model::spec::FieldError;
 
-/// Validates all resources in `paths` together with `validate`, which returns warnings or errors.
+/// Passes all resources in `paths` to a single `validate` call, which returns warnings or errors.
 ///
 /// # Errors
 ///

@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
             print_result(
                 &response,
                 &format!(
-                    "node {id} {}; its id is never used again",
+                    "node {id} {}; its id will never be reused",
                     styled(GOOD, "removed")
                 ),
             );
@@ -91,7 +91,7 @@ fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
     let mut warnings = Vec::new();
     if is_healthy(removed) {
         warnings.push(format!(
-            "node {id} ({}) is a healthy voter, and cannot rejoin with this ID",
+            "node {id} ({}) is a healthy voter and will not be able to rejoin with this ID",
             plain(removed, "peerAddress")
         ));
     }
@@ -116,7 +116,7 @@ fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
         };
         let names = others.iter().map(name).join(", ");
         warnings.push(format!(
-            "without node {id} the voters are {names}: {condition}no changes are possible"
+            "without node {id} the voters are {names}; {condition}no changes will be possible"
         ));
     }
     warnings
@@ -192,7 +192,7 @@ async fn status(client: &Client, output: Output) -> anyhow::Result<()> {
     if let Some(voters) = status.get("jointVoters").filter(|voters| !voters.is_null()) {
         out(format!(
             "{}: voters {voters}",
-            styled(WARN, "a change of the voters is in progress")
+            styled(WARN, "a voter change is in progress")
         ));
     }
     members(&status, &leader);

@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub fn print_completions(shell: Shell) {
     let mut script = Vec::new();
     if let Some(shell) = Shells::builtins().completer(&shell.to_string()) {
-        // Writing to memory does not fail.
+        // Writing to memory cannot fail.
         let _ = shell.write_registration(VARIABLE, PROGRAM, PROGRAM, PROGRAM, &mut script);
     }
     out(String::from_utf8_lossy(&script).trim_end());
@@ -83,7 +83,7 @@ fn typed() -> Vec<String> {
         .collect()
 }
 
-/// Creates a client from the options on the line and in the environment.
+/// Creates a client from the command-line options and the environment.
 fn client() -> Option<Client> {
     let options = Connection::augment_args(clap::Command::new(PROGRAM)).no_binary_name(true);
     let is_option = |word: &str| {

@@ -20,7 +20,8 @@ const ATTEMPTS_MAX: usize = 5;
 pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::Result<()> {
     match command {
         ConsumerCommand::Key { consumer, name } => {
-            // The prefix lets tools recognise the key, and keeps it from being parsed as an option.
+            // The prefix lets tools recognise the key and prevents it from being parsed as an
+            // option.
             let key = format!(
                 "rg_{}",
                 URL_SAFE_NO_PAD
@@ -44,10 +45,11 @@ pub(super) async fn run(client: &Client, command: &ConsumerCommand) -> anyhow::R
             change(client, consumer, |keys| {
                 let before = keys.len();
                 keys.retain(|key| key["name"] != *name);
-                // Neither argument is repeated, because either could be the key itself.
+                // The message echoes neither argument, because either one could be the key itself.
                 ensure!(
                     keys.len() < before,
-                    "the consumer has no key of that name; it has {}. Give the key's name, not the key",
+                    "the consumer has no key of that name; it has {}. Specify the key's name, \
+                     not the key itself",
                     names(keys)
                 );
                 Ok(())

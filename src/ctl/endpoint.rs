@@ -47,8 +47,8 @@ pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
             ));
             if response["confirmed"] == false {
                 warning(
-                    "no leader has acknowledged this node's renewals for half of the TTL; renew \
-                     at another node too",
+                    "no leader has acknowledged this node's renewals for half of the TTL; also \
+                     renew through another node",
                 );
             }
             print_live(&response, *wait)?;

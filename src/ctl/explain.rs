@@ -8,8 +8,8 @@ use super::print::{BAD, DIM, GOOD, STRONG, WARN, out, plain, raw, styled, text};
 use super::show::endpoint_name;
 use crate::model::hostname::to_ascii;
 
-/// Adds a missing scheme to a URL and converts its host to ASCII. The path is left unchanged,
-/// because the node also explains how it treats the path.
+/// Adds a scheme to a URL if it has none, and converts the host to ASCII. The path is left
+/// unchanged, because the node's explanation also covers path handling.
 pub(super) fn whole_url(url: &str) -> String {
     if url.starts_with('/') || url == "*" {
         return url.to_owned();
@@ -55,12 +55,9 @@ pub(super) fn without_host(url: &str, headers: &[(String, String)]) -> Option<St
         || headers
             .iter()
             .any(|(name, _)| name.eq_ignore_ascii_case("host"));
-    let help = format!("give the whole URL (http://HOST{url}), or the host with -H 'Host: HOST'");
-    (!has_host).then(|| {
-        format!(
-            "{url} names no host, and the proxy responds with 400 to a request without one: {help}"
-        )
-    })
+    let help =
+        format!("specify the full URL (http://HOST{url}), or set the host with -H 'Host: HOST'");
+    (!has_host).then(|| format!("{url} has no host, so the proxy would respond with 400; {help}"))
 }
 
 /// Runs `explain URL`.
@@ -380,7 +377,7 @@ mod tests {
     #[test]
     fn a_query_without_a_host_is_rejected() {
         let host = [("Host".to_owned(), "a.com".to_owned())];
-        let expected = "/x names no host, and the proxy responds with 400 to a request without one: give the whole URL (http://HOST/x), or \
+        let expected = "/x has no host, so the proxy would respond with 400; specify the full URL (http://HOST/x), or set \
                         the host with -H 'Host: HOST'";
         assert_eq!(without_host("/x", &[]).as_deref(), Some(expected));
         assert!(without_host("*", &[]).is_some());

@@ -38,7 +38,7 @@ pub(super) fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Returns whether the input is JSON, and a reader for the whole input.
+/// Returns a flag indicating whether the input is JSON, and a reader for the whole input.
 ///
 /// JSON needs its own parser, because the YAML parser rejects tabs and cannot stream one resource
 /// at a time.
@@ -128,6 +128,7 @@ pub(super) fn other_gateway(fields: &Map<String, Value>) -> Option<String> {
 
 fn not_converted(format: &str) -> String {
     format!(
-        "this is {format}, which is not converted; docs/migrating.md shows what to write instead"
+        "this is {format}, which is not supported; see docs/migrating.md for the raftgate \
+         equivalent"
     )
 }

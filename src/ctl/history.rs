@@ -9,7 +9,8 @@ use super::changes::change_lines;
 use super::client::Client;
 use super::print::{list, out, plain, raw, table, text};
 
-/// The maximum number of changes listed in a row. Larger revisions are shown as counts.
+/// The maximum number of changes listed in one table row. Larger revisions are summarised as
+/// counts.
 const NAMES_MAX: usize = 5;
 
 /// Runs `history [REVISION|FROM..TO]`.
@@ -107,7 +108,7 @@ fn lines(response: &Value) -> Vec<String> {
     };
     if response.get("changes").is_none_or(Value::is_null) {
         lines.push(format!(
-            "{}; too many changes to keep the details",
+            "{}; the details were not retained because there were too many changes",
             counts(response)
         ));
     }
@@ -145,7 +146,7 @@ mod tests {
         assert_eq!(row(&large)[3], "12000 created, 3 deleted");
         assert_eq!(
             lines(&large)[1],
-            "12000 created, 3 deleted; too many changes to keep the details"
+            "12000 created, 3 deleted; the details were not retained because there were too many changes"
         );
     }
 }

@@ -1,8 +1,8 @@
-//! The `init` command, which writes the configuration files and certificates for a new cluster, on
-//! this machine or on the given hosts.
+//! The `init` command, which writes the configuration files and certificates for a new cluster that
+//! runs on this machine or on the given hosts.
 //!
-//! All files are built in memory first, so an invalid host or an existing file leaves nothing
-//! behind.
+//! All files are built in memory first, so nothing is written if a host is invalid or a file
+//! already exists.
 
 use std::fs;
 use std::net::Ipv6Addr;
@@ -20,7 +20,7 @@ use crate::config::NodeConfig;
 use crate::tls::{Authority, Issued, Subject};
 
 const LOOPBACK: &str = "127.0.0.1";
-/// The ports of node 1. On a single machine, each further node uses the next port.
+/// The ports of node 1. On a single machine, each additional node uses the next port.
 const PEER_PORT: usize = 7081;
 const ADMIN_PORT: usize = 9081;
 const HTTP_PORT: usize = 8081;
@@ -34,7 +34,7 @@ struct Plan<'a> {
     /// The host of each node, or empty if all nodes run on this machine.
     hosts: &'a [String],
     tls: bool,
-    /// The path relative to `dir`, the contents and the mode of each file.
+    /// Each file's path (relative to `dir`), contents and mode.
     files: Vec<(String, Zeroizing<String>, u32)>,
 }
 
@@ -54,7 +54,7 @@ pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
     let nodes = nodes.map_or(hosts.len().max(1), usize::from);
     ensure!(
         hosts.is_empty() || hosts.len() == nodes,
-        "--nodes is {nodes}, but --host lists {}: give one host for each node",
+        "--nodes is {nodes}, but --host lists {}; specify one host per node",
         hosts.len()
     );
     ensure!(
@@ -86,19 +86,20 @@ pub fn init(arguments: &InitArguments) -> anyhow::Result<()> {
         .find(|path| path.exists())
     {
         bail!(
-            "{} already exists, and nothing was written; choose another directory with --dir",
+            "{} already exists, so nothing was written; choose another directory with --dir",
             path.display()
         );
     }
     for (name, text, mode) in &plan.files {
         let path = dir.join(name);
         fs::create_dir_all(path.parent().unwrap_or(dir))
-            .with_context(|| format!("cannot create the directory of {}", path.display()))?;
+            .with_context(|| format!("cannot create the parent directory of {}", path.display()))?;
         write(&path, text.as_bytes(), *mode)?;
     }
     if nodes.is_multiple_of(2) {
         warning(&format!(
-            "{nodes} nodes survive no more failures than {}: changes need a majority",
+            "{nodes} nodes tolerate no more failures than {}, because changes require a \
+             majority",
             nodes - 1
         ));
     }
@@ -115,7 +116,10 @@ pub fn announce_standalone(config: &NodeConfig) {
         .join(", ");
     let data = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
     if Path::new("node1.toml").exists() {
-        warning("node1.toml is not used; to start that node: raftgate serve --config node1.toml");
+        warning(
+            "node1.toml is not used; to start that node, run: raftgate serve --config \
+             node1.toml",
+        );
     }
     out(format!(
         "\nOne node is running with the defaults; `raftgate init` writes a configuration to edit.\n  proxy  http://{proxy}\n  admin  http://{}\n  \
@@ -153,8 +157,8 @@ impl Plan<'_> {
         self.add(format!("{name}-key.pem"), &issued.key, KEY_MODE);
     }
 
-    /// Adds the CA and certificates. `certs/` uses the layout of `raftgate certs`, so that command
-    /// can renew them.
+    /// Adds the CA and certificates. `certs/` has the same layout as the output of
+    /// `raftgate certs`, so that command can be used to renew them.
     fn add_certificates(&mut self) -> anyhow::Result<()> {
         let ca = Authority::create(CA_DAYS)?;
         let authority = Authority::load(&ca.certificate, &ca.key)?;
@@ -164,7 +168,8 @@ impl Plan<'_> {
             &authority.issue(Subject::Caller("admin"), CERTIFICATE_DAYS)?,
         );
         for id in 1..=self.nodes {
-            // Include loopback, for running commands on the node or through a forwarded port.
+            // Include loopback so that commands can be run on the node itself or through a
+            // forwarded port.
             let hosts: Vec<String> = self
                 .hosts
                 .get(id - 1)
@@ -210,7 +215,8 @@ impl Plan<'_> {
 
     fn config(&self, id: usize) -> String {
         let (data, certs, log, http, https) = if self.hosts.is_empty() {
-            // A single node reuses the data directory of a `serve` without a configuration.
+            // A single node reuses the data directory that `serve` uses when it has no
+            // configuration.
             let data = self.dir.join(if self.nodes == 1 {
                 "data".to_owned()
             } else {
@@ -313,7 +319,7 @@ address = "{http}"
     fn print_next_steps(&self, dir: &Path) {
         let path = |name: &str| shell_quote(&dir.join(name).to_string_lossy());
         if self.hosts.is_empty() {
-            out("The configuration is written. Start each node:");
+            out("The configuration has been written. Start each node:");
             (1..=self.nodes).for_each(|id| {
                 out(format!(
                     "  raftgate serve --config {} &",
@@ -323,7 +329,7 @@ address = "{http}"
         } else {
             for (host, id) in self.hosts.iter().zip(1..) {
                 out(format!(
-                    "Copy {} to {host}, and run there:",
+                    "Copy {} to {host}, and run the following there:",
                     path(&format!("node{id}"))
                 ));
                 out(format!(
@@ -338,8 +344,8 @@ address = "{http}"
         if self.tls {
             out("  raftgate certificate set app --cert FILE --key FILE");
             out(format!(
-                "Keep {} private: it signs the certificates of new nodes. Node certificates are \
-                 valid for {CERTIFICATE_DAYS} days.",
+                "Keep {} private, because it signs the certificates of new nodes. Node \
+                 certificates are valid for {CERTIFICATE_DAYS} days.",
                 path("certs/ca-key.pem")
             ));
         }

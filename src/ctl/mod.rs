@@ -1,9 +1,9 @@
 //! The command line: argument definitions, and the commands that connect to a running node.
 //!
-//! Commands use only the admin API, so they can do no more than any other client. `serve` is only
-//! declared here, and `main` passes it to [`crate::server`]. [`run`] returns the exit status: 0 on
-//! success, or 1 on failure, with the error printed to standard error. clap exits with 2 on a usage
-//! error.
+//! Commands use only the admin API, so they have the same capabilities as any other client. `serve`
+//! is only declared here; `main` dispatches it to [`crate::server`]. [`run`] returns the exit
+//! status, which is 0 on success or 1 on failure. Errors are printed to stderr. clap exits with
+//! status 2 on a usage error.
 //!
 //! A command parses its [`arguments`], reads [`documents`] (including [`kubernetes`] manifests,
 //! streamed by [`reading`]), sends a request with [`client`], and shows the response with
@@ -62,7 +62,7 @@ use crate::observe::within_patience;
 /// The exit status of a `diff` that found differences.
 const DIFFERS: u8 = 3;
 
-/// Runs a command against the nodes of `connection`, and returns the exit status.
+/// Runs a command against the nodes listed in `connection`, and returns the exit status.
 pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
     let secrets = possible_secrets(&connection, &command);
     dispatch(&connection, command)
@@ -77,8 +77,8 @@ pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
         })
 }
 
-/// Returns the arguments that an error must not repeat: the token, and names of consumers that are
-/// long enough to be an API key.
+/// Returns the arguments that must not appear in an error message: the token, and any consumer
+/// names that are long enough to be API keys.
 fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<String> {
     let names = match command {
         ClientCommand::Get {
@@ -118,13 +118,13 @@ pub async fn run_demo(arguments: DemoArguments) -> ExitCode {
     }
 }
 
-/// Works like [`fail`], but does not block indefinitely if standard error is not being read.
+/// Like [`fail`], but does not block indefinitely if the reader of stderr has stalled.
 pub fn fail_within_patience(error: anyhow::Error) -> ExitCode {
     within_patience(move || _ = fail(&error));
     ExitCode::FAILURE
 }
 
-/// Prints `error` to standard error and returns a failure status.
+/// Prints `error` to stderr and returns a failure status.
 pub fn fail(error: &anyhow::Error) -> ExitCode {
     print::error(&chain(error));
     ExitCode::FAILURE
@@ -162,7 +162,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         } => show::get_all(&client, local, output).await,
         ClientCommand::Get {
             kind: Kinds::All, ..
-        } => anyhow::bail!("`get all` takes no name: give the resource's kind"),
+        } => anyhow::bail!("`get all` does not accept a name; specify the resource's kind instead"),
         ClientCommand::Get {
             kind: Kinds::One(kind),
             name,

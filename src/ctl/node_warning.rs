@@ -56,8 +56,8 @@ pub(super) fn reworded(mut response: Value, reword: impl Fn(&str) -> String) -> 
 
 /// Replaces the JSON pointers in a write's errors and warnings with command-line flags.
 ///
-/// Each entry of `flags` maps a substring of a pointer, or of a warning without a pointer, to a
-/// flag.
+/// Each entry in `flags` maps a substring to a flag. The substring is matched against the pointer,
+/// or against the warning text if there is no pointer.
 pub(super) fn in_flags(
     outcome: Result<Value, CallError>,
     flags: &[(&str, &str)],

@@ -1,4 +1,4 @@
-//! Writes to the standard streams, in colour on a terminal.
+//! Writes to stdout and stderr, using colour on a terminal.
 
 use std::io::{self, Write as _};
 
@@ -19,24 +19,24 @@ pub(super) const STRONG: Style = Style::new().bold();
 /// The style for secondary information.
 pub(super) const DIM: Style = Style::new().dimmed();
 
-/// Applies `style` to `text`. The output streams strip styles if they are not a terminal.
+/// Applies `style` to `text`. Styles are stripped if the output stream is not a terminal.
 pub(super) fn styled(style: Style, text: impl std::fmt::Display) -> String {
     format!("{style}{text}{style:#}")
 }
 
-/// Prints a line to standard output.
+/// Prints a line to stdout.
 pub(super) fn out(text: impl std::fmt::Display) {
     anstream::println!("{text}");
 }
 
-/// Prints lines to standard output. Returns write errors, so that the caller can stop once the
-/// reader is gone.
+/// Prints lines to stdout. Returns write errors so that the caller can stop once the reader has
+/// closed the pipe.
 pub(super) fn write(lines: &[String]) -> io::Result<()> {
     let mut stream = anstream::stdout().lock();
     lines.iter().try_for_each(|line| writeln!(stream, "{line}"))
 }
 
-/// Prints a line to standard error.
+/// Prints a line to stderr.
 pub(super) fn note(text: impl std::fmt::Display) {
     anstream::eprintln!("{text}");
 }
@@ -60,8 +60,8 @@ pub(super) fn check_strict(is_strict: bool, warning_count: usize) -> anyhow::Res
     Ok(())
 }
 
-/// Prints a response as JSON or YAML. Returns false without printing for [`Output::Table`], which
-/// each command formats itself.
+/// Prints a response as JSON or YAML. For [`Output::Table`], prints nothing and returns false,
+/// because each command formats its own table.
 pub(super) fn raw(value: &Value, output: Output) -> anyhow::Result<bool> {
     match output {
         Output::Table => return Ok(false),

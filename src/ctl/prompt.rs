@@ -19,11 +19,12 @@ pub(super) fn confirm_warnings(warnings: &[String], yes: bool) -> anyhow::Result
     Ok(())
 }
 
-/// Prints `report` and prompts for confirmation, unless `yes` is set. Returns true to continue.
+/// Prints `report` and prompts for confirmation, unless `yes` is set. Returns true if the action
+/// should proceed.
 ///
 /// # Errors
 ///
-/// Returns an error if standard input cannot be read.
+/// Returns an error if stdin cannot be read.
 pub fn confirm(report: &str, yes: bool) -> anyhow::Result<bool> {
     out(report);
     Ok(yes || read_confirmation()?)

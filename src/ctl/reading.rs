@@ -32,8 +32,8 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Starts reading `paths`. If `gateways` is not empty, only their Kubernetes routes are
-    /// imported.
+    /// Starts reading `paths`. If `gateways` is not empty, Kubernetes routes are imported only for
+    /// those Gateways.
     pub(super) fn of(paths: Vec<PathBuf>, gateways: Vec<GatewayArgument>) -> Reading {
         Reading::by(move |batches| {
             batches.with_files(|files| files.select_gateways(gateways));
@@ -41,8 +41,7 @@ impl Reading {
         })
     }
 
-    /// Runs `read` on a new thread. The thread may outlive the handle if it blocks on standard
-    /// input.
+    /// Runs `read` on a new thread. The thread may outlive the handle if it blocks on stdin.
     pub(super) fn by(
         read: impl FnOnce(&mut Batches) -> Result<(), DocumentError> + Send + 'static,
     ) -> Reading {

@@ -23,8 +23,8 @@ pub fn run_secrets(command: &SecretsCommand) -> anyhow::Result<ExitCode> {
         SecretsCommand::NewKey { file } => {
             let id = create_key_file(file)?;
             out(format!(
-                "{}: a new key, {id}; copy it to every node and set secrets.key_file to its \
-                 path",
+                "{}: created a new key, {id}; copy the file to every node and set \
+                 secrets.key_file to its path",
                 file.display()
             ));
         }
@@ -53,20 +53,21 @@ fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
                 )
             }
             None => bail!(
-                "{}: the cluster has not generated a key yet; it does so once all members are \
-                 up",
+                "{}: the cluster has not generated a key yet; it will do so once all members \
+                 are up",
                 config.data_dir.display()
             ),
         }
     };
     out(format!(
-        "{}: the key {id}; store it separately from backups, and pass it to `raftgate restore \
-         --key-file`",
+        "{}: exported the key {id}; store it separately from backups, and pass it to `raftgate \
+         restore --key-file`",
         file.display()
     ));
     if let Some(key_file) = key_file {
         note(format!(
-            "secrets encrypted after secrets.key_file was set also need that key: {}",
+            "secrets that were encrypted after secrets.key_file was set also require that key: \
+             {}",
             key_file.display()
         ));
     }

@@ -118,8 +118,8 @@ async fn print_registries(client: &Client, wanted: Option<&str>) -> anyhow::Resu
     if response["nodeId"].is_null() {
         out(styled(
             WARN,
-            "No leader: no node is following the registries. After 30 s, each node starts \
-             following them itself",
+            "No leader: no node is following the registries. After 30 s, each node will start \
+             following them independently",
         ));
         return Ok(());
     }
@@ -234,7 +234,8 @@ pub(super) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Resu
     if response["panic"] == true {
         out(styled(
             WARN,
-            "Too few endpoints are healthy (panicPercent): unhealthy ones get requests too",
+            "Too few endpoints are healthy (panicPercent), so unhealthy ones also receive \
+             requests",
         ));
     }
     if let Some(until) = response["breakerOpenUntil"].as_str() {
@@ -290,8 +291,8 @@ fn endpoint_row(endpoint: &Value) -> Vec<String> {
     ]
 }
 
-/// Formats an endpoint's configured address, followed by its resolved IP address if it is a host
-/// name.
+/// Formats an endpoint's configured address. If the address is a hostname, appends the resolved IP
+/// address.
 pub(super) fn endpoint_name(endpoint: &Value) -> String {
     let address = text(endpoint, "address");
     endpoint["ip"]
@@ -341,8 +342,8 @@ fn headings(kind: Kind) -> &'static [&'static str] {
     }
 }
 
-/// Joins the first few `names` and appends the number omitted, because one long list would widen
-/// every row of the table.
+/// Joins the first few `names` and appends the number of omitted names, because one long list would
+/// widen every row of the table.
 fn joined(names: &[impl AsRef<str>]) -> String {
     let mut shown: Vec<String> = names
         .iter()

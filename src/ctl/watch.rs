@@ -55,7 +55,7 @@ pub(super) async fn run(
     }
 }
 
-/// Returns true if standard output was closed, as with `| head`.
+/// Returns true if stdout was closed, as with `| head`.
 fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<io::Error>()

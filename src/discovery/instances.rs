@@ -1,8 +1,8 @@
-//! The instances of one service: the registry's list, corrected for two kinds of failure.
+//! Tracks the instances of one service, correcting the registry's list for two kinds of failure.
 //!
-//! A registry that lost its data lists too few instances, although they still run. So if many
-//! disappear at once and nothing replaces them, the guard holds them for a while, as a reserve.
-//! An instance that appears and disappears repeatedly is marked as flapping until it is stable.
+//! A registry that has lost its data omits instances that are still running. Therefore, if many
+//! instances disappear at once and are not replaced, the guard holds them in reserve for a while.
+//! An instance that repeatedly appears and disappears is marked as flapping until it is stable.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -12,13 +12,14 @@ use tokio::time::Instant;
 
 use crate::model::spec::{DropGuard, Instance, InstanceStatus};
 
-/// The window within which departures are counted together, and an arrival can replace a departure.
+/// The window within which departures are counted together and an arrival can replace a departure.
 const DROP_WINDOW: Duration = Duration::from_secs(60);
-/// The window before an empty list within which departures count as part of the same loss.
+/// When the list becomes empty, departures within this preceding window count as part of the same
+/// loss.
 ///
 /// Instances that left earlier were probably stopped on purpose, so they stay in the reserve.
 const SAME_LOSS: Duration = Duration::from_secs(5);
-/// The number of changes within [`FLAP_WINDOW`] above which an instance is flapping.
+/// An instance is flapping if it changes more than this many times within [`FLAP_WINDOW`].
 const CHANGES_MAX: usize = 6;
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
@@ -32,7 +33,7 @@ pub(super) type InstanceSet = BTreeMap<String, Instance>;
 #[derive(Debug)]
 pub(super) struct Instances {
     guard: DropGuard,
-    /// Whether the guard holds every departed instance, even a single or replaced one.
+    /// Whether the guard holds every departed instance, even one that left alone or was replaced.
     holds_all: bool,
     /// The registry's latest list.
     listed: InstanceSet,
@@ -48,10 +49,11 @@ pub(super) struct Instances {
 #[derive(Debug)]
 struct Departure {
     instance: Instance,
-    /// The time at which the instance arrived, if recent. Only later arrivals can replace it.
+    /// The time at which the instance arrived, if it arrived recently. Only later arrivals can
+    /// replace the instance.
     arrived_at: Option<Instant>,
     left_at: Instant,
-    /// The end of the hold, if the guard holds the instance.
+    /// The time at which the hold expires, if the guard holds the instance.
     held_until: Option<Instant>,
 }
 
@@ -76,7 +78,7 @@ fn is_ready(instance: &Instance) -> bool {
 }
 
 impl Instances {
-    /// Continues from the instances that the previous leader wrote, without extending its holds.
+    /// Resumes from the instances that the previous leader wrote, without extending existing holds.
     pub(super) fn new(guard: DropGuard, present: InstanceSet) -> Instances {
         let (held, listed): (InstanceSet, InstanceSet) = present
             .into_iter()
@@ -106,7 +108,8 @@ impl Instances {
         }
     }
 
-    /// Tracks the names of services, each of which is kept for `hold` after it was last listed.
+    /// Tracks service names instead of instances. Each name is kept for `hold` after it was last
+    /// listed.
     pub(super) fn of_names(hold: Duration, present: InstanceSet) -> Instances {
         Instances {
             holds_all: true,
@@ -185,8 +188,8 @@ impl Instances {
         }
     }
 
-    /// Pairs departures with later arrivals and forgets both, because they indicate a deploy, not a
-    /// loss.
+    /// Pairs departures with later arrivals and forgets both, because such a pair indicates a
+    /// deployment rather than data loss.
     fn forget_replaced(&mut self) {
         let mut arrivals: Vec<(Instant, String)> = self
             .arrivals
@@ -201,7 +204,7 @@ impl Instances {
         let mut departures: Vec<_> = replaceable
             .map(|(id, departure)| (departure.arrived_at, id.clone()))
             .collect();
-        // The newest instances have the fewest possible replacements, so they choose first.
+        // The newest instances have the fewest possible replacements, so they are paired first.
         departures.sort_by_key(|(arrived_at, _)| Reverse(*arrived_at));
         for (arrived_at, id) in departures {
             if let Some((_, replacement)) = arrivals.pop_if(|(at, _)| Some(*at) > arrived_at) {
@@ -227,9 +230,9 @@ impl Instances {
         }
     }
 
-    /// Keeps the held instances in normal use after an empty list.
+    /// Keeps the held instances in normal use after the registry returns an empty list.
     ///
-    /// Otherwise the first instance that registers again would get all requests.
+    /// Otherwise, the first instance to re-register would receive all requests.
     fn use_reserve(&mut self, now: Instant) {
         let is_lost_now = |departure: &&mut Departure| {
             departure.held_until.is_some()
@@ -242,7 +245,8 @@ impl Instances {
         }
     }
 
-    /// Moves the held instances back to the reserve once at least half as many are ready again.
+    /// Moves the held instances back to the reserve once the number of ready instances is at least
+    /// half the number held.
     fn return_to_reserve(&mut self, ready: usize) {
         for departure in self.departures.values_mut() {
             departure
@@ -310,7 +314,7 @@ impl Instances {
         self.held().next().is_some()
     }
 
-    /// Returns the time at which the next hold or flapping mark ends.
+    /// Returns the time at which the next hold or flapping mark expires.
     pub(super) fn next_change(&self) -> Option<Instant> {
         self.departures
             .values()
@@ -347,13 +351,14 @@ impl Instances {
             .collect();
         (!flapping.is_empty()).then(|| {
             format!(
-                "endpoints that change more than {CHANGES_MAX} times a minute get no requests: {}",
+                "endpoints that change more than {CHANGES_MAX} times a minute receive no \
+                 requests: {}",
                 named(&flapping)
             )
         })
     }
 
-    /// Returns true if the registry lists no instance.
+    /// Returns true if the registry lists no instances.
     pub(super) fn is_empty(&self) -> bool {
         self.listed.is_empty()
     }

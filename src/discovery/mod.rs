@@ -1,13 +1,13 @@
-//! Turns the instances listed in service registries into endpoints of services.
+//! Turns the instances listed in service registries into service endpoints.
 //!
 //! ```text
 //! registry -> registries::* -> Instances (guard, damping) -> Source -> log -> State -> table
 //! ```
 //!
 //! Only the leader queries the registries, on behalf of all nodes, and writes the differences to
-//! the log. Each write carries the leader's term and the version it compared against, so a former
-//! leader cannot change anything. All state for a registry lives in one task, which ends with the
-//! leadership. The next leader reads all instances again.
+//! the log. Each write carries the leader's term and the version on which the differences are
+//! based, so a former leader cannot change anything. All state for a registry lives in one task,
+//! which ends when the node loses leadership. The next leader reads all instances again.
 //!
 //! A registry client ([`registries`]) reports either a complete set of instances or an error. An
 //! error never changes the set. If a registry loses its data, the previous set is kept for a while
@@ -42,7 +42,7 @@ pub struct Options {
 }
 
 /// A handle to service discovery, which follows the registries while this node is the leader.
-/// Dropping the handle stops it.
+/// Dropping the handle stops discovery.
 ///
 /// Discovery runs on its own thread, so that parsing large responses does not delay other work.
 #[derive(Debug)]
@@ -69,7 +69,8 @@ impl Discovery {
                     () = role::run(options) => {}
                 }
             });
-            // Do not wait: a host name lookup may block a thread for a long time.
+            // Do not wait for shutdown, because a hostname lookup may block a thread for a long
+            // time.
             runtime.shutdown_background();
         };
         let thread = std::thread::Builder::new()

@@ -23,12 +23,12 @@ use crate::raft::RegistryStatus;
 /// The interval at which the state and the leadership are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The time that a node waits for a leader before it follows the registries itself. The wait is
-/// long because a partition often cuts the node off from the registries too, and each querying node
-/// adds to their load.
+/// How long a node waits for a leader before following the registries itself. The wait is long
+/// because a partition often also cuts the node off from the registries, and because each
+/// additional querying node increases their load.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time that local endpoints stay in use after a leader is elected, because the leader must
-/// query the registries first.
+/// How long local endpoints stay in use after a leader is elected. The overlap gives the leader
+/// time to query the registries.
 const OVERLAP: Duration = Duration::from_secs(5);
 
 /// This node's role in following the registries.
@@ -49,8 +49,8 @@ pub(super) async fn run(options: Options) {
     let mut running: Option<Sources> = None;
     let mut role = Role::Idle;
     let mut leader_at = Instant::now();
-    // Set while local endpoints are still in use after a leader returned: the start time and the
-    // endpoints version at that time.
+    // The start time of the overlap and the endpoints version at that time. Set while local
+    // endpoints are still in use after a leader has been elected.
     let mut overlap: Option<(Instant, u64)> = None;
     loop {
         ticks.tick().await;
@@ -77,7 +77,7 @@ pub(super) async fn run(options: Options) {
                 }),
                 Role::Alone => {
                     tracing::warn!(
-                        "no leader for {}s: this node follows the service registries itself",
+                        "no leader for {}s; following the service registries from this node",
                         LEADERLESS_TIMEOUT.as_secs()
                     );
                     live.set_local_endpoints(Some(node.state().endpoints().clone()));
@@ -108,7 +108,7 @@ pub(super) async fn run(options: Options) {
     }
 }
 
-/// The sources that run while this node has one role.
+/// The sources that run for as long as this node keeps its current role.
 struct Sources {
     target: Target,
     options: Options,
@@ -297,8 +297,8 @@ fn wanted(service: &Resource) -> Option<(Name, String)> {
     ))
 }
 
-/// Returns the listed services that get a generated route, plus [`NAMES`] to keep that list
-/// current.
+/// Returns the listed services that get a generated route, plus [`NAMES`] so that the list stays up
+/// to date.
 fn with_routes(discovery: &Resource, state: &State) -> Vec<String> {
     let spec = serde_json::from_slice(&discovery.spec)
         .ok()

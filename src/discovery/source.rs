@@ -1,4 +1,4 @@
-//! Follows the services of one registry: compares their instances with the state, and writes the
+//! Follows the services in one registry by comparing their instances with the state and writing the
 //! differences.
 
 use std::cmp::Reverse;
@@ -238,7 +238,7 @@ impl Source {
             let Some(known) = self.known.get_mut(&service) else {
                 continue;
             };
-            // This also runs before the registry has responded, so that holds end in any case.
+            // This runs even before the registry has responded, so that holds always expire.
             let mut used = known.instances.used(now);
             let is_reported =
                 service != NAMES && (known.is_listed || state.endpoints().count_of(&source) > 0);
@@ -274,10 +274,11 @@ impl Source {
         }
     }
 
-    /// Copies the tags and metadata that `routes` requires to the names of services that have them.
+    /// Copies the tags and metadata that `routes` requires onto the name entries of the services
+    /// that have them.
     ///
-    /// A service without known instances keeps its previous mark, so that its route lasts as long
-    /// as its name.
+    /// A service without known instances keeps its previous mark, so that its route exists for as
+    /// long as its name is listed.
     fn mark_opted_in(&self, names: &mut InstanceSet, state: &State) {
         let Some(routes) = self
             .spec
@@ -334,13 +335,13 @@ impl Source {
                     known
                         .error
                         .as_ref()
-                        .map(|error| format!("the list of services: {error}")),
+                        .map(|error| format!("cannot list the services: {error}")),
                 );
             } else if let Some(error) = &known.error {
                 problems.push(format!("{service}: {error}"));
             } else if known.is_listed {
                 let empty = (known.problem.is_none() && known.instances.is_empty())
-                    .then(|| "the registry lists no instance of it".to_owned());
+                    .then(|| "the registry lists no instances of this service".to_owned());
                 let of_service = known
                     .instances
                     .problem()
@@ -374,10 +375,10 @@ impl Source {
     }
 }
 
-/// Returns false if a `later` report replaces this one, so that skipping it prevents a backlog.
+/// Returns false if a `later` report supersedes this one. Skipping such reports prevents a backlog.
 ///
-/// No report is skipped while the guard holds instances. The report may list them again, which ends
-/// the hold even if a later report removes them.
+/// No report is skipped while the guard holds instances, because the report may list them again.
+/// That ends the hold even if a later report removes them.
 fn is_relevant(report: &Report, instances: &Instances, later: &[Report]) -> bool {
     let replaces = |later: &Report| later.service == report.service && later.result.is_ok();
     report.result.is_err() || instances.holds_any() || !later.iter().any(replaces)
@@ -401,8 +402,8 @@ fn show_counts(metrics: &Metrics, name: &str, counts: Counts) {
     }
 }
 
-/// Removes the metrics of a registry that this node no longer follows. Stale values would look like
-/// an outage, or be added to those of the new leader.
+/// Removes the metrics for a registry that this node no longer follows. Stale values would look
+/// like an outage or be summed with the new leader's values.
 pub(super) fn remove_metrics(metrics: &Metrics, name: &str) {
     // An error only means that the series does not exist.
     for (status, _) in by_status(Counts::default()) {
@@ -416,8 +417,8 @@ pub(super) fn remove_metrics(metrics: &Metrics, name: &str) {
 
 /// Indexes instances by address, and merges those that no service could distinguish.
 ///
-/// Entries at one address with different tags or metadata stay separate, as `address#2` and so on,
-/// because a service must select among them before they are merged.
+/// Entries that share an address but have different tags or metadata stay separate (as `address#2`
+/// and so on), because a service must be able to select among them before they are merged.
 fn by_id(mut found: Vec<Instance>) -> InstanceSet {
     let compare = |one: &Instance, other: &Instance| {
         let [one, other] =
@@ -442,8 +443,8 @@ fn by_id(mut found: Vec<Instance>) -> InstanceSet {
     instances
 }
 
-/// Removes all but the lowest priority, because older members would use backups like other
-/// instances.
+/// Keeps only the instances with the lowest priority value, because members running older versions
+/// would treat backups as regular instances.
 fn remove_backups(instances: &mut InstanceSet) {
     let listed = instances
         .values()
@@ -452,8 +453,8 @@ fn remove_backups(instances: &mut InstanceSet) {
     instances.retain(|_, instance| instance.held_until.is_some() || instance.priority == lowest);
 }
 
-/// Builds the change that turns the endpoints of `source` in `state` into `used`, limited to about
-/// `bytes_max`.
+/// Builds the change that turns the endpoints of `source` in `state` into `used`. The size of the
+/// change is limited to about `bytes_max`.
 fn difference(
     source: EndpointSource,
     used: InstanceSet,
@@ -477,7 +478,7 @@ fn difference(
             tracing::warn!(
                 ?source,
                 endpoint = id,
-                "an endpoint has over 4 KiB of metadata: the longest values are left out"
+                "an endpoint has over 4 KiB of metadata, so the longest values are omitted"
             );
         }
         if bytes > bytes_max {
@@ -543,7 +544,7 @@ mod tests {
         let mut instances = Instances::new(DropGuard::DEFAULT, by_id(listed(&[1])));
         assert!(!is_relevant(&reports[0], &instances, &reports[1..]));
         assert!(is_relevant(&reports[1], &instances, &[]));
-        // A registry that restarts lists nothing at first.
+        // A restarted registry initially returns an empty list.
         instances.list(InstanceSet::new(), Instant::now());
         assert!(is_relevant(&reports[0], &instances, &reports[1..]));
     }

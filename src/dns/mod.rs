@@ -1,13 +1,13 @@
-//! Resolves host names to addresses.
+//! Resolves hostnames to addresses.
 //!
-//! [`Resolver::look_up`] reads the hosts file and queries the DNS servers in `resolv.conf`, using
-//! its search list. [`look_up_by_system`] uses the operating system's resolver, which may have more
-//! sources but blocks a thread.
+//! [`Resolver::look_up`] reads the hosts file and queries the DNS servers in `resolv.conf`,
+//! applying the search list. [`look_up_by_system`] uses the operating system's resolver, which may
+//! have more sources but blocks a thread.
 //!
-//! Servers are queried over UDP, and again over TCP if the response may be incomplete. Consul
-//! returns at most three addresses over UDP, and does not mark the response as truncated. Each TCP
-//! query uses a new connection, because dnsmasq serves a connection from the data it had when the
-//! connection was opened.
+//! Servers are queried over UDP, and again over TCP if the response may be incomplete. This is
+//! necessary because Consul returns at most three addresses over UDP without marking the response
+//! as truncated. Each TCP query uses a new connection, because dnsmasq keeps serving the data that
+//! it had when the connection was opened.
 
 mod records;
 mod servers;
@@ -34,9 +34,9 @@ use self::servers::{QueryError, Transport, query_in_turn};
 const FILES: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 /// The timeout for connecting and receiving a response over TCP.
 const TCP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The number of addresses at which a UDP response may be incomplete.
+/// A UDP response with this many addresses may be incomplete.
 const ADDRESSES_OVER_UDP: usize = 3;
-/// The TTL of addresses from the hosts file, which is read again when it changes.
+/// The TTL of addresses from the hosts file. The file is reread whenever it changes.
 const HOSTS_TTL: Duration = Duration::from_secs(60);
 
 /// The result of a successful lookup.
@@ -64,7 +64,7 @@ pub(crate) struct Resolver {
     hosts: Hosts,
     servers: Vec<SocketAddr>,
     search: Vec<Name>,
-    /// The number of dots at which a name is tried unchanged before the search list.
+    /// The minimum number of dots for a name to be tried as is before the search list is applied.
     ndots: usize,
     timeout: Duration,
     udp: Transport,
@@ -78,7 +78,8 @@ impl Resolver {
         // Read the modification times first, so that a concurrent change is noticed later.
         let modified_times = modified_times();
         let (config, options) = read_system_conf().unwrap_or_else(|error| {
-            tracing::warn!(%error, "/etc/resolv.conf is not usable: host names are looked up in /etc/hosts and by the system only");
+            tracing::warn!(%error, "/etc/resolv.conf is not usable; resolving hostnames only via /etc/hosts and \
+                 the system resolver");
             (ResolverConfig::from_parts(None, Vec::new(), Vec::new()), ResolverOpts::default())
         });
         Resolver::new(
@@ -160,7 +161,8 @@ impl Resolver {
         }
     }
 
-    /// Returns the absolute names that `name` may expand to, in the order of resolv.conf(5).
+    /// Returns the absolute names that `name` may expand to, in the order specified by
+    /// resolv.conf(5).
     fn candidates(&self, mut name: Name) -> Vec<Name> {
         if name.is_fqdn() {
             return vec![name];
@@ -181,7 +183,7 @@ impl Resolver {
     }
 
     /// Returns the addresses of the first candidate that has any. The result is empty only if the
-    /// server says so for every candidate and both address families.
+    /// server confirms that no candidate has an address in either family.
     async fn search_at(
         &self,
         server: SocketAddr,
@@ -238,8 +240,8 @@ impl Resolver {
         }
     }
 
-    /// Looks `host` up in the hosts file. A name found there is not sent to DNS, even if it has
-    /// only one address family.
+    /// Looks up `host` in the hosts file. A name found there is not sent to DNS, even if the file
+    /// lists addresses for only one family.
     fn look_up_in_hosts(&self, host: &str) -> Option<Vec<IpAddr>> {
         let name = Name::from_utf8(host).ok()?;
         let of_type = |kind| {
@@ -270,8 +272,8 @@ pub(crate) async fn look_up_by_system(host: &str) -> io::Result<Vec<IpAddr>> {
     Ok(sorted(found.map(|address| address.ip())))
 }
 
-/// Removes the addresses that this machine has no route to, unless none would remain. Many machines
-/// have no IPv6.
+/// Removes the addresses that this machine has no route to, unless none would remain. This matters
+/// because many machines have no IPv6 connectivity.
 pub(crate) fn routable(addresses: Vec<IpAddr>) -> Vec<IpAddr> {
     let reachable: Vec<IpAddr> = addresses
         .iter()

@@ -14,8 +14,8 @@ use hickory_resolver::system_conf::read_system_conf;
 use super::servers::{QueryError, Transport, query_in_turn};
 use super::{LookupError, TCP_TIMEOUT, sorted};
 
-/// The time that an empty response waits for earlier servers. Short, because most names have no
-/// AAAA records, so a silent server would delay every update.
+/// How long to wait for earlier servers after receiving an empty response. The wait is short
+/// because most names have no AAAA records, so an unresponsive server would delay every update.
 const EMPTY_GRACE: Duration = Duration::from_secs(1);
 
 /// The records in a response, and their TTL.
@@ -132,7 +132,7 @@ impl RecordResolver {
             named => named.to_vec(),
         };
         if servers.is_empty() {
-            return Err(io::Error::other("/etc/resolv.conf names no server"));
+            return Err(io::Error::other("/etc/resolv.conf lists no servers"));
         }
         let transport =
             |connection| Transport::new(connection, ResolverOpts::default(), TCP_TIMEOUT);

@@ -1,7 +1,7 @@
 //! Sends queries to DNS servers, trying each server in turn.
 //!
-//! hickory has one deadline for all servers, stops at the first refusal and reports only the last
-//! error. So it only ever receives one server, one transport and one absolute name.
+//! hickory uses a single deadline for all servers, stops at the first refusal and reports only the
+//! last error. It is therefore only ever given one server, one transport and one absolute name.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,14 +21,14 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{LookupError, Records};
 
-/// The time after which the next server is queried too. Well below the default `connectTimeout`,
-/// because the first request to an endpoint may wait for its name.
+/// The delay before the next server is also queried. It is well below the default `connectTimeout`,
+/// because the first request to an endpoint may have to wait for name resolution.
 const HEAD_START: Duration = Duration::from_millis(200);
 
 /// The reason why a query to one server failed.
 #[derive(Debug, Error)]
 pub(super) enum QueryError {
-    /// An error response, which another transport would not change.
+    /// An error response. Retrying over another transport would not help.
     #[error("the DNS server responded with {0}")]
     Code(ResponseCode),
     #[error("the DNS server responded with a referral: it does not resolve this name")]
@@ -113,11 +113,11 @@ impl Transport {
     }
 }
 
-/// Runs `query` for one server after another, and returns the first records that arrive. The next
-/// server starts when one fails, or after [`HEAD_START`].
+/// Runs `query` against each server in turn, and returns the first records that arrive. The next
+/// server is queried when the previous one fails, or after [`HEAD_START`].
 ///
-/// An empty result waits up to `grace` for earlier servers, because a slow internal server may know
-/// a name that a public fallback does not.
+/// After an empty result, waits up to `grace` for earlier servers, because a slow internal server
+/// may know a name that a public fallback does not.
 pub(super) async fn query_in_turn<T, F: Future<Output = Result<Records<T>, QueryError>>>(
     servers: &[SocketAddr],
     grace: Duration,
@@ -167,7 +167,7 @@ pub(super) async fn query_in_turn<T, F: Future<Output = Result<Records<T>, Query
             .zip(errors)
             .filter_map(|(server, error)| Some(format!("{server}: {}", error?)));
         LookupError::Failed(if servers.is_empty() {
-            "/etc/resolv.conf names no server".to_owned()
+            "/etc/resolv.conf lists no servers".to_owned()
         } else {
             errors.join("; ")
         })

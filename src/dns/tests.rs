@@ -1,4 +1,4 @@
-//! Lookups against scripted servers on loopback.
+//! Tests lookups against scripted servers on loopback.
 
 use std::net::TcpListener;
 
@@ -12,11 +12,11 @@ use super::*;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 7);
 
-/// The behaviour of a server for `app.one.test`. No other name exists.
+/// How a server handles queries for `app.one.test`. No other name exists.
 #[derive(Debug, Clone, Copy)]
 enum Script {
     Knows,
-    /// Responds after the next server has started.
+    /// Responds only after the next server has been queried.
     KnowsSlowly,
     Responds(ResponseCode),
     /// Fails the query for A records, and has no AAAA records.
@@ -31,8 +31,8 @@ const ABSENT: Script = Responds(ResponseCode::NXDomain);
 const FAILS: Script = Responds(ResponseCode::ServFail);
 const REFUSES: Script = Responds(ResponseCode::Refused);
 
-/// Starts a UDP server. Its TCP port accepts connections but never responds for [`Silent`], and is
-/// closed otherwise.
+/// Starts a UDP server. For [`Silent`], its TCP port accepts connections but never responds. For
+/// other scripts, the TCP port is closed.
 async fn serve(script: Script) -> (SocketAddr, AbortOnDropHandle<()>) {
     let (socket, listener) = loop {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -27,8 +27,8 @@ impl<S: Sink> Sink for Merging<'_, S> {
     }
 }
 
-/// Resolves merge keys recursively. A mapping's own keys take precedence, then those of earlier
-/// merged mappings.
+/// Resolves merge keys recursively. A mapping's own keys take precedence over merged keys, and
+/// earlier merged mappings take precedence over later ones.
 ///
 /// A merge key whose value is not a mapping is kept, and is later rejected as an unknown field.
 fn merge(value: &mut Value) {

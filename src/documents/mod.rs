@@ -1,14 +1,16 @@
 //! Streams resources from JSON or YAML input of any length.
 //!
 //! Command-line files and the body of `PUT /v1/config` consist of one or more *documents*. A
-//! document is a single resource, a list `[...]`, or an object `{"items": [...]}` with optional
-//! other fields, such as a node's configuration or a Kubernetes `List`. Each resource is passed to
-//! a [`Sink`] as soon as it is complete, so memory use does not depend on the number of resources:
+//! document is a single resource, a list `[...]`, or an object `{"items": [...]}` that may have
+//! other fields. Examples of the last form are a node's configuration and a Kubernetes `List`. Each
+//! resource is passed to a [`Sink`] as soon as it is complete, so memory use does not depend on the
+//! number of resources:
 //!
-//! - [`read_json`] reads consecutive documents, with or without white space between them, and
+//! - [`read_json`] reads consecutive documents, with or without whitespace between them, and
 //!   streams the elements of a list.
-//! - [`read_yaml`] splits the input at document markers and buffers one document. Smaller pieces
-//!   are not possible, because an alias may refer to an anchor anywhere earlier in the document.
+//! - [`read_yaml`] splits the input at document markers and buffers one document at a time. It
+//!   cannot work on smaller pieces, because an alias may refer to an anchor anywhere earlier in the
+//!   document.
 //!
 //! An empty document (`null`, or only comments in YAML) is skipped and not numbered. A leading byte
 //! order mark is ignored.
@@ -16,8 +18,8 @@
 //! # Rejected input
 //!
 //! Values are built by [`StrictValue`], which is also used for every other JSON body. It rejects
-//! duplicate keys. `serde_json` would keep the last one, so two programs could read different
-//! routes from the same document.
+//! duplicate keys. `serde_json` would silently keep the last value, so two programs could read
+//! different routes from the same document.
 //!
 //! The parsers limit the depth to 128 levels, and YAML flow collections are checked before parsing.
 //! [`Limits`] bounds the size. The sink validates the fields.
@@ -83,8 +85,9 @@ pub(crate) struct Limits {
     /// The maximum size of one JSON resource, including preceding white space. Also limits the
     /// total size of the fields around a document's list.
     pub(crate) resource_bytes_max: usize,
-    /// The maximum number of values in one resource, of any type and depth. In YAML, it also limits
-    /// how many more values than bytes the input may expand to through aliases.
+    /// The maximum number of values in one resource, counting all types and nesting levels. In
+    /// YAML, this also limits alias expansion: the total number of values may exceed the input's
+    /// size in bytes by at most this amount.
     pub(crate) values_max: usize,
     /// The maximum size of one YAML document, in bytes.
     pub(crate) document_bytes_max: usize,
@@ -109,7 +112,7 @@ pub(crate) enum ReadError<E> {
     TooLarge {
         /// The index of the document.
         document: usize,
-        /// The exceeded limit, and how to avoid it.
+        /// A description of the limit that was exceeded and how to stay within it.
         message: String,
     },
     /// The sink returned an error.

@@ -14,11 +14,11 @@ use super::{Form, Limits, ReadError, ResourceLocation, Sink};
 /// The name of the field that contains a document's list.
 const ITEMS: &str = "items";
 
-/// The remaining limits for the resource that is being read.
+/// The remaining budget for the resource that is being read.
 #[derive(Debug)]
 pub(super) struct Budget {
     limits: Limits,
-    /// The remaining bytes, which the reader decrements. Also set to 0 to stop reading.
+    /// The number of bytes remaining, which the reader decrements. Setting this to 0 stops reading.
     pub(super) bytes: Cell<usize>,
     values: Cell<usize>,
     /// The initial value of [`Budget::values`] for the current resource.
@@ -49,7 +49,7 @@ impl Budget {
         self.grant(self.limits.resource_bytes_max, self.limits.values_max);
     }
 
-    /// Raises the total value limit by one for each of `bytes`, and renews the budget.
+    /// Raises the total value limit by `bytes` (one value per byte) and renews the budget.
     pub(super) fn allow(&self, bytes: usize) {
         self.values_left
             .set(self.values_left.get().saturating_add(bytes));

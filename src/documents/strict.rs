@@ -92,7 +92,7 @@ pub(super) fn repeated<E: serde::de::Error>(key: &str) -> E {
     E::custom(format_args!("duplicate key {key:?} in an object"))
 }
 
-/// A deserialiser for object keys. YAML numbers and booleans are read as strings, as written.
+/// A deserialiser for object keys. YAML numbers and booleans are read verbatim as strings.
 pub(super) struct Key;
 
 impl<'de> DeserializeSeed<'de> for Key {

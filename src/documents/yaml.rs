@@ -1,10 +1,12 @@
 //! A streaming reader that splits YAML input into documents.
 //!
-//! The input is split at the markers of YAML 1.2, section 9.1.2: lines that start with `---` or
-//! `...` followed by white space or the end of the line. Such a line cannot occur inside a
-//! document, even in a quoted string or block scalar, so markers can be found without parsing.
+//! The input is split at the document markers defined in YAML 1.2, section 9.1.2. These are lines
+//! that start with `---` or `...` followed by whitespace or the end of the line. Such a line cannot
+//! occur inside a document, even in a quoted string or block scalar, so markers can be found
+//! without parsing.
 //!
-//! [`too_deep_at`] checks each document first, because deep nesting could take the parser hours.
+//! [`too_deep_at`] checks each document first, because the parser could take hours to process deep
+//! nesting.
 
 use std::io::{self, BufRead as _, BufReader, Read};
 
@@ -107,10 +109,10 @@ struct Splitter<R> {
     reader: BufReader<R>,
     /// The part of the next document that has been read so far.
     text: Vec<u8>,
-    /// Whether `text` contains more than directives and comments, which belong to the following
-    /// marker.
+    /// Whether `text` contains anything other than directives and comments, which belong to the
+    /// following marker.
     has_begun: bool,
-    /// Whether `text` contains more than directives, comments and a marker.
+    /// Whether `text` contains anything other than directives, comments and a marker.
     has_content: bool,
     bytes_max: usize,
 }
@@ -151,7 +153,7 @@ impl<R: Read> Splitter<R> {
                 return Ok(Some(rest).filter(|rest| !rest.is_empty()));
             }
             // The parser accepts a byte order mark only at the start of its input, but concatenated
-            // files have one before each file.
+            // input may have one at the start of each original file.
             if let Some(line) = self.text[start..].strip_prefix(BYTE_ORDER_MARK)
                 && (!self.has_content || line.starts_with(b"---"))
             {
@@ -191,7 +193,8 @@ fn line_of(line: &[u8]) -> Line {
                 .is_none_or(|next| matches!(next, b' ' | b'\t' | b'\r' | b'\n'))
         })
     };
-    // A byte order mark may begin any line (libyaml; YAML 1.2 has it before each document).
+    // libyaml allows a byte order mark at the start of any line, and YAML 1.2 allows one before
+    // each document.
     let is_blank = |text: &[u8]| {
         let text = text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text);
         text.trim_ascii_start()

@@ -1,8 +1,8 @@
-//! A fixed-size, lock-free table with the buckets of all keys.
+//! A fixed-size, lock-free table that stores the bucket for each key.
 //!
-//! Each key belongs to one set of eight slots. A ninth key evicts the fullest bucket, so resetting
-//! a bucket by flooding other keys costs more requests than it gains. Because there is no lock, a
-//! request that races with the eviction of its key may go uncounted.
+//! Each key maps to one eight-slot set. A ninth key evicts the fullest bucket, so an attacker who
+//! floods other keys to reset a bucket spends more requests than the reset gains. Because there is
+//! no lock, a request that races with the eviction of its key may go uncounted.
 
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
@@ -23,9 +23,10 @@ struct Set {
     full_at: [AtomicU64; WAYS],
     /// The usage in nanoseconds that has not been sent to other members yet.
     unsent: [AtomicU64; WAYS],
-    /// The time that an empty bucket takes to fill, or 0 until this node gets a request for it.
+    /// The time that an empty bucket takes to fill, or 0 until this node gets a request for the
+    /// bucket.
     fills_within: [AtomicU64; WAYS],
-    /// The ID of the bucket's limit, or 0 until this node gets a request for it.
+    /// The ID of the bucket's limit, or 0 until this node gets a request for the bucket.
     limit: [AtomicU64; WAYS],
 }
 
@@ -66,7 +67,7 @@ pub(super) struct Charge {
     pub(super) cost: u64,
     pub(super) fills_within: u64,
     pub(super) limit: u64,
-    /// The amount of unsent usage above which it is sent to other members immediately.
+    /// The threshold above which unsent usage is sent to other members immediately.
     pub(super) urgent_above: u64,
 }
 
@@ -76,7 +77,7 @@ pub(super) struct Outcome {
     pub(super) passes: bool,
     /// The time at which the bucket will be full.
     pub(super) full_at: u64,
-    /// Whether other members should get the count immediately.
+    /// Whether the count should be sent to other members immediately.
     pub(super) is_urgent: bool,
 }
 
@@ -117,7 +118,7 @@ impl Buckets {
             .map(|way| (set, way))
     }
 
-    /// Returns the slot of `key`, evicting another bucket if the key has none.
+    /// Returns the slot for `key`, evicting another bucket if the key has no slot yet.
     fn claim(&self, key: u64, now: u64) -> (&Set, usize) {
         if let Some(found) = self.find(key) {
             return found;
@@ -133,8 +134,8 @@ impl Buckets {
             });
             let (full_at, evicted, way) = slots.min().unwrap_or_default();
             let unsent = set.unsent[way].load(SeqCst);
-            // A concurrent thread with the same key has either chosen the same slot or claimed one
-            // by now.
+            // A concurrent thread with the same key has either chosen the same slot or already
+            // claimed a different slot.
             if let Some(found) = self.find(key) {
                 return found;
             }
@@ -157,7 +158,7 @@ impl Buckets {
         }
     }
 
-    /// Charges one request to the bucket of `key` if it has enough capacity.
+    /// Charges one request to the bucket for `key` if the bucket has enough capacity.
     pub(super) fn take(&self, key: u64, charge: Charge, now: u64) -> Outcome {
         loop {
             let (set, way) = self.claim(key, now);
@@ -175,7 +176,8 @@ impl Buckets {
             }
             let begins = present.max(now);
             let full_at = begins.saturating_add(charge.cost);
-            // A full bucket always allows one request, even if its cost exceeds the capacity.
+            // A full bucket always allows one request, even if the request's cost exceeds the
+            // capacity.
             if begins > now && full_at > now.saturating_add(charge.fills_within) {
                 return Outcome {
                     passes: false,
@@ -215,7 +217,7 @@ impl Buckets {
         });
     }
 
-    /// Lowers the bucket to another member's level, unless it is already lower.
+    /// Drains the bucket to another member's level, unless the bucket is already emptier.
     pub(super) fn empty_to(&self, level: Taken, now: u64) {
         self.change(level.key, now, |full_at| {
             full_at.max(now.saturating_add(level.nanos))
@@ -278,7 +280,8 @@ impl Buckets {
         levels.filter(|level| level.nanos > 0).collect()
     }
 
-    /// Returns the limit ID and the time until which it refills, for each bucket that is not full.
+    /// Returns the limit ID and the time at which the bucket will be full, for each bucket that is
+    /// not yet full.
     pub(super) fn in_use(&self, now: u64) -> impl Iterator<Item = (u64, u64)> {
         let all = self
             .slots()

@@ -1,18 +1,18 @@
-//! Cluster-wide rate limits. This module does no I/O, and the caller passes the time.
+//! Cluster-wide rate limits. This module does no I/O, and the caller supplies the current time.
 //!
-//! Every node keeps the whole bucket of every key, and sends its usage to the other members
-//! ([`Limits::collect`]), which add it to their own buckets ([`Limits::add`]). No request waits for
-//! another node.
+//! Every node keeps a full-size bucket for every key, and sends its usage to the other members
+//! ([`Limits::collect`]), which add that usage to their own buckets ([`Limits::add`]). No request
+//! waits for another node.
 //!
-//! A bucket holds `burst` requests, and refills evenly at `requests` per `per`. This is the generic
-//! cell rate algorithm, which stores one number per key: the time at which the bucket will be full.
-//! Usage is therefore also a time, which a member can add without knowing the policy. A bucket's
-//! *level* or *deficit* is the time that it needs to refill.
+//! A bucket holds `burst` requests, and refills at a steady rate of `requests` per `per`. This is
+//! the generic cell rate algorithm, which stores one number per key: the time at which the bucket
+//! will be full. Usage is therefore also measured as a duration, which a member can add without
+//! knowing the policy. A bucket's *level* or *deficit* is the time that it needs to refill.
 //!
 //! With N members, R requests per second and burst b, at most `R t + (N + 1/5) b + (N - 1) R d`
-//! requests pass in any time t, where d is the delay in exchanging counts. A node that cannot reach
-//! a majority counts each request `members / heard` times, so the parts of a partitioned cluster
-//! together allow less than one and a half times the limit.
+//! requests are allowed in any period of length t, where d is the delay in exchanging counts. A
+//! node that cannot reach a majority counts each request `members / heard` times, so the parts of a
+//! partitioned cluster together allow less than 1.5 times the limit.
 
 mod buckets;
 
@@ -35,9 +35,9 @@ const URGENT_SHARE: u64 = 5;
 /// The rate and burst size of a limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate {
-    /// The cost of one request: the nanoseconds that the bucket takes to regain it.
+    /// The cost of one request, expressed as refill time in nanoseconds.
     cost: u64,
-    /// The nanoseconds that an empty bucket takes to fill.
+    /// The time that an empty bucket takes to fill, in nanoseconds.
     fills_within: u64,
     /// The ID of the limit in [`Limits::remaining`].
     limit: u64,
@@ -73,24 +73,24 @@ pub struct Verdict {
     pub next_within: Duration,
 }
 
-/// An amount of usage, or the deficit, of one key's bucket.
+/// The usage or the deficit of one key's bucket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Taken {
     /// The key of the bucket. See [`Limits::hasher`].
     pub key: u64,
-    /// The nanoseconds that the bucket takes to regain the amount.
+    /// The amount, expressed as refill time in nanoseconds.
     pub nanos: u64,
 }
 
 /// The buckets of a node.
 #[derive(Debug)]
 pub struct Limits {
-    /// The bucket table, allocated on first use because it takes 10 MiB.
+    /// The bucket table, allocated on first use because it uses 10 MiB.
     buckets: OnceLock<Buckets>,
     began: Instant,
     /// The hash seed, which makes keys differ between clusters.
     seed: OnceLock<(u64, u64)>,
-    /// The number of members and of reachable members (including this node), packed into one word.
+    /// The member count and the reachable-member count (including this node), packed into one word.
     members: AtomicU64,
     urgent: Notify,
 }
@@ -126,7 +126,7 @@ impl Limits {
             .store(pack(members.max(1), heard.max(1)), Relaxed);
     }
 
-    /// Returns a hasher for bucket keys, which produces the same keys on all members.
+    /// Returns a bucket-key hasher that produces the same keys on all members.
     pub fn hasher(&self) -> KeyHasher {
         let (high, low) = self.seed.get().copied().unwrap_or_default();
         KeyHasher(SipHasher13::new_with_keys(high, low))
@@ -154,7 +154,7 @@ impl Limits {
         }
     }
 
-    /// Checks one request against the limit, and counts it if it is allowed.
+    /// Checks one request against the limit, and counts the request if it is allowed.
     pub fn take(&self, key: u64, rate: Rate, now: Instant) -> Verdict {
         let now = self.nanos(now);
         let charge = self.charge(rate);
@@ -180,7 +180,7 @@ impl Limits {
         }
     }
 
-    /// Waits until other members should get a count immediately.
+    /// Waits until there is an urgent count to send to other members.
     pub async fn is_urgent(&self) {
         self.urgent.notified().await;
     }
@@ -193,8 +193,8 @@ impl Limits {
             .unwrap_or_default()
     }
 
-    /// Returns the deficits of all buckets, for a member that has received no counts yet. Excludes
-    /// the usage that [`Limits::collect`] will return later.
+    /// Returns the deficits of all buckets, to initialise a member that has received no counts yet.
+    /// Excludes the usage that [`Limits::collect`] will return later.
     pub fn levels(&self, now: Instant) -> Vec<Taken> {
         self.buckets
             .get()
@@ -212,7 +212,8 @@ impl Limits {
             .for_each(|taken| buckets.add(taken, now));
     }
 
-    /// Lowers this node's buckets to another member's levels, unless they are already lower.
+    /// Drains this node's buckets to another member's levels, skipping buckets that are already
+    /// emptier.
     pub fn empty_to(&self, levels: impl IntoIterator<Item = Taken>, now: Instant) {
         let buckets = self.buckets.get_or_init(Buckets::new);
         let now = self.nanos(now);
@@ -229,11 +230,11 @@ impl Limits {
             .map_or(0, |buckets| buckets.level(key, self.nanos(now)))
     }
 
-    /// Adopts another member's levels if they are below empty, which shows that it receives counts
-    /// that this node misses.
+    /// Adopts another member's levels for buckets that are overdrawn, because an overdrawn bucket
+    /// shows that the member is receiving counts that this node is missing.
     ///
-    /// Other levels are ignored because they may include counts still in flight. Counting those
-    /// twice would reject clients that are within the limit.
+    /// Other levels are ignored because they may include counts that are still in flight. Counting
+    /// those twice would cause clients that are within the limit to be rejected.
     pub fn adopt_overdrawn(&self, levels: impl IntoIterator<Item = Taken>, now: Instant) {
         let Some(buckets) = self.buckets.get() else {
             return;
@@ -246,8 +247,8 @@ impl Limits {
         );
     }
 
-    /// Returns the index in `rates` and the remaining requests for each bucket that is not full.
-    /// Scans all buckets.
+    /// Returns the index in `rates` and the number of remaining requests for each bucket that is
+    /// not full. This scans all buckets.
     pub fn remaining(&self, rates: &[Rate], now: Instant) -> impl Iterator<Item = (usize, u64)> {
         let now = self.nanos(now);
         let indexes: HashMap<u64, usize> = rates.iter().map(|rate| rate.limit).zip(0..).collect();

@@ -1,4 +1,4 @@
-//! Tests of rate limits on one node, and on several nodes that exchange counts.
+//! Tests for rate limiting on one node, and across several nodes that exchange counts.
 
 use super::*;
 
@@ -31,7 +31,7 @@ fn a_bucket_allows_its_burst_and_then_refills() {
     let later = began + Duration::from_millis(600);
     assert!(limits.peek(key, rate, later).passes && limits.take(key, rate, later).passes);
     assert!(!limits.take(key, rate, later).passes);
-    // A long pause refills no more than the burst.
+    // Even after a long pause, the bucket holds no more than the burst size.
     let later = began + 3600 * SECOND;
     assert_eq!(limits.peek(key, rate, later).left, 100);
     assert_eq!(
@@ -201,7 +201,7 @@ fn several_nodes_keep_one_limit() {
         let rate = Rate::new(requests, SECOND, burst);
         let began = Instant::now();
         let is_polite = run % 2 == 0;
-        // The bucket with which a polite client limits itself.
+        // The bucket that a well-behaved client uses to throttle itself.
         let own = Limits::default();
         let mut passed = 0;
         let polite = Rate::new(requests * 9 / 10, SECOND, burst * 7 / 10);

@@ -1,9 +1,9 @@
-//! Applies the many operations of an activated upload in parallel.
+//! Applies the operations of a large activated upload in parallel.
 //!
 //! Each operation changes a different resource, so its effect depends only on the state before the
-//! upload. All cores compute the effects and their digests, which are most of the work, and the
-//! results are then merged into the state. This matters because a starting node may find a million
-//! operations in its log.
+//! upload. Computing the effects and their digests is most of the work, so it is spread across all
+//! cores, and the results are then merged into the state. This matters because a node may have to
+//! replay a million operations from its log at startup.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;

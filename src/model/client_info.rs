@@ -1,9 +1,9 @@
-//! Headers that describe the client of a request (`X-Forwarded-*`, `Forwarded`), as rules match
-//! them and backends receive them.
+//! Headers that describe the client of a request (`X-Forwarded-*`, `Forwarded`), in the form that
+//! rules match against and backends receive.
 //!
 //! A client's claims about itself or about earlier hops are ignored unless the client is a trusted
-//! proxy. The proxy sets these headers before it looks up the rule, and `/v1/explain` uses the same
-//! functions.
+//! proxy. The gateway sets these headers before it looks up the rule, and `/v1/explain` uses the
+//! same functions.
 
 use std::net::IpAddr;
 
@@ -23,7 +23,7 @@ pub const X_FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-po
 /// The header with the scheme of the URL that the client requested.
 pub const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// The sender of a request, as [`set_forwarded`] needs it.
+/// The information that [`set_forwarded`] needs about the sender of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct ClientInfo<'a> {
     /// The sender's IP address.
@@ -67,14 +67,14 @@ fn has_prefix(network: u128, peer: u128, bits: u32, prefix: u8) -> bool {
 pub fn is_claim(name: &str) -> bool {
     let is_unusual = |character: char| !character.is_ascii_alphanumeric() && character != '-';
     if name.contains(is_unusual) {
-        // Proxies never use these spellings, so the header comes from a client.
+        // Proxies never use these spellings, so the header must have come from a client.
         return name.starts_with('x') && is_plain_claim(&name.replace(is_unusual, "-"));
     }
     is_plain_claim(name) && name != X_FORWARDED_CLIENT_CERT
 }
 
-/// Returns true if a backend may confuse the two header names. CGI-style backends treat all
-/// characters other than letters and digits as equal (RFC 3875 4.1.18).
+/// Returns true if a backend might confuse the two header names. CGI-style backends treat all
+/// non-alphanumeric characters as equivalent (RFC 3875 4.1.18).
 pub fn is_spelled_like(name: &HeaderName, other: &HeaderName) -> bool {
     let plain = |name: &HeaderName| {
         let bytes = name.as_str().as_bytes().to_vec();
@@ -121,7 +121,7 @@ pub fn scheme(is_secured: bool) -> &'static str {
 }
 
 /// Sets `X-Forwarded-Client-Cert` to the client's identity from the TLS handshake. A value sent by
-/// a trusted proxy is kept and comes first; a value sent by any other client is removed.
+/// a trusted proxy is kept and comes first, but a value sent by any other client is removed.
 pub fn set_client_certificate(
     headers: &mut HeaderMap,
     client: Option<&HeaderValue>,
@@ -177,8 +177,8 @@ pub fn set_forwarded(
 
 /// Sets `X-Forwarded-Proto` and `X-Forwarded-Host` from `Forwarded`.
 ///
-/// Only called if the trusted proxy did not set `X-Forwarded-Proto`, because a proxy that sets it
-/// may pass on its client's `Forwarded` unchecked.
+/// This is only called if the trusted proxy did not set `X-Forwarded-Proto`, because a proxy that
+/// uses that header may pass on its client's `Forwarded` header unchecked.
 fn set_from_forwarded(headers: &mut HeaderMap) {
     if let Some(scheme) =
         forwarded_parameter(headers, "proto").filter(|value| *value == "http" || *value == "https")
@@ -191,8 +191,8 @@ fn set_from_forwarded(headers: &mut HeaderMap) {
     }
 }
 
-/// Returns a parameter of the first element of `Forwarded`, which describes the client (RFC 7239
-/// 4).
+/// Returns a parameter from the first `Forwarded` element, which is the one that describes the
+/// client (RFC 7239 4).
 fn forwarded_parameter(headers: &HeaderMap, name: &str) -> Option<HeaderValue> {
     let mut rest = headers.get(FORWARDED)?.to_str().ok()?;
     loop {

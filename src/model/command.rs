@@ -1,4 +1,4 @@
-//! The commands that the Raft log carries.
+//! The commands stored in the Raft log.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,9 +14,9 @@ use super::staging::{Activation, Chunk, UploadId};
 /// unknown command or envelope.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The proposer's wall clock.
+    /// The proposer's wall-clock time.
     pub proposed_at: Timestamp,
-    /// The author of the change, for the history: a token's name or `anonymous`.
+    /// The author of the change, as recorded in the history: a token's name or `anonymous`.
     pub actor: String,
     /// The action to perform.
     pub body: CommandBody,
@@ -32,15 +32,15 @@ pub enum CommandBody {
     Transaction(Transaction),
     /// Raises the feature level to this number. A lower number has no effect.
     RaiseFeatureLevel(u32),
-    /// Stores one chunk of a large change until it is activated. Feature level 1.
+    /// Stores one chunk of a large change until it is activated. Requires feature level 1.
     Stage(Chunk),
-    /// Applies a staged upload. Feature level 1.
+    /// Applies a staged upload. Requires feature level 1.
     Activate(Activation),
-    /// Discards a staged upload, if it exists. Feature level 1.
+    /// Discards a staged upload, if it exists. Requires feature level 1.
     Discard(UploadId),
-    /// Changes dynamic (registered or discovered) endpoints. Feature level 7.
+    /// Changes dynamic (registered or discovered) endpoints. Requires feature level 7.
     ChangeEndpoints(EndpointChanges),
-    /// Sets the state's note. Needs the feature level after the released ones.
+    /// Sets the state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]
     SetNote(String),
 }
@@ -56,8 +56,8 @@ impl CommandBody {
     pub fn refusal(needed: u32, present: u32) -> Option<String> {
         (needed > present).then(|| {
             format!(
-                "it needs feature level {needed}, and the cluster is at {present}: once every \
-                 member runs a version that supports it, raise the level (raftgate cluster \
+                "the change needs feature level {needed}, but the cluster is at {present}: once \
+                 every member runs a version that supports it, raise the level (raftgate cluster \
                  raise-feature-level {needed})"
             )
         })
@@ -78,8 +78,8 @@ impl CommandBody {
         }
     }
 
-    /// Returns the feature level that the command requires. It is checked only before proposing,
-    /// because a command in the log must always be applied.
+    /// Returns the feature level that the command requires. The level is checked only before
+    /// proposing, because a command in the log must always be applied.
     pub fn feature_level(&self) -> u32 {
         match self {
             CommandBody::Transaction(transaction) => level_of(&transaction.operations),
@@ -128,8 +128,8 @@ pub enum Precondition {
         /// The resource to check.
         key: ResourceKey,
     },
-    /// The whole state is at exactly this revision. Used by writes that were computed from the
-    /// state.
+    /// The whole state is at exactly this revision. Used for writes that were computed from an
+    /// earlier read of the state.
     State {
         /// The expected revision of the state.
         revision: Revision,
@@ -153,8 +153,8 @@ pub enum Operation {
         /// The resource to delete.
         key: ResourceKey,
     },
-    /// Creates or replaces the resource and restores its original creation revision. Feature level
-    /// 3.
+    /// Creates or replaces the resource and restores its original creation revision. Requires
+    /// feature level 3.
     Restore {
         /// The resource to restore.
         key: ResourceKey,

@@ -1,10 +1,10 @@
 //! Dynamic endpoints, which are registered or discovered. They are replicated, but are not part of
 //! the configuration.
 //!
-//! Changing them creates no revision and no history. Each [`EndpointSource`] has its own set, whose
-//! version increases by one with each command that changes it. [`Endpoints::version`] covers all
-//! sources. A writer that replaces a set passes the version it started from, and a leader also
-//! passes its term, so that stale changes have no effect.
+//! Changing them does not create a revision or a history entry. Each [`EndpointSource`] has its own
+//! set, whose version increases by one with each command that changes the set.
+//! [`Endpoints::version`] covers all sources. A writer that replaces a set passes the version it
+//! started from, and a leader also passes its term, so that stale changes have no effect.
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -38,7 +38,7 @@ pub enum EndpointSource {
         /// The revision that created the service.
         created_revision: Revision,
     },
-    /// Instances listed by a service registry. Feature level 8.
+    /// Instances listed by a service registry. Requires feature level 8.
     Discovery {
         /// The `Discovery` resource.
         discovery: Name,
@@ -50,8 +50,8 @@ pub enum EndpointSource {
 }
 
 impl EndpointSource {
-    /// Returns the pseudo-source that stores the names of all services of a registry. Its service
-    /// name is empty, which no real service's name is.
+    /// Returns the pseudo-source that stores the names of all services in a registry. Its service
+    /// name is empty, so it cannot collide with a real service.
     pub fn names(discovery: Name, created_revision: Revision) -> EndpointSource {
         EndpointSource::Discovery {
             discovery,
@@ -64,11 +64,11 @@ impl EndpointSource {
 /// The key of an endpoint: its source and its id within that source.
 pub type EndpointKey = (EndpointSource, String);
 
-/// A batch of changes to dynamic endpoints. Feature level 7.
+/// A batch of changes to dynamic endpoints. Requires feature level 7.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndpointChanges {
-    /// The term of the leader that made the changes. They are ignored once changes from a later
-    /// term have been applied. `None` skips this check.
+    /// The term of the leader that made the changes. The changes are ignored once changes from a
+    /// later term have been applied. `None` skips this check.
     pub term: Option<u64>,
     /// The changes. Each is applied or ignored independently.
     pub changes: Vec<EndpointChange>,
@@ -79,8 +79,8 @@ pub struct EndpointChanges {
 pub struct EndpointChange {
     /// The source whose endpoints change.
     pub source: EndpointSource,
-    /// The source version that the changes are based on. They are ignored at any other version.
-    /// `None` skips this check.
+    /// The source version that the changes are based on. The changes are ignored if the source is
+    /// at any other version. `None` skips this check.
     pub base: Option<u64>,
     /// New or changed documents (canonical JSON), by id.
     pub put: Vec<(String, Bytes)>,
@@ -116,7 +116,7 @@ pub struct Endpoints {
     hash: SetHash,
     /// The hash of the sources' versions.
     source_hash: SetHash,
-    /// The sources' versions from the header of a snapshot that is being restored.
+    /// The source versions read from the snapshot header during a restore.
     restoring: OrdMap<EndpointSource, u64>,
 }
 
@@ -126,8 +126,8 @@ impl Endpoints {
         self.version
     }
 
-    /// Returns true if dynamic endpoints were never used. They are then omitted from digests and
-    /// snapshots.
+    /// Returns true if dynamic endpoints have never been used, in which case they are omitted from
+    /// digests and snapshots.
     pub(super) fn is_untouched(&self) -> bool {
         self.version == 0 && self.term == 0
     }
@@ -147,7 +147,7 @@ impl Endpoints {
         self.sources.get(source).map_or(0, |(_, version)| *version)
     }
 
-    /// Returns the number of endpoints of a source.
+    /// Returns the number of endpoints in a source.
     pub fn count_of(&self, source: &EndpointSource) -> usize {
         self.sources
             .get(source)
@@ -169,7 +169,7 @@ impl Endpoints {
         self.documents.get(key)
     }
 
-    /// Returns the id and document of each endpoint of a source, ordered by id.
+    /// Returns the id and document of each endpoint in a source, ordered by id.
     pub fn of<'a>(
         &'a self,
         source: &'a EndpointSource,

@@ -20,8 +20,8 @@ type Step = fn(&str) -> Option<String>;
 
 /// The folding steps. A backend may perform any subset of them, in this order.
 ///
-/// Two steps occur twice because backends order them differently: Tomcat drops parameters before it
-/// decodes, while nginx in front of Tomcat decodes first.
+/// Two steps occur twice because backends order them differently: Tomcat drops parameters before
+/// decoding, whereas nginx in front of Tomcat decodes first.
 const STEPS: [Step; 8] = [
     drop_parameters,
     decode_reserved,
@@ -38,12 +38,12 @@ const STEPS: [Step; 8] = [
 pub struct Folding(u8);
 
 impl Folding {
-    /// No step: the path as it was written.
+    /// No steps, so the path is left unchanged.
     pub const NONE: Folding = Folding(0);
     /// Every step.
     pub const ALL: Folding = Folding(u8::MAX);
 
-    /// Returns `path` after these steps.
+    /// Applies these steps to `path`.
     pub fn apply(self, path: &str) -> Cow<'_, str> {
         let mut folded = Cow::Borrowed(path);
         for (index, step) in STEPS.iter().enumerate() {
@@ -56,7 +56,7 @@ impl Folding {
         folded
     }
 
-    /// Returns true if these steps resolve `.` and `..`, and so can leave a prefix.
+    /// Returns true if these steps resolve `.` and `..`, which can move a path outside its prefix.
     pub fn resolves_dots(self) -> bool {
         self.0 & (1 << 6) != 0
     }
@@ -111,9 +111,9 @@ fn has_one_reading(path: &str) -> bool {
     })
 }
 
-/// Returns a normalised path in lower case, including escaped letters outside ASCII.
+/// Converts a normalised path to lower case, including percent-encoded non-ASCII letters.
 ///
-/// The result is normalised too, so the digits of its escapes stay in upper case.
+/// The result is also normalised, so the hexadecimal digits in its escapes stay in upper case.
 pub fn lower_case(path: &str) -> Cow<'_, str> {
     if !path.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Cow::Borrowed(path);
@@ -137,7 +137,8 @@ pub fn lower_case(path: &str) -> Cow<'_, str> {
 fn push_lower_case_escapes(lower: &mut String, escapes: &str) {
     let bytes: Vec<u8> = percent_decode_str(escapes).collect();
     for chunk in bytes.utf8_chunks() {
-        // Convert to upper case first, because letters such as `ſ` map to ASCII only that way.
+        // Convert to upper case first, because letters such as `ſ` map to ASCII only when
+        // upper-cased.
         let letters = chunk
             .valid()
             .chars()
@@ -170,7 +171,7 @@ fn drop_parameters(path: &str) -> Option<String> {
         .then(|| elements.collect::<Vec<_>>().join("/"))
 }
 
-/// Decodes the characters that a normalised path may contain both escaped and unescaped.
+/// Decodes the characters that may appear either escaped or unescaped in a normalised path.
 fn decode_reserved(path: &str) -> Option<String> {
     let mut parts = path.split('%');
     let mut decoded = parts.next()?.to_owned();

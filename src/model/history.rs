@@ -18,7 +18,7 @@ use super::resource::ResourceKey;
 pub struct HistoryEntry {
     /// The revision that the transaction created.
     pub revision: Revision,
-    /// The proposer's wall clock.
+    /// The proposer's wall-clock time.
     pub at: Timestamp,
     /// The author of the change.
     pub actor: String,
@@ -210,8 +210,8 @@ impl History {
             .map(|(_, entry)| entry.as_ref())
     }
 
-    /// Returns the net change of each resource between the revisions `from` and `to`, or `None` if
-    /// the changes of any revision in between are not retained.
+    /// Returns the net change to each resource between the revisions `from` and `to`, or `None` if
+    /// the history does not retain the changes for every revision in between.
     pub(super) fn difference(&self, from: Revision, to: Revision) -> Option<Vec<Change>> {
         if from == to {
             return Some(Vec::new());

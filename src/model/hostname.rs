@@ -52,8 +52,8 @@ pub fn without_dot(host: &str) -> &str {
 }
 
 /// Returns how specifically a listener's hostname `pattern` matches `host` (lower case, no port),
-/// or `None` if it does not match. Greater is more specific. A listener without a hostname matches
-/// every host, with the lowest rank.
+/// or `None` if it does not match. A greater value is more specific. A listener without a hostname
+/// matches every host, but has the lowest rank.
 fn specificity(pattern: Option<&str>, host: &str) -> Option<(bool, usize)> {
     let Some(pattern) = pattern else {
         return Some((false, 0));
@@ -79,7 +79,8 @@ pub fn taking<'l, L>(
         .map(|(_, listener)| listener)
 }
 
-/// Returns true if some host matches both hostnames. Each is in lower case and may be a wildcard.
+/// Returns true if some host matches both hostnames. Each hostname must be in lower case and may be
+/// a wildcard.
 pub fn intersect(one: &str, other: &str) -> bool {
     match (one.strip_prefix('*'), other.strip_prefix('*')) {
         (Some(one), Some(other)) => one.ends_with(other) || other.ends_with(one),

@@ -20,7 +20,7 @@ pub struct Remembered {
     pub key: IdempotencyKey,
     /// The outcome of the first attempt.
     pub outcome: Outcome,
-    /// The state's clock when the request was remembered.
+    /// The value of the state's clock when the request was recorded.
     pub at: Timestamp,
     /// The insertion order, which breaks ties between equal timestamps.
     pub sequence: u64,
@@ -95,7 +95,8 @@ impl IdempotencyMemory {
         }
     }
 
-    /// Returns true if another request can be remembered. Checked before the request is applied.
+    /// Returns true if there is room to record another request. This is checked before the request
+    /// is applied.
     pub(super) fn has_room(&self) -> bool {
         self.by_key.len() < IDEMPOTENCY_KEYS_MAX && self.byte_count < IDEMPOTENCY_BYTES_MAX
     }

@@ -32,7 +32,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Milliseconds since the Unix epoch, by a proposer's wall clock.
+/// Milliseconds since the Unix epoch, according to a proposer's wall clock.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]

@@ -12,46 +12,49 @@ use std::time::Duration;
 /// | 1 | `GRPCRoute`, and staged uploads |
 /// | 2 | `Certificate`, and services over TLS |
 /// | 3 | a rollback that restores `createdRevision` |
-/// | 4 | `RequestRedirect` as a filter of a `backendRef` |
-/// | 5 | `healthCheck` of a service |
-/// | 6 | `limits` and `breaker` of a service |
+/// | 4 | `RequestRedirect` as a `backendRef` filter |
+/// | 5 | a service's `healthCheck` |
+/// | 6 | a service's `limits` and `breaker` |
 /// | 7 | endpoints that register themselves |
-/// | 8 | `Discovery`, and `discovery` of a service |
+/// | 8 | `Discovery`, and a service's `discovery` |
 /// | 9 | `Policy` and `Consumer`, and references to them |
-/// | 10 | `rateLimit` of a policy |
+/// | 10 | a policy's `rateLimit` |
 /// | 11 | `tls` and a key for a `Discovery` of type DNS |
-/// | 12 | `tls` and `queryParam` of a token issuer; `exemptPreflights` of `authentication` |
-/// | 13 | `priority` of endpoints; `headers` and `statuses` of health checks; `records`, `routes.tags` and `routes.metadata` of a `Discovery` |
+/// | 12 | a token issuer's `tls` and `queryParam`; `authentication.exemptPreflights` |
+/// | 13 | endpoint `priority`; health-check `headers` and `statuses`; a `Discovery`'s `records`, `routes.tags` and `routes.metadata` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
     14
 } else {
     13
 };
 
-/// The feature level of endpoint priorities, of `headers` and `statuses` of health checks, and of
-/// `records`, `routes.tags` and `routes.metadata` of a `Discovery`.
+/// The feature level required for endpoint priorities, health-check `headers` and `statuses`, and a
+/// `Discovery`'s `records`, `routes.tags` and `routes.metadata`.
 pub const DEPLOY_OPTIONS_LEVEL: u32 = 13;
 
-/// The feature level of `tls` and `queryParam` of a token issuer, and of `exemptPreflights`.
+/// The feature level required for a token issuer's `tls` and `queryParam`, and for
+/// `exemptPreflights`.
 pub const LOGIN_OPTIONS_LEVEL: u32 = 12;
 
-/// The feature level of DNS registries that are queried over TLS or with a key.
+/// The feature level required for DNS registries that are queried over TLS or with a key.
 pub const SECURED_DNS_LEVEL: u32 = 11;
 
-/// The feature level of a policy's `rateLimit`, and of the rate limit messages between members.
+/// The feature level required for a policy's `rateLimit`, and for rate-limit messages between
+/// members.
 pub const RATE_LIMIT_LEVEL: u32 = 10;
 
-/// The feature level of [`super::Kind::Policy`] and [`super::Kind::Consumer`], and of routes and
-/// services that refer to policies.
+/// The feature level required for [`super::Kind::Policy`] and [`super::Kind::Consumer`], and for
+/// routes and services that refer to policies.
 pub const POLICY_LEVEL: u32 = 9;
 
-/// The feature level of [`super::Kind::Discovery`] and of endpoints that come from registries.
+/// The feature level required for [`super::Kind::Discovery`] and for endpoints that come from
+/// registries.
 pub const DISCOVERY_LEVEL: u32 = 8;
 
-/// The feature level of [`super::CommandBody::ChangeEndpoints`].
+/// The feature level required for [`super::CommandBody::ChangeEndpoints`].
 pub const ENDPOINTS_LEVEL: u32 = 7;
 
-/// The feature level of [`super::Operation::Restore`].
+/// The feature level required for [`super::Operation::Restore`].
 pub const RESTORE_LEVEL: u32 = 3;
 
 /// The maximum number of operations in one transaction.
@@ -69,7 +72,8 @@ pub const STAGED_OPERATIONS_MAX: usize = 2_000_000;
 /// The maximum total size of all staged uploads, counting names and documents.
 pub const STAGED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
-/// The minimum time that a staged upload is kept after its last chunk, by the state's clock.
+/// The minimum time that a staged upload is kept after its last chunk, measured by the state's
+/// clock.
 pub const UPLOAD_RETENTION: Duration = Duration::from_secs(600);
 
 /// The maximum size of one document (a resource's canonical spec).
@@ -81,7 +85,7 @@ pub const NAME_CHARS_MAX: usize = 253;
 /// The maximum length of an idempotency key, including the caller's scope.
 pub const IDEMPOTENCY_KEY_BYTES_MAX: usize = 512;
 
-/// The minimum time that an idempotency key is remembered, by the state's clock.
+/// The minimum time that an idempotency key is remembered, measured by the state's clock.
 pub const IDEMPOTENCY_RETENTION: Duration = Duration::from_secs(600);
 
 /// The maximum number of remembered idempotency keys.
@@ -96,6 +100,7 @@ pub const HISTORY_REVISIONS_MAX: usize = 10_000;
 /// The maximum size of the history. The newest revision is always kept.
 pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The furthest that one command can advance the state's clock after it was first set. This keeps a
-/// proposer whose clock jumped from expiring entries that are still needed.
+/// The maximum amount by which one command can advance the state's clock once the clock has been
+/// set. This prevents a proposer whose clock has jumped forward from expiring entries that are
+/// still needed.
 pub const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);

@@ -7,8 +7,8 @@
 
 use http::{Method, StatusCode};
 
-/// Registered methods (IANA, RFC 9110 16.1) that a route cannot name: WebDAV with its calendar and
-/// versioning extensions, and QUERY. They match only rules that specify no method.
+/// Registered methods (IANA, RFC 9110 16.1) that cannot be specified in a route: WebDAV with its
+/// calendar and versioning extensions, and QUERY. They match only rules that specify no method.
 const OTHERS: [&str; 30] = [
     "ACL",
     "BASELINE-CONTROL",
@@ -68,7 +68,7 @@ pub fn known_method(method: &Method) -> Option<&'static str> {
 /// The reason for refusing a request because of its method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MethodRefusal {
-    /// The method is CONNECT, and the gateway is not a forward proxy.
+    /// The method is CONNECT, but the gateway is not a forward proxy.
     Connect,
     /// The method is too long or has characters other than capital letters, digits and `-`. This
     /// includes `get`, because methods are case-sensitive (RFC 9110 9.1).
@@ -110,9 +110,9 @@ impl MethodRefusal {
         match self {
             MethodRefusal::Connect => "CONNECT is not allowed",
             MethodRefusal::Unknown => {
-                "a method consists of at most 32 capital letters, digits and hyphens"
+                "a method must consist of at most 32 capital letters, digits and hyphens"
             }
-            MethodRefusal::Preface => "PRI is reserved for the preface of HTTP/2",
+            MethodRefusal::Preface => "PRI is reserved for the HTTP/2 preface",
         }
     }
 }

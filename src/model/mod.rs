@@ -4,11 +4,11 @@
 //! [`State::apply`] reaches exactly the same state (Raft 5.3, state machine safety).
 //!
 //! A resource's content is stored as a *document*: its spec as canonical JSON bytes (RFC 8785). The
-//! node that admits the write serialises it once, and it is never serialised again. An older node
-//! therefore stores and forwards fields that it does not understand, and a mixed-version cluster
-//! keeps a single digest. Content is validated before it is proposed (see [`spec`]). `apply`
-//! refuses commands only by rules that all versions share: preconditions, existence, and the limits
-//! in [`limits`].
+//! node that admits the write serialises the spec once, and the spec is never serialised again. An
+//! older node therefore stores and forwards fields that it does not understand, and all nodes in a
+//! mixed-version cluster compute the same digest. Content is validated before it is proposed (see
+//! [`spec`]). `apply` refuses commands based only on rules that all versions share: preconditions,
+//! existence, and the limits in [`limits`].
 
 mod bulk;
 pub mod client_info;

@@ -1,4 +1,5 @@
-//! The results of `apply`. They are all deterministic, so a local failure is never an outcome.
+//! The results of `apply`. They are all deterministic, so a node-local failure is never reported as
+//! an outcome.
 
 use serde::{Deserialize, Serialize};
 

@@ -13,14 +13,13 @@ use std::borrow::Cow;
 use http::Method;
 use thiserror::Error;
 
-/// The handling of an escaped `/` or `\`. Backends disagree on whether these separate path
-/// elements.
+/// How an escaped `/` or `\` is handled. Backends disagree on whether these separate path elements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EscapedSlashes {
     /// Refuse the path.
     #[default]
     Refuse,
-    /// Keep the escape; it does not separate elements.
+    /// Keep the escape, and do not treat it as a separator.
     Keep,
 }
 
@@ -28,7 +27,7 @@ pub enum EscapedSlashes {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum PathError {
     /// The path does not start with `/`.
-    #[error("a path starts with `/`")]
+    #[error("a path must start with `/`")]
     NotAbsolute,
     /// The path contains a control character, a space, `?`, `#` or a non-ASCII byte.
     #[error("byte 0x{0:02x} must be percent-encoded in a path")]
@@ -37,10 +36,10 @@ pub enum PathError {
     #[error("`%` must be followed by two hexadecimal digits")]
     Escape,
     /// The path contains `%00`.
-    #[error("`%00` is refused in a path")]
+    #[error("`%00` is not allowed in a path")]
     Nul,
     /// The path contains `%2f`, `%5c` or `\`.
-    #[error("an escaped slash or a backslash is refused in a path")]
+    #[error("an escaped slash or a backslash is not allowed in a path")]
     EscapedSlash,
 }
 
@@ -90,8 +89,8 @@ pub fn is_whole_server(method: &Method, path: &str) -> bool {
     path == "*" && *method == Method::OPTIONS
 }
 
-/// Returns the normal form of `path`, which must not include a query. Borrows if the path is
-/// clearly normal already. Normalising twice changes nothing.
+/// Returns the normal form of `path`, which must not include a query. Borrows the input if a quick
+/// check shows that it is already normalised. Normalisation is idempotent.
 pub fn normalize(path: &str, slashes: EscapedSlashes) -> Result<Cow<'_, str>, PathError> {
     let Some(rest) = path.strip_prefix('/') else {
         return Err(PathError::NotAbsolute);
@@ -121,8 +120,8 @@ pub fn normalize(path: &str, slashes: EscapedSlashes) -> Result<Cow<'_, str>, Pa
     Ok(Cow::Owned(normal))
 }
 
-/// Returns true if a path is certainly normal: it has no escapes, needs none, and no element begins
-/// with a dot. Uses a single pass because it runs for every request.
+/// Returns true if a path is definitely normalised: it contains no escapes, needs no escaping, and
+/// has no element that begins with a dot. This runs for every request, so it uses a single pass.
 fn is_normal(path: &str) -> bool {
     let mut begins_element = false;
     path.bytes().all(|byte| {

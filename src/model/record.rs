@@ -1,5 +1,5 @@
 //! The state as a stream of records, for snapshots. Each resource is a separate record, so neither
-//! side needs a second full copy in memory.
+//! the writer nor the reader needs a second full copy in memory.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -48,22 +48,23 @@ pub enum StateRecord {
         /// The incarnation of the member's data directory.
         incarnation: [u8; 16],
     },
-    /// One chunk of a staged upload. Chunks are written in order. Feature level 1.
+    /// One chunk of a staged upload. Chunks are written in order. Requires feature level 1.
     StagedChunk {
         /// The upload that the chunk belongs to.
         upload: UploadId,
         /// The chunk's content.
         chunk: StagedChunk,
     },
-    /// A history entry whose changes were too many to keep. It is ordered among the
-    /// [`StateRecord::History`] records. Feature level 1.
+    /// A history entry that had too many changes to keep. It appears in order among the
+    /// [`StateRecord::History`] records. Requires feature level 1.
     LargeRevision {
         /// The entry, with an empty list of changes.
         entry: HistoryEntry,
         /// The number of omitted changes.
         omitted: ChangeCounts,
     },
-    /// The data shared by all dynamic endpoints. It precedes their records. Feature level 7.
+    /// The data shared by all dynamic endpoints. It precedes their records. Requires feature level
+    /// 7.
     EndpointsHeader {
         /// The overall version of the endpoints.
         version: u64,
@@ -72,14 +73,14 @@ pub enum StateRecord {
         /// The version of each source.
         versions: Vec<(EndpointSource, u64)>,
     },
-    /// A dynamic endpoint. Feature level 7.
+    /// A dynamic endpoint. Requires feature level 7.
     Endpoint {
         /// The endpoint's source and id.
         key: EndpointKey,
         /// The endpoint's document as canonical JSON.
         document: Bytes,
     },
-    /// The state's note. Needs the feature level after the released ones.
+    /// The state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]
     Note(String),
 }
@@ -88,13 +89,13 @@ pub enum StateRecord {
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum RecordError {
     /// The first record is not the header, or the header is repeated.
-    #[error("the header record is missing, repeated or not the first")]
+    #[error("the header record is missing, duplicated or not the first record")]
     Header,
     /// A record comes after the footer, or the footer is missing.
-    #[error("the footer record is missing or not the last")]
+    #[error("the footer record is missing or not the last record")]
     Footer,
     /// The digest of the restored state does not match the footer.
-    #[error("the records add up to digest {found}, the footer says {expected}")]
+    #[error("the records have digest {found}, but the footer specifies {expected}")]
     Digest {
         /// The digest in the footer.
         expected: Digest,
@@ -103,8 +104,8 @@ pub enum RecordError {
     },
 }
 
-/// A record with its precomputed digest. Hashing is most of the work of restoring a record, and
-/// this type lets any thread do it.
+/// A record with its precomputed digest. Hashing is most of the work of restoring a record, so this
+/// type allows the hashing to be done on any thread.
 #[derive(Debug)]
 pub struct DigestedRecord {
     record: StateRecord,

@@ -20,15 +20,15 @@ pub enum Kind {
     Route,
     /// A backend and its endpoints.
     Service,
-    /// Rules that match and handle gRPC calls (Gateway API `GRPCRoute`). Feature level 1.
+    /// Rules that match and handle gRPC calls (Gateway API `GRPCRoute`). Requires feature level 1.
     GrpcRoute,
-    /// A certificate chain and its private key, chosen by server name. Feature level 2.
+    /// A certificate chain and its private key, chosen by server name. Requires feature level 2.
     Certificate,
-    /// A service registry whose instances become endpoints. Feature level 8.
+    /// A service registry whose instances become endpoints. Requires feature level 8.
     Discovery,
-    /// Checks on requests and processing of responses. Feature level 9.
+    /// Request checks and response processing. Requires feature level 9.
     Policy,
-    /// A caller and its credentials. Feature level 9.
+    /// A caller and its credentials. Requires feature level 9.
     Consumer,
     /// A kind from a later version, which is stored and passed on unchanged.
     Unknown(u16),
@@ -168,13 +168,13 @@ pub enum NameError {
     #[error("a name must not be empty")]
     Empty,
     /// The name is longer than [`NAME_CHARS_MAX`].
-    #[error("a name has at most {NAME_CHARS_MAX} characters, this one has {0}")]
+    #[error("a name must be at most {NAME_CHARS_MAX} characters long (got {0})")]
     TooLong(usize),
     /// The name contains a character that is not allowed.
-    #[error("a name has only the characters a-z 0-9 - . _, not {0:?}")]
+    #[error("a name may contain only the characters a-z 0-9 - . _ (got {0:?})")]
     Character(char),
     /// The name starts or ends with `-`, `.` or `_`.
-    #[error("a name starts and ends with a letter or digit")]
+    #[error("a name must start and end with a letter or digit")]
     Edge,
 }
 
@@ -201,8 +201,8 @@ impl Name {
         Ok(Name(SmolStr::new(text)))
     }
 
-    /// Returns the name of a resource generated for `service` in the registry `discovery`. It
-    /// contains a colon, so it never collides with a stored resource.
+    /// Returns the name of a resource generated for `service` in the registry `discovery`. The name
+    /// contains a colon, so it never collides with a stored resource's name.
     pub fn generated(discovery: &Name, service: &str) -> Name {
         Name(SmolStr::new(format!("{discovery}:{service}")))
     }
@@ -288,7 +288,7 @@ pub struct Resource {
     pub created_revision: Revision,
     /// The last revision that changed the resource. It is also the entity tag.
     pub revision: Revision,
-    /// The time of the last change, by the admitting node's wall clock. For display only.
+    /// The time of the last change, according to the admitting node's wall clock. For display only.
     pub updated_at: Timestamp,
     /// The spec as canonical JSON (RFC 8785).
     pub spec: Bytes,

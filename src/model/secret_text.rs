@@ -6,14 +6,15 @@ use std::sync::LazyLock;
 use regex::{Regex, RegexSet};
 
 /// The error for a secret that is a placeholder.
-pub const PLACEHOLDER_ERROR: &str = "the value is a placeholder, and raftgate does not expand variables or templates: replace it \
-                                     with the secret, for example with `envsubst`";
+pub const PLACEHOLDER_ERROR: &str = "the value is a placeholder, but raftgate does not expand variables or templates: replace \
+     it with the secret, for example with `envsubst`";
 
 /// The replacement for a secret in a message.
 pub const HIDDEN: &str = "[hidden]";
 
 const PLACEHOLDERS: [&str; 11] = [
-    // These are unlikely in a random secret, so they count anywhere in the text.
+    // These patterns are unlikely to occur in a random secret, so they may match anywhere in the
+    // text.
     r"\$\{[A-Za-z_][A-Za-z0-9_.]*(:?[-=?+:][^}]*)?\}",
     r"\$\([A-Z_][A-Z0-9_]{2,}\)",
     r"\{\{-? *[.$]?[A-Za-z_][A-Za-z0-9_.-]{2,}( [^}]*)?\}\}",

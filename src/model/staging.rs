@@ -1,10 +1,11 @@
 //! Staged uploads: operations that are stored in the state in chunks, and then applied by a single
 //! command.
 //!
-//! A configuration larger than one transaction cannot be a single log entry, because no heartbeat
-//! reaches a follower while it receives an entry. It is therefore sent as [`Chunk`]s of ordinary
-//! size, followed by an [`Activation`] that applies them in one revision. Until then the chunks
-//! have no visible effect. An abandoned upload expires by the state's clock.
+//! A configuration larger than one transaction cannot be a single log entry, because a follower
+//! gets no heartbeats while it is receiving an entry. The configuration is therefore sent as
+//! normal-sized [`Chunk`]s, followed by an [`Activation`] that applies them in one revision. Until
+//! then the chunks have no visible effect. An abandoned upload expires according to the state's
+//! clock.
 
 use std::sync::Arc;
 
@@ -31,7 +32,7 @@ pub struct UploadId(pub [u8; 16]);
 pub struct Chunk {
     /// The upload that the chunk belongs to. The first chunk creates the upload.
     pub upload: UploadId,
-    /// The chunk's position, counted from 0 without gaps.
+    /// The chunk's position. Chunks are numbered consecutively from 0.
     pub sequence: u32,
     /// The operations, subject to the same limits as a transaction.
     pub operations: Vec<Operation>,
@@ -54,7 +55,7 @@ pub struct Activation {
 /// A chunk as it is stored in the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StagedChunk {
-    /// The state's clock when the chunk was staged.
+    /// The value of the state's clock when the chunk was staged.
     pub at: Timestamp,
     /// The chunk's operations.
     pub operations: Vec<Operation>,
@@ -191,7 +192,7 @@ impl Staging {
         }
     }
 
-    /// Removes the uploads that received no chunk for longer than [`UPLOAD_RETENTION`].
+    /// Removes the uploads that have not received a chunk for longer than [`UPLOAD_RETENTION`].
     pub(super) fn expire(&mut self, clock: Timestamp) {
         let retention = UPLOAD_RETENTION.as_millis() as u64;
         let if_expired = |(id, upload): (&UploadId, &Upload)| {

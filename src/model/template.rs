@@ -36,12 +36,13 @@ impl Template {
     /// Parses a template. The error is a message for the user.
     pub fn parse(text: &str) -> Result<Template, String> {
         let Some(rest) = text.strip_prefix('/') else {
-            return Err("a path template starts with `/`".to_owned());
+            return Err("a path template must start with `/`".to_owned());
         };
         let count = rest.split('/').count();
         if count > TEMPLATE_ELEMENTS_MAX {
             return Err(format!(
-                "a path template has at most {TEMPLATE_ELEMENTS_MAX} elements, this one has {count}"
+                "a path template must have at most {TEMPLATE_ELEMENTS_MAX} elements (got \
+                 {count})"
             ));
         }
         let mut template = Template {
@@ -108,7 +109,8 @@ impl Segment {
         }
         if element.contains(['{', '}']) {
             return Err(format!(
-                "a parameter is one whole element, as in `/{{id}}/`; {element:?} mixes it with text"
+                "a parameter must be one whole element, as in `/{{id}}/`, but {element:?} mixes \
+                 it with text"
             ));
         }
         let alone = format!("/{element}");
@@ -165,8 +167,8 @@ mod tests {
     #[test]
     fn invalid_templates_are_reported() {
         let table = [
-            ("", "starts with `/`"),
-            ("users/{id}", "starts with `/`"),
+            ("", "must start with `/`"),
+            ("users/{id}", "must start with `/`"),
             ("/a{id}", "whole element"),
             ("/{id}.json", "whole element"),
             ("/{id", "whole element"),

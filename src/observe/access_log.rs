@@ -1,9 +1,9 @@
 //! The access log, which has one line of JSON per request. It is disabled by default.
 //!
 //! Workers pass entries to a writer thread through a bounded channel, and never wait. If the writer
-//! falls behind, because the disk is full or the pipe is not being read, entries are dropped and
-//! counted. The writer collects entries briefly and writes them as one batch, so workers pay for
-//! waking it once per burst instead of once per line.
+//! falls behind because the disk is full or the pipe's reader has stalled, entries are dropped and
+//! counted. The writer collects entries for a short time and writes them as one batch, so workers
+//! only have to wake it once per burst instead of once per line.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -25,8 +25,8 @@ use super::whole_lines::WholeLines;
 
 /// The maximum number of queued entries.
 const QUEUE_CAPACITY: usize = 8192;
-/// The time that the writer collects entries after the first one. At 100,000 requests per second,
-/// this is 2,000 entries.
+/// How long the writer keeps collecting entries after the first one arrives. At 100,000 requests
+/// per second, it collects 2,000 entries in this time.
 const BATCH_DELAY: Duration = Duration::from_millis(20);
 /// The size at which a batch is written.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -101,7 +101,7 @@ impl AccessLog {
             match path.as_deref().map(open) {
                 Some(Ok(reopened)) => *target = reopened,
                 Some(Err(error)) => {
-                    tracing::error!(%error, "cannot reopen the access log; entries still go to the previous file")
+                    tracing::error!(%error, "cannot reopen the access log; continuing to write to the previous file")
                 }
                 None => {}
             }
@@ -160,9 +160,9 @@ fn open(path: &Path) -> io::Result<WholeLines<File>> {
             file_type.is_some_and(|file_type| file_type.is_file()) && ends_within_line(path),
         );
     }
-    // Opening the pipe for reading too gives it a reader from the start, so entries stay buffered
-    // until a real reader arrives. With write-only permission, a reader must already exist, and
-    // entries that do not fit are dropped.
+    // Opening the pipe read-write gives it a reader from the start, so entries stay buffered until
+    // a real reader connects. If the process only has write permission, a reader must already
+    // exist, and entries that do not fit in the pipe are dropped.
     let file = OpenOptions::new()
         .read(true)
         .append(true)
@@ -216,7 +216,7 @@ fn write_all<W: Write>(
             if let Err(error) = target.write(&lines) {
                 dropped.inc_by(error.lines);
                 if let Some(times) = errors.note(error.source.kind(), Instant::now()) {
-                    tracing::error!(%error, times, "access log not written");
+                    tracing::error!(%error, times, "cannot write the access log");
                 }
             }
             lines.clear();

@@ -2,7 +2,8 @@
 //! disk.
 //!
 //! Lines are queued up to [`WAITING_BYTES_MAX`]. Further lines are dropped and counted. Before the
-//! process exits, [`Background::flush`] gives the reader a limited time to take the rest.
+//! process exits, [`Background::flush`] gives the reader a limited time to consume the remaining
+//! lines.
 
 use std::fs::File;
 use std::io;
@@ -18,7 +19,7 @@ use super::whole_lines::WholeLines;
 
 /// The maximum number of queued bytes.
 const WAITING_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The time that an exiting process waits for the reader.
+/// How long an exiting process waits for the reader.
 pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval at which a flush checks whether the queue is empty.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(1);

@@ -1,8 +1,9 @@
 //! Limits the number of routes that have their own counters.
 //!
-//! A counter with its labels takes two kilobytes of memory and one line per scrape. A table may
-//! have a million routes, and counters for all of them used more memory than the table itself. So
-//! the first routes to receive requests are counted by name, and all others share one label.
+//! A counter and its labels use two kilobytes of memory and add one line to each scrape. A table
+//! may have a million routes, and counters for all of them would use more memory than the table
+//! itself. So the first routes to receive requests are counted by name, and all others share one
+//! label.
 
 use std::collections::HashSet;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -42,8 +43,8 @@ impl CountedRoutes {
         }))
     }
 
-    /// Returns the label of the route `name`: its name, or [`OTHER_ROUTES`] if all labels are
-    /// taken.
+    /// Returns the label for the route `name`: either `name` itself, or [`OTHER_ROUTES`] if all
+    /// labels are in use.
     pub fn label<'n>(&self, name: &'n str) -> &'n str {
         let find = |names: &Names| match names.contains(name) {
             true => Some(name),

@@ -1,8 +1,8 @@
 //! Points at which the fault-injection suite can abort the process to simulate a crash.
 //!
-//! With the `crash-points` feature, the `FAILPOINTS` variable arms them, in the syntax of the
-//! `fail` crate. For example, `FAILPOINTS='append-synced=7*off->return'` aborts the process the
-//! eighth time that point is reached. Other builds contain none of this code.
+//! In builds with the `crash-points` feature, the `FAILPOINTS` variable arms these points, using
+//! the syntax of the `fail` crate. For example, `FAILPOINTS='append-synced=7*off->return'` aborts
+//! the process the eighth time that point is reached. Other builds contain none of this code.
 
 /// The names of all crash points.
 pub const CRASH_POINTS: [&str; 23] = [

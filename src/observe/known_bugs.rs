@@ -15,7 +15,7 @@ pub enum KnownBug {
     StaleRead,
     /// A snapshot claims to cover one more entry than it does (I1, I4).
     SnapshotOneAhead,
-    /// A write with an unknown outcome is retried although it has no idempotency key (I9).
+    /// A write with an unknown outcome is retried even though it has no idempotency key (I9).
     BlindRetry,
     /// A restarted leader keeps leading in its old term, although its followers may have committed
     /// entries that never reached its disk (I1, I4).
@@ -24,8 +24,8 @@ pub enum KnownBug {
     PublishOnAppend,
     /// A node whose data directory was wiped can rejoin under its old ID (I1).
     IdReuse,
-    /// A routing table claims a revision whose changes it lacks, until the background check
-    /// rebuilds it (I5).
+    /// A routing table reports a revision without containing that revision's changes, until the
+    /// background check rebuilds the table (I5).
     StaleTable,
     /// Members do not send each other their rate limit counts (I11).
     CountsNotSent,

@@ -1,7 +1,8 @@
 //! Throttles repeated log lines.
 //!
-//! An unreachable or misconfigured peer causes the same event many times a second. The first event
-//! is logged immediately, later ones once a minute with their count. Metrics count every event.
+//! An unreachable or misconfigured peer causes the same event many times a second. The first
+//! occurrence is logged immediately, and later occurrences are logged once a minute with a count.
+//! Metrics still count every occurrence.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -45,8 +46,8 @@ impl<K: Eq + Hash> LogThrottle<K> {
         self.tracked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that the event `key` occurred at `now`. If it should be logged, returns the number
-    /// of occurrences since it was last logged.
+    /// Records that the event `key` occurred at `now`. If the event should be logged, returns the
+    /// number of occurrences since it was last logged.
     pub fn note(&self, key: K, now: Instant) -> Option<u64> {
         let mut tracked = self.tracked();
         if let Some(last) = tracked.get_mut(&key) {
@@ -83,8 +84,8 @@ impl<K: Eq + Hash> LogThrottle<K> {
 }
 
 /// A filter that lets each warning from the Raft and HTTP/2 libraries through once a minute. The
-/// former warns on every heartbeat to an unreachable peer, and the latter on every connection that
-/// resets too many streams.
+/// Raft library warns on every heartbeat to an unreachable peer, and the HTTP/2 library warns on
+/// every connection that resets too many streams.
 #[derive(Debug, Default)]
 pub(super) struct LibraryWarnings {
     throttle: LogThrottle<Identifier>,

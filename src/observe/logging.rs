@@ -1,12 +1,13 @@
-//! The program's own log, written as structured events to standard error.
+//! The program's own log, written as structured events to stderr.
 //!
-//! Levels: `error` means that a person must act, `warn` that the node is degraded, `info` that a
-//! state changed, and `debug` is per request. Events carry fields, not prose. Events that would
-//! repeat on every heartbeat are throttled ([`super::log_throttle`]).
+//! Levels: `error` means that a person must act, `warn` means that the node is degraded, `info`
+//! reports a state change, and `debug` reports individual requests. Events carry fields, not prose.
+//! Events that would repeat on every heartbeat are throttled ([`super::log_throttle`]).
 //!
-//! A node must keep running even if its log is not being read, because a control thread that blocks
-//! on a terminal causes an election. So a node writes log lines and panic messages in the
-//! [`Background`]. Short-lived commands block on their reader like any other program.
+//! A node must keep running even if its log is not being read. If a control thread blocked on a
+//! terminal, it would miss heartbeats and trigger an election. A node therefore writes log lines
+//! and panic messages through a [`Background`] thread. Short-lived commands block on their reader
+//! like any other program.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write};
@@ -25,7 +26,7 @@ use super::background::Background;
 use super::log_throttle::LibraryWarnings;
 use super::metrics::Counter;
 
-/// The background writer of a node's log.
+/// The background writer for a node's log.
 static BACKGROUND: OnceLock<Background> = OnceLock::new();
 
 /// An error from setting up the log.
@@ -40,15 +41,15 @@ pub enum LoggingError {
         reason: String,
     },
     /// The log was already set up in this process.
-    #[error("the log was set up twice")]
+    #[error("logging has already been initialised")]
     Twice,
     /// Standard error is closed, or the writer thread cannot be started.
-    #[error("the log cannot be written to the standard error: {0}")]
+    #[error("cannot write the log to stderr: {0}")]
     Stream(#[source] io::Error),
 }
 
-/// Logs the events that pass `filter` (such as `info` or `info,raftgate::raft=debug`) to standard
-/// error, in colour on a terminal. Writes block until they are read. Call this once per process.
+/// Logs the events that pass `filter` (such as `info` or `info,raftgate::raft=debug`) to stderr, in
+/// colour if stderr is a terminal. Writes block if the reader stalls. Call this once per process.
 pub fn init(filter: &str) -> Result<(), LoggingError> {
     let log = subscriber(parse(filter)?, io::stderr, is_coloured());
     log.try_init().map_err(|_| LoggingError::Twice)

@@ -261,7 +261,7 @@ impl Metrics {
         let mut text = Vec::new();
         // Encoding into memory only fails for a family without a name, and all families have one.
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {
-            tracing::error!(%error, "metrics not encoded");
+            tracing::error!(%error, "cannot encode metrics");
         }
         String::from_utf8_lossy(&text).into_owned()
     }
@@ -273,8 +273,8 @@ impl Default for Metrics {
     }
 }
 
-/// One constructor per metric type. They panic on an invalid or duplicate name, which the test
-/// below rules out.
+/// One constructor per metric type. The constructors panic on an invalid or duplicate name, but the
+/// test below ensures that there are none.
 #[expect(non_snake_case, reason = "named for the types that they make")]
 mod make {
     use super::*;

@@ -12,12 +12,12 @@ pub struct RequestMetrics {
     pub count: Counter,
     /// The request durations. Only present for requests routed to a service.
     pub duration: Option<Histogram>,
-    /// The lease on the series, or `None` if they are never freed.
+    /// The lease on the series, or `None` if the series are never freed.
     pub(super) lease: Option<Arc<Lease>>,
 }
 
 impl RequestMetrics {
-    /// Returns true if the series were freed, which makes recording slower than with a new handle.
+    /// Returns true if the series have been freed, in which case a new handle would be faster.
     pub(crate) fn is_freed(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| lease.is_revoked())
     }

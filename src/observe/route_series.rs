@@ -1,7 +1,8 @@
-//! Creates and frees the metric series that carry the name of a route or consumer.
+//! Creates and frees the metric series that are labelled with a route or consumer name.
 //!
 //! Workers and rules cache handles. Freeing a route's series revokes the [`Lease`] of each handle,
-//! so that a later request creates the series again instead of counting into a removed one.
+//! so that a later request recreates the series instead of incrementing a series that has been
+//! removed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,7 +15,7 @@ use super::{
     CountedRoutes, Counter, CounterVec, HistogramVec, Metrics, OTHER_ROUTES, RequestMetrics,
 };
 
-/// The time without requests after which a route loses its label, if all labels are taken.
+/// The idle time after which a route loses its label, if all labels are in use.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The values of `kind`, `route`, `service`, `method` and `code`.
@@ -143,11 +144,13 @@ impl NamedRoute {
 }
 
 impl Metrics {
-    /// Frees the series of deleted routes and, if all labels are taken, of idle routes.
+    /// Frees the series of deleted routes. If all labels are in use, also frees the series of idle
+    /// routes.
     pub(crate) fn free_routes(&self, now: Instant, exists: impl Fn(&str) -> bool) {
         let lacks_counters = self.counted_routes.is_full();
         let lacks_histograms = self.timed_routes.is_full();
-        // The lock is taken for each route, so that workers never wait for a whole sweep.
+        // The lock is acquired separately for each route, so that workers never wait for a whole
+        // sweep.
         for name in self.counted_routes.names() {
             let is_deleted = !exists(&name);
             let mut named = self

@@ -1,8 +1,8 @@
 //! Measures scheduling delay with a thread that only sleeps.
 //!
 //! Raft's timers need CPU time when they fire. If the host starves this process for a large part of
-//! an election timeout, a follower starts an election although its leader is healthy. This metric
-//! shows that the host was the cause.
+//! an election timeout, a follower starts an election even though its leader is healthy. This
+//! metric shows whether the host caused such an election.
 
 use std::io;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use super::Metrics;
 
 /// The time that the thread sleeps between measurements.
 const INTERVAL: Duration = Duration::from_millis(10);
-/// The length of a measurement window. The reported gap is the worst of the last one to two
-/// windows.
+/// The length of a measurement window. The reported gap is the worst one in the current and
+/// previous windows.
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// The recent wake-up delay of the monitor thread. Clones share the value.
@@ -32,7 +32,7 @@ struct Shared {
 }
 
 impl SchedulingGap {
-    /// Returns the worst gap of the last one to two seconds.
+    /// Returns the worst gap in the last one to two seconds.
     pub fn worst(&self) -> Duration {
         let [current, previous] =
             [&self.shared.current, &self.shared.previous].map(|gap| gap.load(Ordering::Relaxed));

@@ -1,10 +1,10 @@
-//! Writes only whole lines, even if a write fails in the middle of one.
+//! Writes only whole lines, even if a write fails partway through a line.
 //!
 //! A full disk accepts only part of a write, and a pipe shared by several processes interleaves
-//! writes larger than 4 KiB. So each write ends at a line boundary. A partly written line is
-//! truncated from a regular file. On other targets, its remainder is written first once there is
-//! room. All other unwritten lines are dropped, because keeping them would mean waiting for the
-//! reader.
+//! writes larger than 4 KiB. Each write therefore ends at a line boundary. If the target is a
+//! regular file, a partly written line is removed by truncating the file. On other targets, the
+//! rest of that line is written as soon as there is room, before any other line. All other
+//! unwritten lines are dropped, because keeping them would mean waiting for the reader.
 
 use std::fs::File;
 use std::io::{self, Seek as _, SeekFrom, Write};
@@ -142,7 +142,8 @@ fn line_bytes(lines: &[u8]) -> usize {
         .map_or(lines.len(), |end| end + 1)
 }
 
-/// Returns the length of the whole lines that fit into `limit`, but at least of the first line.
+/// Returns the total length of the whole lines that fit within `limit`. The first line is always
+/// included.
 fn piece_bytes(lines: &[u8], limit: usize) -> usize {
     if lines.len() <= limit {
         return lines.len();

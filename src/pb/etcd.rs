@@ -29,7 +29,7 @@ pub struct RangeResponse {
     /// The keys in the range, with their values.
     #[prost(message, repeated, tag = "2")]
     pub pairs: Vec<KeyValue>,
-    /// Whether the limit left out any keys.
+    /// Whether any keys were omitted because of the limit.
     #[prost(bool, tag = "3")]
     pub more: bool,
 }

@@ -63,8 +63,8 @@ struct Verified<'m> {
     hidden: Vec<Hidden>,
 }
 
-/// Returns the query parameters that may contain credentials. A preflight carries them too, but
-/// they are not verified.
+/// Returns the query parameters that may contain credentials. A preflight also carries these
+/// parameters, but its credentials are not verified.
 pub(super) fn query_credentials(methods: &Authentication) -> impl Iterator<Item = Hidden> {
     let key_parameter = methods.api_key.iter().map(|method| &method.query_param);
     let token_parameters = methods.jwt.iter().map(|method| &method.query_param);
@@ -183,8 +183,8 @@ fn reason(methods: &Authentication, error: CredentialError) -> Reason {
     }
 }
 
-/// Returns the `WWW-Authenticate` challenges. Certificates have none, because they belong to the
-/// connection and a new request cannot add one.
+/// Returns the `WWW-Authenticate` challenges. There is no challenge for certificates, because a
+/// certificate belongs to the connection and cannot be added by a new request.
 fn challenges(methods: &Authentication, bearer: &str) -> Vec<HeaderValue> {
     let key = methods
         .api_key
@@ -267,7 +267,7 @@ async fn basic(question: &Question<'_>, passwords: &Passwords) -> Result<Found, 
         .clone()
         .find(|entry| *entry.username == *username)
         .and_then(|entry| HashedSecret::hash(&entry.password));
-    // An unknown user takes as long as a wrong password.
+    // Rejecting an unknown user takes as long as rejecting a wrong password.
     let is_right = passwords
         .check(Login {
             client: question.client,
@@ -292,7 +292,7 @@ async fn token<'m>(
     question: &Question<'_>,
     checks: &Checks,
 ) -> Result<Option<Verified<'m>>, CredentialError> {
-    // Entries may share an issuer, for different audiences.
+    // Several entries may have the same issuer but different audiences.
     let mut error = None;
     for method in methods {
         let Some(token) = find_token(method, question).map_err(CredentialError::InvalidToken)?
@@ -303,9 +303,12 @@ async fn token<'m>(
             "the token is from another issuer",
         ));
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(CredentialError::InvalidToken("the token is over 32 KiB"));
+            return Err(CredentialError::InvalidToken(
+                "the token is larger than 32 KiB",
+            ));
         }
-        // The unverified issuer only selects the method. It is verified with the rest of the token.
+        // The unverified issuer is only used to select the method. The issuer is then verified with
+        // the rest of the token.
         if methods.len() > 1
             && claimed_issuer(&token).is_none_or(|issuer| *issuer != *method.issuer)
         {
@@ -341,14 +344,15 @@ fn find_token<'q>(method: &JwtMethod, question: &Question<'q>) -> Lookup<'q> {
     Ok(token)
 }
 
-/// Returns the places to remove. Even with `forward`, the backend sees only the verified token.
+/// Returns the token locations to remove from the request. Even with `forward`, the backend sees
+/// only the verified token.
 fn hidden_places(method: &JwtMethod, question: &Question<'_>, verified: &str) -> Vec<Hidden> {
     let is_hidden = |found: Lookup<'_>| match found {
         Ok(None) => false,
         Ok(Some(token)) => !method.forward || token != verified,
         Err(_) => true,
     };
-    // The header has precedence, so a token in it is the verified one.
+    // The header takes precedence, so if it contains a token, that is the token that was verified.
     let has_header = || is_hidden(in_header(question.headers, &method.header, "Bearer"));
     let header = (!method.forward && has_header()).then(|| Hidden::Header(method.header.clone()));
     let parameter = method
@@ -419,8 +423,8 @@ fn claim_header_value(claim: &Value) -> Option<HeaderValue> {
     HeaderValue::from_bytes(text.as_bytes()).ok()
 }
 
-/// Authenticates by client certificate. The listener's CA vouches for it, so no consumer is
-/// required, but a disabled consumer is rejected.
+/// Authenticates by client certificate. The listener's CA vouches for the certificate, so it need
+/// not belong to a consumer. If it belongs to a disabled consumer, it is rejected.
 fn certificate(question: &Question<'_>) -> Result<Found, CredentialError> {
     let Some(client_certificate) = question.certificate else {
         return Ok(Found::Nothing);

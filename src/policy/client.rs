@@ -19,9 +19,9 @@ pub struct ClientCertificate {
     pub hosts: Vec<String>,
 }
 
-/// Returns the client's address: the last one in `X-Forwarded-For` that is not a trusted proxy.
-/// Call this only for requests from a trusted proxy, or after the gateway has set the header.
-/// Returns `None` if that entry is not a valid address.
+/// Returns the client's address, which is the last entry in `X-Forwarded-For` that is not a trusted
+/// proxy. Returns `None` if that entry is not a valid address. Call this only for requests from a
+/// trusted proxy, or after the gateway has set the header.
 pub fn client_address(headers: &HeaderMap, trusted_proxies: &[(IpAddr, u8)]) -> Option<IpAddr> {
     let lines = headers.get_all(X_FORWARDED_FOR).iter().rev();
     let mut last = None;

@@ -1,7 +1,7 @@
 //! Finds credentials in headers, cookies and query parameters.
 //!
-//! Several different values under one name are rejected as ambiguous, because the gateway could
-//! verify one while the backend reads another.
+//! Multiple different values under the same name are rejected as ambiguous, because the gateway
+//! could verify one value while the backend reads another.
 
 use std::borrow::Cow;
 
@@ -12,14 +12,15 @@ use percent_encoding::percent_decode_str;
 /// A credential, `None` if there is none, or the reason why it cannot be read.
 pub(super) type Lookup<'a> = Result<Option<Cow<'a, str>>, &'static str>;
 
-/// Returns the value of a header. In `Authorization` it must follow `scheme` (RFC 9110 11.6.2).
+/// Returns the value of a header. In `Authorization`, the value must be preceded by `scheme` (RFC
+/// 9110 11.6.2).
 pub(super) fn in_header<'a>(headers: &'a HeaderMap, name: &HeaderName, scheme: &str) -> Lookup<'a> {
     let mut values = headers.get_all(name).iter();
     let Some(value) = values.next() else {
         return Ok(None);
     };
     if values.next().is_some() {
-        return Err("the header with the credential occurs several times");
+        return Err("the credential header occurs more than once");
     }
     let mut credential = value.as_bytes();
     if name == AUTHORIZATION {
@@ -48,7 +49,7 @@ pub(super) fn in_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Lookup<'a> {
                 .and_then(|rest| rest.strip_suffix(b"\""));
             String::from_utf8_lossy(unquoted.unwrap_or(value))
         });
-    single(values, "the cookie with the credential has several values")
+    single(values, "the credential cookie has more than one value")
 }
 
 /// Returns the decoded value of a query parameter.
@@ -58,11 +59,12 @@ pub(super) fn in_query<'a>(query: Option<&'a str>, name: &str) -> Lookup<'a> {
     let decoded = values.map(|value| percent_decode_str(value).decode_utf8_lossy());
     single(
         decoded,
-        "the query parameter with the credential has several values",
+        "the credential query parameter has more than one value",
     )
 }
 
-/// Returns the value of one cookie if it has this name. Like backends, it ignores spaces at `=`.
+/// Returns the value of one cookie if it has this name. Spaces around `=` are ignored, because
+/// backends also ignore them.
 pub(crate) fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let rest = cookie.trim_ascii().strip_prefix(name.as_bytes())?;
     rest.trim_ascii_start()

@@ -1,8 +1,8 @@
 //! Limits how many different wrong passwords a client address may try.
 //!
-//! Only finished checks count as failures, and a repeated password counts once. Each check in
-//! flight reserves a slot. If those checks could reach a limit, further checks wait for their
-//! results.
+//! Only completed checks count as failures, and a repeated password counts only once. Each check in
+//! flight reserves a slot. If the checks in flight could reach a limit by failing, further checks
+//! wait for their results.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher as _;
@@ -20,14 +20,14 @@ const ADDRESS_FAILURES_MAX: usize = 100;
 const WINDOW: Duration = Duration::from_secs(60);
 /// The maximum number of addresses that are counted separately.
 const ADDRESSES_MAX: usize = 16_384;
-/// The number of records that all further addresses share.
+/// The number of records shared by all addresses beyond that maximum.
 const SHARED_RECORDS: u64 = 4096;
 /// The minimum time between two searches for expired records.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A keyed digest.
 pub(super) type Digest = [u8; 16];
-/// A channel that receives whether a password is correct.
+/// A channel that delivers the result of a password check.
 pub(super) type Outcome = watch::Receiver<Option<bool>>;
 
 /// A password that is tried for a user.
@@ -42,20 +42,20 @@ pub(super) struct Guess {
 pub(super) enum Source {
     /// An address or IPv6 /64. Clients without a valid address share `None`.
     Network(Option<IpAddr>),
-    /// One of the records for addresses that arrive while the table is full.
+    /// One of the shared records, used for addresses that are first seen while the table is full.
     Shared(u64),
 }
 
-/// The decision whether a guess may be checked.
+/// The decision on whether a guess may be checked.
 pub(super) enum Admission {
     Allowed,
     /// The same guess has failed recently.
     KnownWrong,
     /// The same guess is being checked.
     InFlight(Outcome),
-    /// The decision depends on this other check.
+    /// The decision depends on the result of another check.
     Behind(Outcome),
-    /// A limit has been reached and applies for this duration.
+    /// A limit has been reached, and the client is locked out for this duration.
     Locked(Duration),
 }
 

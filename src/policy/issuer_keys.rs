@@ -13,7 +13,7 @@ use crate::model::spec::{Jwk, KeyMaterial, KeySource};
 
 /// The maximum number of keys kept per issuer.
 const KEYS_MAX: usize = 100;
-/// The time for which fetched keys stay valid without a refresh.
+/// How long fetched keys stay valid without a refresh.
 pub const KEPT: Duration = Duration::from_secs(24 * 3600);
 /// The minimum interval between fetches triggered by unknown keys.
 const REFETCH_INTERVAL: Duration = Duration::from_secs(10);
@@ -26,7 +26,8 @@ pub struct IssuerKeys {
     sets: RwLock<HashMap<KeySource, Arc<KeySet>>>,
     /// The sources that requests are waiting for.
     requested: Mutex<BTreeSet<KeySource>>,
-    /// The time of the last refresh request, by source and by whether the source already had keys.
+    /// The time of the last refresh request, keyed by source and by whether the source already had
+    /// keys.
     requested_at: Mutex<HashMap<(KeySource, bool), Instant>>,
     asking: watch::Sender<()>,
     changes: watch::Sender<()>,
@@ -194,7 +195,7 @@ impl IssuerKeys {
         match last {
             // Another request has just triggered a fetch.
             Some(since) if since < FETCH_TIMEOUT => {}
-            // Limit the fetches that a client can cause with invented key ids.
+            // Limit the number of fetches that a client can trigger with made-up key ids.
             Some(since) if known.is_some() && since < REFETCH_INTERVAL => return None,
             _ => self.request_fetch(reason),
         }

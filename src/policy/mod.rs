@@ -13,11 +13,12 @@
 //! | `access` | 403 | |
 //! | `rateLimit` | 429 | limits by consumer, group or claim |
 //!
-//! Authentication normally rejects with 401. It uses 403 if only a certificate would help, 429
-//! after many wrong passwords, and 503 if too many passwords are being checked.
+//! Authentication normally rejects with 401. It uses 403 if only a client certificate would be
+//! accepted, 429 after too many wrong passwords, and 503 if too many passwords are being checked.
 //!
-//! Every applicable policy is enforced. A missing policy fails closed with 500 before any other
-//! check. `cors` and `securityHeaders` only modify responses, so the proxy handles them.
+//! Every applicable policy is enforced. If a policy is missing, the request fails closed with 500
+//! before any other check. `cors` and `securityHeaders` only modify responses, so the proxy handles
+//! them.
 //!
 //! The proxy calls [`decide`]. `/v1/explain` calls [`explain`], which runs the same steps. This
 //! module neither writes responses nor reads the configuration.
@@ -170,14 +171,14 @@ pub struct Passed {
     pub hidden: Vec<Hidden>,
     /// The headers that pass claims to the backend.
     pub claim_headers: Vec<(HeaderName, HeaderValue)>,
-    /// The `Set-Cookie` values from authorization services, for the client.
+    /// The `Set-Cookie` values from authorization services, to be sent to the client.
     pub cookies: Vec<HeaderValue>,
     /// The state of each evaluated rate limit.
     pub limits: Vec<LimitState>,
 }
 
-/// Adds `new` headers, replacing all values of the same names. If two policies set a header, the
-/// later one wins.
+/// Adds the `new` headers, replacing any existing headers with the same names. If two policies set
+/// a header, the later policy wins.
 fn replace_headers(
     present: &mut Vec<(HeaderName, HeaderValue)>,
     new: Vec<(HeaderName, HeaderValue)>,
@@ -198,7 +199,7 @@ pub enum AuthAnswer {
     },
     /// The request is denied, and the client gets this response.
     Responds(Box<Response<Bytes>>),
-    /// The service did not respond, for this reason.
+    /// The service did not respond. The value gives the reason.
     Unavailable(&'static str),
     /// The service was not called, because the request is only being explained.
     NotAsked,
@@ -245,7 +246,7 @@ impl Checks {
 enum Verdict {
     /// The policy is disabled, for this rule or globally.
     SwitchedOff,
-    /// The request is exempt for this reason.
+    /// The request is exempt. The value gives the reason.
     Exempt(&'static str),
     Passes,
     /// The step is skipped, because it only runs for real requests.
@@ -365,7 +366,7 @@ pub async fn explain(
             false => match evaluation.ask(attached, section).await {
                 Verdict::SwitchedOff => match attached.switched_off_by {
                     Some(filter) => format!("switched off by filter {filter} of the rule"),
-                    None => "switched off by `enabled: false` of the policy".to_owned(),
+                    None => "switched off by `enabled: false` in the policy".to_owned(),
                 },
                 Verdict::Exempt(why) => format!("passes: {why}"),
                 Verdict::NotAsked => {
@@ -396,8 +397,8 @@ struct Evaluation<'a, S> {
     /// Whether this is a real request, which counts against rate limits, rather than an
     /// explanation.
     counts: bool,
-    /// One timestamp for all limits before authentication and one for all after it, so that peeking
-    /// at a later limit gives the same result as applying it.
+    /// One timestamp for all limits before authentication and another for all limits after it, so
+    /// that peeking at a later limit gives the same result as applying that limit.
     counted_at: [Option<Instant>; 2],
     /// The announced method, once a policy has exempted the request as a preflight.
     preflight: Option<Method>,
@@ -478,7 +479,7 @@ impl<S: AuthService> Evaluation<'_, S> {
                 now,
             )
         };
-        // A request that a later limit in this step rejects must not count against this one.
+        // A request must not count against this limit if a later limit in this step rejects it.
         // Otherwise, retries after 429s from a per-second limit would use up an hourly quota.
         let later = self
             .chain

@@ -1,7 +1,8 @@
 //! Checks passwords against bcrypt hashes, which takes tens of milliseconds by design.
 //!
-//! Two threads with a short queue do the hashing. A correct password is cached for five minutes, as
-//! a digest that only this process can compute. [`Guesses`] limits wrong passwords.
+//! Hashing runs on two threads that share a short queue. A correct password is cached for five
+//! minutes, as a digest that only this process can compute. [`Guesses`] limits the number of wrong
+//! guesses.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -17,11 +18,11 @@ use zeroize::Zeroizing;
 use super::guesses::{Admission, Digest, Guess, Guesses, Outcome, Source};
 
 const THREADS: usize = 2;
-/// The maximum number of passwords that wait for a thread.
+/// The maximum number of passwords that can be queued for hashing.
 const WAITING_MAX: usize = 64;
-/// The priority of these threads, which is below that of the workers.
+/// The nice value of the hashing threads, which gives them a lower priority than the workers.
 const NICENESS: i32 = 10;
-/// The time for which a correct password is cached.
+/// How long a correct password is cached.
 const CACHE_TTL: Duration = Duration::from_secs(300);
 /// The maximum number of users whose passwords are cached.
 const USERS_MAX: usize = 4096;
@@ -33,7 +34,7 @@ const DUMMY_HASH: &str = "$2b$10$abcdefghijklmnopqrstuuJ5jw0qE1kVqgHqE3uZr2Cq0aY
 pub(super) enum PasswordError {
     /// The queue is full.
     Busy,
-    /// The client sent too many wrong passwords and must wait this long.
+    /// The client sent too many wrong passwords and must wait for the given duration.
     TooManyWrong(Duration),
 }
 
@@ -60,13 +61,13 @@ enum Progress {
     Done(bool),
     /// The password is being hashed.
     Checking(Outcome),
-    /// The check must start again once another one has finished.
+    /// The check must restart once another check has finished.
     Behind(Outcome),
 }
 
 /// Checks passwords for all workers of a node.
 pub(super) struct Passwords {
-    /// The secret key of all digests.
+    /// The secret key used to compute all digests.
     key: [u8; 32],
     /// The job queue. Its threads start on the first check.
     jobs: OnceLock<SyncSender<Job>>,
@@ -103,8 +104,8 @@ impl Default for Passwords {
 }
 
 impl Passwords {
-    /// Returns true if the password matches the hash. An unknown user takes as long to fail as a
-    /// wrong password.
+    /// Returns true if the password matches the hash. Rejecting an unknown user takes as long as
+    /// rejecting a wrong password.
     ///
     /// # Errors
     ///
@@ -135,7 +136,8 @@ impl Passwords {
         let mut cache = lock(&self.cache);
         let now = Instant::now();
         let source = cache.guesses.source(login.client, now);
-        // Check the limits first, or the cache would let a client test any number of guesses.
+        // Check the limits first, because otherwise the cache would let a client test any number of
+        // guesses.
         match cache.guesses.admit(source, guess, now) {
             Admission::Locked(wait) => return Err(PasswordError::TooManyWrong(wait)),
             Admission::KnownWrong => return Ok(Progress::Done(false)),
@@ -166,7 +168,8 @@ impl Passwords {
             .try_send(job)
             .is_err()
         {
-            // The cached password would have passed, so the client learns that this guess is wrong.
+            // The correct password is cached and would have been accepted immediately, so the
+            // client can already tell that this guess is wrong.
             if remembered.is_some() {
                 cache.guesses.finish(source, guess, false, now);
             }
@@ -212,7 +215,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Starts the threads. They end when the returned sender is dropped.
+/// Starts the threads. They exit when the returned sender is dropped.
 fn start(cache: &Arc<Mutex<CheckCache>>) -> SyncSender<Job> {
     let (sender, jobs) = sync_channel::<Job>(WAITING_MAX);
     let jobs = Arc::new(Mutex::new(jobs));
@@ -266,7 +269,7 @@ mod tests {
         let passwords = Passwords::default();
         let hash = bcrypt::hash("secret", 4).unwrap();
         let names: Vec<String> = (0..16).map(|number| format!("user{number}")).collect();
-        // A browser sends the same password with every request of a page.
+        // A browser sends the same password with every request for a page's resources.
         let checks = names
             .iter()
             .cycle()

@@ -17,10 +17,11 @@ static METHOD_OVERRIDES: [HeaderName; 3] = [
     HeaderName::from_static("x-method-override"),
 ];
 
-/// Returns the method that the request announces, if it is a preflight as a browser sends it.
+/// Returns the method that the request announces, if the request looks like a genuine browser
+/// preflight.
 ///
-/// Any client can add the two headers of a preflight. A request that also has a body, a credential
-/// header or a method override is therefore authenticated like any other.
+/// Any client can add the two preflight headers. A request that also has a body, a credential
+/// header or a method override is therefore authenticated like any other request.
 pub(super) fn announced_method(
     methods: &Authentication,
     question: &Question<'_>,

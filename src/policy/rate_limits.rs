@@ -30,8 +30,8 @@ pub struct LimitState {
     pub next_within: Duration,
 }
 
-/// Applies the limit of `policy`, and returns its state and whether the request passes. Consumes
-/// quota only if `counts` is set.
+/// Applies the limit defined by `policy`, and returns the limit's state and whether the request is
+/// allowed. Consumes quota only if `counts` is set.
 pub(super) fn ask(
     limits: &Limits,
     policy: &Policy,
@@ -94,7 +94,8 @@ pub struct LimitUsage {
     pub keys: u64,
     /// The number of empty buckets.
     pub exhausted: u64,
-    /// The number of requests left in the emptiest bucket, or the burst if all are full.
+    /// The number of requests left in the emptiest bucket, or the burst size if all buckets are
+    /// full.
     pub remaining_min: u64,
 }
 
@@ -190,8 +191,8 @@ fn write(key: &mut KeyHasher, part: &LimitKey, question: &Question<'_>, callers:
     }
 }
 
-/// Returns the header's value if it has exactly one. With several, the backend might read a
-/// different value than the limit does.
+/// Returns the header's value if it has exactly one. If there were several values, the backend
+/// might read a different one from the rate limiter.
 fn header_key<'q>(question: &Question<'q>, name: &HeaderName) -> Option<&'q [u8]> {
     let mut values = question.headers.get_all(name).iter();
     values

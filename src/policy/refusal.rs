@@ -1,4 +1,4 @@
-//! The reasons for which a policy rejects a request.
+//! The reasons why a policy can reject a request.
 
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -62,7 +62,7 @@ pub enum Reason {
     NoAnswer(&'static str),
     /// The access rules do not allow the request.
     Forbidden {
-        /// Whether no caller was authenticated.
+        /// Whether the request was unauthenticated.
         is_nobody: bool,
     },
 }
@@ -80,12 +80,12 @@ impl Reason {
             Reason::Unauthenticated { detail, .. } => (*detail).into(),
             Reason::WrongPasswords(_) => "too many wrong passwords from this address".into(),
             Reason::Denied(response) => format!(
-                "the authorization service responds with {}",
+                "the authorization service responded with {}",
                 response.status().as_u16()
             )
             .into(),
             Reason::NoAnswer(reason) => (*reason).into(),
-            Reason::NoKeys => "the keys of the token's issuer cannot be fetched".into(),
+            Reason::NoKeys => "the token issuer's keys cannot be fetched".into(),
             Reason::Busy => "too many passwords are being checked".into(),
             Reason::TooMany { of, .. } if of.is_empty() => "too many requests".into(),
             Reason::TooMany { wait, of } => format!(

@@ -1,8 +1,8 @@
 //! Verifies callers' JSON Web Tokens (RFC 7519, 8725).
 //!
-//! `jsonwebtoken` checks the header, signature and registered claims, using ring for cryptography
-//! like the rest of the program. A valid token is cached until it expires or the method or keys
-//! that verified it change.
+//! `jsonwebtoken` checks the header, signature and registered claims. Like the rest of the program,
+//! it uses ring for cryptography. A valid token is cached until it expires, or until the method or
+//! keys used to verify it change.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Once, PoisonError};
@@ -205,10 +205,10 @@ fn verify_with(
         TokenError::Refused(match error.kind() {
             ErrorKind::ExpiredSignature => "the token has expired",
             ErrorKind::ImmatureSignature => "the token is not valid yet",
-            ErrorKind::InvalidSignature => "the token's signature is wrong",
+            ErrorKind::InvalidSignature => "the token's signature is invalid",
             ErrorKind::InvalidAudience => "the token is for another audience",
             ErrorKind::InvalidIssuer => "the token is from another issuer",
-            ErrorKind::MissingRequiredClaim(_) => "the token lacks exp, iss or aud",
+            ErrorKind::MissingRequiredClaim(_) => "the token is missing the exp, iss or aud claim",
             _ => "malformed token",
         })
     })?;

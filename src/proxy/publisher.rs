@@ -1,17 +1,18 @@
 //! Compiles the replicated state into the live table.
 //!
-//! A dedicated thread receives states through a watch channel, so that a burst of changes becomes
-//! one table, and compiling never delays `apply` or a request. It builds the next snapshot from the
-//! differences and publishes it. Requests may hold old snapshots for as long as they need. The
-//! thread keeps each one until it holds the last reference, and then frees it: dropping a million
-//! routes takes 0.3 s, which would stall a worker.
+//! A dedicated thread receives states through a watch channel, so that a burst of changes results
+//! in a single table, and compiling never delays `apply` or a request. The thread builds the next
+//! snapshot from the differences and publishes it. Requests may hold old snapshots for as long as
+//! they need. The thread keeps each old snapshot until no other references remain, and then frees
+//! it, because dropping a million routes takes 0.3 s and would stall a worker.
 //!
 //! Until the node is ready to serve ([`Publisher::start`]), the thread compiles tables without
-//! publishing them, so the first table only needs the latest changes. With a million routes this
-//! saves two seconds at startup, because it overlaps with reading the log.
+//! publishing them, so only the latest changes remain to be compiled for the first published table.
+//! With a million routes this saves two seconds at startup, because compiling overlaps with reading
+//! the log.
 //!
 //! When idle, the thread compares the live table with one compiled from scratch, a few resources at
-//! a time. A difference raises the divergence alarm, and the table is rebuilt.
+//! a time. Any difference raises the divergence alarm and causes the table to be rebuilt.
 
 use std::io;
 use std::sync::Arc;
@@ -24,26 +25,26 @@ use crate::model::{Endpoints, ResourceKey, State};
 use crate::observe::{KnownBug, Metrics, crash_point};
 use crate::table::{Live, Snapshot};
 
-/// The minimum time between two tables during a burst of changes. Batching changes into one table
-/// copies its nodes only once.
+/// The minimum interval between tables during a burst of changes. When changes are batched into one
+/// table, the table's nodes are copied only once.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(1);
 /// The number of revisions in one table that counts as a burst. Writers wait until their table is
-/// published, so with fewer concurrent writers a pause would only add latency.
+/// published, so a pause would only add latency if there are fewer concurrent writers than this.
 const BURST_REVISIONS: u64 = 8;
 /// The interval at which retired snapshots are checked and freed if unused.
 const RETIRED_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The interval between two batches of the consistency check.
+/// The interval between consistency-check batches.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// The time limit of one batch, and so the longest delay for a change. The check uses 1% of a core,
-/// regardless of the table's size.
+/// The time limit for one batch, which is also the longest that the check can delay a change. The
+/// check uses 1% of a core, regardless of the table's size.
 const CHECK_TIME: Duration = Duration::from_millis(1);
 /// The maximum number of resources in one batch.
 const CHECK_RESOURCES: usize = 256;
-/// The number of resources checked between two reads of the clock. In a large table, whose
-/// documents are not cached, each takes 20 microseconds.
+/// The number of resources checked between clock reads. In a large table, whose documents are not
+/// cached, each resource takes 20 microseconds to check.
 const CHECK_STEP: usize = 8;
-/// The pause between two complete passes of the consistency check.
+/// The pause between complete passes of the consistency check.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
 
 /// A handle to the publisher thread, which stops when this handle or the state's sender is dropped.
@@ -183,7 +184,7 @@ impl PublisherTask {
                 () = tokio::time::sleep(RETIRED_INTERVAL), if !self.retired.is_empty() => {}
                 () = tokio::time::sleep_until(self.check.due) => {}
             }
-            // After a slow start the check is due before the first table is published.
+            // After a slow start, the check may be due before the first table has been published.
             if self.check.due <= tokio::time::Instant::now()
                 && self.live.load().published_at().is_some()
             {
@@ -194,7 +195,8 @@ impl PublisherTask {
         }
     }
 
-    /// Keeps an unpublished table up to date until `begin` fires. Returns false if it never will.
+    /// Keeps an unpublished table up to date until `begin` fires. Returns false if `begin` will
+    /// never fire.
     async fn prepare_until(&mut self, mut begin: oneshot::Receiver<()>) -> bool {
         self.states.mark_changed();
         loop {
@@ -213,7 +215,8 @@ impl PublisherTask {
 
     fn prepare(&mut self) {
         let state = self.states.borrow_and_update().clone();
-        // A staged upload may be about to replace most of the state, which would waste this table.
+        // A staged upload may be about to replace most of the state, so compiling a table now could
+        // be wasted work.
         if state.is_empty() || state.staged_operation_count() > state.len() / 2 {
             return;
         }

@@ -62,7 +62,7 @@ pub enum ProposeError {
         reason: String,
     },
     /// The encoded command exceeds the size limit of a log entry.
-    #[error("command of {bytes} bytes is larger than {limit}")]
+    #[error("the command is {bytes} bytes, which exceeds the limit of {limit}")]
     TooLarge {
         /// The command's size in bytes.
         bytes: usize,
@@ -74,13 +74,14 @@ pub enum ProposeError {
 /// An error from a linearizable read.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum ReadError {
-    /// No leader with a quorum confirmed the read before the deadline.
+    /// The read was not confirmed by a leader with a quorum before the deadline.
     #[error("not readable: {0}")]
     Unavailable(String),
     /// This node's storage has failed, so its state no longer advances.
     #[error("storage failed: {0}")]
     StorageFailed(String),
-    /// This node's state differs from the majority's. It serves no reads until it is replaced.
+    /// This node's state differs from the majority's. The node serves no reads until it is
+    /// replaced.
     #[error("this node has diverged: {0}")]
     Diverged(String),
     /// This node is stopping.

@@ -1,8 +1,8 @@
-//! Leases of self-registered endpoints.
+//! Leases for self-registered endpoints.
 //!
 //! Registrations are stored in the log, but renewals are not. Twice a second, each node forwards
-//! the renewals that it received to the leader, which removes endpoints whose TTL has expired. A
-//! new leader grants every endpoint its full TTL again.
+//! the renewals that it has received to the leader, which removes endpoints whose TTL has expired.
+//! A new leader resets every endpoint's lease to its full TTL.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +22,7 @@ use crate::pb::peer as pb;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest normal gap between two checks of the leases. A longer gap extends all leases.
+/// The longest normal gap between lease checks. After a longer gap, all leases are extended.
 const GAP_MAX: Duration = Duration::from_secs(3);
 /// The maximum number of renewals in one message.
 pub(super) const RENEWALS_MAX: usize = 20_000;
@@ -32,7 +32,7 @@ pub(super) const RENEWALS_MAX: usize = 20_000;
 pub(super) struct Leases {
     /// The renewals that have not reached the leader yet.
     pending: Mutex<HashSet<EndpointKey>>,
-    /// The last time that a leader acknowledged renewals, or that none were pending.
+    /// The last time that a leader acknowledged renewals, or that no renewals were pending.
     acknowledged_at: Mutex<Instant>,
     table: Mutex<LeaseTable>,
 }

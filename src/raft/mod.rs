@@ -46,5 +46,5 @@ pub use options::{NodeOptions, RaftSettings};
 pub use registries::RegistryStatus;
 pub use status::{ClusterStatus, MemberLive, MemberStatus, Role};
 
-/// The prefix of the error with which the admin API rejects a call intended for the peer address.
+/// The prefix of the error that the admin API returns for a call intended for the peer address.
 pub const NOT_A_PEER_ADDRESS: &str = "this is an admin address";

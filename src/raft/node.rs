@@ -1,4 +1,4 @@
-//! The handle to a running node, with its startup and shutdown.
+//! The handle to a running node, including node startup and shutdown.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -183,8 +183,8 @@ impl Node {
         })
     }
 
-    /// Starts sharing `keys` with the other members. `is_encrypted` states whether all peer traffic
-    /// uses mutual TLS.
+    /// Starts sharing `keys` with the other members. `is_encrypted` indicates whether all peer
+    /// traffic uses mutual TLS.
     pub fn share_keys(&self, keys: Arc<ClusterKeys>, is_encrypted: bool) {
         // Later calls have no effect.
         let _ = self
@@ -222,14 +222,14 @@ impl Node {
         self.shared.leader_with_quorum().is_some()
     }
 
-    /// Sets the status of the service registries that this node watches, for the other nodes to
-    /// read.
+    /// Publishes the status of the service registries that this node watches, so that the other
+    /// nodes can read it.
     pub fn report_registries(&self, reports: Vec<RegistryStatus>) {
         self.shared.registries.set(reports);
     }
 
-    /// Returns the node that watches the service registries, and its latest status reports. That
-    /// node is the leader, or this node if there is no leader.
+    /// Returns the node that watches the service registries, together with its latest status
+    /// reports. The watching node is the leader, or this node if there is no leader.
     pub fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)> {
         self.shared.registries()
     }
@@ -332,7 +332,7 @@ impl Node {
         self.shared.status()
     }
 
-    /// Subscribes to the storage error. After such an error, this process no longer takes part in
+    /// Subscribes to storage errors. After a storage error, this process no longer participates in
     /// Raft.
     pub fn storage_failed(&self) -> watch::Receiver<Option<String>> {
         self.shared.storage_failed.clone()
@@ -358,8 +358,8 @@ impl Node {
             .await
     }
 
-    /// Works like [`Node::wait_live`], but waits until every member serves the endpoints of
-    /// `version`.
+    /// Like [`Node::wait_live`], but waits until every member serves the given `version` of the
+    /// endpoints.
     pub async fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> Vec<MemberLive> {
         self.shared
             .wait_live(
@@ -372,15 +372,15 @@ impl Node {
             .await
     }
 
-    /// Transfers leadership to a responsive voter that is caught up, and waits for a new leader
-    /// until `deadline`. Returns true if another node is then the leader. On a follower, this does
+    /// Transfers leadership to a responsive voter that is caught up, and waits until `deadline` for
+    /// a new leader. Returns true if another node has become the leader. On a follower, this does
     /// nothing and returns true.
     pub async fn hand_over(&self, deadline: Instant) -> bool {
         self.shared.hand_over(None, deadline).await
     }
 
-    /// Invites the node at `peer_address`, which must not belong to a cluster, to join this one.
-    /// Returns its ID once it is a learner.
+    /// Invites the node at `peer_address` to join this cluster, and returns the node's ID once it
+    /// is a learner. The node must not already belong to a cluster.
     ///
     /// # Errors
     ///
@@ -497,8 +497,8 @@ fn raft_config(name: &str, settings: RaftSettings) -> Result<Arc<Config>, StartE
         // A leader that restarts within its lease must not resume leading, because its followers
         // may have committed entries that it never flushed.
         enable_leader_restore: Some(KnownBug::LeaderRestore.is_on()),
-        // A leader that loses its quorum stays silent for this long, so that the other nodes can
-        // elect a leader that has one.
+        // A leader that loses its quorum stays silent for this interval, so that the other nodes
+        // can elect a leader that can reach a quorum.
         quorum_loss_probe_interval: Some(millis(settings.election_timeout_max).saturating_mul(2)),
         ..Config::default()
     };
@@ -537,8 +537,8 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
     Ok(raft)
 }
 
-/// Spawns the task that writes the first membership, if this node has the lowest initial ID. This
-/// also resumes a bootstrap that was interrupted.
+/// Spawns the task that writes the first membership if this node has the lowest ID among the
+/// initial members. This also resumes an interrupted bootstrap.
 fn spawn_form(shared: &Arc<Shared>, raft: Raft, cluster: ClusterId) {
     if shared.initial_members.keys().next() != Some(&shared.node_id()) {
         return;

@@ -42,7 +42,7 @@ pub struct NodeOptions {
     /// The peer addresses of all members of a new cluster, including this node. If empty, this node
     /// joins a running cluster.
     pub initial_members: BTreeMap<NodeId, String>,
-    /// The peer address of a member of the cluster to join. Without it, an empty node with no
+    /// The peer address of any member of the cluster to join. If unset, an empty node with no
     /// initial members waits to be added.
     pub join: Option<String>,
     /// The peer address that this node advertises when it joins a cluster.
@@ -55,7 +55,8 @@ pub struct NodeOptions {
     pub admin_address: String,
     /// The revision and endpoints version that this node's table serves.
     pub published: watch::Receiver<Published>,
-    /// The transport for peer connections in both directions. Its listener is already bound.
+    /// The transport for incoming and outgoing peer connections. Its listener must already be
+    /// bound.
     pub transport: Transport,
     /// The measured scheduling delay of this process.
     pub scheduling_gap: SchedulingGap,

@@ -1,13 +1,13 @@
 //! Exchanges rate limit counts with the other members.
 //!
-//! Large counts are sent immediately, but at most once per [`URGENT_INTERVAL`]. All others are sent
-//! every [`TICKS_PER_SEND`] ticks, and an idle cluster sends nothing. Messages are never resent. A
-//! member that restarted or may have missed a message receives the bucket levels instead, and
-//! adopts each level that is emptier than its own.
+//! Large counts are sent immediately, but at most once per [`URGENT_INTERVAL`]. All other counts
+//! are sent every [`TICKS_PER_SEND`] ticks, and an idle cluster sends nothing. Messages are never
+//! resent. Instead, a member that restarted or may have missed a message receives the bucket
+//! levels, and adopts any level that shows an emptier bucket than its own.
 //!
 //! If two members can reach a third but not each other, both see a majority, and each would grant
-//! the whole limit. A node that cannot reach some member therefore requests the others' levels with
-//! every count that it sends.
+//! the whole limit. A node that cannot reach every member therefore requests the other members'
+//! levels whenever it sends a count.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,7 +33,7 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before an unresponsive member is probed again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The time after its last response for which a member counts as reachable.
+/// How long a member counts as reachable after its last response.
 const REACHABLE_FOR: Duration = Duration::from_secs(1);
 /// The maximum number of keys in one message.
 pub(super) const KEYS_MAX: usize = 10_000;
@@ -42,7 +42,8 @@ pub(super) const KEYS_MAX: usize = 10_000;
 #[derive(Debug)]
 pub(super) struct CountSharing {
     limits: Arc<Limits>,
-    /// A random ID for this process. It lets peers detect a restart, which loses all counts.
+    /// A random ID for this process. It lets peers detect that this node has restarted and lost its
+    /// counts.
     process: u64,
     members: Mutex<BTreeMap<NodeId, Member>>,
 }
@@ -61,8 +62,8 @@ struct Member {
 }
 
 impl Member {
-    /// Records the member's process ID. After a restart or a failed call, it is unknown which
-    /// counts the member has, so the levels are sent again.
+    /// Records the member's process ID. After a restart or a failed call, this node cannot tell
+    /// which counts the member has, so it sends the levels again.
     fn note_process(&mut self, process: Option<u64>) {
         if self.process != process {
             self.process = process;
@@ -163,7 +164,8 @@ impl CountSharing {
         members.retain(|id, _| others.contains(id));
         for id in others {
             let member = members.entry(*id).or_default();
-            // A member that has yet to get the levels will receive these counts as part of them.
+            // A member that is still waiting for the levels can be skipped, because the levels will
+            // include these counts.
             if member.knows_levels && !KnownBug::CountsNotSent.is_on() {
                 for Taken { key, nanos } in taken {
                     let unsent = member.unsent.entry(*key).or_default();
@@ -263,7 +265,7 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
                         Some(true)
                     }
                 };
-        // Members with an older version would not understand these messages.
+        // Members running an older version would not understand these messages.
         if shared.states.borrow().feature_level() < RATE_LIMIT_LEVEL {
             continue;
         }

@@ -36,9 +36,9 @@ use crate::store::{Snapshot, SnapshotFile, Vote};
 const STREAMS_MAX: u32 = 8192;
 /// The maximum number of calls that a peer may cancel before this node has accepted them.
 ///
-/// A node that stalls for seconds finds every call that its peers made in that time cancelled.
-/// Exceeding the limit closes the connection, which leaves the outcome of forwarded proposals
-/// unknown.
+/// If a node stalls for several seconds, every call that its peers made in the meantime has been
+/// cancelled by the time it resumes. Exceeding the limit closes the connection, which leaves the
+/// outcome of forwarded proposals unknown.
 const PENDING_RESETS_MAX: usize = STREAMS_MAX as usize;
 const PING_INTERVAL: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,9 +111,10 @@ fn core_failed(error: impl std::fmt::Display) -> Status {
 /// Installs a snapshot, waits until the entries that it covers are durable, and returns this node's
 /// vote.
 ///
-/// Before 0.10.2, openraft immediately acknowledges a snapshot of entries that it knows to be
-/// committed, even if they are not synced yet. The leader would count them as stored here. The
-/// response to an empty append waits for the sync.
+/// Before version 0.10.2, openraft immediately acknowledges a snapshot of entries that it knows to
+/// be committed, even if they are not synced yet. The leader would then count them as stored on
+/// this node. To prevent that, this function submits an empty append, which completes only after
+/// the sync.
 async fn install_durably(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
     let prev_log_id = snapshot.meta.last_log_id;
     let installed = raft
@@ -144,7 +145,7 @@ impl PeerService {
         self.shared.identity.admit(header, sender)?;
         if let Some(reason) = self.shared.storage_failure() {
             return Err(refused(format!(
-                "storage of node {} failed: {reason}",
+                "storage failed on node {}: {reason}",
                 self.shared.node_id()
             )));
         }
@@ -159,7 +160,7 @@ impl PeerService {
             .ok_or_else(|| refused(format!("node {} is starting", self.shared.node_id())))
     }
 
-    /// Works like `admit`, and also checks that the message's vote belongs to its sender.
+    /// Like `admit`, but also checks that the message's vote belongs to its sender.
     fn admit_voter(
         &self,
         header: Option<&pb::Header>,
@@ -224,7 +225,7 @@ impl Peer for PeerService {
             .shared
             .receiving
             .try_acquire()
-            .map_err(|_| refused("another snapshot is arriving"))?;
+            .map_err(|_| refused("another snapshot is already being received"))?;
         let snapshot = self.receive(parts, head.byte_count, head.crc32c).await?;
         if *snapshot.meta() != meta {
             return Err(Status::invalid_argument(
@@ -275,7 +276,7 @@ impl Peer for PeerService {
             .admit(request.header.as_ref(), sender)?;
         if request.proposals.len() > BATCH_COUNT_MAX {
             return Err(refused(format!(
-                "at most {BATCH_COUNT_MAX} proposals in one call, found {}",
+                "a call may contain at most {BATCH_COUNT_MAX} proposals (got {})",
                 request.proposals.len()
             )));
         }
@@ -309,7 +310,7 @@ impl Peer for PeerService {
         let result = match tokio::time::timeout_at(deadline_of(request.wait_ms), round).await {
             Ok(Ok(id)) => Result::ReadLogId(wire::log_id(id)),
             Ok(Err(reason)) => Result::Unavailable(reason),
-            Err(_) => Result::Unavailable("no quorum confirmed it in time".to_owned()),
+            Err(_) => Result::Unavailable("no quorum confirmed the read in time".to_owned()),
         };
         Ok(Response::new(pb::ReadIndexResponse {
             result: Some(result),
@@ -462,7 +463,7 @@ impl Peer for PeerService {
         }
         if request.renewed.len() > RENEWALS_MAX {
             return Err(refused(format!(
-                "at most {RENEWALS_MAX} renewals in one call"
+                "a call may contain at most {RENEWALS_MAX} renewals"
             )));
         }
         self.shared
@@ -480,7 +481,9 @@ impl Peer for PeerService {
             .identity
             .admit(request.header.as_ref(), sender)?;
         if request.keys.len() > KEYS_MAX {
-            return Err(refused(format!("at most {KEYS_MAX} keys in one call")));
+            return Err(refused(format!(
+                "a call may contain at most {KEYS_MAX} keys"
+            )));
         }
         let sharing = self
             .shared
@@ -533,7 +536,9 @@ impl PeerService {
                 ));
             };
             if incoming.byte_count() + data.len() as u64 > byte_count {
-                return Err(Status::invalid_argument("more bytes than announced"));
+                return Err(Status::invalid_argument(
+                    "received more bytes than announced",
+                ));
             }
             let written = blocking.run(move || {
                 incoming.write(&data)?;

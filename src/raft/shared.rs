@@ -37,7 +37,7 @@ use crate::store::{
 /// The Raft core.
 pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// The time that a follower's read round waits for the leader.
+/// How long a follower's read round waits for the leader.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before retrying a call that found no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
@@ -56,8 +56,8 @@ pub(super) struct Shared {
     pub(super) admin_address: String,
     /// The Raft core. It is set once this node belongs to a cluster.
     pub(super) raft: watch::Sender<Option<Raft>>,
-    /// Whether the disk contained a membership at startup. Peers may ask before the Raft core is
-    /// running and can report it.
+    /// Whether the disk contained a membership at startup. This is recorded because peers may query
+    /// it before the Raft core is running.
     pub(super) was_formed: bool,
     pub(super) applied: watch::Receiver<AppliedState>,
     pub(super) states: watch::Receiver<State>,
@@ -83,15 +83,17 @@ pub(super) struct Shared {
     pub(super) blocking: Blocking,
     /// The error that prevents this node from forming or joining a cluster.
     pub(super) bootstrap_failed: watch::Sender<Option<String>>,
-    /// The removal message, once this node has learned that it was removed from the cluster.
+    /// The removal message, which is set once this node learns that it was removed from the
+    /// cluster.
     pub(super) removed: watch::Sender<Option<String>>,
     /// The member to contact in order to join a cluster.
     pub(super) invitation: watch::Sender<Option<Invitation>>,
-    /// The number of leadership transfers in progress. The leader delays writes until it is zero.
+    /// The number of leadership transfers in progress. The leader delays writes until this count is
+    /// zero.
     pub(super) handing_over: watch::Sender<usize>,
     /// The lock that serialises membership changes.
     pub(super) membership_lock: Arc<Mutex<()>>,
-    /// The keys that encrypt secrets, if this node shares them with other members.
+    /// The encryption keys for secrets, if this node shares them with other members.
     pub(super) key_sharing: OnceLock<KeySharing>,
     /// The rate limit counts, if this node serves requests.
     pub(super) count_sharing: OnceLock<Arc<CountSharing>>,
@@ -101,8 +103,8 @@ pub(super) struct Shared {
     pub(super) scheduling_gap: SchedulingGap,
     pub(super) settings: RaftSettings,
     pub(super) stopping: CancellationToken,
-    /// The runtime for the node's tasks. Callers of [`super::Node`] may be on threads that have
-    /// other work to do.
+    /// The runtime for the node's tasks. The caller's runtime is not used because callers of
+    /// [`super::Node`] may be on threads that have other work to do.
     pub(super) runtime: Handle,
     pub(super) tasks: TaskTracker,
 }
@@ -120,8 +122,8 @@ impl Shared {
         self.storage_failed.borrow().clone()
     }
 
-    /// Returns the leader as far as this node knows. Returns `None` after a storage error or
-    /// removal, because the node then receives no updates.
+    /// Returns the last known leader. Returns `None` after a storage error or removal, because the
+    /// node no longer receives updates.
     pub(super) fn leader(&self) -> Option<NodeId> {
         if self.storage_failed.borrow().is_some() || self.removed.borrow().is_some() {
             return None;
@@ -132,7 +134,7 @@ impl Shared {
             .and_then(|raft| raft.server_metrics().borrow_watched().current_leader)
     }
 
-    /// Returns true if this node knows a membership, which means that its cluster is formed.
+    /// Returns true if this node has a membership, which means that its cluster has been formed.
     pub(super) fn is_formed(&self) -> bool {
         let has_members = |raft: &Raft| {
             raft.server_metrics()

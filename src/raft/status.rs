@@ -39,8 +39,8 @@ pub struct ClusterStatus {
     pub diverged: Option<String>,
     /// The last log index on this node.
     pub last_log_index: u64,
-    /// The highest index known to be committed, either from Raft or because a member reported that
-    /// it applied it.
+    /// The highest index known to be committed, either according to Raft or because a member
+    /// reported having applied it.
     pub committed_index: u64,
     /// The last index that this node has applied.
     pub applied_index: u64,
@@ -105,9 +105,9 @@ pub struct MemberLive {
     /// The last published revision that the member reported, or `None` if it has never responded to
     /// this node.
     pub revision: Option<Revision>,
-    /// Whether the member serves the awaited version or a later one.
+    /// Whether the member serves the requested version or a later one.
     pub live: bool,
-    /// The reason why the member is not live, if it is not.
+    /// The reason that the member is not live, or `None` if it is live.
     pub reason: Option<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Tasks that detect an exit of the Raft core, and stop it after a removal or a storage failure.
+//! Tasks that detect when the Raft core exits, and that stop the core after a removal or a storage
+//! failure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Reports an unexpected exit of the Raft core, such as a panic, as a storage failure.
 ///
 /// Otherwise the node would look healthy but never receive another update. For users, the effect is
-/// the same as that of failed storage.
+/// the same as a storage failure.
 pub(super) async fn watch_core(shared: Arc<Shared>, raft: Raft) {
     let mut metrics = raft.metrics();
     let ended = async {
@@ -69,7 +70,7 @@ pub(super) async fn stop_raft_on_storage_failure(shared: Arc<Shared>) {
     };
     tracing::error!(
         reason,
-        "storage failed: the Raft part of this process stops permanently"
+        "storage failed, so Raft is stopping permanently in this process"
     );
     shared.metrics.storage_failed.set(1);
     shared.metrics.raft_is_leader.set(0);

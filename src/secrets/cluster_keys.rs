@@ -22,7 +22,8 @@ use super::keyring::Keyring;
 
 /// The name of the key file in the data directory.
 const FILE_NAME: &str = "cluster-keys.json";
-/// The maximum number of keys per node. There can be several if members generate keys concurrently.
+/// The maximum number of keys per node. A node can have more than one key if members generate keys
+/// concurrently.
 const KEYS_MAX: usize = 16;
 
 /// The contents of the key file.
@@ -166,7 +167,7 @@ impl ClusterKeys {
     }
 
     /// Generates a key and returns its ID. The key is not used for sealing until it is confirmed.
-    /// Blocks.
+    /// Blocks on disk I/O.
     ///
     /// # Errors
     ///
@@ -175,7 +176,7 @@ impl ClusterKeys {
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         SystemRandom::new()
             .fill(bytes.as_mut())
-            .map_err(|_| io::Error::other("the system's cryptography failed"))?;
+            .map_err(|_| io::Error::other("a cryptographic operation failed"))?;
         self.add(bytes.as_ref())
     }
 
@@ -192,7 +193,7 @@ impl ClusterKeys {
                 .try_into()
                 .map_err(|_| invalid("a key must be 32 bytes long"))?,
         );
-        let key = Key::derive(&bytes).map_err(|_| invalid("the system's cryptography failed"))?;
+        let key = Key::derive(&bytes).map_err(|_| invalid("a cryptographic operation failed"))?;
         let id = key.id.clone();
         let _change = self.begin_change();
         let mut keys = Keys::clone(&self.current());
@@ -218,7 +219,8 @@ impl ClusterKeys {
         Ok(id)
     }
 
-    /// Records that every member has key `id`, which allows it to be used for sealing. Blocks.
+    /// Records that every member has key `id`, which allows the key to be used for sealing. Blocks
+    /// on disk I/O.
     ///
     /// # Errors
     ///
@@ -293,7 +295,8 @@ impl ClusterKeys {
         Ok(Some(key.id.clone()))
     }
 
-    /// Copies the keys from the old data directory to the new one after a recovery. Blocks.
+    /// Copies the keys from the old data directory to the new one after a recovery. Blocks on disk
+    /// I/O.
     ///
     /// # Errors
     ///
@@ -305,7 +308,8 @@ impl ClusterKeys {
         }
     }
 
-    /// Adds `keys` to the data directory `dir` and marks them as shared with every member. Blocks.
+    /// Adds `keys` to the data directory `dir` and marks them as shared with every member. Blocks
+    /// on disk I/O.
     ///
     /// # Errors
     ///

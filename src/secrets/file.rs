@@ -23,7 +23,8 @@ const MODE: u32 = 0o600;
 /// The permission bits that let the group or other users read a file.
 const READABLE_BY_OTHERS: u32 = 0o044;
 
-/// The mode of a key mounted by Kubernetes, which root owns and the node reads through its group.
+/// The mode of a key file mounted by Kubernetes. The file is owned by root, and the node reads it
+/// via group permissions.
 const MOUNTED_MODE: u32 = 0o440;
 
 /// An error from reading or creating a key file.
@@ -47,7 +48,7 @@ pub enum KeyFileError {
         path: PathBuf,
     },
     /// Random number generation or key derivation failed.
-    #[error("key file {path}: the system's cryptography failed")]
+    #[error("key file {path}: a cryptographic operation failed")]
     Cryptography {
         /// The path of the file.
         path: PathBuf,

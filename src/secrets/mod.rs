@@ -1,19 +1,19 @@
 //! Encrypts ("seals") the secrets in resources, so that they are never replicated or stored in
 //! plaintext.
 //!
-//! The node that accepts a write seals its secrets before proposing it, and every node opens them
-//! when it compiles its table. The log, snapshots, history and backups contain only the sealed
+//! The node that accepts a write seals the secrets before proposing the write, and every node opens
+//! them when compiling its table. The log, snapshots, history and backups contain only the sealed
 //! form, and reads show a digest.
 //!
 //! A key file contains 32 random bytes. HKDF-SHA256 (RFC 5869) derives three values from them: the
 //! cipher key (AES-256-GCM, with a random nonce for each secret), the digest key, and the ID that
 //! identifies the key in a sealed value. The digest is an HMAC, so guesses cannot be tested without
-//! the key. Authentication covers the secret's location (kind, name and field) and its digest, so
-//! it cannot be opened in another resource.
+//! the key. Authentication covers the secret's location (kind, name and field) and its digest, so a
+//! secret cannot be opened if it is copied to another resource.
 //!
-//! If no key file is configured, the members generate a key and share it ([`ClusterKeys`]), only
-//! over mutual TLS or loopback. Keys are deliberately kept out of the replicated state, even in
-//! wrapped form, because backups would then contain them.
+//! If no key file is configured, the members generate a key and share it ([`ClusterKeys`]), but
+//! only over mutual TLS or loopback. Keys are deliberately kept out of the replicated state, even
+//! in wrapped form, because backups would otherwise contain them.
 
 mod cluster_keys;
 mod file;

@@ -1,5 +1,5 @@
-//! Binds a node's addresses early in startup, and writes them to a file so that ports chosen by the
-//! system can be found.
+//! Binds a node's addresses early in startup, and writes them to a file so that other programs can
+//! discover system-assigned ports.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -109,8 +109,8 @@ impl Group {
         own.address == existing.address && (own.address.port() != 0 || own.name == existing.name)
     }
 
-    /// Returns the options of the first listener, which apply to connections, and those of the
-    /// other listeners on the address.
+    /// Returns the first listener's options, which apply to connections, and the options of the
+    /// other listeners on the same address.
     ///
     /// # Errors
     ///
@@ -170,7 +170,7 @@ pub(super) struct Site {
     /// The address with its actual port.
     pub(super) address: SocketAddr,
     pub(super) listeners: Vec<ListenerConfig>,
-    /// The options of the first listener, which apply to connections, and those of the others.
+    /// The first listener's options, which apply to connections, and the other listeners' options.
     pub(super) options: (ListenerOptions, Vec<ListenerOptions>),
 }
 

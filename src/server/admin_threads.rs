@@ -16,20 +16,21 @@ use tracing::error;
 
 use crate::admin::{self, AdminState, BLOCKING_THREADS_MAX, Secured};
 
-/// The number of admin threads. With two, one slow response does not delay the quick ones.
+/// The number of admin threads. Having two keeps one slow response from delaying the quick ones.
 const ADMIN_THREADS: usize = 2;
 
 /// The runtime that serves the admin API until it is stopped or dropped.
 #[derive(Debug)]
 pub(super) struct AdminThreads {
-    /// The runtime, taken on drop because it must not be dropped normally in async code.
+    /// The runtime. It is taken out on drop, because a runtime must not be dropped normally in
+    /// async code.
     runtime: Option<Runtime>,
     serving: JoinHandle<io::Result<()>>,
     stopping: CancellationToken,
 }
 
 impl AdminThreads {
-    /// Serves the API of `state` on `listener`.
+    /// Serves the admin API on `listener`, using `state`.
     pub(super) fn start(
         listener: TcpListener,
         secured: Option<Secured>,

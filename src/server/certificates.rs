@@ -1,8 +1,9 @@
-//! The node's own certificates, which are loaded first at startup and reloaded while the node runs.
+//! The node's own certificates, which are loaded at the beginning of startup and reloaded while the
+//! node runs.
 //!
-//! A changed file is picked up within [`POLL_INTERVAL`], or immediately by calling
-//! [`Certificates::renew`]. Unusable files are an error at startup. Later they only cause a
-//! warning, and the node keeps its current certificates.
+//! A changed file is picked up within [`POLL_INTERVAL`], or immediately when
+//! [`Certificates::renew`] is called. An unusable file is an error at startup. After startup it
+//! only causes a warning, and the node keeps its current certificates.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
@@ -69,8 +70,8 @@ impl Certificates {
         Ok(certificates)
     }
 
-    /// Returns this node's id from the configuration or else from the certificate. Fails if they
-    /// differ.
+    /// Returns this node's ID from the configuration, falling back to the ID in the certificate.
+    /// Fails if the two IDs differ.
     pub(super) fn node_id(
         &self,
         configured: Option<NodeId>,
@@ -94,7 +95,10 @@ impl Certificates {
         for (section, result) in peer.into_iter().chain(admin) {
             match result {
                 Ok(true) => {
-                    info!(section, "changed certificates are used for new connections");
+                    info!(
+                        section,
+                        "using the changed certificates for new connections"
+                    );
                     renewed = true;
                 }
                 Ok(false) => {}
@@ -184,7 +188,8 @@ fn warn_if_world_readable(section: &'static str, key: &Path) {
     let mode = key.metadata().map(|found| found.permissions().mode());
     if mode.is_ok_and(|mode| mode & 0o004 != 0) {
         warn!(
-            "configuration key `{section}.key`: every user of this host can read {}: chmod 600",
+            "configuration key `{section}.key`: every user of this host can read {}; restrict \
+             it with chmod 600",
             key.display()
         );
     }

@@ -41,12 +41,14 @@ async fn up_to_date(node: &Node) {
 }
 
 /// Waits until `deadline` has passed and the applied state lists this node as a member. Never
-/// completes for a removed node, whose disk has neither the removal nor any later change.
+/// completes for a removed node, because its disk contains neither the removal nor any later
+/// change.
 async fn from_disk(node: &Node, deadline: Instant) {
     sleep_until(deadline).await;
     if node.status().removed.is_some() {
         warn!(
-            "no table: this node was removed from the cluster, and its listeners refuse connections"
+            "no table: this node was removed from the cluster, so its listeners refuse \
+             connections"
         );
         return std::future::pending().await;
     }

@@ -35,8 +35,8 @@ pub enum ServerError {
     },
     /// The peer certificate belongs to another node.
     #[error(
-        "configuration key `node_id`: is {configured}, and the certificate of `cluster.tls.cert` is for node {certified}: one of them is \
-         wrong"
+        "configuration key `node_id`: is set to {configured}, but the certificate in \
+         `cluster.tls.cert` is for node {certified}, so one of them is wrong"
     )]
     OtherNode {
         /// The node id in the configuration.
@@ -56,8 +56,8 @@ pub enum ServerError {
     #[error(
         "configuration key `data_dir`: {empty} contains no data, so a new cluster would be \
          formed, but {existing} next to the configuration file contains a node's data. Relative \
-         paths start at the working directory: specify the intended directory as an absolute \
-         path"
+         paths are resolved against the working directory, so specify the intended directory as \
+         an absolute path"
     )]
     DataElsewhere {
         /// The data directory resolved relative to the working directory.

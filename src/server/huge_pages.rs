@@ -1,8 +1,8 @@
 //! Enables transparent huge pages only for large routing tables.
 //!
-//! The allocator requests 2 MiB pages from the kernel. A partly used page counts in full, which
-//! doubles the memory of an idle node. With many routes, pages are almost full, and lookups benefit
-//! from fewer TLB misses.
+//! The allocator requests 2 MiB pages from the kernel. A partly used page still occupies the full 2
+//! MiB, which doubles the memory usage of an idle node. With many routes, pages are almost full,
+//! and lookups benefit from fewer TLB misses.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,7 +12,8 @@ use tracing::debug;
 
 use crate::model::State;
 
-/// The number of resources from which a state counts as large. Its table then uses about 30 MiB.
+/// The resource count at which a state is considered large. At that size, the table uses about 30
+/// MiB.
 const LARGE: usize = 50_000;
 
 static IS_DISABLED_HERE: AtomicBool = AtomicBool::new(false);

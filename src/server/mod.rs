@@ -8,9 +8,9 @@
 //! ```
 //!
 //! Certificates are loaded ([`certificates`]) and all addresses are bound before anything is opened
-//! or sent, so that a port in use fails immediately and without side effects. [`cold_start`]
-//! decides when the first table is published. Until then, the kernel refuses connections to the
-//! listeners.
+//! or sent, so that startup fails immediately and without side effects if a port is in use.
+//! [`cold_start`] decides when the first table is published. Until then, the kernel refuses
+//! connections to the listeners.
 //!
 //! Raft and the background tasks run on the runtime that calls [`run`]. The admin API
 //! ([`admin_threads`]), the publisher and the proxy have their own threads, so that a flood of
@@ -19,9 +19,9 @@
 //! SIGHUP reloads the configuration and updates the listeners ([`reload`]). All other settings keep
 //! their startup values.
 //!
-//! Shutdown proceeds in reverse. The node reports that it is not ready, rejects admin writes, hands
-//! over leadership and waits for `shutdown_delay`. It then drains the proxy while it still votes,
-//! and finally stops Raft and the store.
+//! Shutdown proceeds in reverse order. The node reports that it is not ready, rejects admin writes,
+//! hands over leadership and waits for `shutdown_delay`. It then drains the proxy while continuing
+//! to vote, and finally stops Raft and the store.
 
 mod addresses;
 mod admin_threads;
@@ -104,9 +104,10 @@ pub fn runtime() -> Result<Runtime, ServerError> {
     builder.build().map_err(system("the control runtime"))
 }
 
-/// Returns a thread start hook that raises the priority of the control threads, if permitted
-/// (CAP_SYS_NICE). A heartbeat that queues behind busy threads at every hop can cause an election.
-/// Blocking threads, which would inherit the raised priority, are reset to the process's own.
+/// Returns a thread-start hook that raises the priority of the control threads, if permitted
+/// (CAP_SYS_NICE). Without this, a heartbeat could queue behind busy threads at every hop and cause
+/// an election. Blocking threads would inherit the raised priority, so they are reset to the
+/// process's normal priority.
 fn priorities() -> impl Fn() + Send + Sync + 'static {
     // On Linux, these calls affect only the calling thread.
     let own = rustix::process::getpriority_process(None).unwrap_or(0);
@@ -133,8 +134,8 @@ pub type Reread = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>
 ///
 /// # Errors
 ///
-/// Fails if the node cannot start or can never join its cluster, or if its disk fails and it is
-/// configured to exit in that case.
+/// Fails if the node cannot start or can never join its cluster. Also fails on a disk failure if
+/// the node is configured to exit in that case.
 pub async fn run(
     config: NodeConfig,
     reread: Reread,
@@ -167,10 +168,10 @@ pub async fn run_announced(
     outcome
 }
 
-/// Raises the open file limit to its maximum, and warns if that is too low for the listeners'
-/// connection limits.
+/// Raises the open file limit to its maximum, and warns if the maximum is too low for the
+/// listeners' connection limits.
 fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
-    let allowed = descriptors::raise_limit().map_err(system("the limit of open files"))?;
+    let allowed = descriptors::raise_limit().map_err(system("the open file limit"))?;
     let wanted: usize = config
         .listeners
         .iter()
@@ -181,8 +182,8 @@ fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
             allowed,
             connections_max = wanted,
             "the open file limit is lower than the listeners' connection limits, and backend \
-             connections need files too: raise it (`ulimit -Hn`, or LimitNOFILE= in systemd) or \
-             lower `connections_max`"
+             connections also need file descriptors: raise the limit (`ulimit -Hn`, or \
+             LimitNOFILE= in systemd) or lower `connections_max`"
         );
     }
     Ok(())
@@ -282,8 +283,7 @@ impl Server {
             live: Arc::clone(&live),
             metrics: metrics.clone(),
         };
-        let discovery =
-            Discovery::start(options).map_err(system("the thread that follows registries"))?;
+        let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
         tasks.spawn(series::free_unused(
             node.clone(),
             Arc::clone(&live),
@@ -388,7 +388,8 @@ impl Server {
     async fn publish_first(&mut self) {
         let mut published = self.live.published();
         if let Some(gate) = self.gate.take() {
-            // If the publisher has exited, it has logged the reason, and the node stays not ready.
+            // If the publisher has exited, it has already logged the reason, and the node never
+            // becomes ready.
             let _ = gate.send(());
         }
         if published.changed().await.is_err() {
@@ -427,7 +428,7 @@ impl Server {
     fn storage_failed(&self, reason: String) -> Result<(), ServerError> {
         error!(
             reason,
-            "storage failed: this node does not take part in Raft until it is restarted"
+            "storage failed, so this node will not take part in Raft until it is restarted"
         );
         match self.config.on_storage_failure {
             OnStorageFailure::Exit => Err(ServerError::StorageFailed(reason)),
@@ -507,7 +508,7 @@ fn keyring(config: &NodeConfig) -> Result<Arc<Keyring>, ServerError> {
         &config.secrets.previous_key_files,
     )?;
     if let [sealing, opening @ ..] = keyring.key_ids().collect::<Vec<_>>().as_slice() {
-        info!(sealing, ?opening, "keys for secrets loaded");
+        info!(sealing, ?opening, "encryption keys loaded");
     }
     Ok(Arc::new(keyring))
 }
@@ -542,7 +543,7 @@ fn peers_host(config: &NodeConfig) -> Option<&str> {
 
 fn callers(config: &NodeConfig) -> Callers {
     for error in config.admin.placeholder_errors() {
-        error!(%error, "an admin token is rejected until the node restarts with a real one");
+        error!(%error, "an admin token will be rejected until the node is restarted with a real token");
     }
     let tokens = config
         .admin

@@ -9,11 +9,11 @@ use crate::config::NodeConfig;
 use crate::observe::Metrics;
 use crate::store::IdentityFile;
 
-/// Loads the certificates and keys that `config` names, as startup would.
+/// Loads the certificates and keys specified in `config`, as startup would.
 ///
 /// # Errors
 ///
-/// Returns the error of the first file that cannot be used.
+/// Returns the error for the first file that cannot be used.
 pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
     Certificates::load(config, &Metrics::new())
         .await?

@@ -1,5 +1,5 @@
-//! `raftgate recover` and `raftgate restore`: runs the [`crate::store`] operations for a
-//! configuration and describes their results.
+//! Implements `raftgate recover` and `raftgate restore`, which run the [`crate::store`] operations
+//! for a configuration and describe the results.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -43,7 +43,8 @@ impl fmt::Display for Recovery {
                 let kept = kept.display();
                 writeln!(
                     f,
-                    "a recovery that was interrupted is finished: cluster {cluster_id}; the old data is kept as {kept}"
+                    "finished an interrupted recovery: cluster {cluster_id}; the old data is \
+                     kept as {kept}"
                 )?;
             }
             Recovery::Declined => return f.write_str("not confirmed: nothing was changed"),
@@ -52,13 +53,13 @@ impl fmt::Display for Recovery {
     }
 }
 
-/// Creates a new single-node cluster from the stopped node of `config`. `agree` receives a
-/// description of the data and must confirm. Blocks.
+/// Creates a new single-node cluster from the stopped node that `config` describes. `agree`
+/// receives a description of the data and must confirm the recovery. Blocks on disk I/O.
 ///
 /// # Errors
 ///
 /// Fails if the data directory is in use, damaged or unusable, or if `agree` fails. No data is ever
-/// deleted, and running it again resumes the recovery.
+/// deleted, and calling this function again resumes the recovery.
 pub fn recover<E>(
     config: &NodeConfig,
     agree: impl FnOnce(&str) -> Result<bool, E>,
@@ -84,7 +85,7 @@ where
 /// Copies the cluster's sealing keys into the recovered data directory.
 fn keep_keys(config: &NodeConfig, recovered: &Recovered) {
     if let Err(error) = ClusterKeys::keep(&recovered.kept, &config.data_dir) {
-        tracing::error!(%error, from = %recovered.kept.display(), "the keys for secrets could not be copied: copy cluster-keys.json manually");
+        tracing::error!(%error, from = %recovered.kept.display(), "failed to copy the encryption keys: copy cluster-keys.json manually");
     }
 }
 
@@ -137,11 +138,11 @@ impl fmt::Display for Restored {
 }
 
 /// The instructions printed after a single-node cluster has been created.
-const NEXT_STEP: &str = "start the node with `raftgate serve`, and other nodes with an empty data directory and \
-     `raftgate serve --join`";
+const NEXT_STEP: &str = "start this node with `raftgate serve`, then start each additional node with an empty data \
+     directory and `raftgate serve --join`";
 
-/// Creates a new cluster from the file `backup`, with the node of `config` as its only member.
-/// `key_files` contain the keys for the secrets in the backup. Blocks.
+/// Creates a new cluster from the file `backup`. The node that `config` describes becomes its only
+/// member. `key_files` contain the encryption keys for the backup's secrets. Blocks on disk I/O.
 ///
 /// # Errors
 ///
@@ -155,7 +156,7 @@ pub fn restore(
     let config_error = |key, message| RestoreError::Config { key, message };
     let node_id = config.node_id.ok_or(config_error(
         "node_id",
-        "is missing: it becomes the first member's id",
+        "is missing, but is required as the first member's id",
     ))?;
     let (peer_address, admin_address) = addresses(config, node_id, None);
     if peer_address.ends_with(":0") {
@@ -281,8 +282,8 @@ fn describe(report: &SurvivorReport) -> String {
             report.revision, report.resource_count
         ),
         String::new(),
-        "This creates a new cluster, with a new id, whose only member is this node. Use it only \
-         if the disks of a majority are permanently lost."
+        "This creates a new cluster with a new id, and makes this node its only member. Use it \
+         only if a majority of the members have permanently lost their disks."
             .to_owned(),
         "- Entries that the other members committed but this node had not received are lost. \
          The remaining disks cannot show whether there are any, so recover the surviving node \
@@ -290,7 +291,7 @@ fn describe(report: &SurvivorReport) -> String {
             .to_owned(),
     ];
     lines.push(match report.uncommitted_count() {
-        0 => "- Every entry of its log is known to be committed.".to_owned(),
+        0 => "- Every entry in this node's log is known to be committed.".to_owned(),
         count => format!(
             "- {count} entries become committed although this disk does not record them as \
              committed (revision {} to {}). Some may have been reported to clients as failed or \
@@ -359,6 +360,8 @@ mod tests {
             assert!(text.contains(word), "{word:?} is not in\n{text}");
         }
         report.committed = report.last;
-        assert!(describe(&report).contains("Every entry of its log is known to be committed"));
+        assert!(
+            describe(&report).contains("Every entry in this node's log is known to be committed")
+        );
     }
 }

@@ -1,13 +1,13 @@
 //! Updates the listeners from the configuration on SIGHUP.
 //!
 //! The steps that can fail (reading, validating, binding) come first, so that an error changes
-//! nothing. Then new listeners start, changed ones apply their options to new connections, and
-//! removed ones are drained. A node that has no table yet makes the same changes to its reserved
-//! ports.
+//! nothing. Then new listeners start, changed listeners apply their options to new connections, and
+//! removed listeners are drained. A node that has no table yet makes the same changes to its
+//! reserved ports.
 //!
 //! The node's own certificates are reloaded immediately instead of at the next poll
-//! ([`certificates`](super::certificates)). Other changed settings are logged, because they need a
-//! restart.
+//! ([`certificates`](super::certificates)). Changes to other settings are only logged, because they
+//! require a restart.
 
 use std::sync::Arc;
 
@@ -30,13 +30,13 @@ enum ReloadError {
     #[error(transparent)]
     Listener(#[from] ServerError),
     /// The task that reads the configuration panicked.
-    #[error("the configuration was not read: {0}")]
+    #[error("failed to read the configuration: {0}")]
     Read(#[from] task::JoinError),
 }
 
 impl Server {
-    /// Applies the settings that can change at run time. An error is logged and changes nothing.
-    /// The node's own certificates are reloaded in either case.
+    /// Applies the settings that can change at run time. If an error occurs, it is logged and the
+    /// settings stay unchanged. The node's own certificates are reloaded in either case.
     pub(super) async fn reload(&mut self, reread: &Reread) {
         let certificates = self.certificates.clone();
         if let Err(error) = task::spawn_blocking(move || certificates.renew()).await {
@@ -114,12 +114,12 @@ impl Server {
         self.admin_listeners
             .send_replace(config.listeners.iter().map(explain).collect());
         if let Err(error) = self.addresses.write(&self.config.data_dir) {
-            warn!(%error, "addresses.json in the data directory is not up to date");
+            warn!(%error, "failed to update addresses.json in the data directory");
         }
         for key in self.config.differences(&config) {
             warn!(
                 key,
-                "configuration key changed: it takes effect after a restart"
+                "configuration key changed, but the change takes effect only after a restart"
             );
         }
         self.config.listeners = config.listeners;

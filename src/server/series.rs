@@ -21,7 +21,7 @@ pub(super) async fn free_unused(cluster: impl Cluster, live: Arc<Live>, metrics:
         let state = cluster.state();
         let metrics = metrics.clone();
         if let Err(error) = task::spawn_blocking(move || sweep(&state, &table, &metrics)).await {
-            tracing::warn!(%error, "unused metric series were not freed");
+            tracing::warn!(%error, "failed to free unused metric series");
         }
     }
 }

@@ -15,9 +15,8 @@ use super::{ServerError, system};
 ///
 /// Fails if the signal handlers cannot be installed.
 pub fn terminated() -> Result<impl Future<Output = ()>, ServerError> {
-    let mut terminate =
-        signal(SignalKind::terminate()).map_err(system("the handler of SIGTERM"))?;
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(system("the handler of SIGINT"))?;
+    let mut terminate = signal(SignalKind::terminate()).map_err(system("the SIGTERM handler"))?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(system("the SIGINT handler"))?;
     Ok(async move {
         let name = tokio::select! {
             _ = terminate.recv() => "SIGTERM",
@@ -27,10 +26,10 @@ pub fn terminated() -> Result<impl Future<Output = ()>, ServerError> {
     })
 }
 
-/// Returns a stream of SIGHUPs, which no longer terminate the process. Pending signals are
-/// coalesced.
+/// Returns a stream of SIGHUP signals. After this call, SIGHUP no longer terminates the process.
+/// Pending signals are coalesced.
 pub(super) fn hangups() -> Result<Signal, ServerError> {
-    signal(SignalKind::hangup()).map_err(system("the handler of SIGHUP"))
+    signal(SignalKind::hangup()).map_err(system("the SIGHUP handler"))
 }
 
 /// SIGHUP and SIGUSR1, which log rotation tools send after renaming a file. Neither terminates the
@@ -41,7 +40,7 @@ impl Rotations {
     pub(super) fn new() -> Result<Rotations, ServerError> {
         Ok(Rotations([
             hangups()?,
-            signal(SignalKind::user_defined1()).map_err(system("the handler of SIGUSR1"))?,
+            signal(SignalKind::user_defined1()).map_err(system("the SIGUSR1 handler"))?,
         ]))
     }
 
@@ -54,11 +53,11 @@ impl Rotations {
     }
 }
 
-/// Returns a future that completes when standard input closes, which means that the parent process
-/// is gone.
+/// Returns a future that completes when stdin closes, which means that the parent process has
+/// exited.
 pub fn stdin_closed() -> impl Future<Output = ()> {
     let (closed, wait) = oneshot::channel();
-    // The thread is never joined, because a read from standard input cannot be cancelled.
+    // The thread is never joined, because a read from stdin cannot be cancelled.
     let reader = std::thread::Builder::new()
         .name("stdin".into())
         .spawn(move || {

@@ -51,7 +51,7 @@ impl Sinks {
         })
     }
 
-    /// Reopens the access log's file after each rotation.
+    /// Reopens the access log file after each rotation.
     pub(super) fn reopen_on(&mut self, mut rotations: Rotations) {
         let Some(log) = self.access_log.as_ref().map(|(log, _)| log.clone()) else {
             return;
@@ -111,8 +111,7 @@ impl Sinks {
         // A thread that is blocked on a full pipe cannot be stopped, so it ends with the process.
         match timeout(WRITE_DEADLINE, ended).await {
             Err(_) => warn!(
-                "timed out writing the last entries of the access log: its reader is not \
-                 reading"
+                "timed out writing the final access log entries because the reader has stalled"
             ),
             Ok(()) if writer.join().is_err() => {
                 error!("the access log thread did not shut down cleanly")

@@ -1,8 +1,8 @@
 //! Writes backups, and restores them as a new cluster.
 //!
-//! A backup is a [snapshot](super::snapshot) without a log ID or members. It is verified in the
-//! same way: each chunk by its checksum, and the whole by the state's digests. Secrets remain
-//! sealed.
+//! A backup is a [snapshot](super::snapshot) without a log ID or members. It is verified like a
+//! snapshot: each chunk against its checksum, and the whole file against the state's digests.
+//! Secrets remain sealed.
 
 use std::fs;
 use std::io::{self, Write};
@@ -99,7 +99,7 @@ impl Backup {
                 known,
             });
         }
-        // A node's snapshot file is accepted too, so strip the member and request records that are
+        // A node's snapshot file is also accepted, so strip the member and request records that are
         // specific to its cluster.
         Ok(Backup {
             state: state.backup(),
@@ -170,11 +170,11 @@ impl Backup {
 
 const LOCK: &str = "lock";
 
-/// The files that an interrupted restore can leave behind, before the identity is complete.
+/// The files that a restore can leave behind if it is interrupted before the identity is written.
 const LEFTOVERS: [&str; 4] = ["snapshots", "vote", "mark", "identity.tmp"];
 
-/// Fails unless `dir` contains only `lost+found` and leftovers of an interrupted restore. A node's
-/// directory always fails, because it contains a log.
+/// Fails unless `dir` contains only `lost+found` and leftovers from an interrupted restore. A
+/// node's data directory always fails this check, because it contains a log.
 fn check_unused(dir: &Path) -> Result<(), BackupError> {
     let failed = |source| PathError::of("data directory", dir)(source);
     for entry in fs::read_dir(dir).map_err(failed)? {

@@ -9,8 +9,8 @@ use tokio::task::spawn_blocking;
 pub enum Blocking {
     /// On the runtime's blocking threads.
     Threads,
-    /// In the calling task. Simulations use this, so that their seed alone determines the order of
-    /// events.
+    /// In the calling task. Simulations use this so that the order of events depends only on the
+    /// seed.
     Here,
 }
 

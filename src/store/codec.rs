@@ -29,7 +29,7 @@ pub enum CodecError {
     #[error("truncated to {0} bytes")]
     Short(usize),
     /// The value was written by a newer version of this program.
-    #[error("version {found} is not known; only version {known} is supported")]
+    #[error("version {found} is unknown; only version {known} is supported")]
     Version {
         /// The version in the input.
         found: u8,
@@ -37,7 +37,7 @@ pub enum CodecError {
         known: u8,
     },
     /// The checksum does not match, so the data is damaged.
-    #[error("checksum {found:08x} differs from {expected:08x}")]
+    #[error("checksum {found:08x} does not match the expected {expected:08x}")]
     Checksum {
         /// The computed checksum.
         found: u32,
@@ -88,7 +88,7 @@ pub(crate) fn seal(
     Ok(seal_bytes(version, context, &body))
 }
 
-/// Works like [`seal`] for a body that is already encoded.
+/// Like [`seal`], but for a body that is already encoded.
 pub(crate) fn seal_bytes(version: u8, context: &[u8], body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(SEAL_BYTES + body.len());
     bytes.push(version);

@@ -21,7 +21,8 @@ impl Failure {
         }
     }
 
-    /// Publishes `reason` unless a failure is already set. The log rejects all further work.
+    /// Publishes `reason` unless a failure has already been reported. After this call, the log
+    /// rejects all further work.
     pub fn set(&self, reason: &str) {
         self.metrics.storage_failed.set(1);
         self.reason.send_if_modified(|present| {

@@ -196,8 +196,8 @@ impl From<&Entry> for DiskEntry {
 }
 
 impl DiskEntry {
-    /// Converts to openraft's entry. A `TryFrom` implementation would conflict, because that type
-    /// is generic.
+    /// Converts this entry to an openraft entry. A `TryFrom` implementation would conflict, because
+    /// openraft's type is generic.
     pub(crate) fn into_entry(self) -> Result<Entry, CodecError> {
         let payload = match self.payload {
             DiskPayload::Blank => EntryPayload::Blank,

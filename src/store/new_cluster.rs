@@ -14,10 +14,10 @@ use super::state_machine::AppliedState;
 use super::types::{LogId, Member, Membership, StoredMembership, Vote};
 use crate::model::State;
 
-/// Initialises the empty directory `dir` for a cluster of one `member`, with `state` at `log_id`.
-/// Blocks until everything is synced.
+/// Initialises the empty directory `dir` for a cluster that consists only of `member`, with `state`
+/// at `log_id`. Blocks until everything is synced.
 ///
-/// The identity is written last, because no node starts from the other files without it.
+/// The identity is written last, because a node cannot start from the other files without it.
 pub(super) fn create_cluster(
     dir: &Path,
     identity: Identity,

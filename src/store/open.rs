@@ -59,9 +59,10 @@ pub struct Opened {
     pub applied: watch::Receiver<AppliedState>,
     /// The state without its log ID, updated after each batch.
     pub states: watch::Receiver<State>,
-    /// The reason for a storage failure, after which this process no longer takes part in Raft.
+    /// The reason for a storage failure. After such a failure, this process no longer takes part in
+    /// Raft.
     pub failed: watch::Receiver<Option<String>>,
-    /// The handle with which other components report that Raft has stopped permanently.
+    /// The handle that other components use to report that Raft has stopped permanently.
     pub failure: Failure,
     /// The directory that stores local and received snapshots.
     pub snapshots: SnapshotDirectory,
@@ -133,7 +134,7 @@ fn make_directory(dir: &Path) -> io::Result<()> {
     })
 }
 
-/// The settings with which a simulation replaces sled and threads.
+/// The settings that a simulation uses in place of sled and threads.
 #[derive(Debug)]
 pub struct Simulated {
     /// The file that stores the log.
@@ -142,7 +143,7 @@ pub struct Simulated {
     pub snapshot_log_bytes: u64,
 }
 
-/// Works like [`open`], but runs everything in tasks of the current runtime, for simulations.
+/// Like [`open`], but runs everything as tasks on the current runtime. Used for simulations.
 pub fn open_simulated(options: StoreOptions, simulated: Simulated) -> Result<Opened, OpenError> {
     let dir = options.dir.as_path();
     make_directory(dir).map_err(|source| OpenError::File {
@@ -183,7 +184,7 @@ pub(super) fn examine(options: &StoreOptions) -> Result<Examined, OpenError> {
 }
 
 /// Implements [`examine`] for any log file. If threads are allowed, the snapshot and the log are
-/// read in parallel, because each takes a second with a million routes.
+/// read in parallel, because each takes a second to read when there are a million routes.
 fn examine_with(
     options: &StoreOptions,
     blocking: Blocking,
@@ -360,7 +361,8 @@ impl LoadedLog {
     }
 }
 
-/// Opens and reads the log. An error is returned with a message prefix for the step that failed.
+/// Opens and reads the log. On failure, returns the error together with a message prefix that
+/// identifies the failed step.
 fn read_log(
     open_log: impl FnOnce() -> io::Result<Arc<dyn LogFile>>,
     vote: Option<Vote>,
@@ -432,7 +434,7 @@ fn check(
         let is_in_range = last.is_some_and(|last| last.index >= mark.index) && first <= mark.index;
         if !is_in_range || leader_start.is_none_or(|start| start.leader_id != mark.leader_id) {
             return Err(format!(
-                "the log ends at {}, but its mark says that it held {mark}",
+                "the log ends at {}, but its mark says that it reached {mark}",
                 show(last)
             ));
         }

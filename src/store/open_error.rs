@@ -95,7 +95,8 @@ pub enum OpenError {
 
 /// Returns instructions for replacing a node whose directory lost data.
 ///
-/// A voter never repairs itself under its old ID, because it may have acknowledged the lost data.
+/// A voter never repairs itself under its old ID, because it may have acknowledged the data that
+/// was lost.
 pub(crate) fn replace(node_id: Option<NodeId>) -> String {
     let id = node_id.map_or_else(|| "with its node_id".to_owned(), |id| id.to_string());
     format!(

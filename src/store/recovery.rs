@@ -55,7 +55,9 @@ pub enum RecoveryError {
         path: PathBuf,
     },
     /// The directory never belonged to a cluster.
-    #[error("data directory {path}: it belongs to no cluster, so there is nothing to recover")]
+    #[error(
+        "data directory {path}: it does not belong to a cluster, so there is nothing to recover"
+    )]
     NoCluster {
         /// The data directory.
         path: PathBuf,
@@ -100,14 +102,15 @@ pub struct SurvivorReport {
     pub committed_revision: Revision,
     /// The ID of the last log entry.
     pub last: Option<LogId>,
-    /// The revision at `last`, with which the new cluster starts.
+    /// The revision at `last`, which becomes the new cluster's initial revision.
     pub revision: Revision,
     /// The number of resources at `revision`.
     pub resource_count: usize,
 }
 
 impl SurvivorReport {
-    /// Returns the number of possibly uncommitted entries that the recovery would commit.
+    /// Returns the number of entries that the recovery would commit even though they may be
+    /// uncommitted.
     pub fn uncommitted_count(&self) -> u64 {
         let index = |log_id: Option<LogId>| log_id.map_or(0, |log_id| log_id.index + 1);
         index(self.last).saturating_sub(index(self.committed))

@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 
 use super::sidecar::{IdentityFile, sync_directory};
 
-/// The store's files, except for the lock. The identity is last, because no node starts from the
-/// other files without it.
+/// The store's files, except for the lock. The identity is last, because a node cannot start from
+/// the other files without it.
 pub(super) const CONTENT: [&str; 5] = ["log", "snapshots", "vote", "mark", "identity"];
 
 const KEPT: &str = "before-recovery";
@@ -59,14 +59,14 @@ pub(super) fn is_begun(dir: &Path) -> bool {
     Paths::of(dir).old.exists()
 }
 
-/// Starts a replacement. `write` must write and sync the new contents in the empty directory that
-/// it receives. Blocks.
+/// Starts a replacement. `write` is passed an empty directory, in which it must write and sync the
+/// new contents. Blocks on disk I/O.
 pub(super) fn begin(dir: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let Paths { work, new, old, .. } = Paths::of(dir);
     if old.exists() {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
-            "another replacement is not finished",
+            "another replacement is still in progress",
         ));
     }
     match fs::remove_dir_all(&work) {

@@ -1,10 +1,10 @@
 //! Digests of the state at recent log IDs, which nodes compare to detect divergence.
 //!
 //! Nodes apply entries in different batches and are queried at different times, so their newest log
-//! IDs rarely match under continuous writes. Each node therefore also samples at the multiples of
-//! each of [`STEPS`], which all nodes have in common. Small steps provide a match at low write
-//! rates, and large steps reach back far enough at high rates. A sample records the past, so later
-//! changes to the state do not invalidate it.
+//! IDs rarely match under continuous writes. Each node therefore also takes a sample whenever the
+//! log index is a multiple of one of the [`STEPS`], which gives all nodes the same sample points.
+//! Small steps provide a match at low write rates, and large steps reach back far enough at high
+//! rates. A sample describes a past state, so later changes do not invalidate it.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -81,8 +81,8 @@ impl Samples {
         found(&kept.ends).or_else(|| kept.steps.iter().find_map(found))
     }
 
-    /// Returns the samples to report to peers: the newest at common indexes, oldest first and
-    /// without duplicates.
+    /// Returns the most recent samples at the indexes that all nodes sample, for reporting to
+    /// peers. They are ordered oldest first and contain no duplicates.
     pub fn told(&self) -> Vec<Sample> {
         let kept = self.kept();
         let newest = |samples: &VecDeque<Sample>| {

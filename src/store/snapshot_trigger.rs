@@ -1,9 +1,9 @@
 //! Decides when to write a snapshot, and how much of the log may be purged.
 //!
 //! A snapshot is due when the log has grown by the size of the last snapshot, and by at least
-//! [`LOG_BYTES_MIN`]. Writing snapshots then costs at most as many bytes as writing the log,
-//! however large the state is. The log may be purged up to the snapshot *before* the newest, so
-//! that a damaged newest snapshot loses nothing (see [`super::snapshot`]).
+//! [`LOG_BYTES_MIN`]. Snapshots therefore never write more bytes than the log does, regardless of
+//! the state's size. The log may be purged only up to the snapshot *before* the newest, so that no
+//! data is lost if the newest snapshot is damaged (see [`super::snapshot`]).
 
 use std::sync::Arc;
 

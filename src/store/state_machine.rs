@@ -1,11 +1,11 @@
 //! The Raft state machine, which applies commands to the state.
 //!
-//! The applied log ID, membership and state are updated and published together (see etcd#13766 for
-//! the consequences otherwise). They are published after each batch and before any response is
+//! The applied log ID, membership and state are updated and published together (etcd#13766 shows
+//! what can go wrong otherwise). They are published after each batch and before any response is
 //! sent, so a client always finds its write in the published state.
 //!
 //! `apply` works only in memory. After a restart, the state is rebuilt from the newest snapshot and
-//! the following log entries. A command that cannot be decoded stops the node, because skipping it
+//! the subsequent log entries. A command that cannot be decoded stops the node, because skipping it
 //! would make this node diverge.
 
 use std::io;
@@ -110,8 +110,8 @@ impl Decoded {
         })
     }
 
-    /// Returns true if applying the entry may take seconds, because it can contain a million
-    /// operations.
+    /// Returns true if the entry is of a kind that can contain a million operations and therefore
+    /// take seconds to apply.
     fn is_long(&self) -> bool {
         matches!(
             &self.payload,
@@ -234,8 +234,8 @@ impl StateMachine {
         Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 
-    /// Applies an entry. Slow entries run on a blocking thread, because this thread also sends
-    /// heartbeats.
+    /// Applies an entry. Slow entries are applied on a blocking thread, because the current thread
+    /// also sends heartbeats.
     async fn apply_entry(&mut self, entry: Entry) -> io::Result<Answer> {
         let entry = Decoded::read(entry)?;
         if !entry.is_long() {
@@ -350,7 +350,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// A builder that writes a snapshot of a fixed state while the state machine continues.
+/// A builder that writes a snapshot of a fixed state while the state machine keeps applying
+/// entries.
 #[derive(Debug)]
 pub struct SnapshotBuilder {
     applied_state: AppliedState,

@@ -22,7 +22,8 @@ openraft::declare_raft_types!(
 
 /// The term, leader and index of a log entry.
 pub type LogId = alias::LogIdOf<TypeConfig>;
-/// The candidate that a node voted for, and whether a quorum granted the vote.
+/// The candidate that a node voted for, and whether a quorum has granted that candidate's vote
+/// request.
 pub type Vote = alias::VoteOf<TypeConfig>;
 /// One entry of the log.
 pub type Entry = alias::EntryOf<TypeConfig>;

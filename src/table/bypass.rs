@@ -1,9 +1,9 @@
 //! Detects requests that could bypass a guard because a backend interprets their path differently.
 //!
-//! Each possible reading of the path ([`crate::model::folding`]) is looked up as written and in
-//! lower case, with and without a trailing slash. A rule found this way counts only if it takes
-//! precedence over the matched rule, whose own path is folded in the same way. A rule that names a
-//! spelling explicitly therefore keeps its requests.
+//! Each possible interpretation ("reading") of the path ([`crate::model::folding`]) is looked up as
+//! written and in lower case, with and without a trailing slash. A rule found this way counts only
+//! if it takes precedence over the matched rule, whose own path is folded in the same way. A rule
+//! that explicitly names a particular spelling therefore still handles requests with that spelling.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -37,7 +37,7 @@ pub enum Bypass {
         /// The policy with the guard, or `None` if this node cannot read the route.
         policy: Option<Name>,
     },
-    /// The rule rewrites the path, and a hidden `..` could lead out of the rewritten prefix.
+    /// The rule rewrites the path, and a hidden `..` could escape the rewritten prefix.
     LeavesRewrite,
     /// The path has too many possible readings to check.
     TooManyReadings,
@@ -120,7 +120,8 @@ impl Matched {
         })
     }
 
-    /// Checks a HEAD request as GET, because backends serve both with one handler.
+    /// Checks a HEAD request as if it were a GET, because backends serve both methods with the same
+    /// handler.
     fn bypass_as_get(&self, head_request: &RequestView<'_>) -> Option<Bypass> {
         let request = &RequestView {
             method: &Method::GET,
@@ -241,7 +242,7 @@ impl Search<'_> {
         })
     }
 
-    /// Returns true if `other` takes precedence over the matched rule by its host and path.
+    /// Returns true if `other` takes precedence over the matched rule based on host and path.
     fn yields_to(&self, other: &Candidate) -> bool {
         let Some(own_path) = &self.own_path else {
             return true;
@@ -254,7 +255,8 @@ impl Search<'_> {
             .is_lt()
     }
 
-    /// Returns a guard that some request of `other` must pass and some request of this rule skips.
+    /// Returns a guard that applies to at least one request for `other`, but not to every request
+    /// for this rule.
     fn lacking_guard(&self, other: &CompiledRule) -> Option<Name> {
         let snapshot = &self.matched.snapshot;
         let own_chains = snapshot.policy_chains(&self.matched.rule, self.request.listener);
@@ -276,7 +278,8 @@ impl Search<'_> {
     }
 }
 
-/// Ranks the best of a rule's host patterns for `host`. A greater number takes precedence.
+/// Returns the rank of the rule's most specific host pattern that matches `host`. A higher rank
+/// takes precedence.
 fn host_specificity(rule: &CompiledRule, host: &str) -> usize {
     let ranks = rule
         .scope
@@ -292,13 +295,13 @@ fn host_specificity(rule: &CompiledRule, host: &str) -> usize {
     ranks.max().unwrap_or(0)
 }
 
-/// Orders two paths that match the same request. The lesser takes precedence.
+/// Orders two paths that match the same request. The path that sorts first takes precedence.
 fn compare_paths(other: &PathMatch, own: &PathMatch) -> Ordering {
     other
         .match_type
         .cmp(&own.match_type)
         .then_with(|| match (&other.pattern, &own.pattern) {
-            // Either of two equally long expressions may win, so assume that `other` does.
+            // If two expressions have the same length, either may win, so assume that `other` does.
             (Some(other), Some(own)) if !other.text().eq_ignore_ascii_case(own.text()) => {
                 own.lengths().cmp(&other.lengths()).then(Ordering::Less)
             }

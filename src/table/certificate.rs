@@ -18,7 +18,7 @@ use crate::model::{Name, Revision};
 
 /// The maximum number of certificates in a chain.
 const CHAIN_MAX: usize = 10;
-/// The maximum length of an unexpected PEM label that is quoted in an error.
+/// The maximum length at which an unexpected PEM label is quoted in an error.
 const LABEL_CHARS_MAX: usize = 40;
 
 /// A compiled certificate, ready for TLS handshakes.
@@ -33,8 +33,8 @@ pub struct Certificate {
     /// The hostnames in the leaf certificate, in lower case. Each is exact or starts with `*.`. The
     /// list may be empty.
     pub hosts: Vec<String>,
-    /// Whether this certificate is used if the client sends no server name, or one that matches no
-    /// certificate.
+    /// Whether this certificate is used when the client sends no server name, or a name that
+    /// matches no certificate.
     pub is_default: bool,
     /// The start of the leaf's validity period, in seconds since the Unix epoch.
     pub not_before: i64,
@@ -58,13 +58,13 @@ impl PartialEq for Certificate {
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CertificateError {
     /// The chain is not valid PEM.
-    #[error("it is not PEM: {0}")]
+    #[error("it is not valid PEM: {0}")]
     ChainSyntax(#[source] PemError),
     /// The PEM text contains no certificate.
-    #[error("it contains no certificate in PEM (BEGIN CERTIFICATE)")]
+    #[error("it contains no PEM certificate (BEGIN CERTIFICATE)")]
     ChainEmpty,
-    /// The chain contains a section that is not a certificate. That section would be stored and
-    /// shown unencrypted.
+    /// The chain contains a section that is not a certificate. This is rejected because the section
+    /// would be stored and shown unencrypted.
     #[error(
         "it contains a `{0}` section, but only certificates are allowed here, because everyone \
          with read access can see them; put the key in `privateKey`"
@@ -74,30 +74,31 @@ pub enum CertificateError {
     #[error("it contains more than {CHAIN_MAX} certificates")]
     ChainTooLong,
     /// A certificate in the chain is not valid X.509.
-    #[error("certificate {number} of the chain is not X.509")]
+    #[error("certificate {number} in the chain is not valid X.509")]
     NotX509 {
         /// The certificate's position in the chain, starting at 1.
         number: usize,
     },
     /// The PEM text contains no private key.
     #[error(
-        "it contains no private key in PEM; expected an unencrypted PKCS#8 (BEGIN PRIVATE KEY), \
+        "it contains no PEM private key; expected an unencrypted PKCS#8 (BEGIN PRIVATE KEY), \
          PKCS#1 (RSA) or SEC1 (EC) key"
     )]
     KeySyntax,
     /// The private key is not valid PEM.
-    #[error("it is not PEM: {0}")]
+    #[error("it is not valid PEM: {0}")]
     KeyDamaged(#[source] PemError),
     /// The key type is not supported.
     #[error(
-        "the key cannot be used: expected RSA of 2048 to 8192 bits, ECDSA on P-256 or P-384, or Ed25519"
+        "the key cannot be used: expected RSA (2048 to 8192 bits), ECDSA (P-256 or P-384), or \
+         Ed25519"
     )]
     KeyType,
     /// The key belongs to a different certificate.
-    #[error("it is not the key of the certificate")]
+    #[error("it does not match the certificate")]
     KeyMismatch,
     /// The key belongs to a certificate that is not the first in the chain.
-    #[error("the key is that of certificate {number} of the chain: the leaf must come first")]
+    #[error("the key belongs to certificate {number} in the chain, but the leaf must come first")]
     LeafNotFirst {
         /// The certificate's position in the chain, starting at 1.
         number: usize,
@@ -190,7 +191,7 @@ impl Chain {
         })
     }
 
-    /// Parses a chain that is about to be stored, which may contain only certificates.
+    /// Parses a chain that is about to be stored. The chain must contain only certificates.
     ///
     /// # Errors
     ///
@@ -246,7 +247,7 @@ fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {
 }
 
 /// Returns the distinct hostnames in the leaf's subjectAltName (RFC 6125 6.4). The common name is
-/// ignored, because current clients ignore it too.
+/// ignored, because modern clients also ignore it.
 fn hosts(leaf: &X509Certificate<'_>) -> Vec<String> {
     let names = leaf
         .subject_alternative_name()
@@ -263,7 +264,8 @@ fn hosts(leaf: &X509Certificate<'_>) -> Vec<String> {
     hosts
 }
 
-/// Returns true if `host` can match a server name: it is a plain name, or `*.` followed by one.
+/// Returns true if `host` can match a server name, which requires a plain name with an optional
+/// `*.` prefix.
 fn is_host(host: &str) -> bool {
     let name = host.strip_prefix("*.").unwrap_or(host);
     !name.is_empty()

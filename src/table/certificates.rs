@@ -20,7 +20,7 @@ use crate::model::spec::{Secret, parse_certificate};
 use crate::model::{Kind, Name, Resource, Revision};
 use crate::secrets::{Keyring, SecretLocation};
 
-/// The certificates of one host, in order of precedence.
+/// The certificates for one host, in order of precedence.
 type Ranked = OrdMap<(Revision, Name), Arc<Certificate>>;
 
 /// All certificates of one revision.

@@ -1,5 +1,4 @@
-//! Verifies the live table incrementally, by compiling each resource again and comparing the
-//! results.
+//! Verifies the live table incrementally by recompiling each resource and comparing the results.
 
 use super::certificate::Certificate;
 use super::compile::{Compiled, compile};
@@ -12,8 +11,8 @@ impl Snapshot {
     /// Verifies the next `count` resources of `state`, which must be the state that this snapshot
     /// was built from.
     ///
-    /// Each resource is compiled again and compared with the snapshot's copy, and each route match
-    /// is looked up in the index. After the last resource, the totals are compared too. Returns the
+    /// Each resource is recompiled and compared with the snapshot's copy, and each route match is
+    /// looked up in the index. After the last resource, the totals are also compared. Returns the
     /// key to resume after, or `None` if the check is complete.
     ///
     /// # Errors
@@ -93,7 +92,7 @@ impl Snapshot {
             return Err("the certificate is in use but has a recorded compilation error");
         }
         if !self.certificates.is_indexed(present) {
-            return Err("a host of the certificate is not in the index");
+            return Err("one of the certificate's hosts is not in the index");
         }
         Ok(())
     }
@@ -108,7 +107,7 @@ impl Snapshot {
         });
         match self.conflicts.serves(route) {
             true if found.all(|found| found) => Ok(()),
-            true => Err("a match of the route is not in the index"),
+            true => Err("one of the route's matches is not in the index"),
             false if found.any(|found| found) => {
                 Err("the route is inactive, but one of its matches is in the index")
             }

@@ -44,8 +44,8 @@ pub(super) enum Compiled {
     Nothing,
 }
 
-/// The minimum number of resources to compile on all cores. Compilation takes most of the startup
-/// time.
+/// The minimum number of resources for which compilation uses all cores. Compilation accounts for
+/// most of the startup time.
 pub(super) const PARALLEL_MIN: usize = 1_000;
 
 /// A compiled resource, and the error if all or part of it failed to compile.
@@ -78,7 +78,7 @@ pub(super) fn compile_all<'a>(
     })
 }
 
-/// Runs two closures, in parallel if `is_large` says that the work justifies a thread.
+/// Runs two closures, in parallel if `is_large` indicates that the work justifies an extra thread.
 pub(super) fn run_in_parallel<A, B: Send>(
     is_large: bool,
     one: impl FnOnce() -> A,
@@ -176,7 +176,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
 fn not_json(error: &serde_json::Error) -> Compilation {
     (
         Compiled::Nothing,
-        Some(format!("the document is not JSON: {error}").into()),
+        Some(format!("the document is not valid JSON: {error}").into()),
     )
 }
 

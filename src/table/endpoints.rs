@@ -85,7 +85,7 @@ pub(super) fn with_endpoints(service: &Arc<Service>, state: &State) -> Arc<Servi
     Arc::new(served)
 }
 
-/// Returns true if `source` has an entry other than the marker for an empty list.
+/// Returns true if `source` has any entry other than the empty-list marker.
 pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
     state
         .endpoints()
@@ -95,8 +95,8 @@ pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
 
 /// Returns the weight of each registered address.
 ///
-/// An address with several registrations gets the greatest weight among those that are not
-/// draining. It drains only if all of them are.
+/// An address with several registrations gets the greatest weight among the registrations that are
+/// not draining. The address drains only if all its registrations are draining.
 fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
     let source = registrations_of(&service.id);
     let mut weights = BTreeMap::new();
@@ -131,8 +131,9 @@ struct Discovered {
 
 /// Returns the instances that the service selects, by address.
 ///
-/// If several instances share an address, one that the registry still lists is preferred over one
-/// that is only held. Among the rest, the instance that would get the most requests is used.
+/// If several instances share an address, an instance that the registry still lists is preferred
+/// over one that is merely being retained. Remaining ties go to the instance that would get the
+/// most requests.
 fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> {
     let Some((selector, source)) = service
         .spec
@@ -153,7 +154,7 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
         .collect();
     let is_ready =
         |instance: &Instance| instance.status == InstanceStatus::Ready && instance.weight > 0;
-    // A flapping instance is better than no instance, or one that is no longer listed.
+    // A flapping instance is better than having no instance or using one that is no longer listed.
     let has_stable = selected
         .iter()
         .any(|(_, one)| is_ready(one) && !one.is_flapping && one.held_until.is_none());
@@ -183,8 +184,8 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
     endpoints.into_iter().collect()
 }
 
-/// Explains why a service gets no endpoints from its registry. Returns `None` if it gets some or
-/// names no registry.
+/// Explains why a service gets no endpoints from its registry. Returns `None` if the service does
+/// get endpoints or does not use a registry.
 pub fn missing_instances(service: &Service, state: &State) -> Option<String> {
     let selector = service.spec.discovery.as_ref()?;
     let name = selector.service_name(&service.id.name);

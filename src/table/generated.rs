@@ -1,10 +1,10 @@
-//! Generated routes and services. A `Discovery` with `routes` generates one of each for every name
-//! in its registry.
+//! Generated routes and services. A `Discovery` with `routes` generates one route and one service
+//! for every name in its registry.
 //!
-//! They are derived from the replicated state alone, so all nodes have the same ones. They are not
-//! stored resources, so replacing or rolling back the configuration does not affect them directly.
-//! Their names contain a colon, which resource names cannot. They count as newer than all other
-//! routes, so a user's route wins if the matches are equal.
+//! They are derived only from the replicated state, so they are identical on all nodes. They are
+//! not stored resources, so replacing or rolling back the configuration does not affect them
+//! directly. Their names contain a colon, which is not allowed in resource names. They count as
+//! newer than all other routes, so a user-defined route wins if the matches are equal.
 
 use std::sync::Arc;
 
@@ -114,7 +114,8 @@ pub(super) fn generated(state: &State) -> (Generated, Rejected) {
 
 /// Checks that a service name produces a valid route that claims only its own host and path.
 ///
-/// A route that does not compile would respond with 500 to all paths of its hosts.
+/// Without this check, a route that fails to compile would respond with 500 for every path on its
+/// hosts.
 fn check_route(template: &RouteTemplate, service: &str, route: &Value) -> Result<(), String> {
     if template.path.contains("{service}")
         && (service.contains(['/', '\\']) || matches!(service, "." | ".."))

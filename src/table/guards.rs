@@ -1,7 +1,8 @@
-//! An index of the rules that may have guards, so that other hosts skip the search for a bypass.
+//! An index of the rules that may have guards, so that requests for hosts without such rules can
+//! skip the bypass search.
 //!
-//! A guard is a policy section that can refuse a request. Rules only name their policies, so this
-//! index counts every rule that names a policy, or a service with policies, as possibly guarded.
+//! A guard is a policy section that can refuse a request. Rules refer to policies only by name, so
+//! this index assumes that a rule may have a guard if it names a policy or a service with policies.
 
 use std::hash::Hash;
 use std::ops::ControlFlow;
@@ -18,21 +19,23 @@ use crate::model::Name;
 use crate::model::folding::{Folding, lower_case};
 use crate::model::spec::{PathMatch, PathMatchType};
 
-/// The possibly guarded rules of a snapshot. Cloning takes O(1) time.
+/// The rules in a snapshot that may have a guard. Cloning takes O(1) time.
 #[derive(Debug, Clone)]
 pub(super) struct Guards {
-    /// The services with policies. The set may include services whose policies were removed since.
+    /// The services that have policies. The set may include services whose policies have since been
+    /// removed.
     services: OrdSet<Name>,
     /// Whether a listener's policy has or had a guard, which then applies to every rule.
     covers_all_rules: bool,
-    /// Whether `services` or `covers_all_rules` is out of date, so that all routes must be indexed
-    /// again.
+    /// Whether `services` or `covers_all_rules` is out of date, in which case all routes must be
+    /// re-indexed.
     is_stale: bool,
-    /// The host patterns on which rules may differ in their guards.
+    /// The host patterns whose rules may have different guards.
     hosts: Hosts,
-    /// Copies of guarded rules under their folded paths, if these differ from the written ones.
+    /// Copies of guarded rules, indexed by their folded paths. A rule is copied only if folding
+    /// changes its path.
     pub(super) folded_rules: Index,
-    /// The number of rules that name each pair of service and policy.
+    /// The number of rules that name each (service, policy) pair.
     policies_of_services: TextMap<(Name, Name), usize>,
 }
 
@@ -54,7 +57,7 @@ impl Guards {
         }
     }
 
-    /// Returns true if the index must be built again before the snapshot is used.
+    /// Returns true if the index must be rebuilt before the snapshot is used.
     pub(super) fn is_stale(&self) -> bool {
         self.is_stale
     }
@@ -96,7 +99,7 @@ impl Guards {
         }
     }
 
-    /// Removes a route that was inserted.
+    /// Removes a previously inserted route.
     pub(super) fn remove(&mut self, route: &CompiledRoute) {
         for candidate in self.guarded(route) {
             let position = IndexPosition::of(&candidate);
@@ -160,7 +163,7 @@ fn decrement<K: Hash + Eq + Clone>(counts: &mut TextMap<K, usize>, key: &K) {
     }
 }
 
-/// Returns a candidate under the folded path for each match whose path is changed by folding.
+/// For each match whose path is changed by folding, returns a candidate that uses the folded path.
 fn folded_candidates(rule: &CompiledRule) -> Vec<Candidate> {
     let paths: Vec<Option<PathMatch>> = rule
         .rule

@@ -27,9 +27,10 @@ pub struct Publication {
 
 /// The live table: an atomic pointer to the current snapshot, and a watch channel for its revision.
 ///
-/// A request calls [`Live::load`] once and uses that snapshot throughout. It gets an `Arc` instead
-/// of a guard, because each thread has only a few guards and they must not be held across an await.
-/// `arc_swap::Cache` is not used, because it would keep an old table alive in an idle worker.
+/// A request calls [`Live::load`] once and uses that snapshot throughout. The method returns an
+/// `Arc` instead of a guard, because each thread has only a few guards and they must not be held
+/// across an await. `arc_swap::Cache` is not used, because it would keep an old table alive in an
+/// idle worker.
 #[derive(Debug)]
 pub struct Live {
     snapshot: ArcSwap<Snapshot>,

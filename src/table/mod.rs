@@ -1,16 +1,16 @@
 //! The replicated state compiled for matching, and the handle through which requests read it.
 //!
-//! A [`Snapshot`] is one revision as it is served. It contains the rules, indexed so that a request
-//! finds its rule without scanning the others, and the services that they name. A snapshot is
-//! immutable and consists of persistent (structurally shared) maps. The next one is built by
-//! applying the changes ([`Snapshot::updated`]), which costs the same with a thousand routes as
-//! with a million. Nothing here does I/O, and only [`Live`], which publishes snapshots, reads a
-//! clock.
+//! A [`Snapshot`] is one revision in the form used to serve requests. It contains the rules and the
+//! services that they name. The rules are indexed so that a request finds its rule without scanning
+//! the others. A snapshot is immutable and consists of persistent (structurally shared) maps. The
+//! next snapshot is built by applying the changes ([`Snapshot::updated`]), which costs the same
+//! with a thousand routes as with a million. Nothing here does I/O, and only [`Live`], which
+//! publishes snapshots, reads a clock.
 //!
 //! # How a request finds its rule
 //!
 //! 1. *Host*: the exact host, then wildcards from the longest suffix, then routes without
-//!    hostnames. If nothing matches on one level, the next is searched.
+//!    hostnames. If nothing matches on one level, the next level is searched.
 //! 2. *Path type*, within a host: Exact, PathTemplate, RegularExpression, PathPrefix. Exact paths
 //!    and prefixes are in tries keyed by a 64-bit hash of (host pattern, path). Both are compared
 //!    on a hit, so a collision costs time but never gives a wrong result. Prefixes are probed from
@@ -20,9 +20,9 @@
 //!    that is searched depth first, literal before parameter before rest. Regular expressions are
 //!    indexed by their leading literal elements. The expressions found at all depths are tested
 //!    together, longest first.
-//! 3. *Candidates* of one pattern are in order of precedence: method match, most headers, most
-//!    query parameters, oldest route, name, rule, match. The first whose listener, method, headers
-//!    and query match handles the request.
+//! 3. *Candidates* with the same pattern are sorted by precedence: method match, most headers, most
+//!    query parameters, oldest route, name, rule, match. The request goes to the first candidate
+//!    whose listener, method, headers and query all match.
 //!
 //! A `GRPCRoute` is in the same index, under the paths of its services and methods, and handles
 //! only gRPC requests. If it conflicts with a `Route`, [`conflicts`] decides which of them is
@@ -37,7 +37,7 @@
 //! | `conflicts` | decides which of two conflicting routes is active |
 //! | `policies`, `consumers` | finds the policies and the consumer of a request |
 //! | `guards`, `bypass` | refuses other spellings of a guarded path |
-//! | `preflight` | matches a CORS preflight by the request that it announces |
+//! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |
 //!
 //! With a million routes, cache misses dominate the cost of a lookup. The data that a lookup reads

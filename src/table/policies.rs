@@ -32,7 +32,7 @@ impl Policy {
         !self.spec.listeners.is_empty() && has_guard(&self.spec)
     }
 
-    /// Returns the headers in which this policy reports the caller to backends.
+    /// Returns the headers that this policy uses to identify the caller to backends.
     pub fn identity_headers(&self) -> impl Iterator<Item = &HeaderName> {
         let issuers = self
             .spec
@@ -79,8 +79,8 @@ pub enum Attachment {
 pub struct AttachedPolicy {
     /// The policy's name.
     pub name: Name,
-    /// The place where the policy is attached. If there are several, this is the closest to the
-    /// rule.
+    /// The place where the policy is attached. If it is attached in several places, this is the one
+    /// closest to the rule.
     pub from: Attachment,
     /// The index of the rule's filter that disables the policy, if any.
     pub switched_off_by: Option<usize>,
@@ -195,9 +195,10 @@ impl Snapshot {
         !self.policies.identifying.is_empty() && self.identity_policies(service).next().is_some()
     }
 
-    /// Returns the policies with identity headers that any rule for `service` names.
+    /// Returns the policies that have identity headers and are named by any rule for `service`.
     ///
-    /// The service trusts these headers, and cannot see which rule a request has matched.
+    /// All of them are relevant because the service trusts these headers and cannot see which rule
+    /// a request matched.
     pub fn identity_policies<'a>(
         &'a self,
         service: &'a Service,
@@ -206,7 +207,8 @@ impl Snapshot {
         policies.filter(|policy| self.guards.protect(&service.id.name, &policy.name))
     }
 
-    /// Returns the policies of a rule: one chain for each service that gets a share of requests.
+    /// Returns a rule's policies, as one chain for each service that receives a share of the
+    /// requests.
     pub(super) fn policy_chains(
         &self,
         rule: &CompiledRule,

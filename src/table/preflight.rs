@@ -1,7 +1,8 @@
-//! Matches a CORS preflight by the request that it announces.
+//! Matches a CORS preflight based on the request that it announces.
 //!
-//! A browser sends a preflight with the method OPTIONS and without the page's headers, so it would
-//! miss a rule for `POST` or for a header, and the browser would never send the real request.
+//! A browser sends a preflight with the OPTIONS method and without the page's headers. Matched as
+//! is, the preflight would miss any rule that requires `POST` or a header, and the browser would
+//! never send the real request.
 
 use std::ops::ControlFlow;
 
@@ -93,7 +94,7 @@ impl Snapshot {
 }
 
 impl Matched {
-    /// Returns true if `request` is a preflight to which the gateway itself responds.
+    /// Returns true if `request` is a preflight that the gateway handles itself.
     pub fn responds_to_preflight(&self, request: &RequestView<'_>) -> bool {
         let is_preflight = request.method == Method::OPTIONS
             && request.headers.contains_key(ORIGIN)

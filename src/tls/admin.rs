@@ -26,7 +26,7 @@ pub struct AdminFiles {
     pub cert: PathBuf,
     /// The private key.
     pub key: PathBuf,
-    /// The CAs for client certificates, or `None` to not request client certificates.
+    /// The CAs that verify client certificates. If `None`, client certificates are not requested.
     pub client_ca: Option<PathBuf>,
 }
 
@@ -53,7 +53,7 @@ impl AdminTls {
     ///
     /// # Errors
     ///
-    /// Fails if a file cannot be used. The error names its configuration key.
+    /// Fails if a file cannot be used. The error names the file's configuration key.
     pub fn load(files: AdminFiles) -> Result<AdminTls, FileError> {
         let paths = [&files.cert, &files.key]
             .into_iter()
@@ -70,8 +70,8 @@ impl AdminTls {
         self.renewing.current().validity
     }
 
-    /// Reloads changed files for use by new connections. Returns true if any changed. Blocks on
-    /// disk I/O.
+    /// Reloads changed files for use by new connections. Returns true if any file changed. Blocks
+    /// on disk I/O.
     ///
     /// # Errors
     ///
@@ -80,8 +80,8 @@ impl AdminTls {
         self.renewing.renew()
     }
 
-    /// Performs the handshake with a client. Also returns the client's name if it presented a
-    /// certificate that `client_ca` signed and that contains a usable name.
+    /// Performs the handshake with a client. Also returns the client's name if the client presented
+    /// a certificate that is signed by `client_ca` and contains a usable name.
     ///
     /// # Errors
     ///

@@ -21,10 +21,11 @@ use crate::model::pem::{self, PemError};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
-/// The maximum validity of a certificate: a century, which keeps dates within their usual format.
+/// The maximum certificate lifetime. A century keeps the expiry date within the range of the usual
+/// date format.
 const DAYS_MAX: u32 = 36_500;
 
-/// The reason that a certificate could not be created.
+/// The reason why a certificate could not be created.
 #[derive(Debug, Error)]
 pub enum AuthorityError {
     /// A host is neither a valid DNS name nor an IP address.
@@ -80,7 +81,7 @@ pub enum Subject<'a> {
         /// The host names and IP addresses at which the node is reached.
         hosts: &'a [String],
     },
-    /// An admin API client. The history records its writes under this name.
+    /// An admin API client. The history records the client's writes under this name.
     Caller(&'a str),
 }
 
@@ -117,7 +118,7 @@ impl Authority {
     ///
     /// # Errors
     ///
-    /// Fails if either is not valid PEM or is unusable, or if they do not match.
+    /// Fails if the certificate or key is not valid PEM or is unusable, or if the two do not match.
     pub fn load(certificate: &str, key: &str) -> Result<Authority, AuthorityError> {
         let key = pem::private_key(key.as_bytes())?
             .ok_or(AuthorityError::Unusable(rcgen::Error::CouldNotParseKeyPair))?;
@@ -139,7 +140,7 @@ impl Authority {
     ///
     /// # Errors
     ///
-    /// Fails if a name is not valid in a certificate.
+    /// Fails if one of the subject's names cannot be used in a certificate.
     pub fn issue(&self, subject: Subject<'_>, days: u32) -> Result<Issued, AuthorityError> {
         let mut params = valid_for(days);
         params.is_ca = IsCa::ExplicitNoCa;
@@ -162,7 +163,7 @@ impl Authority {
                 params
                     .subject_alt_names
                     .push(SanType::URI(node_uri(cluster, id).try_into()?));
-                // A node is both a TLS server and a client of its peers.
+                // A node acts as both TLS server and TLS client towards its peers.
                 params.extended_key_usages = vec![
                     ExtendedKeyUsagePurpose::ServerAuth,
                     ExtendedKeyUsagePurpose::ClientAuth,

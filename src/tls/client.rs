@@ -1,4 +1,4 @@
-//! TLS for the command line as a client of the admin API.
+//! TLS for the CLI's connections to the admin API.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,18 +14,19 @@ use super::provider;
 pub struct ClientFiles {
     /// The CAs that sign the nodes' admin API certificates.
     pub ca: Option<PathBuf>,
-    /// Whether to trust the system's CAs if `ca` is not set. Loading them is slow.
+    /// Whether to trust the system's CAs if `ca` is not set. This is optional because loading them
+    /// is slow.
     pub system: bool,
     /// The client's certificate and private key.
     pub identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// Builds a client configuration. Unreadable system CAs are skipped, so servers that they signed
-/// are rejected.
+/// Builds a client configuration. Unreadable system CAs are skipped, so server certificates issued
+/// by those CAs are rejected.
 ///
 /// # Errors
 ///
-/// Fails if a file cannot be used. The error names its option.
+/// Fails if a file cannot be used. The error names the file's command-line option.
 pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
     let provider = provider();
     let roots = match &files.ca {

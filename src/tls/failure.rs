@@ -1,4 +1,4 @@
-//! Handshake errors, with a message for people and a fixed set of metric labels.
+//! Handshake errors, each with a human-readable message and a metric label from a fixed set.
 
 use std::io;
 use std::time::Duration;
@@ -8,17 +8,20 @@ use thiserror::Error;
 
 use super::handshake_limit::HANDSHAKES_MAX;
 
-/// The reason that a TLS handshake failed.
+/// The reason why a TLS handshake failed.
 #[derive(Debug, Error)]
 pub enum HandshakeError {
     /// The handshake timed out.
-    #[error("no handshake within {0:?}")]
+    #[error("the handshake timed out after {0:?}")]
     Deadline(Duration),
     /// The handshake was evicted to make room for newer ones.
-    #[error("evicted by {HANDSHAKES_MAX} newer handshakes before it completed")]
+    #[error("the handshake was evicted because {HANDSHAKES_MAX} newer handshakes were pending")]
     Crowded,
     /// The other side does not use TLS.
-    #[error("it does not use TLS, and this side does: both must use it, or neither")]
+    #[error(
+        "the other side does not use TLS, but this side does; enable TLS on both sides or on \
+         neither"
+    )]
     ClearText,
     /// This side rejected the other side's certificate.
     #[error("its certificate {0}")]
@@ -89,7 +92,7 @@ pub fn advice(error: &(dyn std::error::Error + 'static)) -> Option<&'static str>
             Some("use --ca FILE to specify the CA that signed the nodes' certificates")
         }
         TlsError::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            Some("this node does not use TLS: use http://")
+            Some("this node does not use TLS, so connect with http://")
         }
         TlsError::AlertReceived(_) => Some(
             "use --cert FILE and --key FILE to authenticate with a certificate signed by the \

@@ -1,4 +1,4 @@
-//! Loads certificates and keys from the files that the configuration names.
+//! Loads certificates and keys from the configured files.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -29,7 +29,7 @@ pub struct FileError {
     pub problem: Problem,
 }
 
-/// The reason that a file cannot be used.
+/// The reason why a file cannot be used.
 #[derive(Debug, Error)]
 pub enum Problem {
     /// The file is missing or unreadable.
@@ -42,20 +42,20 @@ pub enum Problem {
     #[error("is not PEM: {0}")]
     Pem(#[source] PemError),
     /// The file contains no PEM certificate.
-    #[error("contains no certificate in PEM (-----BEGIN CERTIFICATE-----)")]
+    #[error("contains no certificate in PEM format (-----BEGIN CERTIFICATE-----)")]
     NoCertificate,
     /// The file contains no unencrypted PEM private key.
-    #[error("contains no unencrypted private key in PEM (-----BEGIN PRIVATE KEY-----)")]
+    #[error("contains no unencrypted private key in PEM format (-----BEGIN PRIVATE KEY-----)")]
     NoKey,
     /// The key does not match the certificate at this path.
-    #[error("is not the key of the certificate in {}: both files must come from the same renewal", .0.display())]
+    #[error("does not match the certificate in {}; both files must come from the same renewal", .0.display())]
     OtherKey(PathBuf),
     /// The contents are unsuitable for this purpose.
     #[error("{0}")]
     Unsuitable(String),
 }
 
-/// A reader for one size-limited file, whose errors name the file's configuration key.
+/// Reads one file, up to a size limit. Errors name the file's configuration key.
 pub(super) struct Reader {
     pub(super) key: &'static str,
     pub(super) path: PathBuf,
@@ -107,7 +107,7 @@ impl Reader {
         for certificate in self.certificates()? {
             roots.add(certificate).map_err(|error| {
                 self.error(Problem::Unsuitable(format!(
-                    "a CA in it is not usable: {error}"
+                    "contains a CA certificate that is not usable: {error}"
                 )))
             })?;
         }

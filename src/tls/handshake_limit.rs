@@ -1,7 +1,8 @@
 //! Limits the number of pending TLS handshakes on a port.
 //!
-//! A new handshake beyond the limit evicts the oldest one. A legitimate peer completes its
-//! handshake within milliseconds, so clients that connect and stay silent evict each other.
+//! Once the limit is reached, each new handshake evicts the oldest one. A legitimate peer completes
+//! its handshake within milliseconds, so in practice only clients that connect and stay silent are
+//! evicted.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -17,7 +18,7 @@ pub(super) const HANDSHAKES_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub struct HandshakeLimit(VecDeque<oneshot::Sender<Infallible>>);
 
-/// Permission to run one handshake, until it is evicted.
+/// Permission to run one handshake until that handshake is evicted.
 #[derive(Debug)]
 pub struct HandshakePermit(oneshot::Receiver<Infallible>);
 

@@ -1,20 +1,20 @@
-//! TLS between nodes, on the admin API, and for the command line as its client.
+//! TLS for connections between nodes, for the admin API, and for the CLI that calls it.
 //!
 //! Listeners and backends are not handled here, because their certificates are resources that
 //! change with the table. A node needs its own identity before it has a table, so its certificates
-//! are files named in the configuration.
+//! are loaded from files named in the configuration.
 //!
 //! **Peers.** Both sides present a certificate signed by the cluster's CA ([`PeerTls`]). A
-//! signature is not enough, because the same CA may sign certificates of admin API clients. A
-//! peer's certificate must also name its node, with the URI `raftgate://CLUSTER/node/N` among its
-//! subject alternative names. The connecting side also checks the host name that it dialed and the
-//! ID of the node that it expects.
+//! signature is not enough, because the same CA may also sign admin API client certificates. A
+//! peer's certificate must therefore identify its node by including the URI
+//! `raftgate://CLUSTER/node/N` among its subject alternative names. The connecting side also checks
+//! the certificate against the host name that it dialed and the node ID that it expects.
 //!
-//! **Clients of the admin API** ([`AdminTls`]) may present a certificate signed by `client_ca`. It
-//! is optional, because health probes have none and clients may use a token instead.
+//! **Admin API clients** ([`AdminTls`]) may present a certificate signed by `client_ca`. The
+//! certificate is optional, because health probes have none and clients may use a token instead.
 //!
-//! **Renewal.** Files are re-read periodically ([`PeerTls::renew`]). Valid ones are used for new
-//! connections, and invalid ones change nothing. Established connections continue.
+//! **Renewal.** Files are re-read periodically ([`PeerTls::renew`]). Valid files are used for new
+//! connections, and invalid files are ignored. Established connections are not affected.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -25,7 +25,8 @@
 //!
 //! All code explicitly uses ring as its cryptography provider, so nothing depends on a process-wide
 //! default. Revocation lists are deliberately omitted, because short validity periods and CA
-//! rotation replace them. So is session resumption between peers, whose connections are long-lived.
+//! rotation serve the same purpose. Session resumption between peers is also omitted, because their
+//! connections are long-lived.
 
 mod admin;
 mod authority;

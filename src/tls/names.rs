@@ -14,7 +14,7 @@ use crate::model::NodeId;
 /// The scheme of the URI that identifies a node.
 const SCHEME: &str = "raftgate://";
 
-/// The earliest that expiry warnings start: two weeks in advance.
+/// Expiry warnings start at most two weeks before a certificate expires.
 const NOTICE_SECONDS_MAX: i64 = 14 * 86_400;
 
 /// The maximum length of a client name, which is the same as for token names.
@@ -38,8 +38,8 @@ fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralNa
     }
 }
 
-/// Returns the id of the node that a certificate names. It must name exactly one node, in
-/// `cluster`.
+/// Returns the node id in a certificate. The certificate must name exactly one node, which must
+/// belong to `cluster`.
 pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result<NodeId, String> {
     let parsed = parse(certificate)?;
     let uris: Vec<&str> = alternative_names(&parsed)
@@ -53,7 +53,8 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result
     let prefix = expected.trim_end_matches('0');
     match uris[..] {
         [] => Err(format!(
-            "names no node: it lacks the URI {prefix}N among its subject alternative names (raftgate certs node puts it there)"
+            "does not identify a node: its subject alternative names must include the URI \
+             {prefix}N (`raftgate certs node` adds it)"
         )),
         [uri] => {
             let id = uri.strip_prefix(prefix).and_then(|id| {
@@ -61,9 +62,9 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result
                     .ok()
                     .filter(|&number| number > 0 && number.to_string() == id)
             });
-            id.ok_or_else(|| format!("is for {uri}, and cluster.name requires {prefix}N"))
+            id.ok_or_else(|| format!("is for {uri}, but cluster.name requires {prefix}N"))
         }
-        _ => Err(format!("is for several nodes: {}", uris.join(", "))),
+        _ => Err(format!("is for more than one node: {}", uris.join(", "))),
     }
 }
 
@@ -127,7 +128,7 @@ impl Validity {
                 Some(format!("expired at {}: renew it", Instant(ends_at)))
             }
             Validity { begins_at, .. } if begins_at > now => Some(format!(
-                "is not valid until {}: is the clock right?",
+                "is not valid until {}; check the system clock",
                 Instant(begins_at)
             )),
             Validity { ends_at, .. } if ends_at.saturating_sub(notice) <= now => {

@@ -71,7 +71,7 @@ impl PeerTls {
     ///
     /// # Errors
     ///
-    /// Fails if a file cannot be used. The error names its configuration key.
+    /// Fails if a file cannot be used. The error names the file's configuration key.
     pub fn load(files: PeerFiles, cluster: &str) -> Result<PeerTls, FileError> {
         let cluster: Arc<str> = Arc::from(cluster);
         let first = Current::read(&files, &cluster)?.node_id;
@@ -81,7 +81,7 @@ impl PeerTls {
             let current = Current::read(&files, &name)?;
             if current.node_id != first {
                 let problem = format!(
-                    "its certificate is for node {}, and this is node {first}",
+                    "its certificate is for node {}, but this is node {first}",
                     current.node_id
                 );
                 return Err(Reader::new("cert", &files.cert).error(Problem::Unsuitable(problem)));
@@ -104,8 +104,8 @@ impl PeerTls {
         self.renewing.current().validity
     }
 
-    /// Reloads changed files for use by new connections. Returns true if any changed. Blocks on
-    /// disk I/O.
+    /// Reloads changed files for use by new connections. Returns true if any file changed. Blocks
+    /// on disk I/O.
     ///
     /// # Errors
     ///
@@ -176,7 +176,7 @@ impl PeerTls {
         let found = self.node_of(stream.get_ref().1.peer_certificates())?;
         match node {
             Some(node) if node != found => Err(HandshakeError::Certificate(format!(
-                "is for node {found}, and node {node} was expected"
+                "is for node {found}, but node {node} was expected"
             ))),
             _ => Ok(stream),
         }

@@ -23,8 +23,8 @@ pub(super) struct Renewing<T> {
     paths: Vec<PathBuf>,
     build: Build<T>,
     current: RwLock<Arc<T>>,
-    /// The stamps taken before the last read, so that the next check detects a change made during
-    /// that read.
+    /// The file stamps from just before the last read. Taking them first ensures that the next
+    /// check detects a change made during that read.
     seen: Mutex<Vec<Option<Stamp>>>,
 }
 
@@ -50,8 +50,8 @@ impl<T> Renewing<T> {
     }
 
     /// Rebuilds the value if a file has changed, and returns true if it did so. After an error, the
-    /// old value stays and the next change triggers another attempt. This matters because a
-    /// certificate and its key briefly mismatch while they are being replaced.
+    /// old value is kept and the next change triggers another attempt. This matters because a
+    /// certificate and its key briefly do not match while they are being replaced.
     pub(super) fn renew(&self) -> Result<bool, FileError> {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         let found = stamps(&self.paths);

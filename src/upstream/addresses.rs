@@ -1,7 +1,8 @@
-//! Resolves the endpoints in a service's spec to addresses, and divides their weights.
+//! Resolves the endpoints in a service's spec to addresses, and divides each endpoint's weight
+//! among its addresses.
 //!
-//! An endpoint with a host name becomes one endpoint for each address of the name. These addresses
-//! share its weight equally.
+//! An endpoint with a host name becomes one endpoint per resolved address. These addresses share
+//! the original weight equally.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -176,7 +177,8 @@ mod tests {
     fn addresses_of_a_name_share_its_weight() {
         for (groups, expected) in [
             (vec![(1, 1), (5, 1), (0, 1)], vec![1, 5, 0]),
-            // Each of three addresses gets a third of the weight of a single address.
+            // Each of the three addresses gets a third of the weight of the single-address
+            // endpoint.
             (vec![(1, 3), (1, 1)], vec![1, 3]),
             (vec![(1, 60)], vec![1]),
             (vec![(2, 2), (0, 7), (1, 3)], vec![3, 0, 1]),

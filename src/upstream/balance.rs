@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The maximum number of unequal weights for which a pick uses a linear scan.
+/// The maximum number of endpoints for which a pick uses a linear scan if their weights differ.
 const SCANNED_MAX: usize = 64;
 
-/// A sequence of 64-bit points that covers the range evenly from any start (multiples of the golden
-/// ratio). It follows the weights more closely than random points do, even if several callers share
-/// one sequence.
+/// A sequence of 64-bit points, based on multiples of the golden ratio, that covers the range
+/// evenly from any starting point. Picks follow the weights more closely than with random points,
+/// even if several callers share one sequence.
 #[derive(Debug, Clone)]
 pub struct Points(u64);
 
@@ -52,8 +52,8 @@ enum Order {
     Rotation { next: usize },
     /// nginx's smooth round robin: O(n) per pick.
     Smooth { current: Vec<i64>, sum: i64 },
-    /// A heap with the next turn of each index whose weight is not 0: O(log n) per pick. A cycle
-    /// lasts 2^64 ticks.
+    /// A heap that holds the next turn of each index with a nonzero weight: O(log n) per pick. A
+    /// cycle lasts 2^64 ticks.
     EarliestTurn(BinaryHeap<Reverse<(u128, usize)>>),
 }
 
@@ -75,8 +75,8 @@ impl RoundRobin {
             };
         }
         if weights.len() > SCANNED_MAX {
-            // Spread the first turns over their periods, so that the shares are right even if the
-            // endpoints change before a cycle ends.
+            // Stagger each index's first turn within its period, so that traffic is split correctly
+            // even if the endpoints change before a cycle ends.
             let mut random = fastrand::Rng::with_seed(seed);
             let weighted = weights
                 .iter()

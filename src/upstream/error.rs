@@ -22,7 +22,7 @@ pub enum SendFailure {
         source: io::Error,
     },
     /// The host name was not resolved within the service's connect timeout.
-    #[error("{address}: the name was not resolved in time")]
+    #[error("{address}: name resolution timed out")]
     ResolveTimeout {
         /// The endpoint.
         address: Box<str>,
@@ -33,15 +33,16 @@ pub enum SendFailure {
         /// The endpoint.
         address: Box<str>,
     },
-    /// The process has reached its limit of open files, apart from those reserved for other uses.
-    #[error("{address}: too many connections for the process's limit of open files")]
+    /// The process has reached its open-file limit, not counting the descriptors reserved for other
+    /// uses.
+    #[error("{address}: too many connections for the process's open-file limit")]
     TooMany {
         /// The endpoint.
         address: Box<str>,
     },
     /// The service has reached `maxConnections`, and no connection became free within its connect
     /// timeout.
-    #[error("{address}: the service's maxConnections are in use")]
+    #[error("{address}: the service has reached its maxConnections limit")]
     ConnectionLimit {
         /// The endpoint.
         address: Box<str>,
@@ -56,7 +57,7 @@ pub enum SendFailure {
         source: io::Error,
     },
     /// The connection was not established within the service's connect timeout.
-    #[error("{address}: no connection in time")]
+    #[error("{address}: the connection attempt timed out")]
     ConnectTimeout {
         /// The endpoint.
         address: Box<str>,
@@ -77,7 +78,7 @@ pub enum SendFailure {
     Terminated {
         /// The endpoint.
         address: Box<str>,
-        /// The error of the connection.
+        /// The connection error.
         #[source]
         source: ExchangeError,
     },
@@ -126,7 +127,7 @@ impl SendFailure {
                     error.is_reset() && error.is_remote()
                 }
                 Some(_) => false,
-                // h2 refused to encode it.
+                // h2 refused to encode the request.
                 None => !error.is_io(),
             },
             _ => false,
@@ -184,7 +185,7 @@ pub enum ExchangeError {
     /// An HTTP/2 error after the response headers.
     #[error("the stream or its connection failed")]
     Http2Rest(#[source] h2::Error),
-    /// The endpoint sent a malformed HTTP/2 message that h2 accepts (RFC 9113 8.1.1).
+    /// The endpoint sent a malformed HTTP/2 message that h2 did not reject (RFC 9113 8.1.1).
     #[error("{0}")]
     Malformed(&'static str),
 }

@@ -1,31 +1,32 @@
 //! Services at run time: their endpoints, load balancing and connections.
 //!
-//! Each request brings the service from its own snapshot. [`Upstreams::endpoint`] returns the next
-//! endpoint by weighted round robin. [`Endpoint::connection`] returns an idle connection, or the
-//! first that becomes idle or is opened within the service's connect timeout. [`Connection::send`]
-//! sends the headers and returns the response.
+//! Each request supplies the service from its own snapshot. [`Upstreams::endpoint`] returns the
+//! next endpoint by weighted round robin. [`Endpoint::connection`] returns an idle connection, or
+//! else the first connection that becomes idle or is opened within the service's connect timeout.
+//! [`Connection::send`] sends the headers and returns the response.
 //!
 //! The response body ([`UpstreamBody`]) owns the connection. It returns the connection to the pool
-//! when both bodies are complete, and closes it if dropped earlier. An aborted exchange, or a
-//! response before the end of the request, therefore never leaves a dirty connection in a pool
-//! (CVE-2025-4366).
+//! when both bodies are complete, and closes the connection if the body is dropped earlier. As a
+//! result, neither an aborted exchange nor a response that arrives before the end of the request
+//! can leave a dirty connection in a pool (CVE-2025-4366).
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `service`, `balance` | the endpoints of a service, and the choice among them |
-//! | `addresses` | resolves the host names of endpoints to addresses |
+//! | `service`, `balance` | a service's endpoints, and endpoint selection |
+//! | `addresses` | resolves endpoint host names to addresses |
 //! | `endpoint` | one endpoint and its connections |
 //! | `monitor` | background work: name lookups and health checks |
-//! | `overload` | limits and circuit breakers of services |
+//! | `overload` | per-service limits and circuit breakers |
 //! | `http1`, `http2`, `tls` | protocols; changing the protocol or TLS settings creates a new endpoint |
 //! | `body` | request bodies: streamed ([`RequestBody`]), kept for a retry ([`Replay`]), copied for a mirror ([`BodyCopy`]) |
 //!
 //! Everything except the TLS settings, `monitor` and `overload` belongs to one worker thread, and
 //! uses `Rc`, `Cell` and `RefCell` instead of locks. Runtime state is keyed by the service's
-//! identity (its name and creation revision) and the endpoint's address, so it survives changes of
-//! the table.
+//! identity (its name and creation revision) and the endpoint's address, so it survives table
+//! updates.
 //!
-//! This module has no retry policy. The proxy decides on retries from the [`SendFailure`].
+//! This module has no retry policy. The proxy decides whether to retry based on the
+//! [`SendFailure`].
 
 mod addresses;
 pub mod balance;

@@ -21,7 +21,7 @@ use crate::model::{Name, spec};
 use crate::observe::CounterVec;
 use crate::table::{Certificate, Service, Snapshot};
 
-/// The maximum number of round-robin turns that are skipped to find a usable endpoint, before all
+/// The maximum number of round-robin turns to skip in search of a usable endpoint. After that, all
 /// endpoints are scanned.
 const TURNS_SKIPPED_MAX: usize = 4;
 
@@ -40,8 +40,8 @@ pub struct Upstreams {
     connects: CounterVec,
 }
 
-/// The runtime state of one service: its source, and its endpoints and weights in the order of the
-/// spec.
+/// The runtime state of one service: the service it was built from, and its endpoints and weights
+/// in spec order.
 #[derive(Debug)]
 struct Runtime {
     service: Arc<Service>,
@@ -75,8 +75,8 @@ impl Upstreams {
         }
     }
 
-    /// Returns the endpoint for the next attempt of a request, which has already tried the
-    /// endpoints in `tried`, in that order.
+    /// Returns the endpoint for a request's next attempt. `tried` lists the endpoints that the
+    /// request has already tried, in order.
     ///
     /// Excluded endpoints are skipped if there is an alternative, and endpoints that were already
     /// tried come last. Connections present `certificate`, which must come from the same snapshot
@@ -84,7 +84,8 @@ impl Upstreams {
     ///
     /// # Errors
     ///
-    /// Fails if no endpoint has a weight, or if all that have one fail their health checks.
+    /// Fails if no endpoint has a nonzero weight, or if all such endpoints are failing their health
+    /// checks.
     pub fn endpoint(
         &self,
         service: &Arc<Service>,
@@ -118,8 +119,8 @@ impl Upstreams {
         }
     }
 
-    /// Records a failure that counts against `endpoint`. After too many, the endpoint is ejected if
-    /// the service has other usable endpoints.
+    /// Records a failure that counts against `endpoint`. After too many failures, the endpoint is
+    /// ejected if the service has other usable endpoints.
     #[cold]
     pub fn note_error(&self, service: &Service, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
         let policy = &service.spec.health_check().passive;
@@ -155,7 +156,7 @@ impl Upstreams {
             .eject(policy, reason, now, fastrand::f64())
         {
             let reason = reason.to_string();
-            tracing::warn!(service = %service.id.name, endpoint = %endpoint.label, reason, ?time, "the endpoint is ejected after consecutive failed requests");
+            tracing::warn!(service = %service.id.name, endpoint = %endpoint.label, reason, ?time, "ejecting the endpoint after consecutive failed requests");
         }
     }
 
@@ -172,7 +173,7 @@ impl Upstreams {
         services.get(&service.id.name).is_some_and(is_new)
     }
 
-    /// Returns the load across all workers of a service that has limits or a breaker.
+    /// Returns the service's load across all workers, if the service has limits or a breaker.
     pub fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
         let known = self
             .services
@@ -188,8 +189,8 @@ impl Upstreams {
         load.or_else(|| self.registry.load(service))
     }
 
-    /// Applies new addresses of host names, and closes idle connections whose slots other requests
-    /// need. Called about every 100 ms.
+    /// Applies changes to the addresses of host names, and closes idle connections whose slots are
+    /// needed by other requests. Called about every 100 ms.
     pub fn tick(&self) {
         self.follow_names();
         for name in self
@@ -353,7 +354,7 @@ impl Runtime {
     }
 
     /// Switches to another version of the service or its certificate. Endpoints with the same
-    /// address keep their state, unless the service was deleted and created again.
+    /// address keep their state, unless the service was deleted and recreated.
     fn follow(
         &mut self,
         service: &Arc<Service>,
@@ -405,7 +406,7 @@ impl Runtime {
             .for_each(|endpoint| endpoint.retire());
     }
 
-    /// Returns the weight, priority and handle of each endpoint that has a weight.
+    /// Returns the weight, priority and handle of each endpoint with a nonzero weight.
     fn ranked(&self) -> impl Iterator<Item = (u32, u32, &Rc<Endpoint>)> {
         let all = izip!(
             self.weights.iter().copied(),
@@ -422,9 +423,11 @@ impl Runtime {
             .map(|(.., endpoint)| endpoint)
     }
 
-    /// Returns the ranked endpoints, without the reserve if any listed endpoint is usable.
+    /// Returns the ranked endpoints. Reserve endpoints are omitted if any listed endpoint is
+    /// usable.
     ///
-    /// This applies to retries too, because another service may have taken over a held address.
+    /// This also applies to retries, because another service may have taken over an address that is
+    /// held in reserve.
     fn eligible(&self) -> impl Iterator<Item = (u32, u32, &Rc<Endpoint>)> {
         let needs_reserve = self.listed().all(|endpoint| endpoint.is_excluded());
         self.ranked()
@@ -437,7 +440,8 @@ impl Runtime {
             .map(|(weight, _, endpoint)| (weight, endpoint))
     }
 
-    /// Returns true if so few endpoints pass their checks that the others get requests too.
+    /// Returns true if so few endpoints pass their checks that the failing endpoints also get
+    /// requests (panic mode).
     fn is_panic(&self) -> bool {
         let percent = self.service.spec.health_check().panic_percent as usize;
         if percent == 0 {
@@ -451,7 +455,8 @@ impl Runtime {
 
     /// Probes an unreachable endpoint if a probe is due.
     fn probe(&self, endpoint: &Rc<Endpoint>) {
-        // An unlisted and unreachable instance is gone, until the registry lists it again.
+        // An instance that is both unlisted and unreachable is considered gone until the registry
+        // lists it again.
         if endpoint.exclusion() != Some(Exclusion::Unreachable)
             || !self.service.is_held(&endpoint.id().address)
         {
@@ -459,7 +464,7 @@ impl Runtime {
         }
     }
 
-    /// Selects a replacement for `next`, which the round robin picked but which is excluded.
+    /// Selects a replacement for `next`, an excluded endpoint that the round robin picked.
     #[cold]
     fn select(&mut self, mut next: Rc<Endpoint>) -> Option<Rc<Endpoint>> {
         let is_panic = self.is_panic();
@@ -471,7 +476,7 @@ impl Runtime {
             }
             next = Rc::clone(&self.endpoints[self.robin.pick()?]);
         }
-        // Backups have no turns, so they are probed here.
+        // Backup endpoints get no round-robin turns, so they are probed here.
         let lowest = self.ranked().map(|(_, priority, _)| priority).min();
         for (.., backup) in self
             .eligible()
@@ -527,7 +532,7 @@ impl Runtime {
                     .filter(|(_, endpoint)| endpoint.exclusion() == Some(weakest))
                     .collect(),
             ),
-            // All candidates were tried, so pick the one that was tried longest ago.
+            // All candidates have been tried, so pick the least recently tried one.
             None => {
                 let last_try = |endpoint: &&Rc<Endpoint>| {
                     tried.iter().rposition(|tried| Rc::ptr_eq(tried, endpoint))
@@ -559,9 +564,9 @@ fn may_be_chosen(endpoint: &Endpoint, is_panic: bool) -> bool {
 /// The reason why a service has no endpoint for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NoEndpoint {
-    /// No endpoint has a weight.
+    /// No endpoint has a nonzero weight.
     None,
-    /// All endpoints fail their health checks.
+    /// All endpoints are failing their health checks.
     Unhealthy,
 }
 

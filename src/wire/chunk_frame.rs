@@ -6,13 +6,13 @@
 
 /// The maximum total size of a body's chunk extensions. They are ignored and not forwarded.
 const EXTENSION_BYTES_MAX: u16 = 4096;
-/// The maximum number of hexadecimal digits in a chunk size, which fill 64 bits.
+/// The maximum number of hexadecimal digits in a chunk size. Sixteen digits fill 64 bits.
 const SIZE_DIGITS_MAX: u8 = 16;
 
 /// The position of the next byte within the framing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParserState {
-    /// Within a size, after this many digits.
+    /// Within a size. The value is the number of digits read so far.
     Size(u8),
     /// White space after a size.
     SizeSpace,
@@ -48,7 +48,7 @@ pub enum ChunkFlaw {
     BareCr,
     /// An extension contains a control character.
     Extension,
-    /// The extensions are over 4 KiB.
+    /// The extensions exceed 4 KiB.
     Extensions,
     /// A chunk is not followed by CR and LF.
     End,
@@ -85,7 +85,7 @@ impl ChunkFrame {
         self.place == ParserState::Data
     }
 
-    /// Consumes up to `available` bytes of chunk data, and returns their number.
+    /// Consumes up to `available` bytes of chunk data, and returns the number of bytes consumed.
     pub fn pass_data(&mut self, available: usize) -> usize {
         if self.place != ParserState::Data {
             return 0;

@@ -29,11 +29,12 @@ pub fn is_malformed(fields: &HeaderMap) -> bool {
         .any(|(name, value)| has_outer_space(value.as_bytes()) || name.as_str().contains('"'))
 }
 
-/// Keeps the headers that gRPC parses out of the HPACK tables of shared HTTP/2 connections.
+/// Prevents headers that gRPC parses from being added to the HPACK tables of shared HTTP/2
+/// connections.
 ///
-/// gRPC's C core marks a table entry with a malformed value, and rejects every later header that
-/// refers to it. One client could then break the calls of all others on the same backend
-/// connection, and one backend could break a client's calls to other backends.
+/// If a table entry has a malformed value, gRPC's C core marks the entry and rejects every later
+/// header that refers to it. One client could then break every other client's calls on the same
+/// backend connection, and one backend could break a client's calls to other backends.
 pub fn keep_out_of_tables(fields: &mut HeaderMap) {
     let is_read = |name: &str| name.starts_with(GRPC_NAME) || name.ends_with(BINARY_NAME);
     let read = fields.iter_mut().filter(|(name, _)| is_read(name.as_str()));
@@ -42,7 +43,7 @@ pub fn keep_out_of_tables(fields: &mut HeaderMap) {
 }
 
 /// Removes the connection-specific headers that HTTP/2 forbids (RFC 9113 8.2.2), even if a filter
-/// set them. `TE: trailers` is kept, because requests may have it.
+/// set them. `TE: trailers` is kept, because it is allowed in requests.
 pub fn remove_of_connections(fields: &mut HeaderMap) {
     const NAMES: [HeaderName; 5] = [
         CONNECTION,

@@ -1,11 +1,11 @@
-//! Rewrites received HTTP/2 frames that h2 would handle wrongly.
+//! Rewrites received HTTP/2 frames that h2 would mishandle.
 //!
-//! - RST_STREAM with NO_ERROR in the middle of a message becomes INTERNAL_ERROR. h2 reports it like
-//!   the end of a complete message (RFC 9113 8.1), so a truncated body would be forwarded as
-//!   complete.
+//! - RST_STREAM with NO_ERROR in the middle of a message becomes INTERNAL_ERROR. h2 treats the
+//!   original frame as the end of a complete message (RFC 9113 8.1), so a truncated body would be
+//!   forwarded as complete.
 //! - An empty DATA frame that does not end its stream becomes a frame of an unknown type, which is
-//!   ignored (RFC 9113 5.5). Otherwise h2 would close the connection after a hundred of them.
-//!   Hundreds in a row are a flood, and are left for h2 to reject.
+//!   ignored (RFC 9113 5.5). Otherwise h2 would close the connection after a hundred such frames.
+//!   Hundreds of them in a row count as a flood, and are left for h2 to reject.
 
 use std::collections::VecDeque;
 
@@ -21,8 +21,8 @@ const UNKNOWN: u8 = 0xbf;
 const EMPTY_MAX: u32 = 100;
 /// The distance in bytes from a frame's type field to its payload.
 const TYPE_BEFORE_PAYLOAD: usize = 6;
-/// The number of recently ended streams that are remembered. A reset after a complete message
-/// follows it closely.
+/// The number of recently ended streams that are remembered. A short history is enough, because a
+/// reset that follows a complete message arrives soon after it.
 const ENDED_MAX: usize = 256;
 /// The last byte of the INTERNAL_ERROR code. Its other bytes equal those of NO_ERROR.
 const INTERNAL_ERROR: u8 = 2;
@@ -34,7 +34,7 @@ pub(crate) struct FrameRewriter {
     ended: VecDeque<u32>,
     /// The number of empty DATA frames since the last DATA or HEADERS frame with a payload.
     empty: u32,
-    /// The error code of the current RST_STREAM frame, as far as it has arrived.
+    /// The part of the current RST_STREAM frame's error code that has arrived so far.
     code: u32,
 }
 
@@ -49,8 +49,8 @@ impl FrameRewriter {
         }
     }
 
-    /// Rewrites the next bytes in place. The input may be split anywhere, but a frame type that was
-    /// in an earlier read cannot be changed.
+    /// Rewrites the next bytes in place. The input may be split anywhere, but a frame type that
+    /// arrived in an earlier read can no longer be changed.
     pub(crate) fn rewrite(&mut self, bytes: &mut [u8]) {
         let FrameRewriter {
             frames,
@@ -153,7 +153,7 @@ mod tests {
             bytes
                 .chunks_mut(size)
                 .for_each(|part| rewriter.rewrite(part));
-            // A type that was passed on before its flags arrived is unchanged.
+            // A frame type that was passed on before the frame's flags arrived is left unchanged.
             let is_same = |(is, was): (&u8, &u8)| is == was || (*is, *was) == (DATA, UNKNOWN);
             assert!(bytes.iter().zip(&rewritten).all(is_same), "{size}");
             assert!(

@@ -1,15 +1,16 @@
 //! The socket wrapper below h2, which batches writes and limits reads.
 //!
-//! h2 writes each frame with its own system call. An [`Http2Io`] collects the frames from one poll
-//! of the connection, and the caller sends them with one call. The buffer is bounded, and large
-//! frames are written immediately.
+//! h2 writes each frame with a separate system call. An [`Http2Io`] collects the frames from one
+//! poll of the connection, and the caller sends them with one call. The buffer is bounded, and
+//! large frames are written immediately.
 //!
-//! h2 reads all available data before other tasks of the thread can run, and small frames are
-//! expensive: eight connections that flooded SETTINGS delayed other requests by 171 ms (99th
-//! percentile). Each turn therefore stops reading after [`TURN`] ([`Http2Io::begin_turn`]).
+//! h2 reads all available data before other tasks on the thread can run, and small frames are
+//! expensive. For example, eight connections that sent a flood of SETTINGS frames delayed other
+//! requests by 171 ms (99th percentile). Each turn therefore stops reading after [`TURN`]
+//! ([`Http2Io::begin_turn`]).
 //!
 //! Received bytes pass through a [`FrameRewriter`]. The caller can insert its own frame between two
-//! of h2's ([`Http2Io::insert`]).
+//! frames written by h2 ([`Http2Io::insert`]).
 //!
 //! The layer below may also buffer, as TLS does with a record that did not fit into the socket, so
 //! only flushed bytes count as sent.
@@ -32,8 +33,8 @@ use super::frame_rewriter::FrameRewriter;
 const BYTES_MAX: usize = 64 * 1024;
 /// The minimum size of a write that bypasses the buffer.
 const DIRECT_BYTES_MIN: usize = 8 * 1024;
-/// The time limit for reading in one turn. One 8 KiB read can exceed it if it holds 900 small
-/// frames, but takes a hundredth of it as body data.
+/// The time limit for reading in one turn. A single 8 KiB read can exceed this limit if it contains
+/// 900 small frames, whereas 8 KiB of body data takes only a hundredth of the limit.
 const TURN: Duration = Duration::from_micros(250);
 /// The maximum capacity that the write buffer keeps once it is empty.
 const KEPT_BYTES_MAX: usize = 4 * 1024;
@@ -50,7 +51,7 @@ struct Inner<I> {
     rewriter: FrameRewriter,
     /// The start of the current turn. Reads are unlimited before the first turn.
     turn: Option<Instant>,
-    /// Whether the current turn has read yet. Every turn gets at least one read.
+    /// Whether the current turn has performed a read. Every turn gets at least one read.
     has_read: bool,
     /// Whether a read has completed since the last `take_heard`.
     has_received: bool,

@@ -1,10 +1,12 @@
-//! Limits the informational (1xx) responses before a backend's response (RFC 9110 15.2).
+//! Limits the informational (1xx) responses that precede a backend's final response (RFC 9110
+//! 15.2).
 
 use http::Response;
 
 /// The maximum number of interim responses before one final response.
 const COUNT_MAX: u32 = 100;
-/// The maximum total size of their headers, which may be buffered until the client reads them.
+/// The maximum total size of the interim responses' headers, which may be buffered until the client
+/// reads them.
 const BYTES_MAX: usize = 64 * 1024;
 
 /// The number and size of the interim responses to one request.
@@ -24,9 +26,9 @@ impl Interim {
             .map(|(name, value)| name.as_str().len() + value.len())
             .sum::<usize>();
         match (self.count > COUNT_MAX, self.bytes > BYTES_MAX) {
-            (true, _) => Err("over 100 informational responses came before the response"),
+            (true, _) => Err("more than 100 informational responses preceded the final response"),
             (false, true) => {
-                Err("informational responses with over 64 KiB of headers came before the response")
+                Err("the headers of the informational responses exceed 64 KiB in total")
             }
             (false, false) => Ok(()),
         }

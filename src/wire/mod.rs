@@ -1,16 +1,16 @@
-//! HTTP framing that both sides of the gateway use: connections from clients (`proxy`) and to
-//! endpoints (`upstream`).
+//! HTTP framing that is used on both sides of the gateway: on connections from clients (`proxy`)
+//! and on connections to endpoints (`upstream`).
 //!
 //! | module | purpose |
 //! |---|---|
 //! | `fields` | rules for trailers and connection-specific headers |
-//! | `chunk_frame` | the chunks of HTTP/1.1 bodies |
+//! | `chunk_frame` | chunked framing of HTTP/1.1 bodies |
 //! | [`frames`] | an HTTP/2 frame parser, independent of the `h2` crate |
 //! | `http2_io` | the socket below `h2`; `frame_rewriter` fixes frames that `h2` would mishandle |
 //! | `sending`, `received` | message bodies over an HTTP/2 stream |
 //! | `interim` | limits on 1xx responses |
-//! | `rate_threshold` | detects events that exceed a limit per second |
-//! | `vectored_write` | several buffers written with one call |
+//! | `rate_threshold` | detects events that exceed a per-second limit |
+//! | `vectored_write` | writes several buffers with one call |
 
 mod chunk_frame;
 mod fields;

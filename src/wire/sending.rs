@@ -51,7 +51,8 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), h2::Error>> {
         let this = &mut *self;
         loop {
-            // Poll for a reset each time, so that it wakes the task during any wait.
+            // Poll for a reset each time, so that a reset wakes the task regardless of what it is
+            // waiting for.
             if let Poll::Ready(reason) = this.stream.poll_reset(cx)? {
                 return Poll::Ready(Err(reason.into()));
             }
@@ -79,8 +80,9 @@ impl<B: Body<Data = Bytes> + Unpin> Future for Sending<B> {
             };
             match frame.into_data() {
                 Ok(bytes) => {
-                    // Reserve capacity only when there is data, so that an idle stream takes none
-                    // of the connection's window. h2 itself reserves the rest for this chunk.
+                    // Reserve capacity only when there is data, so that an idle stream does not use
+                    // any of the connection's window. h2 itself reserves the remaining capacity
+                    // that this chunk needs.
                     this.stream.reserve_capacity(usize::from(!bytes.is_empty()));
                     this.waiting = Some((bytes, this.body.is_end_stream()));
                 }

@@ -1,8 +1,9 @@
 //! Writes several small buffers with one plain system call.
 //!
-//! hyper writes headers and body as two buffers with `writev`. Up to a few kilobytes it is cheaper
-//! to join them and call `send`, and a single buffer does not need `writev` either. Over loopback
-//! this saves 0.3 µs and 0.15 µs of about 7 µs. Over TLS it also produces a single record.
+//! hyper writes the headers and body as two buffers with `writev`. For up to a few kilobytes, it is
+//! cheaper to join the buffers and call `send`. A single buffer does not need `writev` either. Over
+//! loopback, these two cases save 0.3 µs and 0.15 µs respectively, out of about 7 µs. Over TLS,
+//! joining also produces a single record.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -11,7 +12,8 @@ use std::task::{Context, Poll};
 
 use tokio::io::AsyncWrite;
 
-/// The maximum total size of buffers that are joined. It fits a 1 KiB body and its headers.
+/// The maximum total size of buffers that are joined. This is enough for a 1 KiB body and its
+/// headers.
 const BYTES_MAX: usize = 2 * 1024;
 
 thread_local! {

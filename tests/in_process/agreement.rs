@@ -34,7 +34,7 @@ fn transactions() -> usize {
     })
 }
 
-/// Three nodes on loopback.
+/// A three-node cluster on loopback.
 struct Cluster {
     nodes: Vec<Node>,
     _directories: Vec<TempDir>,
@@ -430,8 +430,8 @@ fn host_rank(row: &Row, request: &Request) -> Option<usize> {
     }
 }
 
-/// Ranks a path match, lowest first: exact, then templates by segment (literal, parameter, rest),
-/// then the longest regular expression, then the longest prefix.
+/// Ranks a path match, lowest first: exact, then templates by segment (literal, parameter,
+/// catch-all), then the longest regular expression, then the longest prefix.
 fn path_rank(condition: &RouteMatch, path: &str) -> Option<(u8, Vec<u8>, usize)> {
     let value = condition.path.value.as_str();
     match condition.path.match_type {

@@ -1,10 +1,10 @@
 //! Checks that the gateway's framing check (the follower) and the HTTP library agree on the
 //! boundaries of every request.
 //!
-//! Each input is checked in one piece, byte by byte, and in random pieces, and the verdict must be
-//! the same. The accepted bytes then go through the library's server, both together and one message
-//! at a time. Both runs must yield the same requests, as many as the follower counted, and the
-//! library must reject none.
+//! Each input is checked in one piece, byte by byte, and in random pieces, and the verdict must
+//! always be the same. The accepted bytes are then fed to the library's server twice: all at once,
+//! and one message at a time. Both runs must yield the same requests, the number of requests must
+//! match the follower's count, and the library must not reject any of them.
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -260,13 +260,14 @@ fn compare(input: &[u8], sizes: &[usize]) {
             "{} in pieces of {sizes:?}",
             input.escape_ascii()
         );
-        // If an invalid message arrives in one piece, none of it passes.
+        // If an invalid message arrives in one piece, no part of it is passed on.
         assert!(
             other.passed >= whole.passed && other.heads - whole.heads <= 1,
             "less is passed of pieces"
         );
     }
-    // The bytes that passed one at a time are valid, and an invalid message is never completed.
+    // When the input is fed byte by byte, the bytes that pass are valid, and an invalid message is
+    // never completed.
     let passed = &input[..single.passed];
     let ends = ends(passed);
     let valid = &input[..ends.last().copied().unwrap_or(0)];

@@ -1,8 +1,9 @@
-//! Fuzz targets. External input may be rejected, but must never cause a panic or be ambiguous.
+//! Fuzz targets. External input may be rejected, but must never cause a panic or be interpreted
+//! ambiguously.
 //!
 //! `cargo test` runs each target with random input for one second, and `RAFTGATE_FUZZ_SECONDS=600
 //! cargo test --test in_process fuzz` runs them for longer. `cargo bolero test fuzz::paths` runs
-//! one of the three under libFuzzer. A failure prints the minimized input.
+//! one of the three targets under libFuzzer. A failure prints the minimized input.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -79,7 +79,10 @@ async fn a_placeholder_token_grants_no_access() {
         let has_both = |line: &str| line.contains(text) && line.contains("admin.tokens[0].token");
         node.log().lines().any(has_both).then_some(())
     };
-    eventually("the start logs an error", || is_logged("token is rejected")).await;
+    eventually("the start logs an error", || {
+        is_logged("token will be rejected")
+    })
+    .await;
     node.signal(Signal::HUP);
     eventually("the reload is refused", || {
         is_logged("configuration refused")

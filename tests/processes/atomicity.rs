@@ -12,7 +12,7 @@ use crate::harness::{Backend, Cluster, Traffic, route, wait_for_responses};
 const MOVES: usize = 60;
 
 /// The number of successful responses that each node must serve after a move. This ensures that
-/// every move is checked, however fast the machine is.
+/// every move is checked, regardless of the machine's speed.
 const RESPONSES_PER_MOVE: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -27,8 +27,8 @@ async fn a_path_moves_between_backends_atomically() {
         .await;
     cluster.wait_agreement(&[0, 1, 2], first).await;
 
-    // The expected backend for each revision. It is filled as moves are acknowledged, and checked
-    // at the end.
+    // The expected backend for each revision. The map is filled as moves are acknowledged, and is
+    // checked at the end.
     let expected = Mutex::new(BTreeMap::from([(first, "a")]));
     let seen: Arc<Mutex<BTreeMap<(u64, String), u64>>> = Arc::default();
     let traffic: Vec<Traffic> = (0..3)

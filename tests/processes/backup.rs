@@ -43,7 +43,8 @@ async fn a_backup_under_load_is_consistent_and_restores_into_a_new_cluster() {
     cluster
         .put(0, "/v1/routes/kept", &route("/kept", "backend"))
         .await;
-    // The older of two routes for one path wins, so the backup must preserve their ages.
+    // If two routes have the same path, the older one wins, so the backup must preserve their
+    // creation order.
     cluster
         .put(0, "/v1/routes/z-older", &route("/same", "backend"))
         .await;
@@ -76,8 +77,8 @@ async fn a_backup_under_load_is_consistent_and_restores_into_a_new_cluster() {
         .await
         .unwrap();
 
-    // Two concurrent backups through an existing symlink leave one complete file, and the link
-    // intact.
+    // Two concurrent backups written through an existing symlink must produce one complete file and
+    // leave the link intact.
     let link = cluster.path().join("link");
     let device = cluster.path().join("device");
     std::os::unix::fs::symlink("same.backup", &link).unwrap();

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use crate::harness::{Backend, Cluster, route};
 
 /// AWS load balancers reuse a connection until it has been idle for 60 s, and cannot retry a POST
-/// that hits a closing connection.
+/// that is sent just as the connection closes.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: .ci/long runs it"]
 async fn posts_a_minute_apart_do_not_hit_a_closing_connection() {

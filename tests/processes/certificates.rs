@@ -1,4 +1,4 @@
-//! Creates certificates the way an operator does: with `raftgate certs`, then copies the files to
+//! Creates certificates the way an operator would: runs `raftgate certs`, then copies the files to
 //! each node.
 
 use std::fs;
@@ -87,7 +87,7 @@ impl Authority {
             .unwrap()
     }
 
-    /// Returns the environment variables that make the command line connect as `tester`.
+    /// Returns the environment variables that make the CLI connect as `tester`.
     pub(crate) fn environment(&self) -> [(&'static str, PathBuf); 3] {
         [
             ("RAFTGATE_CA", self.path("ca.pem")),

@@ -1,4 +1,4 @@
-//! Tests the messages of the command line, and the files that it accepts.
+//! Tests the CLI's messages and the files that it accepts.
 
 use crate::harness::Cluster;
 

@@ -120,7 +120,7 @@ async fn route_set_changes_only_the_given_fields() {
         .await;
     }
 
-    // An address replaces the service's endpoints and keeps its other settings.
+    // Passing an address replaces the service's endpoints but keeps its other settings.
     cluster
         .put(
             0,
@@ -151,7 +151,7 @@ async fn route_set_changes_only_the_given_fields() {
         (
             "route set new --path /new",
             1,
-            "route new does not exist: a new one needs --to",
+            "route new does not exist; to create it, pass --to",
         ),
     ] {
         let (found, text) = cluster.command(0, arguments).await;

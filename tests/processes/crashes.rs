@@ -9,8 +9,8 @@ use serde_json::Value;
 use crate::harness::{Load, Traffic, eventually, expect_body, route};
 use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_phase, with_backend};
 
-/// Kills a node under traffic and writes, and returns the longest pause in writes. `pick` chooses
-/// the node, given the leader's index.
+/// Kills a node while traffic and writes are running, and returns the longest pause in writes.
+/// `pick` chooses the node, given the leader's index.
 async fn kill_one(pick: impl Fn(usize) -> usize) -> Duration {
     let (mut cluster, _backend) = with_backend(Load::Alone).await;
     let leader = cluster.leader(0).await;

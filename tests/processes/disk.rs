@@ -1,4 +1,4 @@
-//! Tests slow and failing syncs, injected by a library loaded with `LD_PRELOAD`.
+//! Tests slow and failing disk syncs, which are injected by an `LD_PRELOAD` library.
 
 use std::fs;
 use std::path::{Path, PathBuf};

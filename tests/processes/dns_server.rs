@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::Cluster;
 
-/// A DNS server process for the zone `test`, whose records have a TTL of one second.
+/// A DNS server process for the zone `test`, whose records have a one-second TTL.
 pub(crate) struct DnsServer {
     program: &'static str,
     pub(crate) host: String,

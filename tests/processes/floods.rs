@@ -76,7 +76,8 @@ impl Responses {
     }
 }
 
-/// Makes `calls` calls per round of `RAFTGATE_FLOOD_ROUNDS`, with `concurrency` of them in flight.
+/// Makes `calls` calls per round, with `concurrency` of them in flight. `RAFTGATE_FLOOD_ROUNDS`
+/// sets the number of rounds.
 async fn flood(
     url: &str,
     method: Method,
@@ -182,7 +183,7 @@ fn memory_peak_mib(pid: u32) -> u64 {
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
 }
 
-/// Sends 59 MB of bodies concurrently, which is more than a node accepts.
+/// Sends 59 MB of request bodies concurrently, which is more than a node accepts at once.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "large input: .ci/run runs it"]
 async fn many_large_transactions_are_served_or_refused_in_bounded_memory() {
@@ -270,7 +271,7 @@ async fn idle_clients_do_not_exhaust_file_descriptors() {
     const FILES: usize = 512;
     let mut cluster = Cluster::prepare();
     for node in &mut cluster.nodes {
-        // Set the hard limit on open files to `FILES`, and the soft limit to half of that.
+        // Set the hard open-file limit to `FILES`, and the soft limit to half of that.
         let limits = format!(
             "ulimit -Sn {} && ulimit -Hn {FILES} && exec \"$0\" \"$@\"",
             FILES / 2

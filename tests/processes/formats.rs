@@ -5,7 +5,8 @@
 //! upload, and the log after them), a backup, the sealing key, and the API output of that version.
 //! The resources cover every kind and field that existed at the time.
 //!
-//! `tests/fixtures/level-N.tar.gz` is the same for a later feature level, and covers its additions:
+//! `tests/fixtures/level-N.tar.gz` is the equivalent archive for a later feature level, and covers
+//! the features that the level added:
 //!
 //! - 7: registered endpoints and the cluster's own key
 //! - 8: registries and their instances
@@ -237,7 +238,7 @@ async fn a_data_directory_of_level_9_opens_with_policies_and_credentials() {
             .status()
             .as_u16()
     };
-    // There is no backend, so a request that passes gets 502.
+    // There is no backend, so a request that is allowed through gets a 502.
     assert_eq!(
         [
             status_of("/partner-api", "8SxLpGq4kWn0ZbHyEvUc").await,
@@ -256,7 +257,7 @@ async fn a_data_directory_of_level_10_opens_with_its_rate_limit() {
         cluster.get(0, "/v1/cluster").await.unwrap()["stateDigest"],
         expected["state"]
     );
-    // The service has no endpoints, so a request that passes gets 503.
+    // The service has no endpoints, so a request that is allowed through gets a 503.
     for status in [503, 503, 429] {
         assert_eq!(
             cluster
@@ -298,7 +299,7 @@ async fn a_data_directory_of_level_12_opens_with_its_login_options() {
         refused.headers()["www-authenticate"],
         "Bearer error=\"invalid_token\""
     );
-    // The service has no endpoints, so a request that passes gets 503.
+    // The service has no endpoints, so a request that is allowed through gets a 503.
     let preflight = cluster
         .client
         .request(Method::OPTIONS, &url)

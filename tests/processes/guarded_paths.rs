@@ -1,5 +1,5 @@
 //! Checks that alternative spellings of a guarded path cannot bypass its policy, using real servers
-//! that accept them.
+//! that accept those spellings.
 
 use std::process::Stdio;
 
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use crate::counterparts::{Running, free_address, node_packages};
 use crate::harness::{Cluster, bare, eventually};
 
-/// Sends a path exactly as written. HTTP clients would normalize it.
+/// Sends a path exactly as written. A regular HTTP client would normalize it.
 async fn get(address: &str, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).await.ok()?;
     stream

@@ -148,7 +148,8 @@ async fn a_restarted_node_is_ready_without_the_endpoint_that_fails_its_first_che
         )
         .await
     };
-    // The failure comes before the success in one service, and after it in the other.
+    // In one service the failing check finishes before the passing check, and in the other it
+    // finishes later.
     let mut backends = Vec::new();
     for (name, good_delay, bad_delay) in [("early", 150, 0), ("late", 0, 150)] {
         let good = start("good", StatusCode::OK, good_delay).await;

@@ -1,5 +1,5 @@
-//! Tests HTTPS with certificates from the routing table, from the write on one node to the
-//! handshake on another.
+//! Tests HTTPS with certificates from the routing table, from writing a certificate on one node to
+//! a handshake on another.
 
 use std::fs;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ fn new_certificate(host: &str) -> (Arc<ClientConfig>, Value) {
     (client, certificate)
 }
 
-/// Works like `new_certificate`, and also returns the CA certificate in PEM.
+/// Works like `new_certificate`, but also returns the CA certificate in PEM format.
 fn new_certificate_with_ca(host: &str) -> (Arc<ClientConfig>, Value, String) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -96,8 +96,8 @@ async fn with_key(environment: &[(&'static str, PathBuf)]) -> Cluster {
     cluster
 }
 
-/// Creates a CA for clients. Returns it in PEM, and a copy of `client` with a certificate signed by
-/// it.
+/// Creates a client CA. Returns the CA certificate in PEM format, and a copy of `client` that
+/// presents a certificate issued by that CA.
 fn with_client_certificate(client: &ClientConfig) -> (String, Arc<ClientConfig>) {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -186,7 +186,7 @@ async fn sighup_enables_and_changes_tls_on_listeners() {
         StatusCode::OK
     );
 
-    // Invalid TLS settings change nothing, not even the first listener.
+    // If any TLS settings are invalid, nothing changes, not even on the first listener.
     for (count, (settings, words)) in [
         (
             "tls = { cipher_suites = [\"RC4\"] }",
@@ -323,7 +323,7 @@ fn the_startup_error_names_invalid_tls_settings() {
         (
             "client_ca = \"/nowhere/ca.pem\"",
             [
-                "`listener[0].tls.client_ca`: cannot read PEM from /nowhere/ca.pem",
+                "`listener[0].tls.client_ca`: cannot read the PEM file /nowhere/ca.pem",
                 "No such file",
             ],
         ),

@@ -26,7 +26,8 @@ fn key() -> RsaKeyPair {
     RsaKeyPair::from_pkcs8(der.secret_pkcs8_der()).unwrap()
 }
 
-/// Returns a JWKS whose only usable key has no `alg`, a leading zero and base64 padding.
+/// Returns a JWKS whose only usable key lacks `alg` and is encoded with a leading zero and base64
+/// padding.
 fn jwks() -> Value {
     let public = RsaPublicKeyComponents::<Vec<u8>>::from(key().public());
     let modulus = STANDARD.encode([&[0][..], &public.n].concat());
@@ -95,7 +96,7 @@ impl Issuer {
         let url = format!("https://{}", listener.local_addr().unwrap());
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                // A client that does not trust the CA ends the handshake.
+                // A client that does not trust the CA aborts the handshake.
                 let _ = serve(&acceptor, stream).await;
             }
         });

@@ -69,8 +69,8 @@ pub(crate) async fn wait_for_log(cluster: &Cluster, words: &str) {
     .await;
 }
 
-/// Sends a GET on the client's single connection. Returns the status, and whether the response has
-/// a revision header and closes the connection.
+/// Sends a GET on the client's single connection. Returns the status, whether the response has a
+/// revision header, and whether it closes the connection.
 async fn probe(client: &Client, url: &str) -> Option<(StatusCode, bool, bool)> {
     let response = client.get(url).send().await.ok()?;
     let has = |name| response.headers().contains_key(name);
@@ -182,7 +182,8 @@ async fn listeners_are_added_changed_and_removed_without_losing_a_request() {
     );
 }
 
-/// A backend that delays each response until the test releases it, with a catch-all route.
+/// A backend that sits behind a catch-all route and delays each response until the test releases
+/// it.
 struct SlowBackend {
     /// Notified when a request arrives.
     arrived: Arc<Notify>,
@@ -358,7 +359,7 @@ async fn a_node_without_a_table_reserves_its_ports_and_refuses_connections() {
         "{message}"
     );
 
-    // Once the cluster has formed, the node has a table, even if it is empty.
+    // Once the cluster has formed, the node has a table, even if that table is empty.
     cluster.nodes[NODE + 1..].iter_mut().for_each(Node::start);
     for port in [8081, 8082] {
         let url = format!("http://{host}:{port}/");

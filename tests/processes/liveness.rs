@@ -94,8 +94,8 @@ async fn a_paused_follower_is_listed_as_not_live_after_a_second() {
     let (status, body) = response.unwrap();
     assert_eq!(status, StatusCode::CREATED, "{body}");
     assert_eq!(body["live"], false, "{body}");
-    // The timeout counts from the follower's last response, which may be one poll (100 ms) before
-    // the pause.
+    // The timeout is measured from the follower's last response, which may be one poll interval
+    // (100 ms) before the pause.
     assert!(
         took >= Duration::from_millis(900) && took < Duration::from_secs(3),
         "it took {took:?}"

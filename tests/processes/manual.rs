@@ -1,4 +1,4 @@
-//! Runs the tutorial, the recipes and the procedures of the manual as they are printed.
+//! Runs the manual's tutorial, recipes and procedures exactly as written.
 
 use std::fs;
 

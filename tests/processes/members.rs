@@ -1,5 +1,5 @@
-//! Tests membership changes under writes and traffic: joining, replacing a lost disk, and a rolling
-//! restart.
+//! Tests membership changes while writes and traffic are running: joining, replacing a lost disk,
+//! and a rolling restart.
 
 use std::fs;
 use std::time::Instant;
@@ -64,7 +64,7 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_continue() {
         "{text}"
     );
     let removed = run_ok(&cluster, rest[0], &format!("cluster remove {}", lost + 1)).await;
-    assert!(removed.contains("never used again"), "{removed}");
+    assert!(removed.contains("never be reused"), "{removed}");
     let new = cluster.join(rest[1]);
     cluster.wait_ready(new).await;
     run_ok(&cluster, new, "cluster promote 4").await;

@@ -1,6 +1,6 @@
-//! Tests endpoints that are given by host name, with real DNS servers.
+//! Tests endpoints that are specified by host name, using real DNS servers.
 //!
-//! The tests need root, to give a node its own DNS server.
+//! The tests must run as root in order to give a node its own DNS server.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -129,7 +129,7 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     let new = Backend::start_at(&at(11), "new").await;
     server.set(&[host(10)], 1);
     server.start();
-    // The first server is silent, and the real one refuses the search domain.
+    // The first server never responds, and the real server refuses queries for the search domain.
     let _silent_server = UdpSocket::bind((host(8), 53)).unwrap();
     start_with_dns(
         &mut cluster,
@@ -186,7 +186,7 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     assert_eq!(traffic.finish().await.1, [""; 0]);
     drop(old);
 
-    // The first of two addresses is silent.
+    // The first of the two addresses does not respond.
     let _silent = silent_socket(&at(9));
     let traffic = Traffic::start(url.clone(), expect_body("new"));
     server.set(&[host(9), host(11)], 3);
@@ -194,7 +194,7 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
         cluster.nodes[0]
             .log()
             .contains(&format!(
-                "app.test:{port} ({}): no connection in time",
+                "app.test:{port} ({}): the connection attempt timed out",
                 host(9)
             ))
             .then_some(())
@@ -202,7 +202,7 @@ async fn a_name_is_followed_under_traffic(program: &'static str) {
     eventually("the silent address was tried", log).await;
     assert_eq!(traffic.finish().await.1, [""; 0]);
 
-    // The last addresses stay in use while the DNS server is down, and are updated when it
+    // The last known addresses stay in use while the DNS server is down, and are updated when it
     // recovers.
     let traffic = Traffic::start(url.clone(), |status, _, _| {
         if status == StatusCode::OK {

@@ -3,7 +3,7 @@
 //!
 //! The test needs root and `ip`, and fails with a message if either is missing. The nodes are
 //! connected through a namespace that acts as a switch, so the machine's own network is untouched.
-//! The namespaces are removed however the test ends.
+//! The namespaces are removed regardless of how the test ends.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -120,7 +120,7 @@ fn prepare(
     node
 }
 
-/// Runs the command line in the switch's namespace, with a client certificate from `authority`.
+/// Runs the CLI in the switch's namespace, with a client certificate issued by `authority`.
 fn call(
     namespaces: &Namespaces,
     authority: &Authority,
@@ -204,7 +204,7 @@ async fn nodes_on_a_real_network_need_certificates_and_nothing_else() {
         let log = nodes[0].log();
         let refusal = log
             .lines()
-            .find(|line| line.contains("connection of a peer refused"))?;
+            .find(|line| line.contains("peer connection refused"))?;
         assert!(
             refusal.contains(&host(4)) && refusal.contains("is not signed by a CA"),
             "{refusal}"

@@ -53,7 +53,7 @@ async fn a_full_disk_keeps_whole_lines_and_counts_the_dropped_ones() {
         soon test -s small/log; soon counted
         echo "torn: $(grep -vc '^{.*}$' small/log || true)""#;
     Cluster::prepare_light()
-        .expect_isolated(script, &["torn: 0", "access log not written"])
+        .expect_isolated(script, &["torn: 0", "cannot write the access log"])
         .await;
 }
 
@@ -88,7 +88,7 @@ async fn a_refused_response_has_its_cause_in_header_and_logs() {
         (
             "doubled",
             "Transfer-Encoding: chunked, chunked",
-            "not a single chunked",
+            "must be a single `chunked` coding",
         ),
         ("control", "A: \x01", "invalid header value"),
     ] {

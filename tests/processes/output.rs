@@ -1,5 +1,5 @@
-//! Checks that a node serves and stops even if its output is not read, and that it writes only
-//! whole lines.
+//! Checks that a node can serve requests and shut down even if its output is not being read, and
+//! that it writes only whole lines.
 
 use std::fs;
 use std::io::Write as _;
@@ -98,7 +98,7 @@ async fn a_node_serves_and_stops_while_its_output_is_not_read() {
     // The output buffered in the pipes consists of whole lines.
     check_whole(&child.wait_with_output().await.unwrap());
 
-    // With a reader, the output is complete up to the last line.
+    // If the output is being read, it is complete up to the last line.
     let child = start(&cluster);
     let pid = child.id().unwrap();
     let reading = tokio::spawn(child.wait_with_output());

@@ -51,7 +51,7 @@ async fn the_examples_of_the_manual_return_the_documented_statuses() {
     let (code, text) = cluster.command(0, &apply).await;
     assert_eq!(code, Some(0), "{text}");
     assert!(!text.contains("warning"), "{text}");
-    // Applying the same file again changes nothing, although secrets are stored as hashes.
+    // Applying the same file again changes nothing, even though secrets are stored as hashes.
     let (_, text) = cluster.command(0, &apply).await;
     assert!(
         text.contains("nothing changed") || text.contains("unchanged"),

@@ -72,7 +72,7 @@ async fn a_limit_is_cluster_wide_and_persists_across_a_restart() {
         assert_eq!(get(cluster.nodes[index].proxy("/")).await.status(), 429);
     }
 
-    // Counting by a path parameter that the route lacks causes a warning.
+    // Keying the limit on a path parameter that the route does not have triggers a warning.
     cluster
         .put(
             0,

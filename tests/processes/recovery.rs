@@ -1,4 +1,5 @@
-//! Tests recovery after losing the majority: a survivor starts a new cluster with all of its data.
+//! Tests recovery after the loss of a majority, in which a surviving node starts a new cluster with
+//! all of its data.
 
 use std::fs;
 use std::io::Write as _;
@@ -13,7 +14,7 @@ use serde_json::Value;
 use crate::harness::{Load, Node, Traffic, bare, eventually, expect_body, route};
 use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_traffic, with_backend};
 
-/// Runs `raftgate recover` on a node's files, with `typed` as standard input.
+/// Runs `raftgate recover` on a node's files, with `typed` as stdin.
 fn recover(node: &Node, arguments: &[&str], typed: &str) -> (Option<i32>, String) {
     let mut command = bare(env!("CARGO_BIN_EXE_raftgate"));
     command
@@ -208,8 +209,8 @@ impl Drop for Mount {
     }
 }
 
-/// These cases match container volumes, and the state directories that systemd creates for a
-/// service.
+/// These cases correspond to container volumes and to the state directories that systemd creates
+/// for a service.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs mount and root"]
 async fn a_mount_point_and_a_directory_with_a_read_only_parent_are_recovered_in_place() {

@@ -52,7 +52,8 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
         (StatusCode::CREATED, &json!(true), &json!(true)),
         "{response}"
     );
-    // The node that acknowledged the endpoint serves it immediately, and the others soon after.
+    // The node that acknowledged the registration uses the endpoint immediately, and the other
+    // nodes follow soon after.
     let body = async |index: usize| {
         cluster
             .client
@@ -115,7 +116,7 @@ async fn registered_endpoints_are_served_everywhere_until_they_stop_renewing() {
     };
     eventually("all nodes have the same state digest", digests).await;
     let leader = cluster.leader(1).await;
-    // The endpoint that stops renewing expires, and the other stays.
+    // The endpoint that stops renewing its lease expires, while the other endpoint remains.
     eventually("the lease ends", || async {
         (addresses(&cluster, 1).await? == [two.address.clone()]).then_some(())
     })
@@ -216,7 +217,7 @@ async fn a_registration_that_waits_is_served_by_all_nodes() {
         )
         .await;
 
-    // An unresponsive node is reported, and does not delay the others.
+    // An unresponsive node is reported, but does not delay the others.
     let leader = cluster.leader(0).await;
     let paused = &cluster.nodes[(leader + 1) % 3];
     paused.signal(Signal::STOP);

@@ -1,4 +1,4 @@
-//! Checks that private keys exist in plain text only on their way to a node.
+//! Checks that private keys exist in plain text only while they are being sent to a node.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -71,8 +71,8 @@ fn file_contains(path: &Path, needle: &[u8]) -> bool {
     fs::read(path).is_ok_and(|bytes| memchr::memmem::find(&bytes, needle).is_some())
 }
 
-/// Pads a certificate with text before its chain, so that about seventy of them exceed one
-/// transaction.
+/// Pads a certificate with text before its chain, so that about seventy such certificates exceed
+/// the transaction size limit.
 fn padded(number: usize, certificate: &TestCertificate, letter: &str) -> (String, Value) {
     let mut spec = certificate.spec.clone();
     spec["certificate"] = json!(format!(
@@ -213,7 +213,7 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         }
     }
 
-    // Applying the redacted output of the command line changes nothing.
+    // Applying the CLI's redacted output changes nothing.
     for (name, certificate) in ["one", "two", "three"].iter().zip(&certificates) {
         let (code, yaml) = cluster
             .command(1, &format!("get certificate {name} -o yaml"))
@@ -244,7 +244,8 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         "{text}"
     );
 
-    // The node with a different key stores all certificates, and reports why it serves none.
+    // The node with a different key stores all certificates, but serves none of them and reports
+    // why.
     let good = cluster.get(1, "/v1/table").await.unwrap();
     assert_eq!(
         (&good["certificates"], &good["notCompiledCount"]),

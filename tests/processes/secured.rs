@@ -40,15 +40,16 @@ impl Cluster {
         (cluster, authority)
     }
 
-    /// Applies `change` to a node's TLS files, and waits until the node uses them for both peers
-    /// and the admin API. The first node must detect the change itself, and the others get SIGHUP.
+    /// Applies `change` to a node's TLS files, and waits until the node uses them for both peer
+    /// connections and the admin API. The first node must detect the change by itself, whereas the
+    /// others are sent SIGHUP.
     async fn renew(&self, index: usize, change: impl FnOnce(PathBuf)) {
         let node = &self.nodes[index];
         let reloads = |section: &str| {
             let log = node.log();
             let lines = log
                 .lines()
-                .filter(|line| line.contains("changed certificates are used"));
+                .filter(|line| line.contains("using the changed certificates"));
             lines.filter(|line| line.contains(section)).count()
         };
         let before = ["cluster.tls", "admin.tls"].map(reloads);
@@ -168,7 +169,7 @@ async fn a_running_tls_cluster_rotates_its_ca() {
         .iter()
         .flat_map(|node| node.log().lines().map(str::to_owned).collect::<Vec<_>>());
     let refused: Vec<_> = warned
-        .filter(|line| line.contains("connection of a peer refused"))
+        .filter(|line| line.contains("peer connection refused"))
         .collect();
     assert!(
         refused.is_empty(),
@@ -188,12 +189,16 @@ async fn invalid_tls_files_are_refused_with_the_setting_and_file_name() {
         (
             Some(other("node2.pem")),
             Some(other("node2-key.pem")),
-            &["`node_id`", "is 1", "is for node 2"][..],
+            &["`node_id`", "is set to 1", "is for node 2"][..],
         ),
         (
             Some(cert.clone()),
             Some(other("node2-key.pem")),
-            &["`cluster.tls.key`", "node-key.pem", "is not the key"],
+            &[
+                "`cluster.tls.key`",
+                "node-key.pem",
+                "does not match the certificate",
+            ],
         ),
         (
             Some(cert.clone()),
@@ -208,7 +213,11 @@ async fn invalid_tls_files_are_refused_with_the_setting_and_file_name() {
         (
             Some(other("client-tester.pem")),
             Some(other("client-tester-key.pem")),
-            &["`cluster.tls.cert`", "names no node", "raftgate certs node"],
+            &[
+                "`cluster.tls.cert`",
+                "does not identify a node",
+                "raftgate certs node",
+            ],
         ),
     ];
     for (cert, key, words) in script {

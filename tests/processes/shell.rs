@@ -80,8 +80,8 @@ impl Cluster {
         check_output(script, run(self, &[], script).await, code, parts);
     }
 
-    /// Works like `expect`, in new network and mount namespaces so that the default ports are free.
-    /// Every command must succeed.
+    /// Works like `expect`, but runs in new network and mount namespaces so that the default ports
+    /// are free. Every command must succeed.
     pub(crate) async fn expect_isolated(&self, script: &str, parts: &[&str]) {
         let wrapper = ["unshare", "--map-root-user", "--net", "--mount"];
         let begin = "unset RAFTGATE_SERVER; ip link set lo up";

@@ -1,5 +1,5 @@
-//! Tests a node that was down until the log entries it needs were purged. It receives a snapshot,
-//! and serves its old table in the meantime.
+//! Tests a node that was down for so long that the log entries it needs have been purged. The node
+//! receives a snapshot, and serves its old table in the meantime.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

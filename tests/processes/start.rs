@@ -193,8 +193,8 @@ async fn a_damaged_snapshot_is_refused_and_says_how_to_replace_the_member() {
             .commit(number % 3, &large_transaction(8, number))
             .await;
     }
-    // The index is 0 until the first snapshot is complete. An incomplete one would be deleted at
-    // startup.
+    // The index is 0 until the first snapshot is complete. An incomplete snapshot would be deleted
+    // at startup.
     let snapshot_index = || async {
         cluster.get(0, "/v1/cluster").await?["snapshotIndex"]
             .as_u64()

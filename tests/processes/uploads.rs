@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Backend, Cluster, Load, Traffic, route, wait_for_responses};
 
-/// A number of routes that does not fit into one transaction.
+/// Too many routes to fit in one transaction.
 const ROUTES: usize = 12_000;
 
 /// Builds a configuration in which all routes go to `service`.
@@ -72,7 +72,7 @@ async fn a_large_configuration_goes_live_atomically_although_the_leader_dies() {
     .collect();
     wait_for_responses(&traffic, 1).await;
 
-    // Kill the leader during the next upload. Sending it again makes it live.
+    // Kill the leader during the next upload. Retrying the upload makes the configuration live.
     let url = cluster.nodes[first].admin("/v1/config?prune=true");
     let request = cluster
         .client

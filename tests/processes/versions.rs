@@ -142,8 +142,8 @@ async fn two_versions_agree_until_all_support_the_next_level() {
         (&json!("hello"), &json!(NEXT_LEVEL))
     );
 
-    // A downgraded node that does not support the level reports this, serves its last table, and
-    // stops voting.
+    // A downgraded node that does not support the feature level reports the problem, keeps serving
+    // its last table, and stops voting.
     assert_eq!(cluster.nodes[old].stop(), Some(0));
     start_as(&mut cluster, old, Path::new(env!("CARGO_BIN_EXE_raftgate")));
     eventually("the old version reports why it cannot follow", || async {

@@ -49,8 +49,8 @@ impl Acknowledged {
     }
 }
 
-/// The maximum number of writes in flight per node. A slow machine then gets fewer writes, instead
-/// of a queue that grows until they time out.
+/// The maximum number of writes in flight per node. With this limit, a slow machine gets fewer
+/// writes instead of building up a queue in which writes time out.
 const IN_FLIGHT_MAX: usize = 8;
 
 impl Writer {

@@ -1,4 +1,5 @@
-//! A simulated client of one node. It sends reads and writes one at a time, chosen by its seed.
+//! A simulated client of one node. It sends one read or write at a time, choosing the operations
+//! based on its seed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,7 +22,7 @@ use crate::record::{Request, Response, now};
 pub(crate) const KEYS: u64 = 6;
 const PAUSE_MS: std::ops::Range<u64> = 1..110;
 const DEADLINE_MS: std::ops::Range<u64> = 300..2_500;
-/// The padding of large writes, which make the log grow and trigger snapshots.
+/// The padding size for large writes, which make the log grow and trigger snapshots.
 const LARGE_BYTES: usize = 3_000;
 
 pub(crate) fn key(number: u64) -> ResourceKey {
@@ -210,7 +211,8 @@ async fn write(
     };
     let attempt = context.record.begin(context.id, request);
     let mut response = propose(node, command.clone(), deadline).await;
-    // With an idempotency key, a client may retry and still gets one effect and one result.
+    // With an idempotency key, a client may retry and the write still takes effect once, with a
+    // single result.
     for _ in 0..retries {
         if !matches!(response, Response::Unknown) {
             break;

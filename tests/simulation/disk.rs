@@ -21,7 +21,7 @@ const SLOW_SYNC_MICROS: std::ops::Range<u64> = 20_000..300_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Honesty {
     Honest,
-    /// A crash loses synced batches too, as if the log were flushed but never synced.
+    /// A crash also loses synced batches, as if the log were flushed but never synced.
     Forgetful,
 }
 

@@ -192,7 +192,8 @@ fn effects(attempts: &[Attempt], state: &State) -> Vec<String> {
     violations
 }
 
-/// Checks that an operation never sees an older revision than one that completed before it started.
+/// Checks that an operation never sees an older revision than any operation that completed before
+/// it started.
 fn out_of_order(attempts: &[Attempt]) -> Vec<String> {
     let revision_of = |attempt: &Attempt| match &attempt.response {
         Response::Applied(revision) | Response::Refused(revision) => Some(*revision),

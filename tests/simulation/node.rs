@@ -27,7 +27,7 @@ const PEER_PORT: u16 = 7081;
 /// The log size that triggers a snapshot. It is small so that snapshots are frequent.
 const SNAPSHOT_LOG_BYTES: u64 = 24 * 1024;
 const CLIENTS: u64 = 2;
-/// The time that a starting node waits for confirmation that its state is up to date.
+/// How long a starting node waits for confirmation that its state is up to date.
 const COLD_START_WAIT: Duration = Duration::from_secs(1);
 
 /// The data of a node that survives its crashes.

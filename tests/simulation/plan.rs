@@ -29,8 +29,8 @@ pub(crate) fn make(random: &mut fastrand::Rng, nodes: &[NodeId]) -> Vec<(Duratio
     let mut events = Vec::new();
     let mut nodes = nodes.to_vec();
     if random.u8(..3) == 0 {
-        // Keep one node down until the others purge the entries it lacks, so that it needs a
-        // snapshot. No other fault restarts it.
+        // Keep one node down until the others have purged the entries it lacks, so that it needs a
+        // snapshot. No other fault may restart this node.
         let offline = nodes.remove(random.usize(..nodes.len()));
         both(
             &mut events,

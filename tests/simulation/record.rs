@@ -95,8 +95,8 @@ impl Record {
         attempt.response = response;
     }
 
-    /// Records a node's digest for `revision`, and a violation if another digest was recorded
-    /// earlier.
+    /// Records a node's digest for `revision`. Also records a violation if a different digest was
+    /// recorded earlier.
     pub(crate) fn digest(&self, node: u64, revision: Revision, digest: Digest) {
         let mut inner = self.inner();
         let (known, holder) = *inner.digests.entry(revision).or_insert((digest, node));

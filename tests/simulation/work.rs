@@ -32,8 +32,8 @@ struct Finished {
     ended: Result<Report, String>,
 }
 
-/// Runs all seeds. Returns the failed seeds with their reasons, and the combined report of the
-/// others.
+/// Runs all seeds. Returns the failed seeds with their reasons, and a combined report for the seeds
+/// that passed.
 pub(crate) fn run_all(work: &Work) -> (BTreeMap<u64, String>, Report) {
     let count = thread::available_parallelism().map_or(1, usize::from) as u64;
     let all = work.seeds.end - work.seeds.start;
@@ -81,7 +81,8 @@ fn start(work: &Work) -> Child {
         .unwrap()
 }
 
-/// Runs the work assigned to this process. Returns false if it was not started as a worker.
+/// Runs the work assigned to this process. Returns false if the process was not started as a
+/// worker.
 pub(crate) fn serve() -> bool {
     let Ok(work) = std::env::var(WORK_VARIABLE) else {
         return false;

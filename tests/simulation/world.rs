@@ -1,5 +1,5 @@
-//! One simulation run: starts three hosts, injects the seed's faults, heals them and checks the
-//! result.
+//! Performs one simulation run, which starts three hosts, injects the seed's faults, heals them and
+//! checks the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,7 @@ use crate::record::{Record, Response};
 
 const NODES: [NodeId; 3] = [1, 2, 3];
 const TICK: Duration = Duration::from_millis(1);
-/// The time that the cluster may take to converge after all faults are healed.
+/// The maximum time that the cluster may take to converge after all faults are healed.
 const RECOVERY_MAX: Duration = Duration::from_secs(15);
 
 /// The statistics of a run.

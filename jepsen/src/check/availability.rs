@@ -1,20 +1,20 @@
 //! Checks availability: nodes keep serving traffic from their last table during every fault (I6),
-//! and a table change never fails a request (I7).
+//! and a table change never causes a request to fail (I7).
 //!
 //! A proxied request fails if it gets no response or a status of 500 or above. A failure is excused
 //! only if the node could not have responded, or if the error is the correct response:
 //!
 //! | fault | excused failures at the affected nodes |
 //! |---|---|
-//! | kill, crash, power cut, damaged data, removal | from the fault until the node responds again, at most 5 s after it starts |
+//! | kill, crash, power cut, damaged data, removal | from the fault until the node responds again, but for no more than 5 s after the node starts |
 //! | pause | from the fault until 1 s after the process resumes |
-//! | graceful restart | requests sent between SIGTERM and readiness; requests in flight and at other nodes must succeed |
-//! | full, slow or broken disk | none during the fault; the restart that heals it counts as a kill |
-//! | broken backends | 502, 503 and 504 whose `Proxy-Status` names a broken backend, at every node, until 1 s after healing |
-//! | partitions, loss, delay, clocks, leader transfer, storms of changes | none |
+//! | graceful restart | requests sent between SIGTERM and readiness; in-flight requests and requests to other nodes must succeed |
+//! | full, slow or broken disk | none during the fault; the restart that heals the fault counts as a kill |
+//! | broken backends | 502, 503 and 504 responses whose `Proxy-Status` names a broken backend, at every node, until 1 s after healing |
+//! | partitions, packet loss, delay, clock faults, leader transfer, change storms | none |
 //!
-//! No node can respond while all nodes are down. For such a fault, I6 is checked with the requests
-//! in the first 5 s after the nodes restart.
+//! Some faults stop all nodes, so no request can be served while they are active. For these faults,
+//! I6 is checked against the requests sent in the first 5 s after the nodes restart.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
@@ -29,13 +29,15 @@ use crate::test::Outcome;
 /// The maximum time from a node's start to its first response.
 const START_NANOS: u64 = 5_000_000_000;
 
-/// The time for which a pause or a broken backend may still affect connections after healing.
+/// How long a pause or a broken backend may continue to affect connections after the fault is
+/// healed.
 const AFTEREFFECT_NANOS: u64 = 1_000_000_000;
 
 /// The maximum time for an acknowledged change to reach every node.
 const PUBLISH_NANOS: u64 = 1_000_000_000;
 
-/// The minimum time that the history must continue before a pending request counts as failed.
+/// How long the history must continue after a request is sent before the request counts as failed
+/// if it is still pending.
 const PENDING_TIMEOUT_NANOS: u64 = 10_000_000_000;
 
 /// The findings and request counts of the availability check.
@@ -135,13 +137,14 @@ pub(crate) fn check(
     if found.excused > 0 && found.findings[0].outcome != Outcome::Fail {
         let excused = found.excused;
         found.findings[0].detail.push_str(&format!(
-            ", {excused} failed at nodes that were down or for backends that were broken"
+            ", {excused} failed because a node was down or a backend was broken"
         ));
     }
     found
 }
 
-/// Returns the startup period after each fault that stopped all nodes that receive requests.
+/// Returns the startup period that follows each fault in which all request-serving nodes were
+/// stopped.
 fn cold_starts(operations: &[Operation<'_>], faults: &Faults<'_>) -> Vec<Range<u64>> {
     let requests = operations
         .iter()
@@ -198,8 +201,8 @@ fn excuses(
         Class::Down | Class::Data | Class::Removed => {
             window.hits(node) && on(window.begin, until_up())
         }
-        // If the restart recorded no downtime per node, for example because it failed midway, its
-        // whole window applies to all of its nodes.
+        // If the restart did not record each node's downtime, for example because it failed midway,
+        // the whole fault window applies to every affected node.
         Class::Restart if window.downs.is_empty() => {
             window.hits(node) && window.begin <= begin && on(window.begin, until_up())
         }
@@ -232,8 +235,8 @@ const UPSTREAM_ERRORS: [&str; 7] = [
     "http_response_timeout",
 ];
 
-/// Returns true if the response blames one of the window's backends. A window that names no backend
-/// covers all of them.
+/// Returns true if the response blames one of the window's backends. A window that does not name
+/// any backends applies to all backends.
 fn blames(window: &Window<'_>, response: &ProxyResponse) -> bool {
     let Some((error, service)) = response
         .upstream_error()
@@ -266,8 +269,8 @@ impl ServedTimes {
         ServedTimes(served)
     }
 
-    /// Returns when a node started at `start` first served a request, or its deadline if that is
-    /// earlier.
+    /// Returns the time when a node that started at `start` served its first request, or the node's
+    /// startup deadline if that is earlier.
     fn up_after(&self, node: u32, start: u64) -> u64 {
         let latest = start.saturating_add(START_NANOS);
         let times = self.0.get(&node).map_or(&[][..], Vec::as_slice);
@@ -277,8 +280,8 @@ impl ServedTimes {
     }
 }
 
-/// The periods in which the table may have been changing, sorted by start. Each end is the maximum
-/// over that period and all earlier periods.
+/// The periods in which the table may have been changing, sorted by start time. Each stored end
+/// time is the latest end time of that period and all earlier periods.
 struct Changes(Vec<(u64, u64)>);
 
 impl Changes {
@@ -355,7 +358,7 @@ mod tests {
             around(fault, |history| {
                 history.run(1, NODE, Kind::Fail, request(1, 1, 10));
             })
-            .is("I6", Outcome::Pass, "1 failed at nodes that were down");
+            .is("I6", Outcome::Pass, "1 failed because a node was down");
             around(fault, |history| {
                 history.run(1, 3, Kind::Fail, request(1, 1, 10));
             })
@@ -457,7 +460,8 @@ mod tests {
             (1, 80, Outcome::Fail),
             (2, 80, Outcome::NotTested),
             (3, 80, Outcome::Fail),
-            // The downgrade, whose downtime is recorded in the healing event.
+            // This request falls within the downgrade, whose downtime is recorded in the healing
+            // event.
             (1, 250, Outcome::NotTested),
             (2, 250, Outcome::Fail),
         ] {

@@ -1,9 +1,9 @@
 //! Checks that the history is complete. A truncated history may lack the events that would reveal
 //! data loss, so it must not pass.
 //!
-//! A run records an end event after the final read of every key at every node. That event contains
-//! the number of preceding events, a checksum of their lines, and the verdicts that only the runner
-//! can determine. If any of these is missing, the result is unknown.
+//! A run records an end event after the final read of every key at every node. The end event
+//! contains the number of preceding events, a checksum of their lines, and the verdicts that only
+//! the runner can determine. If any of these is missing, the result is unknown.
 
 use super::Finding;
 use super::recovery::seconds;
@@ -56,7 +56,7 @@ pub(crate) fn check(history: &[Event]) -> Finding {
     Finding::new(
         "complete",
         Outcome::Pass,
-        format!("{count} events and the end"),
+        format!("{count} events, followed by the end event"),
     )
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn own_verdicts(test: &Test, history: &[Event]) -> Vec<Verdict> {
     own
 }
 
-/// Returns the periods in which the machine did not schedule the suite.
+/// Returns the periods in which the operating system did not schedule the suite's process.
 pub(crate) fn stalls(history: &[Event]) -> &[Stall] {
     match history.last().map(|last| &last.op) {
         Some(Op::End { stalls, .. }) => stalls,
@@ -119,9 +119,11 @@ mod tests {
             .ok(0, write(&[(1, 10)], 1))
             .ok(0, read(1, 1, Some((1, 10))));
         history.is("complete", Outcome::Unknown, "cut short: after 4 events");
-        history
-            .over()
-            .is("complete", Outcome::Pass, "4 events and the end");
+        history.over().is(
+            "complete",
+            Outcome::Pass,
+            "4 events, followed by the end event",
+        );
         // A history with events after the end event, or with missing events, is not complete.
         let mut longer = HistoryBuilder::new();
         longer.over().ok(0, write(&[(1, 10)], 1)).is(
@@ -203,7 +205,8 @@ mod tests {
         ] {
             for name in names {
                 for recorded in [None, Some(Outcome::NotTested)] {
-                    // An untested membership is a failure, which is checked below.
+                    // An untested membership verdict counts as a failure. That case is checked
+                    // below.
                     if name == report::MEMBERSHIP && recorded.is_some() {
                         continue;
                     }

@@ -13,7 +13,7 @@ use crate::test::{Outcome, Test, Workload};
 /// The minimum number of successful client operations in each phase of a test.
 const SUCCESSES_MIN: u64 = 10;
 
-/// The minimum number of fault kinds that must take effect in a mix.
+/// The minimum number of distinct fault kinds that must take effect in a `mix` run.
 const MIX_EFFECTIVE_MIN: usize = 2;
 
 /// The names of the phases that need proxied requests.
@@ -23,9 +23,9 @@ const DURING: &str = "during them";
 /// Checks that each requested fault took effect at least once, and that every attempt to heal a
 /// fault succeeded.
 ///
-/// `mix` chooses faults at random, and a fault may find its nodes in use by another lane. At least
-/// half of the chosen kinds, and at least two, must take effect for the run to count as a mix.
-/// Kinds that never took effect are listed even if the check passes.
+/// `mix` chooses faults at random, and a fault may be skipped because another lane is using its
+/// nodes. For the run to count as a mix, at least half of the chosen fault kinds, and no fewer than
+/// two, must take effect. Fault kinds that never took effect are listed even if the check passes.
 pub(crate) fn faults(test: &Test, faults: &Faults<'_>) -> Finding {
     let requested: Vec<&str> = test
         .nemeses
@@ -61,7 +61,7 @@ pub(crate) fn faults(test: &Test, faults: &Faults<'_>) -> Finding {
         .collect::<Vec<_>>()
         .join(", ");
     let mixed = format!(
-        "of {} kinds of faults that the mix drew {} took effect",
+        "the mix chose {} fault kinds, of which {} took effect",
         drawn.len(),
         effective.len()
     );
@@ -114,7 +114,7 @@ pub(crate) fn operations(
     let needed = if enough {
         String::new()
     } else {
-        format!("; {SUCCESSES_MIN} are needed in each")
+        format!("; each phase needs at least {SUCCESSES_MIN}")
     };
     let outcome = if enough { Outcome::Pass } else { Outcome::Fail };
     Finding::new(
@@ -124,8 +124,8 @@ pub(crate) fn operations(
     )
 }
 
-/// Checks that enough proxied requests were sent during the faults, whatever their outcome. I6
-/// cannot be checked without them.
+/// Checks that enough proxied requests were sent during the faults, regardless of their outcome. I6
+/// cannot be checked without such requests.
 pub(crate) fn traffic(operations: &[Operation<'_>], faults: &Faults<'_>) -> Finding {
     let sent = operations
         .iter()
@@ -150,7 +150,8 @@ pub(crate) fn traffic(operations: &[Operation<'_>], faults: &Faults<'_>) -> Find
     )
 }
 
-/// Counts the times before, during and after the faults, or in total if there were no faults.
+/// Counts how many of the timestamps fall before, during and after the faults. Returns only the
+/// total if there were no faults.
 fn parts(times: Vec<u64>, faults: &Faults<'_>) -> Vec<(&'static str, u64)> {
     let count = |from: u64, to: u64| {
         times
@@ -330,7 +331,7 @@ mod tests {
                 outcome
             );
         }
-        // Two of five kinds are less than half, but three are enough.
+        // Two fault kinds out of five is less than half, but three is enough.
         for missed in ["kill-majority", "pause-leader", "stuck-disk"] {
             history.nemesis(missed, &[1], false, Kind::Fail);
         }
@@ -346,13 +347,17 @@ mod tests {
         history.fault("stuck-disk", &[1]);
         requests(&mut history, 10);
         let (outcome, detail) = judged(history.heal("stuck-disk", &[1]));
-        let named = "of 5 kinds of faults that the mix drew 3 took effect, never kill-majority, pause-leader";
+        let named = "the mix chose 5 fault kinds, of which 3 took effect, never kill-majority, pause-leader";
         assert!(
             outcome == Outcome::Pass && detail.contains(named),
             "{detail}"
         );
         let mut history = HistoryBuilder::new();
         reads(&mut history, 3);
-        history.is("operations", Outcome::Fail, "3 in all; 10 are needed");
+        history.is(
+            "operations",
+            Outcome::Fail,
+            "3 in all; each phase needs at least 10",
+        );
     }
 }

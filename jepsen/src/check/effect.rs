@@ -1,11 +1,11 @@
-//! Groups write attempts into effects. An effect is a single change to the table, however often the
-//! client retried it.
+//! Groups write attempts into effects. An effect is a single change to the table, no matter how
+//! many times the client retried it.
 //!
-//! Attempts that share an idempotency key form one effect. Its revision comes from an
-//! acknowledgement that reports a change, or from a read that saw its value with the route's
-//! revision. This works because every write in a test uses a unique value. An effect that was
-//! neither acknowledged nor read may or may not have happened, so it neither explains nor
-//! contradicts other events.
+//! Attempts that share an idempotency key form one effect. The effect's revision comes from an
+//! acknowledgement that reports a change, or from a read that returned the written value together
+//! with the route's revision. This works because every write in a test uses a unique value. An
+//! effect that was neither acknowledged nor read may or may not have happened, so it neither
+//! explains nor contradicts other events.
 
 use std::collections::HashMap;
 
@@ -23,8 +23,8 @@ pub(crate) struct Effect<'a> {
     pub(crate) attempts: u32,
     /// The history index at which the first attempt began.
     pub(crate) begin: u64,
-    /// The history index by which the write had definitely happened: its first acknowledgement, or
-    /// the end of the first read that saw it.
+    /// The history index by which the write had definitely happened. This is the index of its first
+    /// acknowledgement, or of the end of the first read that saw it.
     pub(crate) end: u64,
     pub(crate) acknowledged: bool,
     /// False if every attempt definitely failed.
@@ -33,8 +33,8 @@ pub(crate) struct Effect<'a> {
     pub(crate) revision: Option<u64>,
     /// A revision by which the write had definitely happened, or `u64::MAX` if none is known.
     pub(crate) latest: u64,
-    /// Other revisions reported for this write, each with its location in the history. Each means
-    /// that the write was applied again.
+    /// Other revisions reported for this write, each with its location in the history. Any entry
+    /// here means that the write was applied more than once.
     pub(crate) again: Vec<(u64, String)>,
 }
 
@@ -157,7 +157,7 @@ impl<'a> Effects<'a> {
         let effect = &mut self.all[at];
         if effect.writes != writes {
             self.wrong.push(format!(
-                "{} has the idempotency key of {} and writes something else",
+                "{} reuses the idempotency key of {} but writes different values",
                 operation.place(),
                 effect.name()
             ));

@@ -1,9 +1,9 @@
 //! Fault windows: when each fault was active, which nodes it affected, and which failures it
 //! excuses.
 //!
-//! A window lasts from the invocation of a fault until its healing is complete. This module
-//! classifies faults by keywords in the names that the nemesis records. An unknown name excuses
-//! nothing.
+//! A window lasts from the invocation of a fault until the fault is fully healed. This module
+//! classifies faults by looking for keywords in the names that the nemesis records. A fault with an
+//! unrecognized name does not excuse any failures.
 
 use std::collections::HashMap;
 
@@ -24,12 +24,12 @@ pub(crate) enum Class {
     Data,
     /// The member leaves the cluster permanently.
     Removed,
-    /// The disk is full, slow, stuck or broken. The process keeps serving, but healing may restart
-    /// it.
+    /// The disk is full, slow, stuck or broken. The process keeps serving requests, but may be
+    /// restarted when the fault is healed.
     Disk,
     /// The backends fail, and the gateway must report this with 502, 503 or 504.
     Backend,
-    /// Any other fault (network, clock, leader transfer, storm of changes). No proxied request may
+    /// Any other fault (network, clock, leader transfer, change storm). Proxied requests must not
     /// fail.
     Other,
 }
@@ -84,7 +84,8 @@ pub(crate) struct Window<'a> {
     /// Additional text recorded with the fault, such as the backends that it breaks.
     pub(crate) detail: &'a str,
     pub(crate) begin: u64,
-    /// The downtime of each node, if the fault stopped nodes in turn and recorded the times.
+    /// The downtime of each node, if the fault stopped the nodes one at a time and recorded when
+    /// each was down.
     pub(crate) downs: Vec<Down>,
     /// The time when the fault took effect, or `None` if it never did.
     pub(crate) effect: Option<u64>,
@@ -196,7 +197,7 @@ impl<'a> Faults<'a> {
             .any(|window| window.class == class && window.effect.is_some() && window.hits(node))
     }
 
-    /// Returns the start of the first fault that restarted each node.
+    /// Returns, for each node, the start time of the first fault that restarted it.
     pub(crate) fn first_restarts(&self) -> HashMap<u32, u64> {
         let mut first = HashMap::new();
         let restarts = |class| matches!(class, Class::Down | Class::Data | Class::Restart);

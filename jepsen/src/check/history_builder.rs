@@ -1,4 +1,4 @@
-//! Builds histories event by event, for the tests of the checkers.
+//! Builds histories event by event for the checkers' tests.
 
 use super::complete::REQUIRED;
 use super::{judge, overall};
@@ -69,7 +69,7 @@ impl HistoryBuilder {
         self.nemesis(name, nodes, false, Kind::Ok)
     }
 
-    /// Adds a fault with a detail text.
+    /// Adds a fault with a detail string.
     pub(crate) fn fault_with_detail(
         &mut self,
         name: &str,
@@ -271,7 +271,7 @@ pub(crate) fn write_if(writes: &[(Key, Value)], preconditions: &[(Key, u64)], re
     }
 }
 
-/// A write of one route with an idempotency key.
+/// Builds a single-route write with an idempotency key.
 pub(crate) fn write_once(idempotency_key: &str, write: (Key, Value), revision: u64) -> Op {
     let made = Some(Written {
         revision,
@@ -337,7 +337,7 @@ pub(crate) fn refused(key: Key, status: u16, revision: Option<u64>) -> Op {
     }
 }
 
-/// Builds a proxied request with an error response from the gateway that blames a backend.
+/// Builds a proxied request for which the gateway returned an error that blames a backend.
 pub(crate) fn failed_upstream(
     key: Key,
     status: u16,

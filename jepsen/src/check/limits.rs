@@ -1,9 +1,10 @@
 //! Checks that a rate limit applies across the whole cluster (I11).
 //!
-//! The admitted requests of a flood fill one leaky bucket, which drains at the rate that the active
-//! faults allow. Its level must never exceed `(N + 1/5) b + (N - 1) R d` for `N` nodes. Except
-//! around faults, a client under the limit is never refused, and an exhausted quota stays
-//! exhausted. Times are in seconds since the start of the test.
+//! The check feeds a flood's admitted requests into a single leaky bucket, which drains at the rate
+//! permitted under the active faults. With `N` nodes, the bucket's level must never exceed
+//! `(N + 1/5) b + (N - 1) R d`. Except during and shortly after faults, a client under the limit
+//! must never be rejected, and an exhausted quota must stay exhausted. Times are in seconds since
+//! the start of the test.
 
 use super::Finding;
 use super::fault::{Class, Faults, Window};
@@ -14,12 +15,14 @@ use crate::test::{Outcome, Verdict};
 
 /// The rate limit `R`, in requests per second.
 pub(crate) const RATE: u32 = 100;
-/// The burst `b` of the flood's limit. It is small so that the bound is tight enough to reveal a
-/// bug within one fault.
+/// The burst size `b` of the limit that applies to the flood. It is kept small so that the bound is
+/// tight enough to reveal a bug during a single fault.
 pub(crate) const FLOOD_BURST: u32 = 10;
-/// The number of flood clients per node. On a slow machine, a single client stays under the limit.
+/// The number of flood clients per node. Several are needed because a single client cannot exceed
+/// the limit on a slow machine.
 pub(crate) const FLOOD_CLIENTS: u32 = 3;
-/// The maximum age `d` of shared counts, on a machine that runs both nodes and clients.
+/// The maximum age `d` of the counts that nodes share, assuming that nodes and clients run on the
+/// same machine.
 const COUNT_AGE: f64 = 0.15;
 /// The maximum time for a node to notice that a peer is unreachable.
 const NOTICED_WITHIN: f64 = 1.3;
@@ -79,8 +82,8 @@ fn allowance(windows: &[Window<'_>], time: f64, nodes: u32) -> f64 {
     }
 }
 
-/// Returns the burst that a single bucket would need to admit the same flood requests, and the time
-/// of that peak.
+/// Returns the burst size that a single bucket would need in order to admit the same flood
+/// requests, and the time at which the bucket's level peaked.
 fn burst_needed(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> (f64, f64) {
     let mut level = 0.0_f64;
     let mut before = 0.0;
@@ -100,8 +103,8 @@ fn burst_needed(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> (f64,
     worst
 }
 
-/// Returns the time when all nodes may have lost their in-memory counts, because each was restarted
-/// with no fault-free period in between.
+/// Returns the time by which all nodes may have lost their in-memory counts, because every node was
+/// restarted without a fault-free period between the restarts.
 fn all_forgot(windows: &[Window<'_>], nodes: u32) -> f64 {
     let mut remembering: Vec<u32> = (1..=nodes).collect();
     for (index, window) in windows.iter().enumerate() {
@@ -133,7 +136,8 @@ pub(crate) fn check(samples: &[Sample], history: &[Event], nodes: u32) -> Verdic
 
 fn judge(samples: &[Sample], windows: &[Window<'_>], nodes: u32) -> Verdict {
     let members = f64::from(nodes);
-    // Each client's request in flight may have been admitted long before its response arrived.
+    // Each client can have one request in flight, which may have been admitted long before its
+    // response arrived.
     let bound = (members + 0.2) * f64::from(FLOOD_BURST)
         + (members - 1.0) * f64::from(RATE) * COUNT_AGE
         + members * f64::from(FLOOD_CLIENTS);
@@ -221,8 +225,8 @@ mod tests {
         }]
     }
 
-    /// Builds a flood of 400 requests per second for 20 s. Every fourth request is admitted, or
-    /// every `nth` between 5 s and 10 s.
+    /// Builds a 20 s flood of 400 requests per second. Every fourth request is admitted, except
+    /// between 5 s and 10 s, when every `nth` request is admitted.
     fn samples(nth: u32) -> Vec<Sample> {
         let flood = (0..8000).map(|index| {
             let passed = index

@@ -1,18 +1,18 @@
 //! Checks that each route is linearizable (I2). The search uses `porcupine-rs`, an implementation
 //! of Wing and Gong's algorithm with Lowe's cache.
 //!
-//! Each route is modelled as a register with revisions. This overlaps with the revision order
-//! check, but considers only one route and real time, so it works even if the global revision is
-//! wrong.
+//! Each route is modelled as a register with revisions. This check overlaps with the revision-order
+//! check, but it considers only one route at a time and relies on real-time order, so it works even
+//! if the global revision is wrong.
 //!
-//! A write with an unknown outcome is omitted if no read saw it. It may have happened, but then a
-//! valid order also exists without it, because values are unique and no client can use an unseen
-//! revision as a precondition. (If a client did, such writes are kept.) A write that was seen
-//! happened before the end of the first read that saw it.
+//! A write with an unknown outcome is omitted if no read saw it. The write may have happened, but
+//! in that case a valid order also exists without it, because values are unique and no client can
+//! use an unseen revision as a precondition. (If a client did use one, such writes are kept.) If a
+//! write was seen, it must have happened before the end of the first read that saw it.
 //!
 //! As a result, no operation stays open indefinitely, and a route's history can be split into
-//! pieces wherever no operation is in flight. This bounds memory, because each search step stores
-//! one bit per operation in the piece.
+//! pieces wherever no operation is in flight. Splitting bounds memory usage, because each search
+//! step stores one bit per operation in the piece.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::{Duration, Instant};
@@ -28,15 +28,15 @@ use crate::test::Outcome;
 /// The minimum number of operations in a piece before the history is split.
 const PIECE_MIN: usize = 1_000;
 
-/// The maximum number of operations in a piece. Searching it takes about 100 MB if the first order
-/// tried is valid.
+/// The maximum number of operations in a piece. Searching a piece of this size uses about 100 MB if
+/// the first order tried is valid.
 const PIECE_MAX: usize = 30_000;
 
 /// The memory budget for searching one piece.
 const MEMORY_BYTES_MAX: usize = 1 << 30;
 
-/// The maximum number of search steps stored per second, and the size of a step without its bit
-/// set. Both are measured and rounded up.
+/// The maximum number of search steps stored per second, and the size of a step excluding its bit
+/// set. Both values were measured and rounded up.
 const STEPS_PER_SECOND: usize = 500_000;
 const STEP_BYTES: usize = 150;
 
@@ -50,7 +50,7 @@ struct RouteState {
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Sets the state that earlier pieces left.
+    /// Sets the initial state to the final state of the previous piece.
     Begin(RouteState),
     Read(Option<(u64, Value)>),
     Write {
@@ -132,7 +132,8 @@ struct Timed {
     place: String,
 }
 
-/// Searches for a linear order of each route's operations. `timeout` covers all routes together.
+/// Searches for a linearization of each route's operations. `timeout` is the total time limit for
+/// all routes.
 pub(crate) fn check(
     operations: &[Operation<'_>],
     effects: &Effects<'_>,
@@ -255,8 +256,8 @@ enum Stop {
     Unknown(String),
 }
 
-/// Searches for an order of one route's operations, piece by piece. `history` must be sorted by
-/// start.
+/// Searches for a valid order of one route's operations, piece by piece. `history` must be sorted
+/// by start time.
 fn route(history: &[Timed], deadline: Instant) -> Result<(), Stop> {
     let mut state = Register::init();
     let mut from = 0;
@@ -296,8 +297,8 @@ fn cut(history: &[Timed], from: usize) -> usize {
     history.len()
 }
 
-/// Returns the route's state after an operation of a valid piece. Revisions increase, so the
-/// highest revision wins.
+/// Returns the route's state after applying an operation from a valid piece. Revisions only
+/// increase, so the highest revision wins.
 fn after(state: RouteState, timed: &Timed) -> RouteState {
     match timed.step {
         Step::Write {
@@ -345,15 +346,16 @@ fn search(state: &RouteState, piece: &[Timed], deadline: Instant) -> CheckResult
     check_operations_timeout(&calls, left)
 }
 
-/// Returns the time limit for searching a piece. The crate cannot limit memory, so this limit is
-/// derived from the memory budget. If a valid order exists, it is found much sooner.
+/// Returns the time limit for searching a piece. `porcupine-rs` cannot limit its memory usage, so
+/// the time limit is derived from the memory budget instead. If a valid order exists, the search
+/// finds it well within this limit.
 fn search_timeout(operations: usize) -> Duration {
     let seconds = MEMORY_BYTES_MAX / (STEPS_PER_SECOND * (STEP_BYTES + operations / 8));
     Duration::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX).max(1))
 }
 
 /// Returns the location of the first operation that no order explains. Every prefix of a
-/// linearizable history is linearizable, so a binary search finds it.
+/// linearizable history is linearizable, so a binary search can find that operation.
 fn first(state: &RouteState, piece: &[Timed], deadline: Instant) -> String {
     let mut ends: Vec<(u64, &str)> = piece
         .iter()

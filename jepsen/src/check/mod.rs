@@ -3,7 +3,7 @@
 //! Events are paired into operations ([`operation`]). Writes are grouped and assigned their
 //! revisions ([`effect`]), then placed on one timeline per route ([`timeline`]). Each checker
 //! reports one [`Finding`] per invariant that it covers. If several checkers cover an invariant,
-//! the worst finding is the verdict.
+//! the worst finding becomes the verdict.
 //!
 //! The history contains every write to the test's routes, starting from an empty table, so reading
 //! a value that was never written is a violation. Operations are ordered by the positions of their
@@ -47,18 +47,18 @@ use crate::test::{Outcome, Results, Test, Verdict, Workload};
 /// The maximum number of violations listed in a verdict. The rest are only counted.
 const SHOWN_MAX: usize = 5;
 
-/// The time limit of the linearizability search, for all routes together.
+/// The total time limit for the linearizability search across all routes.
 const LINEAR_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The verdicts that can fail merely because the history was truncated.
 const NEED_THE_END: [&str; 3] = ["I8", "coverage", "operations"];
 
-/// The invariants that every test must cover, because it polls each node, writes and reads every
-/// route, and sends requests to each proxy.
+/// The invariants that every test must cover, because every test polls each node, writes and reads
+/// every route, and sends requests to each proxy.
 const IN_EVERY_TEST: [&str; 6] = ["I1", "I2", "I3", "I4", "I5", "I7"];
 /// The invariants that a test must also cover if a fault took effect.
 const IN_EVERY_FAULT: [&str; 1] = ["I6"];
-/// The suffix for the detail of a required invariant that had no events to check.
+/// The text appended to a verdict's detail if a required invariant had no events to check.
 const UNJUDGED: &str =
     "in this history, although every test should have some; this invariant was not checked";
 
@@ -80,8 +80,8 @@ impl Finding {
         }
     }
 
-    /// Builds a finding that fails if there are violations, and lists the first few. Otherwise it
-    /// passes, or is `NotTested` if nothing was checked.
+    /// Builds a finding that fails and lists the first few violations, if there are any. Otherwise,
+    /// the finding passes, or is `NotTested` if nothing was checked.
     fn of(
         invariant: &'static str,
         checked: u64,
@@ -196,7 +196,7 @@ pub(crate) fn judge_again(test: &Test, history: &[Event]) -> Results {
     results
 }
 
-/// Fails the verdict that the workload exists for, if the history did not test it.
+/// Fails the verdict for the workload's main invariant if the history did not test that invariant.
 fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
     let own = match workload {
         Workload::Register => "I2",
@@ -205,7 +205,7 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         Workload::Watch => "I10",
         Workload::Traffic => "I7",
         Workload::Membership => report::MEMBERSHIP,
-        // This verdict includes the endpoints, and fails if no list of them was checked.
+        // This verdict covers the endpoints, and fails if no endpoint list was checked.
         Workload::Endpoints => report::FINAL,
         Workload::Limits => report::LIMITS,
     };
@@ -218,8 +218,8 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
     }
 }
 
-/// Marks required invariants that were not tested as unknown. Only needed for a complete history,
-/// because a truncated history cannot pass.
+/// Marks required invariants as unknown if they were not tested. This is only needed for a complete
+/// history, because a truncated history can never pass.
 fn must_be_judged(verdicts: &mut [Verdict], had_faults: bool) {
     let must = |name: &str| {
         IN_EVERY_TEST.contains(&name) || (had_faults && IN_EVERY_FAULT.contains(&name))

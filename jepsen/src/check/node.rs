@@ -10,8 +10,8 @@ use super::fault::{Class, Faults};
 use super::operation::Operation;
 use crate::history::{Event, Op};
 
-/// The age, in nanoseconds, of the commits that a node may be missing after it restarts without a
-/// quorum.
+/// A node that restarts without a quorum may be missing the commits made within this many
+/// nanoseconds before it stopped.
 const UNSAVED_NANOS: u64 = 200_000_000;
 
 /// Checks that equal revisions have equal digests, across all nodes and restarts (I4).
@@ -70,8 +70,9 @@ struct Served<'a> {
     operation: &'a Operation<'a>,
 }
 
-/// Checks that a node's served revision never decreases (I3). After a restart, it must be at least
-/// the revision served 200 ms before the node stopped, unless the node's data was damaged or wiped.
+/// Checks that a node's served revision never decreases (I3). After a restart, the node must serve
+/// at least the revision that it served 200 ms before it stopped, unless its data was damaged or
+/// wiped.
 pub(crate) fn served(operations: &[Operation<'_>], faults: &Faults<'_>) -> Finding {
     let responses: Vec<Served<'_>> = operations.iter().filter_map(served_by).collect();
     let mut violations = Vec::new();
@@ -172,7 +173,7 @@ fn across_lives(responses: &[Served<'_>], faults: &Faults<'_>, violations: &mut 
         };
         if response.revision < before.saved {
             violations.push(format!(
-                "{} was served revision {} in life {}, and life {} had served {} more than 200 ms before its end",
+                "{} was served revision {} in life {}, but life {} had already served {} more than 200 ms before it ended",
                 response.operation.place(),
                 response.revision,
                 response.life,
@@ -249,7 +250,7 @@ mod tests {
         lives("kill", 4).is(
             "I3",
             Outcome::Fail,
-            "and life 1 had served 5 more than 200 ms before its end",
+            "but life 1 had already served 5 more than 200 ms before it ended",
         );
         lives("truncate", 4).is("I3", Outcome::Pass, "");
     }

@@ -114,7 +114,7 @@ struct Numbers(Vec<(String, f64)>);
 impl Numbers {
     #[expect(
         clippy::cast_precision_loss,
-        reason = "counts of a test are far below 2^53"
+        reason = "a test's counts are far below 2^53"
     )]
     fn count(&mut self, name: &str, count: u64) {
         self.0.push((name.to_owned(), count as f64));

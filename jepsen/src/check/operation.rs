@@ -69,7 +69,7 @@ impl<'a> Operation<'a> {
                 self.invoke.index, end.index
             ),
             None => format!(
-                "event {}, {process}{node}, never answered",
+                "event {}, {process}{node}, never completed",
                 self.invoke.index
             ),
         }
@@ -102,7 +102,7 @@ pub(crate) fn pair(history: &[Event]) -> (Vec<Operation<'_>>, Vec<String>) {
         if event.kind == Kind::Invoke {
             if let Some(at) = retired.get(&event.process) {
                 errors.push(format!(
-                    "event {}: its process must not go on after the unknown outcome of event {at}",
+                    "event {}: its process must not continue after the unknown outcome of event {at}",
                     event.index
                 ));
             }
@@ -121,8 +121,8 @@ pub(crate) fn pair(history: &[Event]) -> (Vec<Operation<'_>>, Vec<String>) {
             });
             continue;
         }
-        // Faults overlap and share one process, so a completion belongs to the oldest open fault
-        // with the same nodes.
+        // Faults overlap and share one process, so a completion is matched with the oldest open
+        // fault that affects the same nodes.
         let begun = if fault {
             faults
                 .iter()
@@ -246,7 +246,7 @@ mod tests {
             operations.iter().map(Operation::place).collect::<Vec<_>>(),
             [
                 "events 0-2, process 0 at node 1",
-                "event 1, process 1 at node 2, never answered"
+                "event 1, process 1 at node 2, never completed"
             ]
         );
         assert_eq!(
@@ -331,6 +331,6 @@ mod tests {
         changed
             .ok(0, write_once("a", (1, 10), 1))
             .ok(0, write_once("a", (1, 11), 2))
-            .is("history", Outcome::Fail, "writes something else");
+            .is("history", Outcome::Fail, "writes different values");
     }
 }

@@ -1,10 +1,10 @@
-//! Checks that revisions follow real time (I2), and that a restarted node's reads include all
-//! acknowledged writes (I3).
+//! Checks that revisions are consistent with real-time order (I2), and that a restarted node's
+//! reads include all acknowledged writes (I3).
 //!
 //! A revision is a write's position in the total order that all nodes agree on, so no two writes
 //! share a revision. After a response at revision R, every new write must get a higher revision,
-//! and every new read must see R or later. This checks strict serializability, as far as revisions
-//! reveal it, at the cost of one sort.
+//! and every new read must see R or later. This verifies strict serializability to the extent that
+//! revisions reveal it, and requires only a single sort.
 
 use std::collections::HashMap;
 
@@ -57,7 +57,7 @@ struct Found {
 }
 
 impl Found {
-    /// Records a read or a write that changed nothing. `stale` describes the violation, if any.
+    /// Records a read, or a write that changed nothing. `stale` describes the violation, if any.
     fn read(&mut self, operation: &Operation<'_>, stale: Option<String>) {
         let restarted = operation.node().and_then(|node| self.restarts.get(&node));
         if restarted.is_some_and(|restarted| *restarted <= operation.invoke.time) {
@@ -77,7 +77,7 @@ fn repeated(effects: &Effects<'_>) -> Vec<String> {
         };
         if let Some(before) = made.insert(revision, at) {
             violations.push(format!(
-                "revision {revision} was made twice, by {} and by {}",
+                "revision {revision} was created twice, by {} and by {}",
                 effects.all[before].name(),
                 effect.name()
             ));
@@ -112,13 +112,13 @@ fn sweep(operations: &[Operation<'_>], effects: &Effects<'_>, found: &mut Found)
             continue;
         };
         found.checked += 1;
-        // Writes that change the table are checked below, against their first attempt, because a
-        // retry returns the original revision.
+        // Writes that change the table are checked below. That check uses the write's first
+        // attempt, because a retry returns the original revision.
         if !changed {
             let stale = at_begin[at].filter(|(least, _)| revision < *least).map(|(least, by)| {
                 let place = operation.place();
 let before = operations[by].place();
-                format!("stale: {place} was answered at revision {revision}, after {before} was at {least}")
+                format!("stale: {place} completed at revision {revision}, after {before} was at {least}")
             });
             found.read(operation, stale);
         }
@@ -183,7 +183,7 @@ mod tests {
         history.is(
             "I2",
             Outcome::Fail,
-            "stale: events 2-3, process 1 at node 1 was answered at revision 3, after events 0-1",
+            "stale: events 2-3, process 1 at node 1 completed at revision 3, after events 0-1",
         );
         let mut history = HistoryBuilder::new();
         history
@@ -231,7 +231,7 @@ mod tests {
         history
             .end(0, 1, Kind::Ok, write(&[(1, 10)], 1))
             .end(1, 1, Kind::Ok, write(&[(2, 11)], 1));
-        history.is("I2", Outcome::Fail, "revision 1 was made twice");
+        history.is("I2", Outcome::Fail, "revision 1 was created twice");
     }
 
     #[test]

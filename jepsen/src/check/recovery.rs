@@ -1,8 +1,9 @@
 //! Checks recovery (I8). After all faults are healed, the cluster must accept writes and every node
 //! must serve linearizable reads within a time limit.
 //!
-//! Faults may overlap, so recovery is measured from the moment when none is active. A recovery is
-//! skipped if the next fault began before it was complete. The last recovery is always checked.
+//! Faults may overlap, so recovery is measured from the moment when no fault is active. A recovery
+//! is skipped if the next fault began before the recovery was complete. The last recovery is always
+//! checked.
 
 use std::collections::BTreeSet;
 
@@ -17,10 +18,11 @@ const RECOVERY_NANOS_MAX: u64 = 30_000_000_000;
 /// The maximum time without a successful write during a rolling restart.
 const ROLLING_GAP_SECONDS_MAX: f64 = 0.2;
 
-/// The findings and timings of the recovery check. Times are in seconds, and sorted.
+/// The findings and timings of the recovery check. Times are in seconds and are sorted.
 pub(crate) struct Recovery {
     pub(super) finding: Finding,
-    /// The times from the end of the faults until a write, and a read at every node, succeeded.
+    /// For each recovery, the time from the end of the faults until a write had succeeded and every
+    /// node had served a read.
     pub(crate) times: Vec<f64>,
     /// The longest time without a successful write around each period of faults.
     pub(crate) write_gaps: Vec<f64>,
@@ -88,8 +90,9 @@ pub(crate) fn check(
     }
 }
 
-/// Checks that writes continue during rolling restarts that overlap no other fault, since each node
-/// transfers leadership before it stops. Scheduling stalls are reported, but do not excuse a gap.
+/// Checks that writes continue during rolling restarts that do not overlap another fault. Writes
+/// should continue because each node transfers leadership before it stops. Scheduling stalls are
+/// reported, but do not excuse a gap.
 fn rolling_restarts(
     operations: &[Operation<'_>],
     faults: &Faults<'_>,
@@ -166,9 +169,9 @@ fn spans(faults: &Faults<'_>) -> Vec<(u64, u64)> {
     spans
 }
 
-/// Returns the time by which a write and a read at each node, all begun after `healed`, had
-/// succeeded. The error lists the operations still missing at the `next` fault or at the end.
-/// `responses` must be sorted by time.
+/// Returns the time by which a write had succeeded and every node had served a read, counting only
+/// operations that began after `healed`. The error lists the operations that were still missing
+/// when the `next` fault began or the history ended. `responses` must be sorted by time.
 fn recovered(
     responses: &[(u64, &Operation<'_>)],
     nodes: &[u32],
@@ -203,8 +206,8 @@ fn recovered(
     Err(format!("{} succeeded", missing.join(", ")))
 }
 
-/// Returns a violation if some routes were read earlier, but never successfully after the last
-/// fault.
+/// Returns a violation if any route was read earlier in the test but was never read successfully
+/// after the last fault.
 fn unread(operations: &[Operation<'_>], healed: u64) -> Option<String> {
     let mut requested: BTreeSet<Key> = BTreeSet::new();
     let mut succeeded: BTreeSet<Key> = BTreeSet::new();
@@ -225,7 +228,7 @@ fn unread(operations: &[Operation<'_>], healed: u64) -> Option<String> {
     let lacks = healed < u64::MAX && !missing.is_empty();
     lacks.then(|| {
         format!(
-            "no read succeeded after the last fault of route {}",
+            "after the last fault, no read succeeded for route {}",
             missing.join(", ")
         )
     })
@@ -260,7 +263,7 @@ fn write_gaps(operations: &[Operation<'_>], spans: &[(u64, u64)]) -> Vec<f64> {
 /// Converts nanoseconds to seconds.
 #[expect(
     clippy::cast_precision_loss,
-    reason = "times of a test are far below 2^53 ns times a thousand"
+    reason = "a test's times are far below a thousand times 2^53 ns"
 )]
 pub(super) fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
@@ -272,8 +275,7 @@ mod tests {
     use crate::history::{Kind, Stall};
     use crate::test::Outcome;
 
-    /// Builds a history with a write and a fault of 2 s. `after` adds events once the fault is
-    /// healed.
+    /// Builds a history with a write and a 2 s fault. `after` adds events once the fault is healed.
     fn after_a_fault(after: impl Fn(&mut HistoryBuilder)) -> HistoryBuilder {
         let mut history = HistoryBuilder::new();
         history
@@ -400,7 +402,7 @@ mod tests {
         forgotten.is(
             "I8",
             Outcome::Fail,
-            "no read succeeded after the last fault of route 1",
+            "after the last fault, no read succeeded for route 1",
         );
     }
 

@@ -1,8 +1,8 @@
 //! Checks that replaying whole transactions in revision order explains every read (I2).
 //!
 //! At revision R, the routes must be exactly the result of the writes up to R. A write with an
-//! unknown outcome is included if a read saw its value, because the route's revision then gives the
-//! write's revision.
+//! unknown outcome is included if a read saw its value, because the route's revision in that read
+//! identifies the write's revision.
 
 use std::collections::{HashMap, HashSet};
 
@@ -90,18 +90,18 @@ impl<'a> Replay<'a> {
         let writer = self.effect(at);
         if !writer.possible {
             return Some(format!(
-                "{saw}, and {} certainly did nothing",
+                "{saw}, but {} definitely had no effect",
                 writer.name()
             ));
         }
         if operation.finish() < writer.begin {
             return Some(format!(
-                "{saw}, before it was asked for by {}",
+                "{saw}, before it was submitted by {}",
                 writer.name()
             ));
         }
         if own > revision {
-            return Some(format!("{saw}: its own revision is yet to come"));
+            return Some(format!("{saw}, so the route's revision is in the future"));
         }
         if writer.revision != Some(own) {
             return Some(format!(
@@ -117,8 +117,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Marks a violation as half of a transaction if the same read saw another part of the missing
-    /// write.
+    /// Labels a violation as a partially visible transaction if the same read saw another part of
+    /// the missing write.
     fn add_half(&self, operation: &Operation<'_>, wrong: String, key: Key) -> String {
         let Op::Read {
             keys,
@@ -165,8 +165,8 @@ impl<'a> Replay<'a> {
         violations.extend(missing.filter_map(|key| self.explain(operation, key, None, revision)));
     }
 
-    /// Checks that the preconditions of each applied write were met, and returns how many were
-    /// checked.
+    /// Checks that the preconditions of each applied write were met, and returns the number of
+    /// preconditions checked.
     fn preconditions(&self, violations: &mut Vec<String>) -> u64 {
         let mut checked = 0;
         for effect in &self.effects.all {
@@ -181,8 +181,8 @@ impl<'a> Replay<'a> {
                     Some(held) => expected > 0 && expected <= held.revision,
                     None => expected == 0,
                 };
-                // An unseen write may have created the expected revision, if that is later than all
-                // known revisions of the route.
+                // If the expected revision is later than all known revisions of the route, an
+                // unseen write may have created it.
                 let later = present.is_none_or(|held| expected > held.revision)
                     && expected <= before
                     && self.timeline.is_unsure(key);
@@ -192,7 +192,7 @@ impl<'a> Replay<'a> {
                         |held| format!("was at {}", held.revision),
                     );
                     violations.push(format!(
-                        "{} asked for route {key} at revision {expected}, which {was}",
+                        "{} expected route {key} at revision {expected}, which {was}",
                         effect.name()
                     ));
                 }
@@ -201,8 +201,8 @@ impl<'a> Replay<'a> {
         checked
     }
 
-    /// Finds lost writes (I1): acknowledged writes for which the route's last read saw neither
-    /// their value nor a later one.
+    /// Finds lost writes (I1). An acknowledged write is lost if the route's last read saw neither
+    /// the written value nor a later value.
     fn lost(&self, operations: &[Operation<'_>]) -> (u64, Finding) {
         let mut last: HashMap<Key, (&Operation<'_>, u64)> = HashMap::new();
         for operation in operations.iter().filter(|operation| operation.is_ok()) {
@@ -296,7 +296,7 @@ mod tests {
         for (item, words) in [
             (Some((2, 99)), "which was never written"),
             (Some((1, 10)), "after the write of 1=20 2=21"),
-            (Some((3, 20)), "yet to come"),
+            (Some((3, 20)), "in the future"),
             (Some((1, 20)), "which is not the revision of the write"),
             (None, "route 1 is missing"),
         ] {
@@ -309,12 +309,12 @@ mod tests {
         history
             .run(2, 1, Kind::Fail, write(&[(1, 30)], 0))
             .ok(1, read(1, 3, Some((3, 30))));
-        history.is("I2", Outcome::Fail, "certainly did nothing");
+        history.is("I2", Outcome::Fail, "definitely had no effect");
         let mut history = two_writes();
         history
             .ok(1, read(1, 3, Some((3, 30))))
             .run(2, 1, Kind::Info, write(&[(1, 30)], 0));
-        history.is("I2", Outcome::Fail, "before it was asked for");
+        history.is("I2", Outcome::Fail, "before it was submitted");
     }
 
     #[test]
@@ -354,7 +354,7 @@ mod tests {
         history.ok(1, write_if(&[(1, 30)], &[(1, 1)], 3)).is(
             "I2",
             Outcome::Fail,
-            "asked for route 1 at revision 1, which was at 2",
+            "expected route 1 at revision 1, which was at 2",
         );
         let mut history = two_writes();
         history.ok(1, write_if(&[(3, 30)], &[(3, 2)], 3)).is(

@@ -1,5 +1,5 @@
-//! Checks that a retried write takes effect once (I9). Each idempotency key must map to one
-//! revision, even across leader changes.
+//! Checks that a retried write takes effect only once (I9). Each idempotency key must map to a
+//! single revision, even across leader changes.
 
 use super::Finding;
 use super::effect::Effects;
@@ -15,8 +15,8 @@ pub(crate) fn check(effects: &Effects<'_>) -> Finding {
         .collect();
     let retried = keyed.iter().filter(|effect| effect.attempts > 1).count() as u64;
     let mut violations = Vec::new();
-    // Writes without a key are checked too, because the gateway's own retries must not duplicate
-    // them.
+    // Writes without an idempotency key are also checked, because the gateway's own retries must
+    // not duplicate them.
     for effect in &effects.all {
         if let Some((revision, place)) = effect.again.first() {
             violations.push(format!(
@@ -30,7 +30,7 @@ pub(crate) fn check(effects: &Effects<'_>) -> Finding {
         (true, keyed, 0) => Finding::new(
             "I9",
             Outcome::NotTested,
-            format!("none of {keyed} keys was sent twice"),
+            format!("none of {keyed} keys was sent more than once"),
         ),
         _ => Finding::of(
             "I9",
@@ -89,7 +89,7 @@ mod tests {
         history.ok(0, write_once("a", (1, 11), 2)).is(
             "I9",
             Outcome::NotTested,
-            "none of 1 keys was sent twice",
+            "none of 1 keys was sent more than once",
         );
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn check(
     }
     if last.is_empty() && test.workload != Workload::Set {
         return Set {
-            finding: Finding::new("I1", Outcome::NotTested, "no read of everything"),
+            finding: Finding::new("I1", Outcome::NotTested, "no full read"),
             lost: 0,
         };
     }
@@ -55,8 +55,8 @@ pub(crate) fn check(
         {
             checked.insert(at);
             pairs += 1;
-            // A route may have been overwritten, so only its presence is checked. The replay checks
-            // its value.
+            // A route may have been overwritten, so only its presence is checked here. The replay
+            // checker verifies its value.
             if effect.writes.iter().any(|(key, _)| !keys.contains(key)) {
                 lost.insert(at);
                 violations.push(format!(
@@ -92,7 +92,7 @@ pub(crate) fn check(
         Finding::new(
             "I1",
             Outcome::Unknown,
-            format!("no read of everything from node {}", silent.join(", ")),
+            format!("no full read from node {}", silent.join(", ")),
         )
     } else {
         let description = format!(

@@ -1,5 +1,5 @@
-//! Checks that each proxied response comes from a single table (I5): its revision, value and
-//! backend must match.
+//! Checks that each proxied response comes from a single table (I5): the response's revision, value
+//! and backend must be consistent with each other.
 
 use super::Finding;
 use super::effect::Effects;
@@ -37,8 +37,8 @@ pub(crate) fn check(
     )
 }
 
-/// Checks one response. Returns `None` if it says nothing about the table, because it has no
-/// revision or is an error that the availability check covers.
+/// Checks one response. Returns `None` if the response reveals nothing about the table, either
+/// because it has no revision or because it is an error that the availability check covers.
 fn judge(
     operation: &Operation<'_>,
     key: Key,
@@ -62,12 +62,12 @@ fn judge(
                 Ok(())
             } else {
                 Err(format!(
-                    "{place}: route {key} named {named} at revision {revision}, and {blamed} is blamed"
+                    "{place}: route {key} named {named} at revision {revision}, but the response blames {blamed}"
                 ))
             });
         }
-        // Only a 404 means that the route is missing. Other responses of the gateway have no value
-        // because no filter ran.
+        // Only a 404 means that the route is missing. Other gateway-generated responses do not
+        // include the route's value, because no filter ran.
         let revision = response.revision.filter(|_| response.status == 404)?;
         return Some(match timeline.held(key, revision) {
             None => Ok(()),
@@ -85,7 +85,7 @@ fn judge(
     let named = backend_of(value);
     Some(of_table.and(match &response.backend {
         Some(backend) if *backend != named => Err(format!(
-            "{place}: value {value} of route {key} names {named}, and {backend} answered"
+            "{place}: value {value} of route {key} names {named}, but {backend} responded"
         )),
         _ => Ok(()),
     }))
@@ -100,20 +100,20 @@ fn at_revision(
     effects: &Effects<'_>,
     timeline: &Timeline,
 ) -> Result<(), String> {
-    let saw = format!("{place}: answered {key}={value} at revision {revision}");
+    let saw = format!("{place}: returned {key}={value} at revision {revision}");
     let Some(at) = effects.writer(key, value) else {
         return Err(format!("{saw}, which was never written"));
     };
     let writer = &effects.all[at];
     if !writer.possible {
         return Err(format!(
-            "{saw}, and {} certainly did nothing",
+            "{saw}, but {} definitely had no effect",
             writer.name()
         ));
     }
     if operation.finish() < writer.begin {
         return Err(format!(
-            "{saw}, before it was asked for by {}",
+            "{saw}, before it was submitted by {}",
             writer.name()
         ));
     }
@@ -193,7 +193,7 @@ mod tests {
             .is(
                 "I5",
                 Outcome::Fail,
-                "names backend-2, and backend-3 answered",
+                "names backend-2, but backend-3 responded",
             );
     }
 
@@ -216,7 +216,7 @@ mod tests {
         history
             .ok(2, request(1, 5, 30))
             .ok(2, request(1, 6, 20))
-            .is("I5", Outcome::Fail, "answered 1=20 at revision 6, where");
+            .is("I5", Outcome::Fail, "returned 1=20 at revision 6, where");
         let mut history = two_writes();
         history
             .ok(2, request(1, 5, 30))
@@ -226,6 +226,6 @@ mod tests {
         history
             .ok(2, request(1, 4, 30))
             .ok(2, read(1, 6, Some((5, 30))))
-            .is("I5", Outcome::Fail, "answered 1=30 at revision 4");
+            .is("I5", Outcome::Fail, "returned 1=30 at revision 4");
     }
 }

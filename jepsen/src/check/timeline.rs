@@ -1,8 +1,8 @@
 //! The value of each route at each revision, according to the writes that definitely happened.
 //!
-//! For some effects, only an upper bound R is known: a proxied response at revision R showed the
-//! value, or a retry at R reported no change. Such an effect is placed at R, because it was
-//! definitely present from then on and was not seen earlier.
+//! For some effects, only an upper bound R on the revision is known: a proxied response at revision
+//! R showed the value, or a retry at R reported no change. Such an effect is placed at R, because
+//! its value was definitely present from then on and was not seen earlier.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -14,8 +14,8 @@ use crate::history::{Key, Value};
 pub(crate) struct Entry {
     /// The revision from which the value was definitely present.
     pub(crate) revision: u64,
-    /// Whether `revision` created the value, rather than being an upper bound. An exact entry wins
-    /// if two share a revision.
+    /// Whether the value was written at exactly `revision`. If false, `revision` is only an upper
+    /// bound. If two entries share a revision, the exact entry takes precedence.
     pub(crate) exact: bool,
     /// The index of the write in [`Effects::all`].
     pub(crate) effect: usize,

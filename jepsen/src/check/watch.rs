@@ -1,8 +1,10 @@
-//! Watches (I10): every revision arrives once and in order, and a stream can be resumed.
+//! Checks watches (I10): every revision arrives exactly once and in order, and a stream can be
+//! resumed.
 //!
-//! A stream must begin directly after the revision that the client named, and have no gap or
-//! repetition. Each revision must have the digest that other streams and polls saw, and the changes
-//! of the write that created it. A history without a resumed stream does not test the invariant.
+//! A stream must begin immediately after the revision that the client specified, and must have no
+//! gaps or duplicates. Each revision must have the same digest as in other streams and polls, and
+//! must contain the changes made by the write that created it. The invariant counts as tested only
+//! if the history contains a resumed stream.
 
 use std::collections::HashMap;
 
@@ -112,7 +114,7 @@ fn may_be_gone(
     effects: &Effects<'_>,
     faults: &Faults<'_>,
 ) -> bool {
-    // History is also bounded in bytes, which only this fault reaches.
+    // The history also has a size limit in bytes, but only this fault reaches that limit.
     let had_huge_change = faults
         .windows
         .iter()
@@ -128,7 +130,8 @@ fn may_be_gone(
     had_huge_change || newest.saturating_sub(last) > KEPT_REVISIONS_MIN
 }
 
-/// Counts the streams that continued the client's previous one: all, and those that span a fault.
+/// Counts the streams that resumed a client's previous stream. Returns the total and the number
+/// that resumed across a fault.
 fn count_resumptions(operations: &[Operation<'_>], faults: &Faults<'_>) -> (u64, u64) {
     // The start time and last revision of each client's previous stream.
     let mut previous: HashMap<Process, (u64, u64)> = HashMap::new();
@@ -189,7 +192,8 @@ impl<'a> Contents<'a> {
         }
     }
 
-    /// Returns the difference between a delivery and the rest of the history, if there is one.
+    /// Describes how a delivery contradicts the rest of the history, or returns `None` if it is
+    /// consistent.
     fn check(&mut self, delivery: &'a Delivery) -> Option<String> {
         let Delivery {
             revision,

@@ -1,8 +1,8 @@
-//! A cluster client that runs one operation at a time, and records each with its outcome.
+//! A cluster client that runs one operation at a time and records each operation with its outcome.
 //!
-//! Only [`judge_write`] classifies the outcome of a write. A write is `fail` only if the gateway
-//! reports that it was not applied, or if the connection could not be established. Any other error
-//! is `info`, and the client then continues with a new process number.
+//! Only [`judge_write`] classifies the outcome of a write. A write is recorded as `fail` only if
+//! the gateway reports that it was not applied, or if the connection could not be established. Any
+//! other error is recorded as `info`, and the client then continues with a new process number.
 
 mod response;
 mod watch;
@@ -130,7 +130,7 @@ impl Client {
         self.end_read(node, polled, op)
     }
 
-    /// Sends a request for a key's host through a node's proxy.
+    /// Sends a request through a node's proxy to the host that corresponds to `key`.
     pub(crate) async fn proxied(&mut self, node: u32, key: Key) -> Option<ProxyResponse> {
         let op = |response| Op::Request { key, response };
         self.invoke(node, op(None));
@@ -144,8 +144,8 @@ impl Client {
         self.end_read(node, answered, op)
     }
 
-    /// Fails if the node restarted during the request, because the response cannot be attributed to
-    /// either process.
+    /// Fails if the node restarted during the request, because the response could then have come
+    /// from either the old or the new process.
     fn same_life(&self, node: u32, life: u32) -> Result<Life, Failure> {
         if self.cluster.node(node).life() == life {
             Ok(Life(life))

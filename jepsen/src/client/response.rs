@@ -68,8 +68,8 @@ impl ClientResponse {
         }
     }
 
-    /// Parses the response to a read of one route or a pair. For a single route, 404 means that it
-    /// does not exist.
+    /// Parses the response to a read of one route or a pair of routes. For a single route, 404
+    /// means that the route does not exist.
     pub(crate) fn read(&self, keys: &[Key]) -> Result<Read, Failure> {
         let revision = self.revision();
         let found: Vec<Json> = match (self.status, keys) {
@@ -107,7 +107,7 @@ impl ClientResponse {
         }
         let listed = page["items"].as_array().zip(self.revision());
         let (listed, revision) =
-            listed.ok_or_else(|| Failure::unknown("a page without items or revision"))?;
+            listed.ok_or_else(|| Failure::unknown("the page has no items or no revision"))?;
         let items = items(listed)?
             .into_iter()
             .map(|item| (item.key, item.revision, item.value));
@@ -130,7 +130,7 @@ impl ClientResponse {
 fn items(resources: &[Json]) -> Result<Vec<routes::Item>, Failure> {
     let read = |resource| {
         routes::read(resource)
-            .ok_or_else(|| Failure::unknown(format!("not a route of the test: {resource}")))
+            .ok_or_else(|| Failure::unknown(format!("not one of the test's routes: {resource}")))
     };
     resources.iter().map(read).collect()
 }

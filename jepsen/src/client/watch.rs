@@ -1,7 +1,7 @@
 //! Watch streams (`GET /v1/watch`).
 //!
-//! One stream is one operation. It is `ok` if the node accepted it, however it ended, because the
-//! revisions that arrived before a broken connection count as well.
+//! Each stream is one operation. It is recorded as `ok` if the node accepted it, regardless of how
+//! it ended, because revisions that arrived before a connection broke must still be checked.
 
 use std::time::Duration;
 
@@ -13,10 +13,11 @@ use super::{CLIENT_TIMEOUT, Client, Failure};
 use crate::history::{Delivery, Op, WatchEnd, Watched};
 use crate::routes;
 
-/// An upper bound that replaces the client's timeout, which would cut every stream short.
+/// The maximum duration of a stream. It overrides the client's timeout, which would cut every
+/// stream short.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The wire format of a stream, and the way in which it is resumed.
+/// The wire format of a stream, which also determines how the stream is resumed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
     /// Server-sent events, resumed with `Last-Event-ID`.
@@ -30,9 +31,10 @@ pub(crate) enum Format {
 pub(crate) struct WatchRequest {
     pub(crate) node: u32,
     pub(crate) format: Format,
-    /// The last revision that the client has.
+    /// The last revision that the client has received.
     pub(crate) after: u64,
-    /// A revision that the stream must deliver. The client closes the stream when it arrives.
+    /// A revision that the stream must deliver. The client closes the stream when this revision
+    /// arrives.
     pub(crate) until: Option<u64>,
     /// The time after which the client closes the stream.
     pub(crate) duration: Duration,
@@ -81,7 +83,7 @@ impl Client {
         };
         let response = timeout(CLIENT_TIMEOUT, builder.timeout(STREAM_TIMEOUT).send()).await;
         response
-            .map_err(|_| Failure::unknown("no response headers in time"))?
+            .map_err(|_| Failure::unknown("timed out waiting for the response headers"))?
             .map_err(|error| Failure::of(&error))
     }
 }
@@ -104,7 +106,8 @@ async fn read(mut response: Response, request: WatchRequest) -> Watched {
     decoder.watched
 }
 
-/// An incremental decoder. It drops a message that the end of the stream cuts off.
+/// An incremental decoder. If the stream ends in the middle of a message, that message is
+/// discarded.
 struct Decoder {
     format: Format,
     pending: Vec<u8>,
@@ -128,7 +131,8 @@ impl Decoder {
             Format::Events => b"\n\n",
             Format::Lines => b"\n",
         };
-        // A message can have megabytes, so bytes that were already searched are skipped.
+        // A message can be several megabytes long, so skip the bytes that have already been
+        // searched.
         let mut searched = self.pending.len().saturating_sub(separator.len());
         self.pending.extend_from_slice(chunk);
         while self.watched.end == WatchEnd::Closed
@@ -165,7 +169,7 @@ impl Decoder {
             return Some(());
         }
         let revision = data["revision"].as_u64()?;
-        // Browsers resume from the id, so it must be the revision.
+        // Browsers resume from the event ID, so the ID must equal the revision.
         if self.format == Format::Events && field("id: ")? != revision.to_string() {
             return None;
         }

@@ -1,5 +1,5 @@
-//! Exclusive claims on nodes, so that only one fault or membership change at a time stops and
-//! starts a node.
+//! Exclusive claims on nodes, so that only one fault or membership change at a time can stop or
+//! start a node.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,7 +16,8 @@ pub(crate) struct Claim {
 }
 
 impl Claims {
-    /// Claims all of `nodes` or none. The error is the ID of a node that is already claimed.
+    /// Claims either all of `nodes` or none of them. The error is the ID of a node that is already
+    /// claimed.
     pub(crate) fn take(&self, nodes: &[u32]) -> Result<Claim, u32> {
         let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(id) = nodes.iter().find(|id| taken.contains(id)) {

@@ -1,5 +1,5 @@
 //! A node's disk. Each node has its own ext4 image, which faults can power off, fill, freeze or
-//! throttle. If the machine does not allow this, the node uses a plain directory.
+//! throttle. If the machine does not support such images, the node uses a plain directory instead.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use super::power::Switch;
 use super::shell::run;
 
-/// The size of an image. Images are sparse, and a node uses only a small part.
+/// The size of an image. Images are sparse, and a node uses only a small fraction of this space.
 const IMAGE_BYTES: u64 = 512 * 1024 * 1024;
 /// The name of the file that fills a disk.
 const FILLER: &str = "filler";
@@ -42,7 +42,8 @@ impl Disk {
         let file =
             std::fs::File::create(&image).with_context(|| format!("create {}", image.display()))?;
         file.set_len(IMAGE_BYTES)?;
-        // Reserve no blocks for root, so that a full disk is also full for the node.
+        // Do not reserve any blocks for root, because the node could otherwise keep writing to a
+        // full disk.
         let options = [
             "-q",
             "-F",
@@ -154,7 +155,7 @@ impl Disk {
             .map(drop)
     }
 
-    /// Returns true if the disk is frozen, which it detects by attempting a second freeze.
+    /// Returns true if the disk is frozen. This is detected by trying to freeze it again.
     pub(crate) async fn is_frozen(&self) -> bool {
         run("fsfreeze", &["-f", &self.directory.to_string_lossy()])
             .await
@@ -180,8 +181,8 @@ impl Disk {
         }
     }
 
-    /// Returns the major and minor device numbers in the format of the block I/O controller, such
-    /// as `7:3`.
+    /// Returns the major and minor device numbers in the format that the block I/O controller
+    /// expects, such as `7:3`.
     pub(crate) async fn device(&self) -> anyhow::Result<String> {
         let source = run(
             "findmnt",
@@ -199,7 +200,8 @@ impl Disk {
 }
 
 impl Drop for Disk {
-    /// Thaws and lazily unmounts the disk, because a frozen file system would outlive its mount.
+    /// Thaws the disk and unmounts it lazily. Thawing is necessary because a frozen file system
+    /// would outlive its mount.
     fn drop(&mut self) {
         if self.frozen.load(Ordering::SeqCst) {
             let _ = Command::new("fsfreeze")

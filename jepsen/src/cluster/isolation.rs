@@ -35,8 +35,8 @@ const TOOLS: [&str; 10] = [
 ];
 
 impl Isolation {
-    /// Returns the best isolation that the machine allows, and a description that explains any
-    /// fallback.
+    /// Returns the best isolation method that the machine supports, and a description that includes
+    /// the reason for any fallback.
     pub(crate) fn choose() -> (Isolation, String) {
         match refusal() {
             None => (
@@ -75,15 +75,15 @@ fn refusal() -> Option<String> {
     match tried {
         Ok(output) if output.status.success() => None,
         Ok(output) => Some(format!(
-            "a test of namespace support failed: {}",
+            "the check for namespace support failed: {}",
             String::from_utf8_lossy(&output.stderr).trim()
         )),
-        Err(error) => Some(format!("a test of namespace support failed: {error}")),
+        Err(error) => Some(format!("the check for namespace support failed: {error}")),
     }
 }
 
-/// Builds a command prefix that runs a program in new namespaces. All of its descendants are killed
-/// when it exits or its parent dies.
+/// Builds a command prefix that runs a program in new namespaces. All of the program's descendants
+/// are killed when the program exits or its parent dies.
 fn unshare() -> Command {
     let mut command = Command::new("setpriv");
     command.args([

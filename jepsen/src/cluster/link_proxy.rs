@@ -17,9 +17,10 @@ use super::network::{Affected, Rule};
 
 /// The maximum size of one read.
 const PIECE_BYTES: usize = 16 * 1024;
-/// The maximum number of buffered chunks. Beyond this, the sender has to wait.
+/// The maximum number of buffered chunks. The sender has to wait once this limit is reached.
 const PIECES_MAX: usize = 64;
-/// The unit in which connections take turns on a slow link, like packets on a wire.
+/// The number of bytes that a connection sends per turn on a slow link, similar to a packet on a
+/// wire.
 const SEGMENT_BYTES: usize = 1400;
 
 /// A link's current rule and counters, shared by all connections between its two nodes.
@@ -34,8 +35,8 @@ pub(super) struct State {
 #[derive(Debug, Clone, Copy)]
 struct Present {
     rule: Rule,
-    /// The number of times that the half-open rule was enabled. It affects connections opened
-    /// before the latest time.
+    /// The number of times that the half-open rule has been enabled. The rule only affects
+    /// connections that were opened before it was last enabled.
     waves: u64,
 }
 
@@ -87,14 +88,15 @@ impl State {
     }
 }
 
-/// Forwards data in both directions until either ends, or until a half-open connection is reset.
+/// Forwards data in both directions until either direction ends, or until a half-open connection is
+/// reset.
 pub(super) async fn join(outer: TcpStream, inner: TcpStream, there: &State, back: &State) {
     let _ = (outer.set_nodelay(true), inner.set_nodelay(true));
     let (mut outer_read, mut outer_write) = outer.into_split();
     let (mut inner_read, mut inner_write) = inner.into_split();
     let there = OneWay::new(there);
     let back = OneWay::new(back);
-    // The first direction to end also ends the other, so no connection stays half-closed.
+    // When one direction ends, the other is also ended, so a connection never stays half-closed.
     let (end, target, other) = tokio::select! {
         end = there.pump(&mut outer_read, &mut inner_write) => (end, &mut inner_write, &back),
         end = back.pump(&mut inner_read, &mut outer_write) => (end, &mut outer_write, &there),
@@ -102,7 +104,7 @@ pub(super) async fn join(outer: TcpStream, inner: TcpStream, there: &State, back
     if end == End::Closed {
         let _ = target.shutdown().await;
     }
-    // A half-open connection must not deliver the close either, so wait for the fault to end.
+    // A half-open connection must not even deliver a close, so wait for the fault to end.
     let was_silent = end != End::Silenced && other.silence_ends().await;
     if was_silent || end == End::Silenced {
         // Reunite the halves, because dropping a write half alone would send a FIN instead of a
@@ -126,7 +128,7 @@ enum End {
     Closed,
     /// The receiver is gone, or a rule broke the connection.
     Broken,
-    /// The connection was half-open, and that fault has ended.
+    /// The connection was half-open, and the half-open fault has now ended.
     Silenced,
 }
 
@@ -141,7 +143,7 @@ struct Piece {
 struct OneWay<'a> {
     state: &'a State,
     /// The half-open wave during which the connection was opened, if any. That wave does not affect
-    /// it.
+    /// the connection.
     opened_in_wave: Option<u64>,
 }
 
@@ -204,7 +206,8 @@ impl<'a> OneWay<'a> {
             bytes,
         }) = arrived.recv().await
         {
-            // Count the chunk even if its delay has already elapsed behind an earlier chunk.
+            // Count the chunk even if its delay already elapsed while it was queued behind an
+            // earlier chunk.
             if is_delayed {
                 self.state.count(bytes.len());
                 sleep_until(due).await;
@@ -244,8 +247,8 @@ impl<'a> OneWay<'a> {
         }
     }
 
-    /// Writes one chunk at the link's rate. If the rate limit is lifted, the rest is sent
-    /// immediately.
+    /// Writes one chunk at the link's rate. If the rate limit is lifted, the rest of the chunk is
+    /// sent immediately.
     async fn write(
         &self,
         mut bytes: &[u8],

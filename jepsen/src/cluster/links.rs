@@ -1,7 +1,7 @@
 //! Links between nodes on loopback addresses, with a proxy in front of each node's peer address.
 //!
-//! All members share one address list, so there is one proxy per target node. To identify the
-//! source node of a connection, the proxy looks up in `/proc` which node's process owns the socket.
+//! All members share one address list, so there is one proxy per target node. To identify a
+//! connection's source node, the proxy uses `/proc` to find the process that owns the socket.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +18,7 @@ use super::network::{Affected, Link, Rule, Rules};
 /// The process ID of each node, by node ID.
 pub(crate) type Owners = Arc<Mutex<BTreeMap<u32, u32>>>;
 
-/// The maximum number of reads of `/proc/net/tcp` per connection.
+/// The maximum number of times that `/proc/net/tcp` is read for one connection.
 const LOOKUPS_MAX: usize = 5;
 
 /// The proxied links between all nodes.
@@ -100,7 +100,7 @@ async fn accept(
         connections.spawn(async move {
             let owner =
                 tokio::task::spawn_blocking(move || owner((source, here), &processes)).await;
-            // Drop the connection if its process has already exited.
+            // Drop the connection if the process that opened it has already exited.
             if let Ok(Some(node)) = owner {
                 connect(stream, inside, (node, target), &states).await;
             }
@@ -188,7 +188,7 @@ mod tests {
                 });
             }
         });
-        // Retry, because another process may take a free port before it is bound.
+        // Retry, because another process may take the free port before the proxy binds it.
         let free = || {
             std::net::TcpListener::bind("127.0.0.1:0")
                 .unwrap()

@@ -259,7 +259,7 @@ impl Cluster {
         response.json().await.ok()
     }
 
-    /// Returns the value of one of a node's unlabelled metrics.
+    /// Returns the value of an unlabelled metric from a node.
     pub(crate) async fn metric(&self, id: u32, name: &str) -> Option<f64> {
         let url = format!("http://{}/metrics", self.node(id).admin);
         let text = self.http.get(url).send().await.ok()?.text().await.ok()?;
@@ -267,9 +267,9 @@ impl Cluster {
             .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
     }
 
-    /// Returns how many seconds a node's wall clock is ahead of ours, based on when it published
-    /// its table. The `Date` header cannot be used, because it stops advancing after a backward
-    /// jump.
+    /// Returns how many seconds a node's wall clock is ahead of the suite's clock, based on when
+    /// the node published its table. The `Date` header cannot be used, because it stops advancing
+    /// after the clock jumps backwards.
     pub(crate) async fn clock_offset(&self, id: u32) -> Option<i64> {
         let table = self.get(id, "/v1/table").await?;
         let published = humantime::parse_rfc3339_weak(table["publishedAt"].as_str()?).ok()?;
@@ -315,7 +315,8 @@ impl Cluster {
         ))
     }
 
-    /// Returns the node that claims to be the leader in the highest term.
+    /// Returns the node that claims to be the leader. If several nodes do, returns the one with the
+    /// highest term.
     pub(crate) async fn leader(&self) -> Option<u32> {
         let mut best = None;
         for id in self.members() {
@@ -352,7 +353,7 @@ impl Cluster {
             let (status, ready) =
                 tokio::join!(self.get(id, "/v1/cluster"), self.get(id, "/readyz/control"));
             let Some(status) = status else {
-                return Some(format!("node {id} does not respond"));
+                return Some(format!("node {id} is not responding"));
             };
             if ready.is_none() {
                 return Some(format!("the control plane of node {id} is not ready"));
@@ -368,7 +369,7 @@ impl Cluster {
             );
         }
         if !all_equal(leaders.values()) || leaders.values().any(Option::is_none) {
-            return Some(format!("nodes name different leaders: {leaders:?}"));
+            return Some(format!("nodes disagree about the leader: {leaders:?}"));
         }
         (!all_equal(tables.values())).then(|| format!("nodes serve different tables: {tables:?}"))
     }
@@ -426,8 +427,8 @@ fn configuration(
     Ok(text)
 }
 
-/// Returns the environment that makes a node reread its clock offset from a file on every clock
-/// access. Only the wall clock is affected.
+/// Returns the environment variables that make a node reread its clock offset from a file on every
+/// clock access. Only the wall clock is affected.
 fn clock_environment(
     library: Option<&Path>,
     directory: &Path,

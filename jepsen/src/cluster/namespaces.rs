@@ -42,7 +42,7 @@ pub(crate) fn wrapper(node: u32) -> Vec<String> {
 }
 
 impl Namespaces {
-    /// Creates the bridge and namespaces, after removing those of any previous test.
+    /// Creates the bridge and namespaces, after removing any that a previous test left behind.
     pub(crate) async fn create(nodes: &[u32]) -> anyhow::Result<Namespaces> {
         let links = run("ip", &["-br", "link"]).await?;
         // Lines look like `port1@if2 UP ...`. Deleting a port also deletes its veth peer.

@@ -1,8 +1,8 @@
 //! The network between the nodes, and its faults.
 //!
-//! A fault adds [`Rules`] and receives a [`Token`] to remove them with. If several rules apply to a
-//! link, the worst of each setting wins. Rules are enforced by [`Namespaces`] (on packets, with
-//! nftables) or by [`Links`] (on TCP connections, with proxies).
+//! A fault adds [`Rules`] and receives a [`Token`] that it later uses to remove them. If several
+//! rules apply to a link, the most severe value of each setting is used. Rules are enforced by
+//! [`Namespaces`] (on packets, using nftables) or by [`Links`] (on TCP connections, using proxies).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +29,7 @@ pub(crate) struct Rule {
     pub(crate) delay: Duration,
     /// The bandwidth limit, shared by all connections. `None` means unlimited.
     pub(crate) bytes_per_second: Option<u32>,
-    /// The percentage of chunks that are truncated, which also ends their connection.
+    /// The percentage of chunks that are truncated. Truncating a chunk also closes its connection.
     pub(crate) torn_percent: u32,
     /// Whether existing connections go silent and do not even deliver a close. They are reset when
     /// the fault ends. New connections are not affected.
@@ -113,7 +113,7 @@ pub(crate) enum Direction {
     Right,
     /// Every packet is rejected with a reset, which ends all connections.
     Reset,
-    /// New connections to either node reach the other.
+    /// New connections to either of the two nodes reach the other node instead.
     Swapped,
 }
 
@@ -212,8 +212,8 @@ impl Network {
     }
 }
 
-/// Returns rules that cut every link between different groups. A node in no group is cut off from
-/// all others.
+/// Returns rules that cut every link between different groups. A node that is not in any group is
+/// cut off from all other nodes.
 pub(crate) fn partition(nodes: &[u32], groups: &[&[u32]]) -> Rules {
     let group = |node: u32| groups.iter().position(|group| group.contains(&node));
     let apart = |a: u32, b: u32| a != b && (group(a).is_none() || group(a) != group(b));

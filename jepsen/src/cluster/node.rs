@@ -20,7 +20,7 @@ use super::disk::Disk;
 /// The maximum time for a killed process to exit.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The number of log lines reported for a node that exited.
+/// The number of log lines to report when a node has exited.
 const LOG_TAIL_LINES: usize = 2;
 const LOG_TAIL_BYTES: u64 = 4096;
 
@@ -88,7 +88,8 @@ impl Node {
         })
     }
 
-    /// Returns the node's current or last *life*: the number of times that it has been started.
+    /// Returns the number of the node's current or most recent *life*, which is the number of times
+    /// that the node has been started.
     pub(crate) fn life(&self) -> u32 {
         self.life.load(Ordering::SeqCst)
     }
@@ -167,7 +168,8 @@ impl Node {
         kill_process(pid, signal).with_context(|| format!("{signal:?} to node {}", self.id))
     }
 
-    /// Waits for the process to exit. Returns the exit code, or `None` if a signal ended it.
+    /// Waits for the process to exit. Returns the exit code, or `None` if the process was
+    /// terminated by a signal.
     pub(crate) async fn wait(&self, time_limit: Duration) -> anyhow::Result<Option<i32>> {
         let mut process = self.process.lock().await;
         let Some(running) = process.as_mut() else {
@@ -175,7 +177,7 @@ impl Node {
         };
         let ended = timeout(time_limit, running.wait()).await;
         let status = ended
-            .with_context(|| format!("node {} did not end within {time_limit:?}", self.id))??;
+            .with_context(|| format!("node {} did not exit within {time_limit:?}", self.id))??;
         *process = None;
         Ok(status.code())
     }
@@ -207,8 +209,8 @@ impl Node {
         (!self.is_ours(status)).then_some(status)
     }
 
-    /// Returns true if the suite killed the process. A fault may be cancelled before it sees the
-    /// exit. A kill from elsewhere does not count.
+    /// Returns true if the suite killed the process. This check is needed because a fault may be
+    /// cancelled before it observes the exit. A kill from outside the suite does not count.
     fn is_ours(&self, status: ExitStatus) -> bool {
         self.killed.load(Ordering::SeqCst) && status.signal() == Some(Signal::KILL.as_raw())
     }
@@ -226,11 +228,11 @@ impl Node {
         earlier_exits.iter().cloned().chain(now).collect()
     }
 
-    /// Describes an unexpected exit. Must be called before the node restarts, because it quotes the
-    /// end of the log.
+    /// Describes an unexpected exit. This must be called before the node restarts, because the
+    /// description quotes the end of the log.
     pub(crate) fn describe_exit(&self, status: ExitStatus) -> String {
         format!(
-            "node {} has ended by itself ({status}): {}",
+            "node {} exited unexpectedly ({status}): {}",
             self.id,
             self.log_tail()
         )
@@ -344,7 +346,7 @@ mod tests {
         let exits = node.ends_by_itself().await;
         assert_eq!(
             exits,
-            ["node 1 has ended by itself (exit status: 7): its disk is dead"]
+            ["node 1 exited unexpectedly (exit status: 7): its disk is dead"]
         );
         node.start(Path::new("/bin/ls"), &[], &[]).await.unwrap();
         assert_eq!(node.ends_by_itself().await[..1], exits);

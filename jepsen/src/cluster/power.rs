@@ -28,7 +28,7 @@ impl Switch {
     }
 
     /// Cuts the power.
-    #[expect(unsafe_code, reason = "no safe wrapper of this ioctl exists")]
+    #[expect(unsafe_code, reason = "there is no safe wrapper for this ioctl")]
     pub(crate) fn cut(&self) -> anyhow::Result<()> {
         // SAFETY: The opcode is specific to ext4, and the kernel reads one u32 through the pointer,
         // which `Setter` provides. Other file systems return ENOTTY.

@@ -9,17 +9,16 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// The timeout for a command. All commands are quick, so a hang is a failure of the suite, not of
-/// the gateway.
+/// The timeout for a command. All commands should finish quickly, so a hang counts as a suite
+/// failure rather than a gateway failure.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs a command and returns its standard output. If it fails, the error includes its standard
-/// error.
+/// Runs a command and returns its stdout. If the command fails, the error includes its stderr.
 pub(crate) async fn run<S: AsRef<OsStr>>(program: &str, arguments: &[S]) -> anyhow::Result<String> {
     run_with(program, arguments, "").await
 }
 
-/// Runs a command like [`run`], and writes `input` to its standard input.
+/// Runs a command like [`run`], and writes `input` to its stdin.
 pub(crate) async fn run_with<S: AsRef<OsStr>>(
     program: &str,
     arguments: &[S],

@@ -1,7 +1,8 @@
 //! Simulates a slow disk by limiting a node's writes per second with the cgroup v1 `blkio`
 //! controller.
 //!
-//! The limit applies only to I/O that the process submits itself, which is the I/O of its syncs.
+//! The limit applies only to I/O that the process submits itself, which means the I/O caused by its
+//! syncs.
 
 use std::path::PathBuf;
 
@@ -22,7 +23,7 @@ impl Throttle {
     /// Returns the reason why this machine cannot throttle disks, if any.
     pub(crate) fn refusal() -> Option<String> {
         let file = format!("{CONTROLLER}/blkio.throttle.write_iops_device");
-        (!std::path::Path::new(&file).exists()).then(|| format!("there is no {file}"))
+        (!std::path::Path::new(&file).exists()).then(|| format!("{file} does not exist"))
     }
 
     /// Limits the writes of a node's process.
@@ -40,7 +41,7 @@ impl Throttle {
         Ok(throttle)
     }
 
-    /// Returns the number of writes that completed under the limit.
+    /// Returns the number of writes that completed while the limit was in effect.
     pub(crate) fn served(&self) -> u64 {
         let text = std::fs::read_to_string(self.group.join("blkio.throttle.io_serviced"))
             .unwrap_or_default();

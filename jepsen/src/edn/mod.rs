@@ -1,9 +1,9 @@
-//! The subset of EDN (github.com/edn-format/edn) that a history needs. EDN is the data format of
-//! Jepsen's tools.
+//! The subset of EDN (github.com/edn-format/edn) that a history needs. EDN is the data format used
+//! by Jepsen's tools.
 //!
 //! Characters, ratios, exponents in symbols, tagged values, inline comments and the discard form
 //! are deliberately unsupported. The reader rejects unknown syntax and reports its position,
-//! because a partly understood history would get a wrong verdict.
+//! because a partially understood history could lead to a wrong verdict.
 //!
 //! No suitable crate exists: `edn-rs` is deprecated, and `edn-format` adds 50 dependencies for
 //! dates, UUIDs and big decimals.
@@ -26,7 +26,7 @@ pub(crate) enum Edn {
     /// A keyword, without its leading colon.
     Keyword(String),
     Vector(Vec<Edn>),
-    /// A map that keeps insertion order, for readable files.
+    /// A map that preserves insertion order to keep files readable.
     Map(Vec<(Edn, Edn)>),
 }
 

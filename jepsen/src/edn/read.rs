@@ -2,7 +2,8 @@
 
 use super::Edn;
 
-/// The maximum nesting depth. It is more than any history needs, and prevents a stack overflow.
+/// The maximum nesting depth. The limit prevents stack overflows and is higher than any history
+/// needs.
 const DEPTH_MAX: usize = 64;
 
 /// A syntax error, or EDN syntax that this parser does not support.
@@ -14,7 +15,7 @@ pub(crate) struct Error {
     pub(crate) problem: &'static str,
 }
 
-/// Parses a text that contains exactly one value.
+/// Parses a string that must contain exactly one value.
 pub(crate) fn parse(text: &str) -> Result<Edn, Error> {
     let mut reader = Reader { text, at: 0 };
     let value = reader.value(0)?;

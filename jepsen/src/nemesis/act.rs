@@ -12,7 +12,7 @@ use super::plan::Planned;
 use crate::cluster::{Claim, Cluster, wait_for};
 use crate::history::{Kind, Op, Process};
 
-/// The time that a fault waits for a prerequisite, such as a leader.
+/// How long a fault waits for a prerequisite, such as an elected leader.
 const NEEDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum time for a killed process to exit, unless it is blocked on its disk.
@@ -33,7 +33,7 @@ pub(crate) enum FaultError {
     /// The gateway behaved incorrectly.
     #[error("{0}")]
     Product(String),
-    /// A node refused to start or exited, and no fault explains it.
+    /// A node exited or refused to start, and no fault accounts for this.
     #[error("{0}")]
     Ended(String),
     /// The suite itself failed.
@@ -90,7 +90,7 @@ impl<'a> Act<'a> {
         })
     }
 
-    /// Returns the members except `but`, shuffled with this fault's seed.
+    /// Returns all members except `but`, shuffled using this fault's seed.
     pub(crate) fn shuffled(&mut self, but: Option<u32>) -> Vec<u32> {
         let mut members: Vec<u32> = self
             .cluster()
@@ -135,13 +135,13 @@ impl<'a> Act<'a> {
             return Ok(node.signal(signal).await?);
         }
         Err(FaultError::Ended(format!(
-            "node {id} has ended by itself: {}",
+            "node {id} exited unexpectedly: {}",
             node.log_tail()
         )))
     }
 
-    /// Returns an error for the first affected node that exited unexpectedly. In that case, a
-    /// failed fault is not the suite's error.
+    /// Returns an error for the first affected node that exited unexpectedly. If a node did exit,
+    /// the suite is not to blame for the fault's failure.
     pub(crate) async fn ended(&self) -> Option<FaultError> {
         for &id in &self.nodes {
             let node = self.cluster().node(id);
@@ -248,7 +248,7 @@ impl<'a> Act<'a> {
             Some(false) => {
                 let words = cluster.node(id).log_tail();
                 Err(FaultError::Ended(format!(
-                    "node {id} ended by itself after its start: {words}"
+                    "node {id} exited unexpectedly after starting: {words}"
                 )))
             }
             None => Err(FaultError::Product(format!(
@@ -308,7 +308,7 @@ mod tests {
     use crate::nemesis::kind::Fault;
     use crate::nemesis::rehearsal;
 
-    /// Responds with each of `statuses` in turn, and then repeats the last.
+    /// Responds with each status in `statuses` in turn, and then repeats the last status.
     async fn respond(listener: TcpListener, statuses: &[u16]) {
         let mut left = statuses.iter();
         let mut status = 0;

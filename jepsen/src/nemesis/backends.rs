@@ -6,8 +6,8 @@ use super::act::{Act, FaultError};
 use crate::backend::{Backend, Behaviour, probe};
 use crate::cluster::wait_for;
 
-/// The time for a backend to change its behaviour. It is short, because backends are tasks of the
-/// suite.
+/// The time limit for a backend to change its behaviour. The limit is short because backends run as
+/// tasks inside the suite.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The failure modes, in order. A backend works normally between them.
 const TURN: [Behaviour; 4] = [
@@ -17,8 +17,8 @@ const TURN: [Behaviour; 4] = [
     Behaviour::HalfCloses,
 ];
 
-/// Makes half of the backends misbehave, each in a different order. Requests to the other half must
-/// not be affected.
+/// Makes half of the backends misbehave, each cycling through the failure modes in a different
+/// order. Requests to the other half must not be affected.
 pub(super) async fn flap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let all = &act.context.test.backends;
     let mut victims: Vec<&Backend> = all.iter().collect();
@@ -71,6 +71,9 @@ async fn set_and_verify(backend: &Backend, behaviour: Behaviour) -> Result<(), F
     })
     .await;
     seen.map(drop).ok_or_else(|| {
-        FaultError::Missed(format!("{} was not seen to be {behaviour:?}", backend.name))
+        FaultError::Missed(format!(
+            "{} did not switch to {behaviour:?} in time",
+            backend.name
+        ))
     })
 }

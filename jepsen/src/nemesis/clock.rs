@@ -25,7 +25,9 @@ pub(super) async fn jump(act: &mut Act<'_>) -> Result<(), FaultError> {
     set(cluster, id, seconds)?;
     let seen = shows(cluster, id, seconds).await;
     if seen {
-        act.took_effect(format!("the node dates its tables {seconds:+} s"));
+        act.took_effect(format!(
+            "the node's table timestamps are offset by {seconds:+} s"
+        ));
         act.hold().await;
         act.heal();
     }

@@ -31,7 +31,7 @@ pub(crate) struct Notes {
 }
 
 impl FaultContext {
-    /// Creates a context. The stop signal of the test context ends the faults, but not the clients.
+    /// Creates a context. The test context's stop signal stops the faults, but not the clients.
     pub(crate) fn new(test: TestContext) -> FaultContext {
         let crashes = Arc::new(AtomicUsize::new(test.seed as usize));
         FaultContext {
@@ -46,7 +46,7 @@ impl FaultContext {
         *self.test.stop.borrow()
     }
 
-    /// Waits until `at` after the start of the test, or until the fault phase ends.
+    /// Waits until `at` has elapsed since the start of the test, or until the fault phase ends.
     pub(crate) async fn wait_until(&self, at: Duration) {
         self.sleep(at.saturating_sub(self.test.recorder.elapsed()))
             .await;
@@ -58,7 +58,7 @@ impl FaultContext {
         let _ = tokio::time::timeout(length, stop.wait_for(|stop| *stop)).await;
     }
 
-    /// Returns the next crash point number. The count starts at the seed.
+    /// Returns the number of the next crash point. The counter's initial value is the seed.
     pub(crate) fn next_crash(&self) -> usize {
         self.crashes.fetch_add(1, Ordering::Relaxed)
     }

@@ -1,8 +1,9 @@
 //! Crashes a node at named points in the middle of an operation.
 //!
 //! The program must be built with the `crash-points` feature. The fault restarts a node with one
-//! point armed, drives it to that point, waits for it to exit, and starts it again unarmed. Points
-//! are used in rotation, so a test of a few minutes covers them all.
+//! crash point armed, drives the node to that point, waits for it to exit, and starts it again with
+//! no points armed. Points are used in rotation, so a test that runs for a few minutes covers them
+//! all.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,15 +17,16 @@ use crate::cluster::{Cluster, wait_for};
 
 /// The time limit for reaching a crash point.
 const TIMEOUT: Duration = Duration::from_secs(8);
-/// A frequently reached point triggers on a random pass below this count.
+/// A frequently reached crash point is passed a random number of times before it triggers. That
+/// number is below this limit.
 const PASSES_MAX: u32 = 20;
-/// The time for which an isolated leader accepts writes that will later be truncated.
+/// How long an isolated leader accepts writes that will later be truncated.
 const CUT_OFF: Duration = Duration::from_millis(1_200);
 const SETTLED: Duration = Duration::from_millis(500);
 const LOST_TRIES: u32 = 3;
 const LOST_WRITES: u32 = 10;
 const LOST_WRITE: Duration = Duration::from_millis(30);
-/// The text that only a program with crash points logs at startup.
+/// A message that is logged at startup only if the program was built with crash points.
 const BUILT: &str = "built with crash points";
 
 /// The activity that makes a node reach a crash point.
@@ -70,8 +72,8 @@ const POINTS: [(&str, Trigger); 23] = [
     ("members-joint", Trigger::Members),
 ];
 
-/// Returns an explanation if `program` has no crash points, which it detects by searching the file
-/// for the startup text.
+/// Returns an explanation if `program` was built without crash points. This is detected by
+/// searching the executable for the startup message.
 pub(super) fn refusal(program: &Path) -> Option<String> {
     // An unreadable program is reported later, when it fails to start.
     let bytes = std::fs::read(program).ok()?;
@@ -127,7 +129,7 @@ pub(super) async fn crash(act: &mut Act<'_>) -> Result<(), FaultError> {
     }
     let at_point = log.contains(&format!("crash point {point}"));
     if at_point {
-        act.took_effect(format!("ended at {point}, passed {later} times before"));
+        act.took_effect(format!("crashed at {point} after passing it {later} times"));
         act.hold().await;
         act.heal();
     }
@@ -140,7 +142,7 @@ pub(super) async fn crash(act: &mut Act<'_>) -> Result<(), FaultError> {
     }
     if ended && !at_point {
         return Err(FaultError::Ended(format!(
-            "node {victim} ended by itself, not at {point}: {words}"
+            "node {victim} exited unexpectedly instead of crashing at {point}: {words}"
         )));
     }
     passed?;
@@ -176,7 +178,8 @@ async fn pass(act: &mut Act<'_>, victim: u32, trigger: Trigger) -> Result<(), Fa
                 if act.context.is_over() || !act.cluster().node(victim).runs().await || round == 3 {
                     break;
                 }
-                // Fill the log until the node's current entries are purged, on the node too.
+                // Fill the log until the node's current entries have been purged, including on the
+                // node itself.
                 fill_log(act.cluster(), victim, &others).await?;
             }
             Ok(())
@@ -252,11 +255,14 @@ async fn lead(act: &Act<'_>, id: u32) -> Result<(), FaultError> {
         // A node that has crashed at its point cannot become the leader.
         (!cluster.node(id).runs().await).then_some(())
     });
-    led.await
-        .ok_or_else(|| FaultError::Missed(format!("node {id} did not lead within {TIMEOUT:?}")))
+    led.await.ok_or_else(|| {
+        FaultError::Missed(format!(
+            "node {id} did not become the leader within {TIMEOUT:?}"
+        ))
+    })
 }
 
-/// Isolates the node until the others have purged the log entries that it lacks.
+/// Isolates the node until the other nodes have purged the log entries that it is missing.
 async fn fall_behind(act: &Act<'_>, victim: u32) -> Result<(), FaultError> {
     let cluster = act.cluster();
     let others = without(&cluster.members(), &[victim]);

@@ -9,8 +9,8 @@ use super::act::{Act, FaultError};
 use super::processes::{restart, victims};
 use crate::cluster::{Cluster, wait_for};
 
-/// The time for a node to report the failure. It writes many times per second, and one error is
-/// enough.
+/// The time limit for a node to report the failure. A node writes many times per second, and a
+/// single error is enough to trigger the report.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between checks of a node whose storage has failed.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -18,7 +18,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Shuts down the file system under a running node. Healing kills the node, remounts the disk and
 /// restarts the node.
 pub(super) async fn fail(act: &mut Act<'_>) -> Result<(), FaultError> {
-    // Pick the leader half of the time, because it must give up its role.
+    // Pick the leader half of the time, because a leader must also step down.
     let victims = if act.rng.bool() {
         vec![act.leader().await?]
     } else {
@@ -27,12 +27,12 @@ pub(super) async fn fail(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.claim(victims)?;
     // Wait for readiness, because a process is allowed to exit if its disk fails during startup.
     act.wait_ready(act.nodes[0]).await?;
-    act.begin("EXT4_IOC_SHUTDOWN, and the process goes on");
+    act.begin("EXT4_IOC_SHUTDOWN while the process keeps running");
     let cluster = act.cluster();
     let id = act.nodes[0];
     cluster.node(id).disk.switch()?.cut()?;
     let seen = check_failure(act).await;
-    // Whatever the checks found, the process must still be running.
+    // The process must still be running, regardless of what the checks found.
     let seen = act.ended().await.map_or(seen, Err);
     if seen.is_ok() {
         act.heal();
@@ -70,7 +70,7 @@ async fn check_failure(act: &mut Act<'_>) -> Result<(), FaultError> {
         )));
     };
     act.took_effect(format!(
-        "the disk is dead; node {id} says {:?}",
+        "the disk has failed; node {id} reports {:?}",
         first.reason
     ));
     let deadline = tokio::time::Instant::now() + act.planned.length;
@@ -96,7 +96,8 @@ async fn check_failure(act: &mut Act<'_>) -> Result<(), FaultError> {
             .await?;
         if status != 503 || !body.to_string().contains("storage failed") {
             return Err(FaultError::Product(format!(
-                "/readyz/control of node {id}: {status} {body}, with a dead disk"
+                "/readyz/control on node {id} returned {status} {body} although its disk has \
+                 failed"
             )));
         }
         act.hold_for(POLL_INTERVAL).await;
@@ -122,18 +123,19 @@ async fn failed_status(cluster: &Cluster, id: u32) -> Option<FailedStatus> {
     })
 }
 
-/// Returns a violation if the node no longer reports the failure, or if its log has grown since.
+/// Returns a violation if the node no longer reports the failure, or if its log has grown since the
+/// failure.
 fn wrong(id: u32, first: &FailedStatus, now: Option<&FailedStatus>) -> Option<String> {
     let Some(now) = now else {
         return Some(format!(
-            "node {id} said that its storage failed, and does not say so any more"
+            "node {id} reported a storage failure but no longer does"
         ));
     };
     if now.last_log_index > first.last_log_index {
         let first = first.last_log_index;
         let now = now.last_log_index;
         return Some(format!(
-            "the log of node {id} went on after its storage had failed: from {first:?} to {now:?}"
+            "the log of node {id} grew from {first:?} to {now:?} after its storage had failed"
         ));
     }
     None
@@ -145,7 +147,7 @@ mod tests {
     use crate::nemesis::kind::Fault;
     use crate::nemesis::rehearsal;
 
-    /// The fault leaves the disk of an unready node intact.
+    /// The fault does not touch a node's disk if the node is not ready.
     #[tokio::test]
     async fn fault_begins_only_at_a_ready_node() {
         let directory = tempfile::tempdir().unwrap();
@@ -157,7 +159,7 @@ mod tests {
             rehearsal::cluster(directory.path(), unused_address).await,
             true,
         );
-        // Find a seed that does not target the leader, because there is none.
+        // Find a seed that does not target the leader, because this cluster has no leader.
         let seed = (0..)
             .find(|&seed| !fastrand::Rng::with_seed(seed).bool())
             .unwrap();
@@ -179,11 +181,11 @@ mod tests {
             last_log_index: Some(7),
         };
         assert_eq!(wrong(2, &first, Some(&first)), None);
-        assert!(wrong(2, &first, None).is_some_and(|wrong| wrong.contains("any more")));
+        assert!(wrong(2, &first, None).is_some_and(|wrong| wrong.contains("no longer")));
         let on = FailedStatus {
             last_log_index: Some(8),
             ..first.clone()
         };
-        assert!(wrong(2, &first, Some(&on)).is_some_and(|wrong| wrong.contains("went on")));
+        assert!(wrong(2, &first, Some(&on)).is_some_and(|wrong| wrong.contains("grew from")));
     }
 }

@@ -8,16 +8,17 @@ use super::act::{Act, DEATH_TIMEOUT, FaultError};
 use super::processes::{restart, victims};
 use crate::cluster::{Switch, Throttle, wait_for};
 
-/// The maximum time between the cuts of different disks that still counts as one power cut.
+/// The maximum time between cutting the first and last disk for the cuts to count as a single power
+/// cut.
 const SPREAD_MAX: Duration = Duration::from_millis(50);
-/// The time that a fault waits for a write to be in flight.
+/// How long a fault waits for a write to be in flight.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 const SLOW_WRITES_PER_SECOND: (u32, u32) = (5, 40);
 
-/// The maximum number of attempts at cutting all disks within `SPREAD_MAX`.
+/// The maximum number of attempts to cut the power to all disks within `SPREAD_MAX`.
 const TRIES: u32 = 3;
 
-/// Cuts the power of one node, a majority or all nodes simultaneously, while writes are in flight.
+/// Cuts the power to one node, a majority or all nodes simultaneously, while writes are in flight.
 /// If the cuts were too far apart, records a failed fault and tries again.
 pub(super) async fn power_cut(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
@@ -37,7 +38,7 @@ pub(super) async fn power_cut(act: &mut Act<'_>) -> Result<(), FaultError> {
 /// Makes one attempt and restarts the nodes. Returns an explanation if the cuts were not
 /// simultaneous.
 async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError> {
-    act.begin("EXT4_IOC_SHUTDOWN without a flush of the journal");
+    act.begin("EXT4_IOC_SHUTDOWN without flushing the journal");
     let cluster = act.cluster();
     let recorder = &act.context.test.recorder;
     let mut switches = Vec::new();
@@ -89,7 +90,8 @@ async fn cut_and_restart(act: &mut Act<'_>) -> Result<Option<String>, FaultError
 /// The earliest and latest time at which a disk may have lost power.
 type Cut = (Instant, Instant);
 
-/// Cuts all disks simultaneously. Each needs its own thread, because a cut waits for pending I/O.
+/// Cuts the power to all disks simultaneously. Each disk needs its own thread, because a cut waits
+/// for pending I/O.
 fn cut_all(switches: Vec<Switch>) -> anyhow::Result<Vec<Cut>> {
     let gate = std::sync::Barrier::new(switches.len());
     std::thread::scope(|scope| {
@@ -105,14 +107,14 @@ fn cut_all(switches: Vec<Switch>) -> anyhow::Result<Vec<Cut>> {
         let join = |thread: std::thread::ScopedJoinHandle<'_, anyhow::Result<Cut>>| {
             thread
                 .join()
-                .map_err(|_| anyhow::anyhow!("a thread that cuts the power panicked"))?
+                .map_err(|_| anyhow::anyhow!("a power-cut thread panicked"))?
         };
         threads.into_iter().map(join).collect()
     })
 }
 
-/// Returns the longest possible time between two cuts. The times come from the cutting threads,
-/// because the joining thread may be scheduled late.
+/// Returns the longest possible time between two cuts. The timestamps are taken by the threads that
+/// perform the cuts, because the thread that joins them may be scheduled late.
 fn spread(cuts: &[Cut]) -> Duration {
     let first = cuts.iter().map(|(begin, _)| *begin).min();
     let last = cuts.iter().map(|(_, end)| *end).max();
@@ -132,7 +134,7 @@ fn apart(nodes: usize, spread: Duration) -> Option<String> {
     })
 }
 
-/// Fills a disk, and later frees it and restarts the node.
+/// Fills a disk. Healing frees the space and restarts the node.
 pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -142,7 +144,7 @@ pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
     let disk = &cluster.node(id).disk;
     let filled = disk.fill().await;
     if filled.is_ok() {
-        act.took_effect("the disk takes no further block");
+        act.took_effect("the disk has no free blocks");
         act.hold().await;
         act.heal();
     }
@@ -156,12 +158,13 @@ pub(super) async fn fill(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.kill(id).await?;
     act.start(id).await?;
     act.healed(format!(
-        "freed and restarted; the node had said that its storage failed: {failed:?}"
+        "space freed and node restarted; storage failure reported before the restart: \
+         {failed:?}"
     ));
     Ok(())
 }
 
-/// Freezes a disk, so that writes block without an error.
+/// Freezes a disk, so that writes block instead of failing.
 pub(super) async fn freeze(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -206,7 +209,7 @@ pub(super) async fn slow(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.heal();
     let served = throttle.served();
     drop(throttle);
-    act.healed(format!("{served} writes went through the limit"));
+    act.healed(format!("{served} writes completed while throttled"));
     Ok(())
 }
 

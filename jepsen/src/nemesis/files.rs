@@ -18,8 +18,8 @@ use crate::cluster::wait_for;
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(20);
 const TORN_BYTES_MAX: u64 = 4096;
 
-/// Kills a node, damages one of its files, and starts it. If the node refuses to start, its files
-/// are restored. Otherwise it must behave correctly.
+/// Kills a node, damages one of its files, and restarts the node. If the node refuses to start, its
+/// files are restored. Otherwise, the node must behave correctly.
 pub(super) async fn tear(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
@@ -37,7 +37,7 @@ pub(super) async fn tear(act: &mut Act<'_>) -> Result<(), FaultError> {
     let outcome = if refuses(act, id).await? {
         restore(&kept, &node.data()).await?;
         act.start(id).await?;
-        "the node refused to start, and got its files back"
+        "the node refused to start, so its files were restored"
     } else {
         discard(&kept)?;
         "the node started"
@@ -62,7 +62,8 @@ pub(super) async fn wipe(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.heal();
     cluster.start(id).await?;
     let refused = refuses(act, id).await?;
-    // A node may wait until it learns whether it was a member, but it must not participate.
+    // A node may keep running while it finds out whether it was a member, but it must not
+    // participate in the cluster.
     let took_part = !refused && cluster.get(id, "/readyz/control").await.is_some();
     if !refused {
         act.kill(id).await?;
@@ -72,15 +73,16 @@ pub(super) async fn wipe(act: &mut Act<'_>) -> Result<(), FaultError> {
     act.start(id).await?;
     if took_part {
         return Err(FaultError::Product(format!(
-            "node {id} took part under its old id although its data was gone"
+            "node {id} participated under its old id although its data had been wiped"
         )));
     }
     if !refused {
         return Err(FaultError::Product(format!(
-            "node {id} neither refused its empty directory within {REFUSAL_TIMEOUT:?} nor took part"
+            "node {id} neither rejected its empty data directory within {REFUSAL_TIMEOUT:?} nor \
+             participated in the cluster"
         )));
     }
-    act.healed("the node refused to start, and got its files back");
+    act.healed("the node refused to start, so its files were restored");
     Ok(())
 }
 
@@ -97,7 +99,7 @@ async fn refuses(act: &Act<'_>, id: u32) -> Result<bool, FaultError> {
     match seen.await {
         Some(true) => match cluster.node(id).wait(START_TIMEOUT).await? {
             Some(0) => Err(FaultError::Product(format!(
-                "node {id} ended with status 0 instead of an error"
+                "node {id} exited with status 0 instead of an error"
             ))),
             _ => Ok(true),
         },
@@ -135,7 +137,7 @@ fn damage(data: &Path, rng: &mut Rng) -> anyhow::Result<String> {
     files.sort();
     let path = rng
         .choice(files)
-        .context("a data directory without files")?;
+        .context("the data directory contains no files")?;
     let length = fs::metadata(&path)?.len();
     let file = File::options().read(true).write(true).open(&path)?;
     let name = path

@@ -1,4 +1,4 @@
-//! Applies a single change of 10,000 routes.
+//! Applies a single change that contains 10,000 routes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -14,12 +14,12 @@ use crate::cluster::{Cluster, wait_for};
 const ROUTES: u32 = 10_000;
 /// The longest deadline that the gateway accepts.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time after the acknowledgement within which all members must serve the change.
+/// All members must serve the change within this time after it is acknowledged.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between memory samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// The maximum growth of a node's resident memory while it proposes, appends, applies and publishes
-/// the change. A debug build was measured to grow by 52 MiB.
+/// The maximum growth in a node's resident memory while it proposes, appends, applies and publishes
+/// the change. The measured growth for a debug build is 52 MiB.
 const GROWTH_MAX_KIB: u64 = 128 * 1024;
 
 /// Creates and then deletes the routes, while monitoring each node's memory.
@@ -67,11 +67,13 @@ pub(super) async fn change(act: &mut Act<'_>) -> Result<(), FaultError> {
         let growth = growth / 1024;
         let most = GROWTH_MAX_KIB / 1024;
         return Err(FaultError::Product(format!(
-            "the memory of node {id} grew by {growth} MiB, more than {most} MiB"
+            "the memory usage of node {id} grew by {growth} MiB, which exceeds the {most} MiB \
+             limit"
         )));
     }
     act.healed(format!(
-        "removed after {} ms; KiB resident before {before:?}, growth at most {growths:?}",
+        "removed after {} ms; resident memory in KiB: {before:?} before, peak growth \
+         {growths:?}",
         took.as_millis()
     ));
     Ok(())
@@ -123,7 +125,7 @@ async fn apply(
         .await;
         if live.is_none() {
             return Err(FaultError::Product(format!(
-                "node {id} does not serve the change {LIVE_TIMEOUT:?} after it was made"
+                "node {id} was still not serving the change {LIVE_TIMEOUT:?} after it was made"
             )));
         }
     }

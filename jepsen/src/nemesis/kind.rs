@@ -32,7 +32,8 @@ faults! {
     KillFollower = "kill-follower", 500..=3000;
     /// Kills the leader with SIGKILL.
     KillLeader = "kill-leader", 500..=3000;
-    /// Crashes a node at an armed point, such as between a write and its sync or between two files.
+    /// Crashes a node at an armed crash point, such as between a write and its sync or between
+    /// writing two files.
     CrashPoint = "crash-point", 100..=800;
     /// Kills a majority simultaneously.
     KillMajority = "kill-majority", 500..=3000;
@@ -52,9 +53,10 @@ faults! {
     PartitionLeaderMajority = "partition-leader-majority", 2000..=5000;
     /// Blocks traffic in one direction between the leader and one or more nodes.
     PartitionOneWay = "partition-one-way", 2000..=5000;
-    /// Splits the cluster into two halves, with one node that reaches both.
+    /// Splits the cluster into two halves, with one node that can reach both halves.
     PartitionBridge = "partition-bridge", 2000..=5000;
-    /// Lets each node reach only its two neighbours. With three nodes, cuts one pair apart.
+    /// Lets each node reach only its two neighbours. With three nodes, cuts the link between one
+    /// pair of nodes instead.
     PartitionRing = "partition-ring", 2000..=5000;
     /// Creates and heals different partitions several times per second.
     PartitionFlapping = "partition-flapping", 3000..=6000;
@@ -64,24 +66,24 @@ faults! {
     Delay = "delay", 2000..=6000;
     /// Limits bandwidth to less than the nodes need.
     SlowLink = "slow-link", 2000..=5000;
-    /// Ends connections in the middle of a message, so that only part of it arrives.
+    /// Closes connections in the middle of a message, so that only part of the message arrives.
     CutMidFrame = "cut-mid-frame", 2000..=6000;
-    /// Silences one direction of existing connections, including the close, until they are reset.
-    /// New connections work.
+    /// Silences one direction of existing connections until they are reset, so that not even a
+    /// close is delivered. New connections are not affected.
     HalfOpen = "half-open", 2000..=5000;
-    /// Cuts the power of one node.
+    /// Cuts the power to one node.
     PowerCutOne = "power-cut-one", 300..=2000;
-    /// Cuts the power of a majority simultaneously.
+    /// Cuts the power to a majority of nodes simultaneously.
     PowerCutMajority = "power-cut-majority", 300..=2000;
-    /// Cuts the power of all nodes simultaneously.
+    /// Cuts the power to all nodes simultaneously.
     PowerCutAll = "power-cut-all", 200..=1000;
     /// Fills a disk.
     DiskFull = "disk-full", 2000..=4000;
-    /// Blocks all writes to a disk without an error.
+    /// Makes all writes to a disk block without returning an error.
     StuckDisk = "stuck-disk", 1500..=5000;
     /// Limits a disk to a few writes per second.
     SlowDisk = "slow-disk", 3000..=6000;
-    /// Moves a node's wall clock by up to an hour, and back.
+    /// Shifts a node's wall clock by up to an hour, and later restores it.
     ClockJump = "clock-jump", 2000..=5000;
     /// Truncates or corrupts a file between a kill and a restart.
     TornFile = "torn-file", 200..=1000;
@@ -91,13 +93,14 @@ faults! {
     LeaderTransfer = "leader-transfer", 500..=1500;
     /// Restarts each node in turn with SIGTERM.
     RollingRestart = "rolling-restart", 500..=1000;
-    /// Restarts each node in turn with another build, and then with the original.
+    /// Restarts each node in turn with another build, and then again with the original build.
     RollingUpgrade = "rolling-upgrade", 500..=1000;
-    /// Isolates a node until the log entries that it lacks are purged.
+    /// Isolates a node until the log entries that it is missing have been purged.
     SnapshotBehind = "snapshot-behind", 1000..=2000;
     /// Makes hundreds of changes per second.
     SwapStorm = "swap-storm", 3000..=6000;
-    /// Makes backends stop listening, reset connections, respond slowly and half-close, in turn.
+    /// Makes backends cycle through failure modes: not listening, resetting connections, responding
+    /// slowly and half-closing connections.
     FlappingBackends = "flapping-backends", 4000..=7000;
     /// Creates 10,000 routes in one transaction and deletes them in another.
     HugeChange = "huge-change", 1000..=2000;
@@ -150,7 +153,7 @@ impl Fault {
         )
     }
 
-    /// Returns the fault's duration for a random `draw` between 0 and 1.
+    /// Returns the fault's duration, given a random number `draw` between 0 and 1.
     pub(crate) fn length(self, draw: f64) -> Duration {
         let (least, most) = self.length_ms();
         let least = Duration::from_millis(least);

@@ -42,11 +42,11 @@ pub(super) async fn transfer(act: &mut Act<'_>) -> Result<(), FaultError> {
     .await;
     if leads.is_none() {
         return Err(FaultError::Missed(format!(
-            "node {target} did not lead within {TIMEOUT:?}"
+            "node {target} did not become the leader within {TIMEOUT:?}"
         )));
     }
     act.took_effect(format!(
-        "node {target} leads after {} ms",
+        "node {target} became the leader after {} ms",
         began.elapsed().as_millis()
     ));
     act.hold().await;

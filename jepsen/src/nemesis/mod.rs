@@ -40,7 +40,7 @@ use act::Act;
 use plan::Planned;
 
 /// Returns the missing requirement if a fault cannot be injected into this program on this machine.
-/// No node needs to be running.
+/// This check does not require any running nodes.
 pub(crate) fn refusal(fault: Fault, settings: &Settings, workload: Workload) -> Option<String> {
     let namespaces = settings.isolation == Isolation::Namespaces;
     let images = || {

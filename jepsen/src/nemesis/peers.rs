@@ -1,23 +1,24 @@
-//! Swaps the peer addresses of two nodes, as seen from a third.
+//! Swaps the peer addresses of two nodes, as seen from a third node.
 
 use std::time::Duration;
 
 use super::act::{Act, FaultError};
 use crate::cluster::{Cluster, Direction, wait_for};
 
-/// The time for which packets are reset. It spans many heartbeats, so all existing connections end.
+/// How long packets are rejected with a TCP reset. This spans many heartbeats, so all existing
+/// connections are closed.
 const RESET_TIME: Duration = Duration::from_millis(1500);
-/// The time limit for a refusal to be counted. A node contacts its peers many times per second,
-/// even if they refuse.
+/// The time limit for a refusal to appear in the metrics. A node contacts its peers many times per
+/// second, even if they refuse its messages.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The counter of messages that arrived at the wrong node.
 const REFUSED: &str = "raftgate_raft_peer_refusals_total{reason=\"receiver\"}";
 
-/// Sends each of two nodes the messages meant for the other. Both must refuse and count them, and
-/// nothing else may change.
+/// Sends each of two nodes the messages meant for the other. Both nodes must refuse and count these
+/// messages, and nothing else may change.
 pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let cluster = act.cluster();
-    // Redirect the leader's messages, because it sends the most.
+    // Redirect the leader's messages, because the leader sends the most messages.
     let sender = act.leader().await?;
     let targets: Vec<u32> = act.shuffled(Some(sender)).into_iter().take(2).collect();
     let &[one, other] = targets.as_slice() else {
@@ -44,7 +45,8 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
     let refused = refused.await;
     if let Some(now) = &refused {
         act.took_effect(format!(
-            "nodes {targets:?} refused messages for each other: {before:?} before, {now:?} now"
+            "nodes {targets:?} refused messages meant for each other; refusal counts: \
+             {before:?} before, {now:?} now"
         ));
         act.hold().await;
         act.heal();
@@ -60,16 +62,17 @@ pub(super) async fn swap(act: &mut Act<'_>) -> Result<(), FaultError> {
         .await?;
     if refused.is_none() {
         return Err(FaultError::Missed(format!(
-            "nodes {targets:?} counted no refusal: {before:?}"
+            "nodes {targets:?} did not count any new refusals: {before:?}"
         )));
     }
     let after = ids(cluster, &act.nodes).await;
     if after != clusters {
         return Err(FaultError::Product(format!(
-            "ids and members were {clusters:?}, and are {after:?} after swapped addresses"
+            "cluster ids and members changed from {clusters:?} to {after:?} after the addresses \
+             were swapped"
         )));
     }
-    act.healed("each has its own address again; clusters and members are what they were");
+    act.healed("the addresses are restored; cluster ids and members are unchanged");
     Ok(())
 }
 
@@ -87,8 +90,8 @@ fn all_grew(before: &[f64], now: &[f64]) -> bool {
     before.len() == now.len() && before.iter().zip(now).all(|(before, now)| now > before)
 }
 
-/// Describes each node's cluster ID, members and peer addresses. These are empty if the node does
-/// not respond.
+/// Describes each node's cluster ID, members and peer addresses. The values are empty for a node
+/// that does not respond.
 async fn ids(cluster: &Cluster, nodes: &[u32]) -> Vec<String> {
     let mut known = Vec::new();
     for &id in nodes {

@@ -8,7 +8,8 @@ use super::kind::{Fault, MIX, NONE};
 
 /// The minimum and maximum pause between consecutive faults in a lane.
 const QUIET: (Duration, Duration) = (Duration::from_millis(1500), Duration::from_millis(3500));
-/// The final period of a test, in which no fault begins because it could hardly be observed.
+/// The final period of a test. No fault begins during it, because there would be too little time to
+/// observe the fault.
 const TAIL: Duration = Duration::from_secs(3);
 
 /// One fault of a plan.

@@ -14,7 +14,7 @@ use crate::node_downtime::Down;
 
 /// The time limit for a graceful stop. The gateway drains for at most 30 s.
 const STOP_TIMEOUT: Duration = Duration::from_secs(40);
-/// The time that a kill waits for a write to be in flight.
+/// How long to wait for a write to be in flight before killing a node.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for observing the effect of a signal from outside the process.
 const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,7 +69,7 @@ pub(super) async fn restart(act: &Act<'_>) -> Result<(), FaultError> {
 pub(super) async fn restart_leader(act: &mut Act<'_>) -> Result<(), FaultError> {
     let victims = victims(act).await?;
     act.claim(victims)?;
-    act.begin("SIGKILL while writes are in flight, and a start at once");
+    act.begin("SIGKILL while writes are in flight, followed by an immediate restart");
     let cluster = act.cluster();
     let id = act.nodes[0];
     let recorder = &act.context.test.recorder;
@@ -84,7 +84,7 @@ pub(super) async fn restart_leader(act: &mut Act<'_>) -> Result<(), FaultError> 
     cluster.start(id).await?;
     act.wait_alive(id).await?;
     act.took_effect(format!(
-        "{in_flight} writes in flight; it answered again after {} ms",
+        "{in_flight} writes in flight; the node responded again after {} ms",
         gone.elapsed().as_millis()
     ));
     act.heal();
@@ -136,11 +136,12 @@ pub(super) async fn pause(act: &mut Act<'_>) -> Result<(), FaultError> {
     Ok(())
 }
 
-/// Restarts each node in turn with SIGTERM, and waits until it is ready before the next.
+/// Restarts each node in turn with SIGTERM, and waits for each to be ready before restarting the
+/// next.
 pub(super) async fn rolling_restart(act: &mut Act<'_>) -> Result<(), FaultError> {
     let order = act.shuffled(None);
     act.claim(order)?;
-    act.begin("SIGTERM, one by one");
+    act.begin("SIGTERM to one node at a time");
     let downtimes = restart_one_by_one(act, &act.cluster().settings.binary).await?;
     act.took_effect(downtimes);
     act.heal();
@@ -148,7 +149,8 @@ pub(super) async fn rolling_restart(act: &mut Act<'_>) -> Result<(), FaultError>
     Ok(())
 }
 
-/// Does a rolling restart with another build, and later one with the original build.
+/// Performs a rolling restart onto another build, and later a second rolling restart back to the
+/// original build.
 pub(super) async fn rolling_upgrade(act: &mut Act<'_>) -> Result<(), FaultError> {
     let settings = &act.cluster().settings;
     let other = settings
@@ -157,7 +159,7 @@ pub(super) async fn rolling_upgrade(act: &mut Act<'_>) -> Result<(), FaultError>
         .ok_or_else(|| FaultError::NotInjectable("there is no other build".to_owned()))?;
     let order = act.shuffled(None);
     act.claim(order)?;
-    act.begin("SIGTERM, one by one, and another build");
+    act.begin("SIGTERM to one node at a time, each restarted with another build");
     let downtimes = restart_one_by_one(act, other).await?;
     one_table(act).await?;
     act.took_effect(downtimes);
@@ -171,7 +173,8 @@ pub(super) async fn rolling_upgrade(act: &mut Act<'_>) -> Result<(), FaultError>
 
 /// Waits until all members serve the same revision and digest.
 async fn one_table(act: &Act<'_>) -> Result<(), FaultError> {
-    // Revisions usually differ while writes are running, but they agree at some polls.
+    // The nodes' revisions usually differ while writes are running, but some polls will find them
+    // equal.
     act.cluster()
         .wait_recovered(READY_TIMEOUT)
         .await
@@ -194,7 +197,7 @@ async fn restart_one_by_one(act: &Act<'_>, program: &Path) -> Result<String, Fau
             Ok(Some(0)) => {}
             Ok(code) => {
                 return Err(FaultError::Product(format!(
-                    "node {id} ended with {code:?} after SIGTERM"
+                    "node {id} exited with {code:?} after SIGTERM"
                 )));
             }
             Err(error) => {

@@ -1,5 +1,5 @@
-//! Fixtures for testing faults. The only member never runs, and a test can serve its admin address
-//! instead.
+//! Fixtures for testing faults. The cluster's only member is never started, so a test can run its
+//! own server on the member's admin address.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -12,14 +12,15 @@ use super::kind::Fault;
 use crate::cluster::network::{Affected, Link, Rule, Rules, Token, partition};
 use crate::cluster::{Cluster, wait_for};
 
-/// The time limit for a rule to affect traffic. Heartbeats reach it much sooner.
+/// The time limit for a rule to affect some traffic. Heartbeats normally hit the rule much sooner.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(4);
-/// The range of durations of one flapping partition.
+/// The minimum and maximum duration of each partition while flapping.
 const FLAP_MS: (u64, u64) = (100, 700);
 const LOSS_PERCENT: (u32, u32) = (10, 50);
 const DELAY_MS: (u64, u64) = (20, 200);
 const TORN_PERCENT: (u32, u32) = (2, 10);
-/// The range of bandwidth limits. It is enough for heartbeats, but not for the test's writes.
+/// The range of bandwidth limits. The bandwidth is sufficient for heartbeats, but not for the
+/// test's writes.
 const BYTES_PER_SECOND: (u32, u32) = (8_000, 64_000);
 
 /// Applies the fault's network rules, and later removes them.
@@ -41,7 +42,7 @@ pub(super) async fn split(act: &mut Act<'_>) -> Result<(), FaultError> {
     }
     network.restore(token).await?;
     met?;
-    // The count restarts whenever another fault changes the rules.
+    // The count is reset whenever another fault changes the rules.
     act.healed(format!("affected {total} in total"));
     Ok(())
 }
@@ -148,7 +149,7 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
             rng,
         ),
         Fault::PartitionBridge => {
-            // A random node reaches all others, which form two halves.
+            // One random node can reach all the others, which are split into two halves.
             let bridge = all[rng.usize(..all.len())];
             let rest = without(&all, &[bridge]);
             let (one, other) = rest.split_at(rest.len() / 2);
@@ -214,7 +215,7 @@ pub(super) fn without(all: &[u32], some: &[u32]) -> Vec<u32> {
         .collect()
 }
 
-/// Isolates a node from all others, until the token is restored.
+/// Isolates a node from all others until the returned token is used to restore the network.
 pub(super) async fn isolate(cluster: &Cluster, id: u32) -> anyhow::Result<Token> {
     let members = cluster.members();
     let others = without(&members, &[id]);
@@ -224,7 +225,8 @@ pub(super) async fn isolate(cluster: &Cluster, id: u32) -> anyhow::Result<Token>
         .await
 }
 
-/// Isolates a follower, and fills the log until the entries that it lacks are purged.
+/// Isolates a follower, and fills the log until the entries that the follower is missing have been
+/// purged.
 pub(super) async fn fall_behind(act: &mut Act<'_>) -> Result<(), FaultError> {
     let leader = act.leader().await?;
     let victims: Vec<u32> = act.shuffled(Some(leader)).into_iter().take(1).collect();
@@ -257,7 +259,8 @@ pub(super) async fn fall_behind(act: &mut Act<'_>) -> Result<(), FaultError> {
     });
     if installed.await.is_none() {
         return Err(FaultError::Product(format!(
-            "node {behind} got no snapshot within {SNAPSHOT_TIMEOUT:?} of the healing"
+            "node {behind} did not receive a snapshot within {SNAPSHOT_TIMEOUT:?} after the \
+             fault was healed"
         )));
     }
     act.healed(format!("node {behind} installed a snapshot"));
@@ -268,7 +271,7 @@ const SNAPSHOTS_INSTALLED: &str = "raftgate_raft_snapshots_installed_total";
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for filling the log.
 const FILL_TIMEOUT: Duration = Duration::from_secs(90);
-/// The number of endpoints in a filler service, which makes it about 100 KB.
+/// The number of endpoints in a filler service. This makes the service about 100 KB in size.
 const FILLER_ENDPOINTS: u32 = 2_000;
 const FILLERS: u32 = 4;
 
@@ -289,7 +292,7 @@ pub(super) async fn fill_log(
         let endpoint = |n: u32| json!({"address": format!("10.{}.{}.{}:{}", n % 250, n / 250, round % 250, 1000 + round / 250)});
         let body = json!({"endpoints": (0..FILLER_ENDPOINTS).map(endpoint).collect::<Vec<_>>()});
         let node = others[round as usize % others.len()];
-        // Ignore errors, because only the log indexes decide when the loop ends.
+        // Ignore errors, because the loop's exit condition depends only on the log indexes.
         let _ = cluster
             .call(
                 node,
@@ -304,7 +307,8 @@ pub(super) async fn fill_log(
         }
         if purged.len() == others.len() && purged.iter().all(|&purged| purged > has) {
             return Ok(format!(
-                "node {behind} has the log up to {has}, the others purged up to {purged:?}"
+                "the log of node {behind} ends at {has}, and the other nodes have purged up to \
+                 {purged:?}"
             ));
         }
         if Instant::now() > deadline {

@@ -11,7 +11,7 @@ use crate::test::Workload;
 use crate::workload::Choice;
 
 const WRITERS: u32 = 12;
-/// The lowest client number for storm writers, above those of all other clients.
+/// The lowest client number for storm writers. It is higher than the numbers of all other clients.
 const FIRST_NUMBER: u32 = 10_000;
 /// The minimum rate of acknowledged changes that counts as a storm.
 const CHANGES_PER_SECOND_MIN: f64 = 100.0;

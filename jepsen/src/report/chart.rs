@@ -126,7 +126,7 @@ impl Chart {
         colour: &str,
         points: impl IntoIterator<Item = (f64, f64)>,
     ) {
-        // One path with round caps is a tenth of the size of separate circles.
+        // A single path with round caps takes a tenth as many bytes as separate circles.
         let mut path = String::new();
         for (second, value) in points {
             push(
@@ -315,7 +315,10 @@ pub(crate) fn push(text: &mut String, line: std::fmt::Arguments<'_>) {
 }
 
 /// Converts nanoseconds to seconds.
-#[expect(clippy::cast_precision_loss, reason = "a picture needs no nanoseconds")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a chart does not need nanosecond precision"
+)]
 pub(crate) fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
 }

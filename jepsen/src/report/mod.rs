@@ -1,9 +1,9 @@
 //! Writes a test's output files in Jepsen's layout: `history.edn`, `results.edn`, `timeline.html`
 //! and plots.
 //!
-//! `test.edn` contains the test's parameters and is written before the first event. All other files
-//! can be regenerated from it and the history, which [`Journal`](crate::journal::Journal) writes
-//! incrementally.
+//! `test.edn` contains the test's parameters and is written before the first event.
+//! [`Journal`](crate::journal::Journal) writes the history incrementally. All other files can be
+//! regenerated from `test.edn` and the history.
 
 mod chart;
 mod edn;
@@ -25,12 +25,13 @@ use crate::test::{Results, Test};
 /// The maximum length of a history line. It is enough for a read of 100,000 routes.
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// The name of the verdict on the final checks. The runner records this and the following verdicts.
+/// The name of the verdict for the final checks. This verdict and the ones below are recorded by
+/// the runner.
 pub(crate) const FINAL: &str = "final";
 pub(crate) const NODES: &str = "nodes";
 pub(crate) const PHASES: &str = "phases";
 pub(crate) const MEMBERSHIP: &str = "membership";
-/// The name of the verdict on rate limits.
+/// The name of the rate-limit verdict.
 pub(crate) const LIMITS: &str = "I11";
 pub(crate) const INJECTABLE: &str = "injectable";
 
@@ -82,7 +83,7 @@ pub(crate) fn line(event: &Event) -> Edn {
 }
 
 /// Computes the count and checksum of the events before the end event. The checksum covers the
-/// lines as the journal would write them, so reformatting the file does not change it.
+/// lines as the journal would write them, so reformatting the file does not change the checksum.
 pub(crate) fn seal(before: &[Event]) -> Seal {
     let crc32c = before.iter().fold(0, |crc, event| {
         crc32c::crc32c_append(crc, format!("{}\n", line(event)).as_bytes())
@@ -252,7 +253,8 @@ mod tests {
                 "{kept}: {detail}"
             );
         }
-        // Cut in the middle of a line, and then remove some lines before the end.
+        // First truncate the file in the middle of a line, then remove some lines before the end
+        // event instead.
         assert_eq!(judged(&whole[..whole.len() / 2]).0, Outcome::Unknown);
         let (outcome, detail) = judged(&([&lines[..9], &lines[12..]].concat().join("\n") + "\n"));
         assert!(

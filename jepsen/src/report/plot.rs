@@ -27,8 +27,8 @@ const PERCENTILES: [(&str, usize, &str); 3] = [
     ("p99", 99, "#741b47"),
 ];
 
-/// Draws `latency.svg`, with a dot per operation and percentiles of the successful ones, in
-/// milliseconds.
+/// Draws `latency.svg`, with one dot per operation and the latency percentiles of successful
+/// operations. Latencies are in milliseconds.
 pub(crate) fn latency(test: &Test, operations: &[Operation<'_>], faults: &Faults<'_>) -> String {
     let length = length(operations);
     let mut chart = Chart::new(length);
@@ -81,10 +81,11 @@ pub(crate) fn latency(test: &Test, operations: &[Operation<'_>], faults: &Faults
     chart.finish(&title("Latency", test))
 }
 
-/// Draws `rate.svg`, with the operations per second by outcome, counted at their completion time.
+/// Draws `rate.svg`, which shows operations per second by outcome. Each operation is counted at its
+/// completion time.
 #[expect(
     clippy::cast_precision_loss,
-    reason = "a picture needs no more than a million steps"
+    reason = "a chart never has more than a million steps"
 )]
 pub(crate) fn rate(test: &Test, operations: &[Operation<'_>], faults: &Faults<'_>) -> String {
     let length = length(operations);

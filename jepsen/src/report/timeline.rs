@@ -1,9 +1,9 @@
 //! Draws `timeline.html`. Each operation is a bar in its process's row, with its request and
-//! response as hover text, and faults are shaded.
+//! response as hover text. Fault windows are shaded.
 //!
-//! A process is retired after an unknown outcome, so there can be many. Processes therefore share a
-//! row if their lifetimes do not overlap. Long histories are sampled, with priority for operations
-//! that did not succeed.
+//! A process is retired after an unknown outcome, so there can be many processes. They therefore
+//! share a row if their lifetimes do not overlap. Long histories are sampled, giving priority to
+//! operations that did not succeed.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ use crate::test::{Outcome, Results, Test};
 
 /// The maximum number of operations drawn.
 const BARS_MAX: usize = 10_000;
-/// The maximum length of a hover text, in characters.
+/// The maximum length of an operation's hover text, in characters.
 const TEXT_MAX: usize = 400;
 const SECOND_PX: f64 = 120.0;
 const WIDTH_PX_MAX: f64 = 100_000.0;
@@ -182,8 +182,8 @@ fn rows(operations: &[&Operation<'_>], length: u64) -> (HashMap<Process, u32>, u
     (rows, u32::try_from(free_at.len()).unwrap_or(u32::MAX))
 }
 
-/// Selects the operations to draw. Unsuccessful operations get up to half of the limit, and an even
-/// sample of successful ones gets the rest.
+/// Selects the operations to draw. Up to half of the limit is used for unsuccessful operations, and
+/// the rest is filled with an evenly spaced sample of successful operations.
 fn choose<'a, 'b>(operations: &[&'b Operation<'a>]) -> Vec<&'b Operation<'a>> {
     let (ok, other): (Vec<_>, Vec<_>) = operations
         .iter()

@@ -10,7 +10,8 @@ use crate::client::{Client, WriteSpec};
 use crate::history::{Kind, Value};
 use crate::test::Workload;
 
-/// The client number for the initial writes. No workload uses it, nor the one for the final writes.
+/// The client number for the initial writes. Workloads never use this number or the number for the
+/// final writes.
 const FIRST_WRITER: u32 = 1_000;
 const LAST_WRITER: u32 = 2_000;
 /// The maximum number of attempts for a write with an idempotency key.
@@ -47,7 +48,7 @@ pub(super) async fn poll(context: TestContext, mut client: Client, node: u32, in
 }
 
 /// Sends a write and returns its revision. If the outcome is unknown and the write has an
-/// idempotency key, retries at random nodes.
+/// idempotency key, the write is retried at random nodes.
 pub(super) async fn write_until_known(
     context: &TestContext,
     client: &mut Client,

@@ -1,10 +1,10 @@
-//! The `endpoints` workload. Instances register with a service, renew, drain, leave and die, while
-//! the `register` clients run.
+//! The `endpoints` workload. While the `register` clients run, instances register with a service,
+//! renew their registrations, drain, deregister and die.
 //!
-//! A node that responds at some endpoints version must know every change acknowledged up to that
-//! version. Its list must contain each instance that had registered by then and has kept renewing,
-//! with the acknowledged status, and no instance that had left. Equal versions must have equal
-//! digests.
+//! A node that responds with a given endpoints version must reflect every change acknowledged up to
+//! that version. Its endpoint list must contain each instance that had registered by then and has
+//! kept renewing, with the acknowledged status, and must not contain any instance that had
+//! deregistered. Equal versions must have equal digests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,17 +21,18 @@ const LAST: [u32; 3] = [10_000, 10_001, 10_002];
 const SERVICE: &str = "/v1/services/registered";
 const INSTANCES: u32 = 9;
 const TTL: &str = "10s";
-/// The interval between renewals. Each member gets several per TTL, so it is harmless if one member
-/// cannot forward them.
+/// The interval between renewals. Each member receives several renewals per TTL, so it is harmless
+/// if one member cannot forward them.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of one call. It is short, because an instance cannot renew elsewhere while it waits.
+/// The timeout for one call. It is short because an instance cannot renew at another node while it
+/// is waiting for a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The percentage of renewals that are preceded by another event.
 const EVENTS: u32 = 25;
 /// The maximum time from the last renewal until an endpoint is removed, allowing for an election.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
-/// The client number of the first instance, above those of all other clients.
+/// The client number of the first instance. It is higher than the numbers of all other clients.
 const FIRST_INSTANCE: u32 = 4_000;
 /// The maximum number of violations reported.
 const SHOWN_MAX: usize = 10;
@@ -45,8 +46,8 @@ struct Inner {
     instances: BTreeMap<u32, Known>,
     /// The newest version that was acknowledged to each instance.
     acknowledged: BTreeMap<u32, u64>,
-    /// Instances with a renewal that got no response. A paused node handles it on resuming, which
-    /// would undo any later change.
+    /// Instances that sent a renewal and got no response. A paused node would process that renewal
+    /// when it resumes, which would undo any later change.
     unanswered: BTreeSet<u32>,
     /// The digest seen for each version.
     digests: BTreeMap<u64, String>,
@@ -120,15 +121,16 @@ pub(crate) async fn set_up(cluster: &Cluster) -> anyhow::Result<()> {
         .ok_or_else(|| anyhow::anyhow!("could not create the service that instances register with"))
 }
 
-/// Runs one instance until the test ends. It switches to a new identity after a change with an
-/// unknown outcome, because that change may still take effect. After a renewal without a response,
-/// it switches before its next change.
+/// Runs one instance until the test ends. The instance switches to a new identity after a change
+/// with an unknown outcome, because that change may still take effect. If a renewal gets no
+/// response, the instance switches identity before its next change.
 pub(super) async fn run(context: TestContext, instance: u32) {
     let mut choice = Choice::new(context.seed, FIRST_INSTANCE + instance);
     let mut turn = instance as usize;
     let mut drains = false;
     let mut identity = instance;
-    // The number of renewals since the last outage. The first may race with removal by the leader.
+    // The number of renewals since the last outage. The first renewal may race with the leader
+    // removing the endpoint.
     let mut renewals = 0;
     while !context.stopped() {
         let members = context.cluster.members();
@@ -149,7 +151,7 @@ pub(super) async fn run(context: TestContext, instance: u32) {
                     is_known = leave(&context, node, identity).await;
                     context.pause(choice.think() * 5).await;
                 }
-                // The instance dies, and returns before or after its TTL expires.
+                // The instance dies and then restarts, either before or after its TTL expires.
                 _ => {
                     context.endpoints.set(identity, Known::Unsure);
                     context.pause(RENEW_INTERVAL * choice.key(15)).await;
@@ -273,7 +275,8 @@ fn listed(list: &Json) -> BTreeMap<&str, bool> {
         .collect()
 }
 
-/// Checks a node's list against the instances whose known state did not change during the request.
+/// Checks a node's endpoint list against the instances whose known state did not change during the
+/// request.
 fn judge(log: &EndpointLog, node: u32, before: &BTreeMap<u32, Known>, list: &Json) {
     let (Some(version), listed) = (list["endpointsVersion"].as_u64(), listed(list)) else {
         return;
@@ -317,12 +320,15 @@ fn compare(log: &EndpointLog, node: u32, status: &Json) {
         .or_insert_with(|| digest.to_owned())
         .clone();
     if known != digest {
-        log.wrong.push(format!("node {node} has digest {digest} at version {version} of the endpoints, and another had {known}"));
+        log.wrong.push(format!(
+            "node {node} reported digest {digest} for endpoints version {version}, but another \
+             node reported {known}"
+        ));
     }
 }
 
-/// Checks that every node of the healed cluster lists the final instances and no expired ones.
-/// Returns all violations, including earlier ones.
+/// Checks that every node of the healed cluster lists the final instances and no expired instances.
+/// Returns all violations, including those found earlier in the test.
 pub(crate) async fn conclude(context: &TestContext) -> Vec<String> {
     let expected: BTreeMap<String, bool> = LAST.map(|identity| (address(identity), false)).into();
     let begun = Instant::now();

@@ -1,8 +1,8 @@
-//! The `limits` workload. Clients under and over a rate limit send requests to all nodes, while the
-//! `traffic` writers run. [`crate::check::limits`] checks the responses.
+//! The `limits` workload. While the `traffic` writers run, some clients stay under a rate limit and
+//! others exceed it, sending requests to all nodes. [`crate::check::limits`] checks the responses.
 //!
-//! Each client has one request in flight, so that a paused node does not receive an unintended
-//! burst when it resumes.
+//! Each client has at most one request in flight, so that a paused node does not receive an
+//! unintended burst when it resumes.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -25,8 +25,8 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The number of requests that the polite client sends to one node before it moves to the next.
 const STAY: u32 = 40;
-/// The daily quota. It exceeds the requests that its client sends to a node while a restart is
-/// excused.
+/// The daily quota. It is larger than the number of requests that the quota's client can send to a
+/// node during the grace period for a restart.
 const QUOTA: u32 = 50;
 
 fn name(role: Role) -> &'static str {
@@ -87,8 +87,8 @@ fn client() -> reqwest::Result<Client> {
     crate::http::builder(REQUEST_TIMEOUT, REQUEST_TIMEOUT).build()
 }
 
-/// Sends a request. Returns true if it reaches the backend, false if it gets 429, and `None`
-/// otherwise.
+/// Sends a request. Returns `Some(true)` if it reaches the backend, `Some(false)` if it is rejected
+/// with 429, and `None` otherwise.
 async fn passes(client: &Client, cluster: &Cluster, node: u32, role: Role) -> Option<bool> {
     let response = client
         .get(format!("http://{}/", cluster.node(node).proxy))
@@ -127,7 +127,7 @@ pub(super) fn start(context: &TestContext, clients: &mut JoinSet<()>) -> anyhow:
     Ok(())
 }
 
-/// Sends at most `rate` requests per second to one node, or to each in turn.
+/// Sends at most `rate` requests per second, either to one node or to each node in turn.
 async fn run(context: TestContext, client: Client, role: Role, node: Option<u32>, rate: u32) {
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);

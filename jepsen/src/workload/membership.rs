@@ -22,11 +22,11 @@ const MEMBERS_MIN: usize = 3;
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time limit for a node to notice that it was removed.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay before a removed node is killed, which lets proxied requests in flight finish.
+/// The delay before a removed node is killed, which allows in-flight proxied requests to finish.
 const DRAIN_TIME: Duration = Duration::from_millis(500);
 /// The pause between changes.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The operator's client number, above those of all clients.
+/// The operator's client number. It is higher than the numbers of all regular clients.
 const OPERATOR: u32 = 3_000;
 
 /// Returns an explanation if the program under test cannot change its membership.
@@ -61,9 +61,9 @@ impl Change {
 
     fn words(self) -> String {
         match self {
-            Change::Grow { spare } => format!("grow by node {spare}"),
-            Change::Shrink { member } => format!("shrink by node {member}"),
-            Change::Replace { member, spare } => format!("replace node {member} by node {spare}"),
+            Change::Grow { spare } => format!("add node {spare}"),
+            Change::Shrink { member } => format!("remove node {member}"),
+            Change::Replace { member, spare } => format!("replace node {member} with node {spare}"),
             Change::DemoteAndPromote { member } => {
                 format!("demote node {member} and promote it again")
             }
@@ -114,7 +114,7 @@ fn choose(choice: &mut Choice, members: &[u32], spare: Option<u32>) -> Change {
     }
 }
 
-/// Makes and records a change. Returns the process to use next.
+/// Makes a membership change and records it. Returns the process to use for the next change.
 async fn play(context: &TestContext, process: Process, change: Change) -> Process {
     let op = Op::Membership {
         change: change.words(),
@@ -185,7 +185,7 @@ async fn set_role(cluster: &Cluster, id: u32, wanted: &str) -> Result<(), String
     .await
 }
 
-/// Removes a member, verifies that it notices, and kills it.
+/// Removes a member, verifies that the member notices its removal, and kills it.
 async fn remove(cluster: &Cluster, id: u32) -> Result<(), String> {
     let removed = change_until(cluster, Method::DELETE, id, &Json::Null, |role| {
         role.is_none()
@@ -203,7 +203,7 @@ async fn remove(cluster: &Cluster, id: u32) -> Result<(), String> {
             .then_some(())
     })
     .await;
-    // Let requests in flight finish. Clients send no new requests to a removed node.
+    // Let in-flight requests finish. Clients do not send new requests to a removed node.
     tokio::time::sleep(DRAIN_TIME).await;
     cluster
         .node(id)

@@ -1,8 +1,8 @@
 //! Workloads, which define the client operations that run during faults.
 //!
-//! Each client has its own random generator, derived from the test's seed and the client's number,
-//! so the same seed chooses the same operations. The precondition of a write is the last revision
-//! that the client saw, and so varies between runs.
+//! Each client has its own random number generator, derived from the test's seed and the client's
+//! number, so the same seed produces the same operations. However, a write's precondition is the
+//! last revision that the client saw, so preconditions vary between runs.
 
 mod choice;
 mod drive;
@@ -40,7 +40,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(20);
 const KEYS: u32 = 12;
 /// The number of writing clients per node.
 const CLIENTS_PER_NODE: u32 = 2;
-/// The size of each client's value range, far more than it can write in a test.
+/// The size of each client's value range. It holds far more values than a client can write in one
+/// test.
 const VALUES_PER_CLIENT: Value = 1_000_000;
 
 /// The state that clients need. Clones share the same state.
@@ -110,7 +111,7 @@ impl TestContext {
     }
 }
 
-/// Starts all clients of the workload. They run until the stop signal.
+/// Starts all of the workload's clients. They run until they receive the stop signal.
 pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     let mut clients = JoinSet::new();
     let polls = if context.workload == Workload::Watch {

@@ -16,7 +16,7 @@ const IDEMPOTENT: u32 = 25;
 
 /// Reads and writes until the test ends.
 pub(super) async fn run(context: TestContext, mut client: Client, mut choice: Choice) {
-    // The last revision that this client saw of each key.
+    // The last revision that this client saw for each key.
     let mut revisions: BTreeMap<Key, u64> = BTreeMap::new();
     while !context.stopped() {
         let key = choice.key(KEYS);

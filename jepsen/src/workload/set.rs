@@ -7,8 +7,8 @@ use super::drive::write_until_known;
 use super::{Choice, TestContext};
 use crate::client::{Client, WriteSpec};
 
-/// The total number of routes, which fit in one page of the admin API. Each client gets its own
-/// share, so every route is created once.
+/// The total number of routes, chosen so that they all fit in one admin API page. Each client gets
+/// its own share of the routes, so no route is created more than once.
 const ROUTES_MAX: u32 = 960;
 /// The percentage of operations that read all routes.
 const READS: u32 = 8;
@@ -17,7 +17,7 @@ const IDEMPOTENT: u32 = 25;
 /// The pause between operations, in addition to the usual think time.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Adds routes until the test ends, or its share of them is used up.
+/// Adds routes until the test ends or this client has used up its share of the routes.
 pub(super) async fn run(context: TestContext, mut client: Client, mut choice: Choice) {
     let clients = context.nodes * super::CLIENTS_PER_NODE;
     let share = ROUTES_MAX / clients;

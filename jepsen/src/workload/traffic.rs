@@ -1,6 +1,6 @@
 //! Sends requests at a fixed rate through every member's proxy during every workload, so that each
-//! test checks I5, I6 and I7. The `traffic` workload sends more, and its writers only move routes
-//! between backends.
+//! test checks I5, I6 and I7. The `traffic` workload uses a higher rate, and its writers only move
+//! routes between backends.
 //!
 //! The rate does not depend on the responses, so a stalled proxy receives as many requests as a
 //! healthy one.
@@ -18,13 +18,14 @@ use crate::test::Workload;
 
 /// The interval between requests to one node in the `traffic` workload.
 const INTERVAL: Duration = Duration::from_millis(20);
-/// The request interval in other workloads, which need most of the CPU time themselves.
+/// The request interval in the other workloads, which need most of the CPU time for their own
+/// operations.
 const BACKGROUND_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between readiness checks of a node that may join.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The maximum number of requests in flight per node. Further requests are skipped.
 const OPEN_MAX: usize = 300;
-/// The first client number of the senders, above those of the writers.
+/// The first client number for senders. It is higher than the numbers of all writers.
 const SENDERS: u32 = 500;
 /// The percentage of writes that have an idempotency key.
 const IDEMPOTENT: u32 = 25;

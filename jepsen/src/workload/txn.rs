@@ -1,5 +1,5 @@
-//! The `txn` workload. Pairs of routes are always written together. They are read together through
-//! the admin API, and individually through the proxies.
+//! The `txn` workload. The two routes of a pair are always written together. They are read together
+//! through the admin API, and individually through the proxies.
 
 use super::drive::write_until_known;
 use super::{Choice, KEYS, TestContext};

@@ -1,7 +1,7 @@
 //! The `watch` workload, whose clients follow all revisions while the `register` clients write.
 //!
-//! When a stream breaks or its duration elapses, the client resumes at a random member after the
-//! last revision that it received. [`crate::check`] checks the streams (I10).
+//! When a stream breaks or its duration elapses, the client connects to a random member and resumes
+//! after the last revision that it received. [`crate::check`] checks the streams (I10).
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::history::{Kind, WatchEnd};
 pub(super) const FIRST_WATCHER: u32 = 3_000;
 /// The client number of the writer in [`conclude`].
 const FINAL_WRITER: u32 = 4_000;
-/// Stream durations: short ones resume often, and long ones are open when a fault begins.
+/// The possible stream durations. Short streams exercise resumption often, while long streams are
+/// likely to be open when a fault begins.
 const DURATIONS: [Duration; 3] = [
     Duration::from_millis(200),
     Duration::from_secs(1),
@@ -21,7 +22,7 @@ const DURATIONS: [Duration; 3] = [
 ];
 /// The number of old revisions that a final stream requests.
 const FINAL_BACKLOG: u64 = 100;
-/// The time in which a final stream must deliver a new revision.
+/// The time limit for a final stream to deliver a new revision.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Follows the revisions until the test ends.
@@ -60,10 +61,11 @@ pub(super) async fn run(context: TestContext, mut client: Client, mut choice: Ch
     }
 }
 
-/// Opens a stream at every member of the healed cluster, and writes while it is open.
+/// Opens a stream at every member of the healed cluster, and performs a write while the stream is
+/// open. Returns the steps that failed.
 ///
-/// The watchers of [`run`] would not notice a stream that stalls, because they resume elsewhere.
-/// Returns the steps that failed.
+/// This is needed because the watchers in [`run`] would not notice a stalled stream: they simply
+/// resume at another member.
 pub(crate) async fn conclude(context: &TestContext) -> anyhow::Result<Vec<String>> {
     let mut watcher = context.client()?;
     let mut writer = context.client()?;

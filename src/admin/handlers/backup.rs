@@ -1,8 +1,8 @@
-//! `GET /v1/backup`: all resources and their history at one revision, as a file for
-//! `raftgate restore` ([`crate::store::write_backup`]).
+//! `GET /v1/backup`: returns all resources and their history at one revision, as a file that
+//! `raftgate restore` accepts ([`crate::store::write_backup`]).
 //!
-//! A dedicated thread streams the backup from an immutable state. An interrupted body ends with an
-//! error, so a client cannot mistake it for a complete backup.
+//! A dedicated thread streams the backup from an immutable state. If the backup is interrupted, the
+//! response body ends with an error, so a client cannot mistake it for a complete backup.
 
 use std::io::{self, Write};
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! `/v1/config`: the whole configuration as one document.
 //!
 //! The document is `{"items": [{"kind", "name", "spec"}, ...]}`, in JSON or YAML. A YAML body may
-//! also be a stream of such documents or of single `{kind, name, spec}` documents. `PUT` accepts
-//! any `GET` response, regardless of its size. Because YAML can only be parsed one whole document
-//! at a time, `GET` returns one YAML document per resource.
+//! also be a stream of such documents or of single `{kind, name, spec}` documents. `PUT` must be
+//! able to accept any `GET` response, regardless of its size. Each YAML document has to be parsed
+//! as a whole, so `GET` keeps the documents small by returning one per resource.
 //!
 //! This module implements `GET`, and [`super::config_upload`] implements `PUT`.
 
@@ -53,8 +53,8 @@ pub(crate) async fn get(
     Ok(response)
 }
 
-/// Streams the whole state in chunks, so that a large configuration is never in memory as one
-/// string.
+/// Streams the whole state in chunks, so that a large configuration is never held in memory as a
+/// single string.
 fn stream_config(state: State, format: Format) -> Response {
     let start = Cursor {
         state,

@@ -1,9 +1,9 @@
 //! The blocking half of `PUT /v1/config`, which turns a configuration document into operations.
 //!
 //! Resources are parsed, validated and compared with the state one at a time. Each difference
-//! becomes an operation, and operations are sent on in batches the size of one transaction. Memory
-//! use therefore grows only by a 16-byte hash and a flag per resource. The hashes detect duplicate
-//! resources and resources that are missing from the document.
+//! becomes an operation, and operations are forwarded in transaction-sized batches. Memory usage
+//! therefore grows by only a 16-byte hash and a flag per resource. The hashes are used to detect
+//! duplicate resources and resources that are missing from the document.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read};
@@ -33,20 +33,21 @@ const LIMITS: Limits = Limits {
     values_max: 1_000_000,
 };
 
-/// The number of resources after which findings that cannot produce a warning are dropped.
+/// How often, in resources read, to discard findings that can no longer produce a warning.
 const SETTLE_INTERVAL: usize = 1024;
 
 /// The inputs and options for reading a configuration.
 pub(crate) struct Reading {
     /// The state to compare the configuration with.
     pub(crate) base: State,
-    /// This node's routing table, which counts the existing regular expressions.
+    /// This node's routing table, used to count the existing regular expressions.
     pub(crate) live: Arc<Live>,
     /// This node's listeners.
     pub(crate) listeners: Arc<[Listener]>,
     /// Whether to delete resources that the configuration does not list.
     pub(crate) prune: bool,
-    /// Whether this is a dry run, which keeps the first batch and only counts the other operations.
+    /// Whether this is a dry run. A dry run keeps the first batch and only counts the remaining
+    /// operations.
     pub(crate) dry_run: bool,
     /// The channel that receives full batches.
     pub(crate) batches: mpsc::Sender<Vec<Operation>>,
@@ -64,7 +65,7 @@ pub(crate) struct DesiredConfig {
     pub(crate) omitted: usize,
     /// The facts collected from the documents, used for warnings and limit checks.
     pub(crate) findings: Findings,
-    /// The resources to be deleted that other resources can refer to.
+    /// The resources that will be deleted and that other resources may refer to.
     pub(crate) gone: BTreeSet<ResourceKey>,
 }
 
@@ -83,8 +84,8 @@ impl DesiredConfig {
             .count()
     }
 
-    /// Returns the extra operations needed because concurrent writes have advanced the base state
-    /// to `state`.
+    /// Returns the extra operations that are needed now that concurrent writes have advanced the
+    /// base state to `state`.
     pub(crate) fn catch_up(&mut self, state: &State) -> Vec<Operation> {
         let mut operations = Vec::new();
         for (before, after) in state.changes_since(&self.base) {
@@ -94,7 +95,8 @@ impl DesiredConfig {
             let operation = match self.named.get(key) {
                 // An operation that sets the desired value is already queued.
                 Some(true) => None,
-                // The base state had the desired value, so restore it.
+                // The base state had the desired value, but a concurrent write changed it, so
+                // restore it.
                 Some(false) => self.base.get(key).map(|wanted| Operation::Put {
                     key: key.clone(),
                     spec: wanted.spec.clone(),
@@ -113,7 +115,8 @@ impl DesiredConfig {
     }
 }
 
-/// The key hashes of the listed resources, each with a flag that is set if an operation is queued.
+/// The key hashes of the listed resources. Each has a flag that is set if an operation is queued
+/// for that resource.
 #[derive(Debug, Default)]
 struct ListedResources(HashMap<[u8; 16], bool>);
 
@@ -161,7 +164,8 @@ impl Batch {
         std::mem::take(self).operations
     }
 
-    /// Adds an operation. If it does not fit, starts a new batch and returns the full one.
+    /// Adds an operation. If the operation does not fit, starts a new batch and returns the full
+    /// batch.
     pub(crate) fn push(&mut self, operation: Operation) -> Option<Vec<Operation>> {
         let full = (!self.has_room(&operation)).then(|| self.take());
         self.byte_count += operation.byte_count();
@@ -177,7 +181,7 @@ impl Batch {
 
 /// The reason that reading stopped early.
 enum Halt {
-    /// The number of errors has reached the limit for one response.
+    /// The maximum number of errors that one response can report has been reached.
     TooManyErrors,
     /// The receiver of the batches was dropped.
     Abandoned,
@@ -357,7 +361,8 @@ impl Reader {
             // A truncated upload must not be mistaken for a request to delete everything.
             self.draft.errors([at(
                 "",
-                "the body contains no document; write an empty configuration as items: []",
+                "the body contains no document; to specify an empty configuration, use items: \
+                 []",
             )]);
         }
         if self.draft.error_count() > 0 {
@@ -402,8 +407,8 @@ impl Reader {
     }
 }
 
-/// Returns the JSON pointer of a resource. The first document has no index, because it is read
-/// before the parser knows whether others follow.
+/// Returns the JSON pointer to a resource. Pointers into the first document have no document index,
+/// because that document is read before the parser knows whether others follow.
 fn pointer_of(location: ResourceLocation) -> String {
     let document = if location.document == 0 {
         String::new()

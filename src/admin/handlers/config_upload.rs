@@ -1,16 +1,16 @@
-//! `PUT /v1/config`: applies a configuration document in one revision, even with concurrent
-//! writers.
+//! `PUT /v1/config`: applies a configuration document as a single revision, even if there are
+//! concurrent writers.
 //!
 //! The body is the document described in [`super::config_document`], in JSON or YAML. A YAML body
-//! may also be a stream of such documents or of single `{kind, name, spec}` documents. Without
-//! `prune`, resources that the document does not list are kept.
+//! may also be a stream of such documents or of single `{kind, name, spec}` documents. Unless
+//! `prune` is set, resources that the document does not list are kept.
 //!
-//! The body is parsed as it arrives ([`super::config_reader`]) and compared with a linearizable
-//! read. Only the differences are proposed, so a large file with one change results in a small
-//! transaction. Changes that exceed one transaction are staged in the log in batches and then
-//! activated together ([`CommandBody::Activate`]). Both the transaction and the activation require
-//! that the state is unchanged since the read. If it has changed, the handler accounts for the
-//! concurrent writes and proposes again.
+//! The body is parsed as it arrives ([`super::config_reader`]) and compared with the state from a
+//! linearizable read. Only the differences are proposed, so a large file with one change results in
+//! a small transaction. Changes that do not fit in one transaction are staged in the log in batches
+//! and then activated together ([`CommandBody::Activate`]). Both the transaction and the activation
+//! succeed only if the state has not changed since the read. If the state has changed, the handler
+//! accounts for the concurrent writes and proposes the changes again.
 //!
 //! `Raftgate-Timeout` limits each step of a large upload, such as receiving the next piece of the
 //! body or committing a batch. [`UPLOAD_TIME_MAX`] limits the whole upload.
@@ -49,14 +49,14 @@ use crate::model::{
     Revision, State, Transaction, UploadId,
 };
 
-/// The maximum number of concurrent uploads on a node. Each keeps a few batches in memory.
+/// The maximum number of concurrent uploads on a node. Each upload keeps a few batches in memory.
 pub(crate) const CONFIGURATIONS_MAX: usize = 16;
 
 /// The time limit for a whole upload.
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// The extra activation time allowed per operation, because an activation applies all operations
-/// before it responds.
+/// The extra activation time allowed per operation. It is needed because an activation does not
+/// respond until it has applied all operations.
 const ACTIVATION_TIME_PER_OPERATION: Duration = Duration::from_micros(50);
 
 /// The maximum number of body pieces queued for the parser.
@@ -77,7 +77,7 @@ pub(crate) async fn put(
     let options = WriteOptions::without_key(&parameters)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
         return Err(Problem::unavailable(
-            "too many configurations are being sent to this node; retry later",
+            "too many configuration uploads are in progress on this node; retry later",
         ));
     };
     let mut pace = StepDeadlines::new(&call);
@@ -128,8 +128,8 @@ pub(crate) async fn put(
         &options,
     )
     .await?;
-    // The results may come from an earlier call with the same idempotency key. Resources that it
-    // deleted are neither listed in the document nor among the pending operations.
+    // The results may come from an earlier call with the same idempotency key. Resources deleted by
+    // that call appear neither in the document nor among the pending operations.
     let deleted = deleted(desired.pending.operations());
     let result = result
         .with_deleted(|key| deleted.contains(key) || !desired.names(key))
@@ -163,15 +163,15 @@ impl StepDeadlines {
         }
     }
 
-    /// Starts a step and returns the call with that step's deadline, extended by `longer`.
+    /// Starts a step. Returns the call with its deadline set to the step's timeout plus `longer`.
     pub(crate) fn step(&mut self, longer: Duration) -> &Call {
         self.call.deadline = (Instant::now() + self.timeout + longer).min(self.end);
         &self.call
     }
 }
 
-/// Reads the body and stages every full batch. Returns the remaining changes and the SHA-256 of the
-/// body.
+/// Reads the body and stages every full batch. Returns the remaining changes and the body's SHA-256
+/// hash.
 async fn read_and_stage(
     body: Body,
     format: Format,
@@ -189,7 +189,8 @@ async fn read_and_stage(
     };
     let pumped = pump(body, pieces, &mut body_pace);
     let staged = stage_all(batches, upload, pace);
-    // If one of the three ends, its channels close and the other two end as well.
+    // If any of the three tasks finishes, its channels close, which makes the other two finish as
+    // well.
     let (pumped, staged, read) = tokio::join!(pumped, staged, reader);
     let body_sha256 = pumped?;
     staged?;
@@ -198,8 +199,8 @@ async fn read_and_stage(
     Ok((desired, body_sha256))
 }
 
-/// Forwards the body to the parser piece by piece. Returns the SHA-256 of the body, or of its
-/// beginning if the parser stopped early.
+/// Forwards the body to the parser piece by piece. Returns the SHA-256 hash of the body, or of the
+/// part read so far if the parser stopped early.
 async fn pump(
     mut body: Body,
     pieces: mpsc::Sender<io::Result<Bytes>>,
@@ -215,8 +216,8 @@ async fn pump(
                 };
                 hasher.update(&data);
                 if pieces.send(Ok(data)).await.is_err() {
-                    // Drain the body, because a client that is blocked writing never reads the
-                    // error response. The result does not matter.
+                    // Drain the body, because a client that is blocked on writing would never read
+                    // the error response. Errors while draining can be ignored.
                     let _ = timeout_at(pace.step(Duration::ZERO).deadline, discard(body)).await;
                     return Ok(hasher.finalize().into());
                 }
@@ -225,9 +226,9 @@ async fn pump(
             Ok(Some(Err(error))) => {
                 Problem::malformed(format!("the request body was interrupted: {error}"))
             }
-            Err(_) => {
-                Problem::slow_request("no more of the request body arrived within Raftgate-Timeout")
-            }
+            Err(_) => Problem::slow_request(
+                "the next part of the request body did not arrive within Raftgate-Timeout",
+            ),
         };
         // A truncated body must not be mistaken for a complete one.
         let _ = pieces.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
@@ -283,7 +284,8 @@ impl Upload {
             sequence: self.chunk_count,
             operations,
         };
-        // Count the chunk first, so that it is discarded even if the outcome is unknown.
+        // Count the chunk before proposing it, so that it is later discarded even if the proposal's
+        // outcome is unknown.
         self.chunk_count += 1;
         let outcome = propose(
             &self.shared,
@@ -305,8 +307,8 @@ impl Upload {
         }
     }
 
-    /// Proposes the pending operations as one transaction or, if chunks are staged, as the last
-    /// chunk and an activation.
+    /// Proposes the pending operations as one transaction. If chunks have already been staged,
+    /// proposes the operations as the last chunk instead, followed by an activation.
     async fn propose(
         &mut self,
         pending: &mut Batch,
@@ -375,8 +377,8 @@ impl Upload {
     }
 
     /// Commits all changes if the state is at revision `expected`, or at `present` if `expected` is
-    /// `None`. Returns `None` if other clients have written since `present`. The next attempt must
-    /// then account for their changes.
+    /// `None`. Returns `None` if other clients have written since `present`, in which case the next
+    /// attempt must account for their changes.
     pub(crate) async fn conclude(
         &mut self,
         pending: &mut Batch,
@@ -466,8 +468,8 @@ async fn apply_config(
         let result = dry_run(pace.step(Duration::ZERO), transaction, base, Shape::Single).await?;
         return Ok(result.with_omitted(desired.omitted));
     }
-    // A request with an idempotency key is recorded even if it changes nothing, so that a retry
-    // changes nothing either.
+    // A request with an idempotency key is recorded even if it changes nothing, so that a later
+    // retry is also guaranteed to change nothing.
     let is_idle =
         upload.chunk_count == 0 && desired.pending.is_empty() && options.idempotency.is_none();
     if is_idle && expected.is_none_or(|expected| expected == base.revision()) {
@@ -519,9 +521,9 @@ async fn apply_config(
     ))
 }
 
-/// Returns the idempotency key for one attempt. Rejected attempts are recorded too, so with a
-/// single key every later attempt would get the same rejection. A retried request replays the same
-/// attempts and stops at the one that was applied.
+/// Returns the idempotency key for one attempt. Rejected attempts are also recorded, so if all
+/// attempts shared a key, every later attempt would get the same rejection. A retried request
+/// replays the same sequence of attempts and stops at the attempt that was applied.
 fn attempt_key(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey {
     IdempotencyKey {
         scoped_key: format!("{}\0{attempt}", key.scoped_key),

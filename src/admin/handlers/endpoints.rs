@@ -1,4 +1,4 @@
-//! This node's view of the endpoints of a service.
+//! This node's view of a service's endpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,8 +81,8 @@ pub(crate) async fn list(
     Ok(json_at(StatusCode::OK, table.revision, &body))
 }
 
-/// Explains why a service has no endpoints from its registry. If the state has no instances, the
-/// cause comes from the node that watches the registry.
+/// Explains why a service has no endpoints from its registry. If the state contains no instances,
+/// the explanation is based on the status reported by the node that watches the registry.
 fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> Option<String> {
     let (missing, wanted) =
         missing_instances(service, state).zip(service.spec.discovery.as_ref())?;
@@ -98,7 +98,7 @@ fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> O
         return Some("no node is currently reading the registry".to_owned());
     };
     let prefix = format!("{}: ", wanted.service_name(&service.id.name));
-    // A registry status lists the problems of only the first few services.
+    // A registry's status only lists problems for the first few services.
     Some(
         match status
             .problems
@@ -116,7 +116,7 @@ fn discovery_problem(shared: &Shared, service: &Service, state: &Resources) -> O
     )
 }
 
-/// Returns the registration ids of each address of a service.
+/// Returns the registration IDs for each of a service's addresses.
 fn registration_ids(state: &Resources, service: &Service) -> BTreeMap<String, Vec<String>> {
     let mut ids: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (id, document) in state.endpoints().of(&registrations_of(&service.id)) {
@@ -133,7 +133,7 @@ fn registration_ids(state: &Resources, service: &Service) -> BTreeMap<String, Ve
     ids
 }
 
-/// Returns the registry and the reported status of each discovered address of a service.
+/// Returns the registry and the reported status for each of a service's discovered addresses.
 fn instance_statuses(
     state: &Resources,
     service: &Service,

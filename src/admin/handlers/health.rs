@@ -1,10 +1,10 @@
 //! Health checks and metrics.
 //!
-//! - `/readyz` reports on the proxy. It stays ready without a quorum, because the last table is
-//!   still served. Control plane problems, listeners without a certificate and excluded endpoints
-//!   appear as warnings.
-//! - `/readyz/control` reports only on the control plane.
-//! - `/livez` only shows that the process responds.
+//! - `/readyz` reports the proxy's readiness. The proxy stays ready without a quorum, because it
+//!   keeps serving the last table. Control-plane problems, listeners without a certificate and
+//!   excluded endpoints appear as warnings.
+//! - `/readyz/control` reports only the control plane's readiness.
+//! - `/livez` only shows that the process is responsive.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -41,7 +41,7 @@ pub(crate) async fn livez() -> &'static str {
 pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) -> Response {
     let mut reasons = match *shared.admin.phase.borrow() {
         Phase::Serving if shared.admin.endpoints.awaits_first_checks() => {
-            vec!["starting: the first health checks of endpoints are in progress".to_owned()]
+            vec!["starting: the initial endpoint health checks are in progress".to_owned()]
         }
         Phase::Serving => Vec::new(),
         Phase::Starting => vec!["starting: no committed table is served yet".to_owned()],
@@ -92,7 +92,8 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) 
         .map(|(service, until)| {
             let until = humantime::format_rfc3339_seconds(until);
             format!(
-                "service {service}: its breaker is open until {until}: too many requests failed"
+                "service {service}: its breaker is open until {until} because too many requests \
+                 failed"
             )
         });
     add("the breaker of a service is open", breakers.collect());
@@ -106,8 +107,8 @@ fn may_read(shared: &Shared, request: &Request) -> bool {
         .may_read(request.headers(), request.extensions().get())
 }
 
-/// Removes the details after the colon unless the client may read, because they name resources,
-/// members and files.
+/// Removes the details after the colon unless the client has read permission, because the details
+/// name resources, members and files.
 fn visible(mut reasons: Vec<String>, may_read: bool) -> Vec<String> {
     for reason in reasons.iter_mut().filter(|_| !may_read) {
         reason.truncate(reason.find(':').unwrap_or(reason.len()));
@@ -206,7 +207,8 @@ fn excluded(
             report.reason
         )
     };
-    let rest = more.map(|more| format!("{more} more endpoints get no requests (see /metrics)"));
+    let rest =
+        more.map(|more| format!("{more} more endpoints are not receiving requests (see /metrics)"));
     excluded
         .into_iter()
         .take(EXCLUDED_MAX)
@@ -214,7 +216,7 @@ fn excluded(
         .chain(rest)
 }
 
-/// Returns the control plane problems that this node knows of.
+/// Returns the control-plane problems that this node is aware of.
 fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<String> {
     let mut reasons = Vec::new();
     if let Some(reason) = &status.storage_failed {
@@ -255,7 +257,7 @@ fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<Strin
             )
         });
         reasons.push(format!(
-            "lagging: {lag} committed entries are not applied{address}"
+            "lagging: {lag} committed entries have not been applied yet{address}"
         ));
     }
     reasons

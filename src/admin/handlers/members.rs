@@ -23,8 +23,8 @@ use crate::model::NodeId;
 use crate::model::spec::FieldError;
 use crate::raft::{MemberChange, MemberError};
 
-/// `POST /v1/cluster/members`: adds a node that is waiting to join as a learner. The body is
-/// `{"peerAddress", "id"?}`.
+/// `POST /v1/cluster/members`: adds a node that is waiting to join. The node becomes a learner. The
+/// body is `{"peerAddress", "id"?}`.
 pub(crate) async fn add(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
@@ -148,8 +148,8 @@ pub(crate) async fn put_note(
     Ok(members_response(&shared, StatusCode::OK, None))
 }
 
-/// Applies a change and responds with the members. `about` is the affected member, unless it was
-/// removed.
+/// Applies a change and responds with the member list. `about` identifies the affected member,
+/// unless the change removes that member.
 async fn apply_change(
     shared: &Shared,
     call: &Call,
@@ -175,8 +175,8 @@ async fn body(shared: &Shared, call: &Call, request: Request) -> Result<Value, P
     Ok(value)
 }
 
-/// Rejects query parameters, preconditions and idempotency keys. Membership changes are already
-/// idempotent.
+/// Rejects query parameters, preconditions and idempotency keys. Idempotency keys are unnecessary
+/// because membership changes are already idempotent.
 fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
     Parameters::read(uri, &[])?;
     let unused = [header::IF_MATCH, header::IF_NONE_MATCH, IDEMPOTENCY_KEY]
@@ -196,7 +196,7 @@ fn id_of_path(text: &str) -> Result<NodeId, Problem> {
         .filter(|&id: &NodeId| id > 0 && id.to_string() == text);
     id.ok_or_else(|| {
         Problem::not_found(format!(
-            "{text:?} is not a member id: ids are positive integers"
+            "{text:?} is not a member id: ids must be positive integers"
         ))
     })
 }
@@ -239,7 +239,7 @@ fn not_changed(error: MemberError) -> Problem {
             Problem::unavailable(format!("nothing was changed: {reason}"))
         }
         MemberError::Unknown(reason) => {
-            Problem::unknown_outcome(format!("the members may have been changed: {reason}"))
+            Problem::unknown_outcome(format!("the membership may have changed: {reason}"))
         }
     }
 }

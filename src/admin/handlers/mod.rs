@@ -1,5 +1,5 @@
-//! The request handlers, with one module per group of calls. [`crate::admin::router`] maps paths to
-//! them.
+//! The request handlers, with one module per group of API calls. [`crate::admin::router`] maps
+//! paths to these handlers.
 
 pub(super) mod backup;
 pub(super) mod config_document;

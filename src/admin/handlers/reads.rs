@@ -29,14 +29,15 @@ pub(crate) const PAGE_ITEMS_DEFAULT: usize = 100;
 /// The maximum number of items per page.
 pub(crate) const PAGE_ITEMS_MAX: usize = 1000;
 /// The maximum number of resources scanned for one page. With a `hostname` filter, a page may
-/// therefore be short or even empty without being the last.
+/// therefore be short or even empty although more pages follow.
 const PAGE_SCANNED_MAX: usize = 20_000;
 /// The length of the checksum in a `continue` token, in hexadecimal digits.
 const TOKEN_CHECK_CHARS: usize = 8;
-/// The size in bytes at which a page ends.
+/// The size threshold for a page, in bytes. No more items are added once it is reached.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Returns the state to read from: an up-to-date one, or this node's own with `?consistency=local`.
+/// Returns the state to read from. This is an up-to-date state by default, or this node's local
+/// state if the request has `?consistency=local`.
 pub(crate) async fn state_for(
     shared: &Shared,
     call: &Call,
@@ -105,8 +106,8 @@ impl ListQuery {
     }
 
     /// Builds the `continue` token for a page that ends at `name`. The token consists of the name
-    /// and a checksum of the name and the filters, and stays valid if the resource is deleted. The
-    /// checksum only catches mistakes and is not a security measure.
+    /// plus a checksum of the name and the filters, so it stays valid even if the resource is
+    /// deleted. The checksum only catches mistakes and is not a security measure.
     fn token(&self, name: &Name) -> String {
         let hostname = self
             .hostname
@@ -158,8 +159,8 @@ impl ListQuery {
 
     /// Returns the resources that have the prefix and follow the previous page, in name order.
     fn candidates<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Resource>> {
-        // The range excludes both the prefix itself and its own lower bound, so the first page
-        // looks them up separately.
+        // The range includes neither a name equal to the prefix nor the range's own lower bound, so
+        // the first page looks up those two names separately.
         let bounds = [Name::new(&self.prefix).ok(), self.after.clone()]
             .into_iter()
             .flatten()
@@ -189,13 +190,14 @@ struct Hosts {
     hostnames: Vec<String>,
 }
 
-/// Returns the smallest name that starts with `prefix` and is longer, or `None` if the prefix is
-/// empty. `-` is the smallest character, but a name cannot end with it.
+/// Returns the smallest name that starts with `prefix` and is longer than it, or `None` if the
+/// prefix is empty. `-` sorts before all other valid characters, but a name cannot end with `-`.
 fn first_with(prefix: &str) -> Option<Name> {
     if prefix.is_empty() {
         return None;
     }
-    // An invalid prefix matches no name, so the start of the range does not matter then.
+    // An invalid prefix cannot match any name, so in that case the start of the range does not
+    // matter.
     Name::new(&format!("{prefix:-<width$}0", width = NAME_CHARS_MAX - 1)).ok()
 }
 
@@ -251,8 +253,8 @@ pub(crate) async fn table(
 }
 
 /// `GET /v1/table/publications?fromRevision=&limit=`: lists when this node published recent
-/// revisions, by the machine's monotonic clock. This measures propagation delay more precisely than
-/// polling can.
+/// revisions, according to the machine's monotonic clock. These timestamps allow propagation delay
+/// to be measured more precisely than polling does.
 pub(crate) async fn publications(
     Shares(shared): Shares<Arc<Shared>>,
     request: Request,
@@ -274,7 +276,7 @@ pub(crate) async fn publications(
     ))
 }
 
-/// Accepts only `consistency=local`, because a node's own view has no linearizable form.
+/// Accepts only `consistency=local`, because a node's own view cannot be read linearizably.
 pub(super) fn only_local(request: &Request) -> Result<(), Problem> {
     let parameters = Parameters::read(request.uri(), &["consistency"])?;
     match parameters.get("consistency") {

@@ -49,7 +49,7 @@ pub(crate) async fn put(
         canonical(&registration.document()).map_err(|error| Problem::invalid(vec![error]))?;
     let (mut state, source) = source_of(&shared, &call, &service).await?;
     if waits {
-        // The local state may miss a recent change or removal made through another node.
+        // The local state may not yet reflect a recent change or removal made through another node.
         state = shared
             .admin
             .cluster
@@ -73,22 +73,23 @@ pub(crate) async fn put(
             return Err(Problem::conflict(detail));
         }
         let is_new = present.is_none();
-        // The local state may have been stale, so the outcome decides whether the endpoint is new.
+        // The local state may have been stale, so use the write's outcome to decide whether the
+        // endpoint is new.
         change = write(&shared, &call, source, vec![(id, document)], Vec::new()).await?;
         if is_new && change.is_made {
             status = StatusCode::CREATED;
         }
     }
     let unconfirmed = shared.admin.cluster.renew_endpoint(key);
-    // Report a problem after half the TTL, while the service still has time to renew at another
-    // node.
+    // Report a problem once half the TTL has passed without confirmation, so that the service still
+    // has time to renew at another node.
     let is_confirmed = unconfirmed < registration.ttl / 2;
     let body = json!({"ttl": format_duration(registration.ttl), "confirmed": is_confirmed});
     Ok(respond(&shared, &call, change, waits, status, body).await)
 }
 
 /// `DELETE /v1/services/{service}/endpoints/{id}`: returns 200 even if the endpoint does not exist,
-/// so that a stopping service need not handle that case.
+/// so that a service that is shutting down does not need to handle that case.
 pub(crate) async fn delete(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
@@ -98,7 +99,7 @@ pub(crate) async fn delete(
     let waits = waits_for_all(request.uri())?;
     check_id(&id)?;
     let (_, source) = source_of(&shared, &call, &service).await?;
-    // The local state may miss a recent registration made through another node.
+    // The local state may not yet reflect a recent registration made through another node.
     let state = shared
         .admin
         .cluster
@@ -173,7 +174,7 @@ async fn source_of(
     let Some(source) = source(&state) else {
         let suggestion = suggested_resource(&name, Kind::Service, &state);
         let advice = if suggestion.is_empty() {
-            ": create it first, endpoints are optional"
+            ": create the service first (it does not need any endpoints)"
         } else {
             &suggestion
         };
@@ -193,8 +194,8 @@ fn not_read(error: ReadError) -> Problem {
 /// The effect of a call on the registrations.
 struct Change {
     is_made: bool,
-    /// An endpoints version that includes the result, or `None` if this node did not receive it in
-    /// time.
+    /// An endpoints version that includes the result, or `None` if this node did not learn the
+    /// version in time.
     version: Option<u64>,
 }
 
@@ -237,7 +238,8 @@ async fn write(
     })
 }
 
-/// Responds once this node serves the change or, if `waits` is set, once every member does.
+/// Responds once this node serves the change. If `waits` is set, waits until every member serves
+/// it.
 async fn respond(
     shared: &Shared,
     call: &Call,
@@ -265,8 +267,8 @@ async fn respond(
     json_at(status, shared.admin.cluster.state().revision(), &body)
 }
 
-/// Waits until this node serves endpoints `version`. Returns false on timeout, or immediately if
-/// the node has no table yet.
+/// Waits until this node serves endpoints version `version`. Returns false on timeout, or
+/// immediately if the node has no table yet.
 async fn is_served_in_time(shared: &Shared, call: &Call, version: u64) -> bool {
     let mut published = shared.admin.live.published();
     let served = published.wait_for(|published| published.endpoints_version >= version);

@@ -16,7 +16,8 @@ use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
 use crate::raft::RegistryStatus;
 use crate::table::{Snapshot, has_instances, instances_of, missing_instances};
 
-/// The maximum number of invalid routes, and of services without endpoints, listed as problems.
+/// The maximum number of problems to list in each category: invalid routes, and services without
+/// endpoints.
 const PROBLEMS_MAX: usize = 5;
 /// The maximum number of routes listed per registry.
 const ROUTES_MAX: usize = 1_000;
@@ -70,8 +71,8 @@ pub(crate) async fn list(
     Ok(json_at(StatusCode::OK, state.revision(), &body))
 }
 
-/// Reports registry entries that the configuration cannot use: services whose instances yield no
-/// endpoint, and a list of names that yields no route.
+/// Reports registry data that the configuration cannot use: services whose instances produce no
+/// endpoints, and a service-name list that produces no routes.
 fn unused_instances(name: &Name, table: &Snapshot, state: &Resources) -> Vec<String> {
     let is_listed =
         |source: Option<EndpointSource>| source.is_some_and(|source| has_instances(&source, state));

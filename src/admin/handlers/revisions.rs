@@ -1,8 +1,8 @@
 //! `/v1/revisions`: the author, time and changes of each revision.
 //!
-//! The history is part of the state and is limited by count and size ([`crate::model::limits`]). A
-//! request for a revision that has been dropped gets 410. Secrets stay sealed in the history and
-//! are shown as digests, as everywhere else.
+//! The history is part of the state, and is limited in both entry count and size
+//! ([`crate::model::limits`]). Requesting a revision that has been dropped from the history returns
+//! 410. Secrets stay sealed in the history and are shown as digests, as they are everywhere else.
 
 use std::convert::Infallible;
 use std::iter;
@@ -112,12 +112,12 @@ pub(crate) async fn get(
     Ok(stream_changes(state.revision(), head, changes))
 }
 
-/// Returns a revision's own fields and, if the history retains them, its changes.
+/// Returns a revision's metadata, and also its changes if the history still contains them.
 fn one(state: &State, revision: Revision) -> Result<(String, Option<Vec<Change>>), Problem> {
     check_present(state, revision)?;
     if revision == Revision::ZERO {
         return Err(Problem::not_found(
-            "revision 0 is the empty configuration of a new cluster: it has no author",
+            "revision 0 is the empty configuration of a new cluster, so it has no author",
         ));
     }
     let entry = state
@@ -152,7 +152,7 @@ pub(crate) fn check_present(state: &State, revision: Revision) -> Result<(), Pro
     let exists = revision <= present;
     exists.then_some(()).ok_or_else(|| {
         Problem::not_found(format!(
-            "there is no revision {revision} yet: the last is {present}"
+            "there is no revision {revision} yet; the latest revision is {present}"
         ))
     })
 }

@@ -1,14 +1,14 @@
-//! `POST /v1/rollback`: creates a new revision with the resources of an earlier one.
+//! `POST /v1/rollback`: creates a new revision with the resources of an earlier revision.
 //!
 //! The differences are copied from the history. They were validated when first written, so they are
-//! not parsed or checked again, and secrets stay sealed. The proposal requires that there were no
-//! concurrent writes, and is recomputed if there were. A rollback that exceeds one transaction is
-//! staged like a configuration upload ([`super::config_upload`]).
+//! not parsed or checked again, and secrets stay sealed. The proposal succeeds only if there were
+//! no concurrent writes, and is recomputed otherwise. A rollback that does not fit in one
+//! transaction is staged like a configuration upload ([`super::config_upload`]).
 //!
-//! A resource that has since been deleted, or deleted and recreated, gets its `createdRevision`
-//! back. This matters because the oldest of several equally specific routes wins, and a rollback
-//! should restore the same winner. A cluster below feature level [`RESTORE_LEVEL`] cannot do this,
-//! and the response then includes a warning.
+//! If a resource has since been deleted, or deleted and recreated, its original `createdRevision`
+//! is restored. This matters because the oldest of several equally specific routes wins, and a
+//! rollback should restore the same winner. A cluster below feature level [`RESTORE_LEVEL`] cannot
+//! restore `createdRevision`, so the response includes a warning in that case.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub(crate) async fn post(
     let to = target(&body)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
         return Err(Problem::unavailable(
-            "too many configurations are being sent to this node; retry later",
+            "too many configuration uploads are in progress on this node; retry later",
         ));
     };
     let (result, warnings) = roll_back(&shared, &call, to, expected, &options).await?;
@@ -237,7 +237,8 @@ fn is_deleted(operations: &[Operation], state: &State, key: &ResourceKey) -> boo
     }
 }
 
-/// Previews a rollback. If it exceeds one transaction, previews only the first batch.
+/// Previews a rollback. If the rollback does not fit in one transaction, only the first batch is
+/// previewed.
 async fn preview_rollback(
     call: &Call,
     operations: Vec<Operation>,

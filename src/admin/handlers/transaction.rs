@@ -70,8 +70,9 @@ enum Parsed {
     },
 }
 
-/// Parses a body, completely if it has no secrets. JSON values take much more memory than their
-/// text, so this frees them before the offload permit is released.
+/// Parses a body, and finishes the parsing immediately if the body contains no secrets. Parsed JSON
+/// values use much more memory than their text, so finishing here frees them before the offload
+/// permit is released.
 fn parse(bytes: &Bytes) -> Result<Parsed, Problem> {
     let body = read_json(bytes)?;
     let secrets = secret_use(&body);
@@ -91,7 +92,7 @@ fn read(body: &Value, sealer: Sealer) -> Result<(Vec<Precondition>, Content), Pr
     if operations.is_empty() {
         return Err(Problem::invalid_at(
             "/operations",
-            "a transaction has at least one operation",
+            "a transaction must have at least one operation",
         ));
     }
     for (what, count) in [
@@ -100,7 +101,8 @@ fn read(body: &Value, sealer: Sealer) -> Result<(Vec<Precondition>, Content), Pr
     ] {
         if count > TRANSACTION_OPERATIONS_MAX {
             let detail = format!(
-                "the transaction has {count} {what}, the limit is {TRANSACTION_OPERATIONS_MAX}"
+                "the transaction has {count} {what}, but the limit is \
+                 {TRANSACTION_OPERATIONS_MAX}"
             );
             return Err(Problem::too_large(detail));
         }
@@ -150,7 +152,10 @@ fn operation(draft: &mut Draft, value: &Value, pointer: &str) -> Result<(), Vec<
             draft.put(key, spec, &fields.path("spec"));
         }
         "delete" if fields.get("spec").is_some() => {
-            return Err(vec![at(fields.path("spec"), "a delete has no spec")]);
+            return Err(vec![at(
+                fields.path("spec"),
+                "a delete operation must not have a spec",
+            )]);
         }
         "delete" => draft.delete(key),
         other => {
@@ -174,7 +179,10 @@ mod tests {
         for (body, place) in [
             (json!([]), "expected an object"),
             (json!({"operation": []}), "/operation: unknown field"),
-            (json!({}), "/operations: a transaction has at least one"),
+            (
+                json!({}),
+                "/operations: a transaction must have at least one",
+            ),
             (json!({"operations": {}}), "/operations: expected a list"),
             (
                 json!({"operations": [1]}),
@@ -190,7 +198,7 @@ mod tests {
             ),
             (
                 json!({"operations": [{"op": "put", "kind": "Route", "name": "A"}]}),
-                "/operations/0/name: a name has only",
+                "/operations/0/name: a name may contain only",
             ),
             (
                 json!({"operations": [{"op": "put", "kind": "Route", "name": "a"}]}),
@@ -202,7 +210,7 @@ mod tests {
             ),
             (
                 json!({"operations": [{"op": "delete", "kind": "Route", "name": "a", "spec": {}}]}),
-                "/operations/0/spec: a delete has no spec",
+                "/operations/0/spec: a delete operation must not have a spec",
             ),
             (
                 json!({"preconditions": [{"kind": "Route", "name": "a", "revision": -1}], "operations": [{}]}),

@@ -32,7 +32,8 @@ pub(crate) const WATCHES_MAX: usize = 1024;
 /// connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The size in bytes at which a piece of the stream ends.
+/// The size threshold for one piece of the stream, in bytes. No more revisions are added once it is
+/// reached.
 const PIECE_BYTES: usize = 64 * 1024;
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -97,7 +98,7 @@ fn kind(text: &str) -> Result<Kind, Problem> {
 /// Returns the last revision that the client has seen, if the request specifies it.
 fn seen(parameters: &Parameters, headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     let (name, text) = match (parameters.get("fromRevision"), headers.get(LAST_EVENT_ID)) {
-        // The header takes precedence, because a reconnecting browser repeats its original URL.
+        // The header takes precedence, because a reconnecting browser reuses its original URL.
         (_, Some(id)) => ("header last-event-id", id.to_str().unwrap_or_default()),
         (Some(text), None) => ("query parameter \"fromRevision\"", text),
         (None, None) => return Ok(None),
@@ -181,7 +182,7 @@ struct Watch {
 }
 
 impl Watch {
-    /// Returns the next piece of the stream, and the watch unless this piece is the last.
+    /// Returns the next piece of the stream. Also returns the watch, unless this is the last piece.
     async fn next(watch: Option<Watch>) -> Option<(Result<String, Infallible>, Option<Watch>)> {
         let mut watch = watch?;
         loop {
@@ -200,7 +201,7 @@ impl Watch {
                     continue;
                 }
             }
-            // Send published revisions before ending the stream.
+            // Send any revisions that have already been published before ending the stream.
             let has_changed = tokio::select! {
                 biased;
                 changed = watch.published.changed() => changed.is_ok(),

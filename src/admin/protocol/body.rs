@@ -1,4 +1,5 @@
-//! Reads complete request bodies, within per-body and total size limits and the call's deadline.
+//! Reads complete request bodies while enforcing the per-body size limit, the total memory budget
+//! and the call's deadline.
 
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
@@ -21,14 +22,15 @@ use crate::model::limits::TRANSACTION_BYTES_MAX;
 pub(crate) const BODY_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
 
 /// The estimated memory use per body byte during a call, including parsed values, operations, the
-/// log entry and its copies for peers.
+/// log entry and the copies of that entry sent to peers.
 const MEMORY_PER_BODY_BYTE: usize = 8;
 
-/// The total memory budget of all calls with bodies, as estimated with [`MEMORY_PER_BODY_BYTE`].
+/// The total memory budget for all calls that have a body. Usage is estimated with
+/// [`MEMORY_PER_BODY_BYTE`].
 pub(crate) const BODIES_BYTES_MAX: usize = 256 * 1024 * 1024;
 
-/// The maximum number of bytes drained from a rejected body. A client that is still writing when
-/// the connection closes would miss the error response.
+/// The maximum number of bytes drained from a rejected body. The body is drained because a client
+/// that is still writing when the connection closes would miss the error response.
 const DISCARDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A request body and its memory reservation.
@@ -47,8 +49,8 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// Reserves memory for `bytes` more bytes of a body. Fails instead of waiting, because two
-    /// half-read bodies could block each other until their deadlines.
+    /// Reserves memory for another `bytes` bytes of body data. Fails instead of waiting, because
+    /// two partially read bodies could block each other until their deadlines.
     fn grow(&mut self, budget: &Arc<Semaphore>, bytes: usize) -> Result<(), Problem> {
         let count = u32::try_from(bytes * MEMORY_PER_BODY_BYTE).unwrap_or(u32::MAX);
         let more = Arc::clone(budget)
@@ -88,7 +90,7 @@ impl Received {
 }
 
 async fn collect(mut body: Body, budget: &Arc<Semaphore>) -> Result<Received, Problem> {
-    // If the announced length does not fit, reject the body without buffering any of it.
+    // If the declared length exceeds the remaining budget, reject the body without buffering it.
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     if announced <= BODY_BYTES_MAX && announced * MEMORY_PER_BODY_BYTE > budget.available_permits()
     {
@@ -106,7 +108,7 @@ async fn collect(mut body: Body, budget: &Arc<Semaphore>) -> Result<Received, Pr
         };
         let fits = match bytes.len() + data.len() > BODY_BYTES_MAX {
             true => Err(Problem::too_large(format!(
-                "the body is over the limit of {BODY_BYTES_MAX} bytes"
+                "the request body exceeds the limit of {BODY_BYTES_MAX} bytes"
             ))),
             false => share.grow(budget, data.len()),
         };
@@ -134,18 +136,18 @@ pub(crate) async fn discard(mut body: Body) {
     }
 }
 
-/// The input size from which work moves off the async workers, which all calls share.
+/// The input size at or above which work is moved off the async workers, which all calls share.
 const OFFLOAD_BYTES_MIN: usize = 64 * 1024;
 
-/// The maximum number of concurrent offloaded tasks. More would use more memory and take CPU time
-/// from Raft and the proxy.
+/// The maximum number of concurrent offloaded tasks. A higher limit would use more memory and take
+/// CPU time away from Raft and the proxy.
 pub(crate) const OFFLOADED_MAX: usize = 2;
 
 /// One permit per offloaded task.
 static OFFLOAD_PERMITS: Semaphore = Semaphore::const_new(OFFLOADED_MAX);
 
-/// Runs `work` inline if its input size `bytes` is small, or otherwise queues it for a blocking
-/// thread.
+/// Runs `work` inline if the input size (`bytes`) is small. Otherwise, queues the work for a
+/// blocking thread.
 pub(crate) async fn offload<T: Send + 'static>(
     bytes: usize,
     work: impl FnOnce() -> Result<T, Problem> + Send + 'static,
@@ -163,9 +165,7 @@ pub(crate) async fn offload<T: Send + 'static>(
         work()
     });
     worked.await.map_err(|error| {
-        Problem::internal(format!(
-            "the task that processes the request failed: {error}"
-        ))
+        Problem::internal(format!("the task processing the request failed: {error}"))
     })?
 }
 

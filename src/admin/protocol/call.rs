@@ -1,10 +1,10 @@
-//! The middleware around every call: authentication, deadline, minimum revision and response
-//! headers.
+//! The middleware that wraps every call. It handles authentication, the deadline, the minimum
+//! revision and response headers.
 //!
 //! The layers, from outermost to innermost:
 //!
-//! 1. [`finish`] adds `Raftgate-Revision` and `Raftgate-Cluster` to every response, and the outcome
-//!    to the problem of a failed write.
+//! 1. [`finish`] adds `Raftgate-Revision` and `Raftgate-Cluster` to every response. If a write
+//!    fails, it also adds the outcome to the problem details.
 //! 2. [`admit`] authenticates the client and limits the number of in-flight calls.
 //! 3. [`begin`] reads the call options, waits for the minimum revision and passes a [`Call`] to the
 //!    handler.
@@ -37,7 +37,8 @@ pub(crate) struct Call {
 #[derive(Debug, Clone)]
 struct Caller(Arc<str>);
 
-/// Adds the common headers to every response, and the outcome to the problem of a failed write.
+/// Adds the common headers to every response. If a write fails, also adds the outcome to the
+/// problem details.
 pub(crate) async fn finish(
     State(shared): State<Arc<Shared>>,
     request: Request,
@@ -72,7 +73,7 @@ pub(crate) async fn finish(
     response
 }
 
-/// Returns true if a request may change something. `POST /v1/explain` is read-only.
+/// Returns true if a request may modify state. `POST /v1/explain` is read-only.
 fn is_write(request: &Request) -> bool {
     let reads = matches!(
         *request.method(),
@@ -142,8 +143,8 @@ async fn prepare_call(
     Ok(Call { actor, deadline })
 }
 
-/// Rejects a call that is addressed to another cluster, because neither its minimum revision nor
-/// its writes would make sense here.
+/// Rejects a call that is addressed to another cluster, because its minimum revision and writes
+/// would be meaningless in this cluster.
 fn check_cluster(shared: &Shared, expected: Option<&str>) -> Result<(), Problem> {
     let Some(expected) = expected else {
         return Ok(());

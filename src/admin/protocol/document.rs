@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::problem::Problem;
 use crate::documents::StrictValue;
 
-/// The maximum number of values in a body, of any type and at any depth.
+/// The maximum number of JSON values in a body, counting all types and nesting levels.
 const VALUES_MAX: usize = 1_000_000;
 
 /// The format of a body.

@@ -1,7 +1,7 @@
 //! The request headers of the admin API: call options, preconditions and the idempotency key.
 //!
-//! An invalid value is an error that names the header. It never falls back to a default, because
-//! ignoring a precondition would make a write unconditional.
+//! An invalid value produces an error that names the header. Parsing never falls back to a default,
+//! because ignoring a precondition would make a write unconditional.
 
 use std::time::Duration;
 
@@ -23,14 +23,14 @@ pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempote
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);
-/// The maximum length of an idempotency key. Together with the client's name, it stays below the
-/// peer protocol's limit.
+/// The maximum length of an idempotency key, chosen so that the key and the client's name together
+/// stay within the peer protocol's limit.
 const IDEMPOTENCY_KEY_CHARS_MAX: usize = 255;
 
 /// The options that a request sets through headers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct CallOptions {
-    /// The timeout of the call: 5 s by default, at most 30 s.
+    /// The call timeout, which defaults to 5 s and is limited to 30 s.
     pub(crate) timeout: Duration,
     /// The revision that the live table must have reached.
     pub(crate) min_revision: Option<Revision>,
@@ -121,7 +121,7 @@ pub(crate) fn conditions(
     })
 }
 
-/// Returns the revision that `If-Match` requires of the whole state.
+/// Returns the revision that the whole state must be at, according to `If-Match`.
 pub(crate) fn state_condition(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
     if let Some(tag) = text(headers, &header::IF_NONE_MATCH)? {
         return Err(bad(
@@ -161,8 +161,8 @@ fn entity_tag(tag: &str) -> Result<Revision, Problem> {
 
 fn revision_of_tag(tag: &str) -> Result<Revision, Problem> {
     if tag.contains(',') {
-        // A precondition in the log has a single revision. Picking one from the list would wrongly
-        // reject the write if the resource moves to another listed revision first.
+        // A precondition in the log can hold only one revision. Picking one from the list would
+        // wrongly reject the write if the resource moved to another listed revision first.
         return Err(bad(&header::IF_MATCH, tag, "one ETag, not a list of them"));
     }
     let inner = tag

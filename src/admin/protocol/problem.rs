@@ -1,8 +1,8 @@
 //! Problem details (RFC 9457), the format of every admin API error.
 //!
 //! A [`Problem`] is created where the error is detected and knows nothing about the request.
-//! [`super::call`] adds the rest: a problem in response to a write always has an `outcome`, which
-//! defaults to "not applied".
+//! [`super::call`] adds the request-specific fields. In particular, a problem returned for a write
+//! always has an `outcome`, which defaults to "not applied".
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
@@ -13,8 +13,8 @@ use crate::model::secret_text::masked;
 use crate::model::spec::FieldError;
 use crate::raft::ReadError;
 
-/// The maximum number of errors in a problem. More would not be useful, and could make the response
-/// larger than the request.
+/// The maximum number of errors in a problem. A longer list would not be useful and could make the
+/// response larger than the request.
 pub(crate) const ERRORS_MAX: usize = 100;
 
 /// Whether a write that returned an error may nevertheless have been applied.
@@ -187,7 +187,7 @@ impl Problem {
         problem
     }
 
-    /// 422 with one error.
+    /// 422: like [`Problem::invalid`], but with a single error.
     pub(crate) fn invalid_at(path: impl Into<String>, message: impl Into<String>) -> Problem {
         Problem::invalid(vec![FieldError {
             path: path.into(),
@@ -197,7 +197,8 @@ impl Problem {
 
     /// 422: the idempotency key was already used for a different request.
     pub(crate) fn idempotency_key_reused() -> Problem {
-        let detail = "this Idempotency-Key was used before with another request; use a new key for a new request";
+        let detail = "this Idempotency-Key was already used for a different request; use a new key for \
+             each new request";
         Problem::new(
             StatusCode::UNPROCESSABLE_ENTITY,
             "idempotency-key-reused",
@@ -206,7 +207,7 @@ impl Problem {
         )
     }
 
-    /// 501: planned, but not supported by this version.
+    /// 501: the feature is planned, but this version does not support it.
     pub(crate) fn not_supported(what: &str) -> Problem {
         let detail = format!("{what}: not supported yet");
         Problem::new(
@@ -227,7 +228,8 @@ impl Problem {
         )
     }
 
-    /// 503: this node's state differs from the majority's, so it cannot respond for the cluster.
+    /// 503: this node's state differs from the majority's, so the node cannot respond on behalf of
+    /// the cluster.
     pub(crate) fn diverged(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -237,7 +239,7 @@ impl Problem {
         )
     }
 
-    /// 504: the write may have happened.
+    /// 504: the write may or may not have been applied.
     pub(crate) fn unknown_outcome(detail: impl Into<String>) -> Problem {
         let title = "The outcome of the write is unknown";
         let mut problem = Problem::new(
@@ -250,7 +252,7 @@ impl Problem {
         problem
     }
 
-    /// 500: a bug in this program.
+    /// 500: the request triggered a bug in this program.
     pub(crate) fn internal(detail: impl Into<String>) -> Problem {
         Problem::new(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -278,8 +280,8 @@ impl Problem {
         self
     }
 
-    /// Turns an unknown outcome into 503, because a staged chunk changes nothing until it is
-    /// activated.
+    /// Converts an unknown outcome into a 503 error, because a staged chunk has no effect until it
+    /// is activated.
     pub(crate) fn of_staging(self) -> Problem {
         match self.outcome {
             Some(WriteOutcome::Unknown) => Problem::unavailable(format!(
@@ -360,11 +362,12 @@ impl IntoResponse for Problem {
 pub(crate) fn unreadable(error: &ReadError) -> Problem {
     if matches!(error, ReadError::Diverged(_)) {
         return Problem::diverged(format!(
-            "{error}; use another node; ?consistency=local reads this node's own data"
+            "{error}; use another node, or add ?consistency=local to read this node's own data"
         ));
     }
     Problem::unavailable(format!(
-        "cannot perform a linearizable read: {error}; ?consistency=local reads this node's own data"
+        "cannot perform a linearizable read: {error}; add ?consistency=local to read this \
+         node's own data"
     ))
 }
 

@@ -28,8 +28,8 @@ pub(crate) fn text_at(status: StatusCode, revision: Revision, body: String) -> R
     response
 }
 
-/// Returns a spec for display, with secrets replaced by their digests. Kinds without secrets are
-/// returned exactly as stored, without being serialized again.
+/// Returns a spec for display, with secrets replaced by their digests. If the kind has no secret
+/// fields, the spec is returned exactly as stored, without being reserialized.
 pub(crate) fn shown(kind: Kind, spec: &[u8]) -> Cow<'_, str> {
     match kind.secret_fields() {
         [] => String::from_utf8_lossy(spec),
@@ -54,8 +54,8 @@ pub(crate) fn change_word(existed: bool, exists: bool) -> &'static str {
     }
 }
 
-/// Returns `createdRevision` before and after a change, if both exist and differ. If the spec is
-/// identical, this is the only visible difference.
+/// Returns the `createdRevision` values from before and after a change, if both exist and they
+/// differ. If the spec is unchanged, these values are the only visible difference.
 pub(crate) fn created_change(before: Option<Revision>, after: Option<Revision>) -> Option<Value> {
     let before = before?;
     let after = after?;

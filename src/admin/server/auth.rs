@@ -1,7 +1,7 @@
 //! Authenticates clients by bearer token (RFC 6750) or by client certificate.
 //!
-//! A token takes precedence. A wrong token is rejected even with a valid certificate, because the
-//! client evidently intends to act as the token's owner.
+//! A token takes precedence. An invalid token is rejected even if the certificate is valid, because
+//! the client clearly intends to act as the token's owner.
 //!
 //! If the node has no tokens and does not request certificates, the API is open and every client is
 //! `anonymous`. The configuration allows this only on a loopback address or with `insecure = true`.
@@ -26,7 +26,7 @@ pub struct Callers {
     tokens: Vec<(Arc<str>, Digest)>,
     by_certificate: bool,
     is_loopback_only: bool,
-    /// The tokens that may only register endpoints, by name, with the services that each may use.
+    /// The tokens that may only register endpoints. Maps each token name to its permitted services.
     restricted: BTreeMap<String, Vec<Name>>,
 }
 
@@ -34,9 +34,9 @@ pub struct Callers {
 const ANONYMOUS: &str = "anonymous";
 
 impl Callers {
-    /// Creates the set of clients from pairs of a name and a token. Names appear in the history,
-    /// and only digests of the tokens are kept. If `by_certificate` is set, a client certificate
-    /// that was verified in the handshake is accepted too.
+    /// Creates the set of clients from `(name, token)` pairs. The names appear in the history, and
+    /// the tokens are kept only as digests. If `by_certificate` is set, a client certificate that
+    /// was verified during the handshake is also accepted.
     pub fn new(
         tokens: impl IntoIterator<Item = (String, String)>,
         by_certificate: bool,
@@ -61,7 +61,7 @@ impl Callers {
         }
     }
 
-    /// Restricts the token called `name` to registering endpoints of `services`.
+    /// Restricts the token called `name` so that it can only register endpoints for `services`.
     #[must_use]
     pub fn restrict(mut self, name: &str, services: Vec<Name>) -> Callers {
         self.restricted.insert(name.to_owned(), services);
@@ -119,7 +119,9 @@ impl Callers {
         ) {
             _ if is_open && self.is_loopback_only && is_from_foreign_page(headers) => {
                 Err(Problem::unauthorized(
-                    "requests from a browser must use localhost or an IP address as the host: without `admin.tokens` an admin API on loopback accepts no other name",
+                    "requests from a browser must use localhost or an IP address as the host, \
+                     because an admin API on loopback accepts no other name unless \
+                     `admin.tokens` is set",
                 ))
             }
             _ if is_open => Ok(Arc::from(ANONYMOUS)),
@@ -131,7 +133,8 @@ impl Callers {
                 if headers.get_all(header::AUTHORIZATION).iter().count() > 1 {
                     return Err(Problem::unauthorized("duplicate header authorization"));
                 }
-                // A configured placeholder stays in `tokens`, so that it keeps the API closed.
+                // A configured placeholder remains in `tokens` so that the API still requires
+                // authentication.
                 if is_placeholder(token) {
                     return Err(Problem::unauthorized(format!(
                         "the token {PLACEHOLDER_ERROR}"
@@ -153,7 +156,7 @@ impl Callers {
         }
     }
 
-    /// Returns the name of a token. Compares every byte of every digest, so that timing reveals
+    /// Returns the name of a token. Compares every byte of every digest so that timing reveals
     /// nothing about the tokens.
     fn holder(&self, token: &str) -> Option<Arc<str>> {
         let given = digest(token);
@@ -175,9 +178,9 @@ impl Callers {
     }
 }
 
-/// Returns true if a request comes from a web page and uses a host name that the page could
-/// control. A page can hide its origin but not `Accept-Language`, which few other clients send
-/// (Node.js `fetch` does).
+/// Returns true if a request comes from a web page and uses a hostname that the page could control.
+/// A page can hide its origin, but it cannot suppress `Accept-Language`. Few non-browser clients
+/// send that header, although Node.js `fetch` does.
 fn is_from_foreign_page(headers: &HeaderMap) -> bool {
     const BROWSER_HEADERS: [HeaderName; 3] =
         [header::ORIGIN, header::REFERER, header::ACCEPT_LANGUAGE];

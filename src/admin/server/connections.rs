@@ -11,12 +11,13 @@ use http_body::{Frame, SizeHint};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// The time allowed between opening a connection and its first call.
+/// The time allowed for the first call to arrive on a new connection.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time allowed between the end of a response and the end of the next request's headers. This
 /// is also the idle timeout.
 pub(crate) const NEXT_CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Up to one in this many connections is evicted per scan, because a scan visits all connections.
+/// Each scan evicts up to `1 / EVICTION_DIVISOR` of the connections. Eviction is batched because a
+/// scan has to visit every connection.
 const EVICTION_DIVISOR: usize = 16;
 
 /// The activity of one connection.
@@ -74,7 +75,8 @@ impl Connections {
         activity
     }
 
-    /// Evicts some idle connections, longest idle first, and returns their number.
+    /// Evicts a batch of idle connections, starting with the longest idle, and returns the number
+    /// evicted.
     pub(crate) fn close_idle(&mut self) -> usize {
         let present: Vec<_> = self.0.iter().filter_map(Weak::upgrade).collect();
         let mut idle: Vec<_> = present
@@ -92,9 +94,9 @@ impl Connections {
 }
 
 impl Calls {
-    /// Returns when the connection became idle, or `None` if it is busy or already evicted. A
-    /// connection is idle if it has no calls, or if all its calls have waited for the client to
-    /// read for the whole idle timeout.
+    /// Returns the time at which the connection became idle, or `None` if it is busy or already
+    /// evicted. A connection is idle if it has no calls, or if all its calls have been blocked on a
+    /// stalled client for the entire idle timeout.
     fn idle_since(&self) -> Option<Instant> {
         let is_stuck =
             || self.waiting == self.in_flight && self.since.elapsed() >= NEXT_CALL_TIMEOUT;
@@ -134,7 +136,8 @@ impl Activity {
         self.calls().since = Instant::now();
     }
 
-    /// Waits until the connection has been idle for too long. Returns true if it ever had a call.
+    /// Waits until the connection has been idle for too long. Returns true if the connection has
+    /// handled at least one call.
     pub(crate) async fn idle(&self) -> bool {
         loop {
             let (in_flight, due, has_had_call) = {

@@ -1,8 +1,8 @@
 //! Accepts and serves admin API connections, with limits on their number and idle time.
 //!
 //! Each TLS handshake runs in its connection's task, so it does not delay other connections. If too
-//! many are in progress, the oldest is aborted ([`HandshakeLimit`]). The name in the client
-//! certificate is attached to each request for [`super::protocol::call`].
+//! many handshakes are in progress, the oldest is aborted ([`HandshakeLimit`]). The name in the
+//! client certificate is attached to each request for use by [`super::protocol::call`].
 
 pub(super) mod auth;
 pub(super) mod connections;
@@ -35,21 +35,22 @@ use crate::descriptors;
 use crate::observe::{Counter, CounterVec};
 use crate::tls::{AdminTls, CallerName, HandshakeLimit, HandshakePermit};
 
-/// The maximum number of open connections. The effective limit is at most half of the file
-/// descriptors that are not available to the proxy.
+/// The maximum number of open connections. The effective limit is also capped at half of the file
+/// descriptors that remain after the proxy's share.
 const CONNECTIONS_MAX: usize = 2048;
-/// The maximum time that sent data may stay unacknowledged or the client's window may stay closed.
-/// It is long because a slow reader with megabytes of buffer reopens its window only after reading
-/// half of the buffer.
+/// The maximum time that sent data may remain unacknowledged or the client's receive window may
+/// remain closed. The timeout is long because a slow reader with a multi-megabyte buffer reopens
+/// its window only after reading half of that buffer.
 const SEND_TIMEOUT: Duration = Duration::from_secs(300);
-/// The time that in-flight calls get to finish when the node stops.
+/// The grace period for in-flight calls when the node stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time that a client gets to finish reading its last response after the idle timeout.
+/// The time allowed for a client to finish reading its last response after the idle timeout
+/// expires.
 const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(900);
 /// The time allowed for calls that arrive while their connection is being evicted.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// The pause between accept attempts if the connection limit is reached or file descriptors run
-/// out.
+/// The delay between accept attempts when the connection limit is reached or file descriptors are
+/// exhausted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of concurrent streams per HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
@@ -171,12 +172,12 @@ async fn connection(
         }
         Err(error) => {
             failures.with_label_values(&["admin", error.reason()]).inc();
-            debug!(%error, "TLS handshake of an admin connection failed");
+            debug!(%error, "TLS handshake failed on an admin connection");
         }
     }
 }
 
-/// Serves the calls of one connection. `caller` is the name in its client certificate, if any.
+/// Serves the calls on one connection. `caller` is the name in the client certificate, if any.
 async fn calls(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     is_http2: bool,
@@ -187,8 +188,8 @@ async fn calls(
 ) {
     let mut builder = Builder::new(TokioExecutor::new());
     if is_http2 {
-        // Send SETTINGS without waiting for the client. A node that mistakes this for a peer
-        // address waits for them.
+        // Send SETTINGS without waiting for the client, because a node that mistakes this address
+        // for a peer address waits for that frame.
         builder = builder.http2_only();
     }
     builder
@@ -224,7 +225,7 @@ async fn calls(
             connection.as_mut().graceful_shutdown();
             connection.await
         }
-        // hyper has no timeout before it detects the protocol, or for HTTP/2 connections without
+        // hyper applies no timeout during protocol detection, or to HTTP/2 connections that have no
         // streams.
         has_called = activity.idle() => {
             connection.as_mut().graceful_shutdown();

@@ -1,7 +1,8 @@
-//! Refuses writes that a web page of another origin makes a browser send.
+//! Rejects writes that a browser sends on behalf of a cross-origin web page.
 //!
-//! A `POST` without `Content-Type` needs no preflight, so the absence of CORS does not stop it. The
-//! check applies to all callers, because browsers present client certificates automatically.
+//! A `POST` without `Content-Type` needs no preflight request, so omitting the CORS headers is not
+//! enough to block it. The check applies to all callers, because browsers present client
+//! certificates automatically.
 
 use axum::extract::Request;
 use axum::middleware::Next;
@@ -12,7 +13,7 @@ use crate::admin::protocol::problem::Problem;
 
 /// Responds with 403 to cross-origin requests other than `GET` and `HEAD`.
 pub(crate) async fn check(mut request: Request, next: Next) -> Response {
-    // HTTP/2 has the host in the URI, and the checks of the host read the header.
+    // HTTP/2 carries the host in the URI, but the host checks read the `Host` header.
     if let Some(host) = request
         .uri()
         .authority()
@@ -23,8 +24,8 @@ pub(crate) async fn check(mut request: Request, next: Next) -> Response {
     if !matches!(*request.method(), Method::GET | Method::HEAD)
         && is_cross_origin(request.headers())
     {
-        let detail = "the request comes from a web page of another origin, which may only use GET and HEAD; use the \
-                      command line, or a client that sends neither Origin nor Sec-Fetch-Site";
+        let detail = "the request comes from a cross-origin web page, which may only use GET and HEAD; \
+             use the command line, or a client that sends neither Origin nor Sec-Fetch-Site";
         return Problem::forbidden(detail).into_response();
     }
     next.run(request).await
@@ -49,7 +50,7 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     !headers.get_all(header::ORIGIN).iter().all(is_own)
 }
 
-/// Returns true if `origin` has the host and port of a `Host` header.
+/// Returns true if the host and port of `origin` match a `Host` header.
 fn has_host(origin: &str, host: &str) -> bool {
     let (authority, default_port) = match origin.split_once("://") {
         Some(("http", authority)) => (authority, ":80"),

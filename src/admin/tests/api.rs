@@ -1,4 +1,4 @@
-//! The admin API on an in-memory cluster that can simulate a lost leader, lost responses and
+//! Runs the admin API on an in-memory cluster that can simulate leader loss, lost responses and
 //! concurrent writers.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

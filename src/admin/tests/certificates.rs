@@ -32,7 +32,7 @@ impl TestCertificate {
         json!({"certificate": self.chain, "privateKey": self.key})
     }
 
-    /// Returns the first base64 line of the key, a unique string to search for.
+    /// Returns the first base64 line of the key, which serves as a unique search string.
     pub(super) fn body(&self) -> &str {
         self.key.lines().nth(1).expect("a line")
     }
@@ -196,7 +196,7 @@ async fn an_unchanged_certificate_creates_no_revision() {
         "{again:?}"
     );
 
-    // Sending the digest keeps the key while other fields change.
+    // Sending the digest preserves the stored key while other fields change.
     let sealed = |api: &Api| {
         everything(api)
             .split("\"sealed\":\"")
@@ -219,7 +219,7 @@ async fn an_unchanged_certificate_creates_no_revision() {
         refused.status == 422
             && refused
                 .text
-                .contains("/privateKey: it is not the key of the certificate"),
+                .contains("/privateKey: it does not match the certificate"),
         "{refused:?}"
     );
     let changed = api
@@ -270,7 +270,7 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
         (
             "c",
             of(&"x".repeat(70_000), json!(a.key)),
-            "/certificate: at most 65536 bytes",
+            "/certificate: must be at most 65536 bytes",
         ),
         (
             "c",
@@ -280,27 +280,27 @@ async fn an_unusable_certificate_is_rejected_with_the_field_path() {
         (
             "c",
             of("text", json!(a.key)),
-            "/certificate: it contains no certificate",
+            "/certificate: it contains no PEM certificate",
         ),
         (
             "c",
             of(&both, json!(a.key)),
-            "/certificate: the key is that of certificate 2 of the chain: the leaf must come first",
+            "/certificate: the key belongs to certificate 2 in the chain, but the leaf must come first",
         ),
         (
             "c",
             of(&a.chain, json!(b.key)),
-            "/privateKey: it is not the key of the certificate",
+            "/privateKey: it does not match the certificate",
         ),
         (
             "c",
             of(&a.chain, json!(a.chain)),
-            "/privateKey: it contains no private key",
+            "/privateKey: it contains no PEM private key",
         ),
         (
             "c",
             of(&a.chain, json!("x".repeat(20_000))),
-            "/privateKey: at most 16384 bytes",
+            "/privateKey: must be at most 16384 bytes",
         ),
         (
             "c",
@@ -407,10 +407,7 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
         renewed["certificate"] = json!(TestCertificate::new(&["a.com"]).chain);
         let refused = api.put("/v1/certificates/a", &renewed).await;
         assert!(
-            refused.status == 422
-                && refused
-                    .text
-                    .contains("the new certificate cannot be checked"),
+            refused.status == 422 && refused.text.contains("cannot check the new certificate"),
             "{refused:?}"
         );
     }
@@ -422,8 +419,8 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
                 .contains("is not served by this node"),
         "{ready:?}"
     );
-    // A node with a different sealing key seals a plaintext key with its own and warns the client,
-    // for both new and existing certificates.
+    // A node with a different sealing key uses its own key to seal a plaintext private key, and
+    // warns the client. This applies to both new and existing certificates.
     let new = other
         .put(
             "/v1/certificates/b",
@@ -434,7 +431,7 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
         new.status == 201
             && new.body["warnings"]
                 .to_string()
-                .contains("do not serve this certificate"),
+                .contains("cannot serve this certificate"),
         "{new:?}"
     );
     let same = with
@@ -453,7 +450,7 @@ async fn a_node_without_the_key_seals_nothing_and_says_what_to_configure() {
     assert!(
         sealed.body["warnings"]
             .to_string()
-            .contains("nodes without this node's key stop serving the certificate"),
+            .contains("nodes without this node's key will stop serving the certificate"),
         "{sealed:?}"
     );
     assert_eq!(other.get("/v1/table").await.body["notCompiled"], json!([]));
@@ -475,7 +472,7 @@ async fn likely_mistakes_produce_warnings() {
     assert_eq!(
         reported,
         [json!(
-            "Certificate \"old\": /certificate: it expired at 2001-02-03T00:00:00.000Z: clients refuse it"
+            "Certificate \"old\": /certificate: expired at 2001-02-03T00:00:00.000Z, so clients will reject it"
         )]
     );
     let early = TestCertificate::with(&["e.com"], |parameters| {
@@ -491,7 +488,7 @@ async fn likely_mistakes_produce_warnings() {
     );
     let twin = TestCertificate::new(&["b.com", "*.a.com"]);
     let reported = warnings(&api.put("/v1/certificates/twin", &twin.spec()).await);
-    let shared = "Certificate \"twin\": host \"*.a.com\" is also covered by certificate \"old\": the oldest is used";
+    let shared = "Certificate \"twin\": host \"*.a.com\" is also covered by certificate \"old\"; the oldest certificate is used";
     assert_eq!(reported, [json!(shared)]);
     // A certificate does not conflict with one that the same write replaces or deletes.
     let reported = warnings(
@@ -507,7 +504,7 @@ async fn likely_mistakes_produce_warnings() {
             "Certificate \"old\": no longer covers the host \"*.a.com\""
         )]
     );
-    // A certificate without hosts gets no warning if it is only for client authentication to
+    // A certificate without hosts causes no warning if it is only used for client authentication to
     // backends.
     let mut nameless = TestCertificate::new(&["*"]);
     let reported = warnings(&api.put("/v1/certificates/nameless", &nameless.spec()).await);

@@ -1,4 +1,4 @@
-//! Configurations that are larger than one transaction.
+//! Tests configurations that are too large for one transaction.
 
 use std::io;
 use std::time::Duration;
@@ -164,7 +164,7 @@ async fn a_large_upload_can_be_a_yaml_stream() {
     );
 }
 
-/// A single YAML document is limited to 8 MiB, so the export must use several.
+/// A single YAML document is limited to 8 MiB, so the export must be split into several documents.
 #[tokio::test]
 #[ignore = "large input: .ci/run runs it"]
 async fn a_yaml_export_of_any_size_can_be_uploaded() {
@@ -217,7 +217,8 @@ async fn an_upload_catches_up_with_concurrent_writes() {
     );
     let kept = put(&api, "", items(0..MANY, &format!(",{}", item(MANY)))).await;
     assert_eq!(kept.status, 200, "{kept:?}");
-    // Another client changes a resource that needed no change, while the rest is being uploaded.
+    // During the upload, another client modifies a resource that the upload had skipped as
+    // unchanged.
     let wanted = format!(
         "{{\"kind\": \"Service\", \"name\": \"intruder-1\", \"spec\": {}}}",
         service(7)

@@ -1,4 +1,5 @@
-//! Refusals that protect the cluster: origins, kept secrets, placeholders and strict writes.
+//! Tests the checks that protect the cluster: request origins, retained secrets, placeholders and
+//! strict writes.
 
 use super::api::TestResponse;
 use super::certificates::raise;

@@ -1,4 +1,4 @@
-//! Tests the problems that invalid writes and reads produce.
+//! Tests the error responses to invalid writes and reads.
 
 use serde_json::{Value, json};
 
@@ -271,7 +271,7 @@ async fn invalid_writes_are_explained_and_change_nothing() {
             none,
             "{\"toRevision\":2}".to_owned(),
             404,
-            "there is no revision 2 yet: the last is 1",
+            "there is no revision 2 yet; the latest revision is 1",
         ),
         (
             "POST /v1/rollback",
@@ -369,7 +369,7 @@ async fn invalid_writes_are_explained_and_change_nothing() {
             none,
             "{\"address\":\"a:1\"}".to_owned(),
             404,
-            "create it first",
+            "create the service first",
         ),
         (
             "PUT /v1/services/a/endpoints/1",
@@ -471,7 +471,7 @@ async fn invalid_writes_are_explained_and_change_nothing() {
     assert_eq!(api.get("/v1/services/a").await.body["spec"], service(1));
 }
 
-/// Returns a valid spec of more than 150 kB.
+/// Returns a valid spec that is larger than 150 kB.
 fn bulky_route() -> Value {
     let hostnames: Vec<String> = (0..16)
         .map(|n| format!("{}{n}.example", "x".repeat(50)))
@@ -511,7 +511,7 @@ async fn invalid_reads_are_explained() {
         (
             "GET /v1/revisions/1",
             404,
-            "there is no revision 1 yet: the last is 0",
+            "there is no revision 1 yet; the latest revision is 0",
         ),
         ("GET /v1/revisions/1..0", 404, "there is no revision 1 yet"),
         ("GET /v1/backup?kind=Route", 400, "kind"),

@@ -46,8 +46,8 @@ fn apply(api: &Api, operations: Vec<Operation>) {
     assert!(state.revision() > before, "the operations changed nothing");
 }
 
-/// Reads all pages and calls `between` with the last name after each one. Returns the names and the
-/// page lengths.
+/// Reads all pages, calling `between` after each page with that page's last name. Returns the names
+/// and the page lengths.
 async fn walk(
     api: &Api,
     kind: Kind,
@@ -186,8 +186,8 @@ async fn pagination_is_stable_under_concurrent_changes() {
                 .next()
                 .and_then(|digits| digits.parse().ok())
                 .expect("a number");
-            // Delete the page's last resource and one on each side of it. Also create and update
-            // resources on both sides.
+            // Delete the page's last resource, one resource before it and one after it. Also create
+            // and update resources on both sides.
             let leaving = [index, index - 7, index + 5].map(|index| format!("n{index:04}"));
             let coming = [
                 format!("n{:04}-x", index - 9),
@@ -225,8 +225,8 @@ async fn pagination_is_stable_under_concurrent_changes() {
                 .all(|length| *length == 311),
             "{kind:?}: {lengths:?}"
         );
-        // Expect the original resources, except those deleted before their page was read, and the
-        // new ones created ahead of the cursor.
+        // Expect the original resources plus the new ones created ahead of the cursor, but not
+        // those that were deleted before their page was read.
         let mut expected: BTreeSet<String> = old
             .iter()
             .filter(|name| !gone.contains(*name))

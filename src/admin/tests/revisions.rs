@@ -233,8 +233,8 @@ async fn a_rollback_is_a_new_revision_with_the_old_resources() {
     );
     assert_ne!(api.get("/v1/config").await.body, then);
 
-    // Concurrent writes between the read and the proposal make the rollback start over and revert
-    // them too.
+    // If other writes land between the read and the proposal, the rollback starts over and also
+    // reverts those writes.
     api.cluster.concurrent_writes.store(2, Ordering::SeqCst);
     let key = [("idempotency-key", "k")];
     let rolled_back = api.send(&back(""), &key, body.clone()).await;
@@ -296,8 +296,8 @@ async fn a_rollback_restores_the_winning_route() {
         let route = api.get("/v1/routes/z-older").await.body;
         (route["createdRevision"].clone(), route["revision"].clone())
     };
-    // Below the required feature level, the route is recreated as the newest, and the response
-    // warns about that.
+    // Below the required feature level, the route is recreated as the newest route, and the
+    // response includes a warning.
     for call in ["POST /v1/rollback?dryRun=true", "POST /v1/rollback"] {
         let rolled_back = api.send(call, &[], back.clone()).await;
         let warning = rolled_back.body["warnings"][0].as_str().unwrap_or_default();
@@ -316,7 +316,8 @@ async fn a_rollback_restores_the_winning_route() {
         ((json!(4), json!(4)), json!("a-younger"))
     );
 
-    // At the required level, the same call restores its age even though the spec is unchanged.
+    // At the required level, the same call restores the route's age even though the spec is
+    // unchanged.
     raise(&api, 3);
     let dry = api
         .send("POST /v1/rollback?dryRun=true", &[], back.clone())

@@ -1,4 +1,4 @@
-//! Tests the references of routes and services, and the explanation of requests.
+//! Tests references between routes and services, and request explanations.
 
 use serde_json::{Value, json};
 
@@ -70,7 +70,7 @@ async fn a_service_over_tls_needs_a_level_and_its_certificate() {
     };
     assert_eq!((created.status, warnings.len()), (201, 2), "{created:?}");
     assert!(
-        has_warning("/tls/insecureSkipVerify: certificates of endpoints are not verified"),
+        has_warning("/tls/insecureSkipVerify: endpoint certificates are not verified"),
         "{created:?}"
     );
     assert!(
@@ -178,7 +178,8 @@ async fn a_grpc_route_is_a_resource_like_any_other() {
         );
     }
 
-    // The route conflicts with an older one for the same host, and the table reports that.
+    // The route conflicts with an older route for the same host, and the table reports the
+    // conflict.
     assert_eq!(
         api.put("/v1/routes/web", &route("/", "orders"))
             .await

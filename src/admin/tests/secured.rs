@@ -1,4 +1,4 @@
-//! The admin API over TLS.
+//! Tests the admin API over TLS.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -92,7 +92,7 @@ async fn connections_without_a_request_are_closed_in_any_protocol() {
         dismissed(),
         std::future::pending(),
     ));
-    // An HTTP/2 preface and empty SETTINGS, but no stream.
+    // Send an HTTP/2 preface and an empty SETTINGS frame, but do not open a stream.
     let http2 = [
         &b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..],
         &[0, 0, 0, 4, 0, 0, 0, 0, 0],

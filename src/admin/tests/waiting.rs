@@ -36,7 +36,8 @@ async fn a_route_that_loses_a_conflict_gets_a_warning() {
         conflicts(&api.put("/v1/routes/web", &web("x.a.com")).await.body),
         Vec::<&str>::new()
     );
-    // Every kind of write warns, including a dry run, for as long as the conflict exists.
+    // Every kind of write, including a dry run, returns the warning for as long as the conflict
+    // exists.
     let operations =
         json!({"operations": [put_operation("GRPCRoute", "calls", &calls("*.a.com"))]}).to_string();
     let items =
@@ -127,7 +128,7 @@ async fn a_route_that_no_listener_reaches_is_a_warning() {
         (json!(["inner"]), "a.inner.example", false),
         (json!(["inner"]), "*.example", false),
         (json!(["inner", "public"]), "a.example", false),
-        // The listener is unknown here, so only a node that has it can warn.
+        // This node does not have the listener, so only another node could produce a warning.
         (json!(["elsewhere"]), "a.example", false),
         (json!([]), "a.example", false),
     ] {
@@ -183,7 +184,9 @@ async fn a_large_configuration_gets_the_same_warnings() {
         .await;
     assert_eq!(
         lines(&dry.body),
-        ["with so many routes, conflicts are reported only when the change is live"]
+        [
+            "this write has too many routes to check in advance, so conflicts are reported only when the change is live"
+        ]
     );
     // The second write changes nothing, but the warnings are repeated while the conflict exists.
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! Tests the results in a write response, and when the response is sent.
+//! Tests the contents and timing of write responses.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -118,7 +118,7 @@ async fn uploads_and_rollbacks_report_deletions() {
         assert_eq!(changes(&response), expected, "{query}");
     }
 
-    // The retry has nothing to do and returns the response of the first call.
+    // The retry changes nothing and returns the same response as the first call.
     let expected = [
         ("a", "created"),
         ("b", "created"),
@@ -133,8 +133,8 @@ async fn uploads_and_rollbacks_report_deletions() {
             .await;
         assert_eq!(changes(&response), expected, "{query}");
     }
-    // A third call gets the same response, although a resource that the first one updated has since
-    // been deleted.
+    // A third call gets the same response, even though a resource that the first call updated has
+    // since been deleted.
     api.send("DELETE /v1/services/c", &[], "").await;
     assert_eq!(
         changes(&api.send("POST /v1/rollback", &key, back).await),

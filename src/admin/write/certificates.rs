@@ -1,5 +1,5 @@
-//! Warnings about a written certificate: it is not currently valid, no client would receive it,
-//! other nodes may be unable to unseal it, or other certificates cover the same hosts.
+//! Warns if a written certificate is not currently valid, would never be presented to a client,
+//! might be impossible for other nodes to unseal, or covers the same hosts as other certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -32,7 +32,7 @@ impl Outline {
     }
 }
 
-/// The certificates of one write.
+/// The certificates in one write.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
     /// The certificates by name. Empty if there are more than [`OUTLINES_MAX`].
@@ -55,8 +55,8 @@ impl Written {
     }
 
     /// Returns warnings about hosts or default flags that the written certificates share with each
-    /// other or with those in `table`. `removed` lists the resources that the write deletes, and
-    /// `None` means all others.
+    /// other or with the certificates in `table`. `removed` lists the resources that the write
+    /// deletes, or is `None` if the write deletes all other resources.
     pub(crate) fn warnings(
         &self,
         table: &Snapshot,
@@ -111,7 +111,8 @@ impl Written {
             }
             warnings.extend(shared.iter().take(NAMED_MAX).map(|(other, host)| {
                 format!(
-                    "{key}: host {host:?} is also covered by certificate {:?}: the oldest is used",
+                    "{key}: host {host:?} is also covered by certificate {:?}; the oldest \
+                     certificate is used",
                     other.as_str()
                 )
             }));
@@ -127,7 +128,8 @@ impl Written {
                 let mut others = present.chain(written.map(|(name, _)| name));
                 warnings.extend(others.next().map(|other| {
                     format!(
-                        "{key}: certificate {:?} is also marked as default: the oldest is used",
+                        "{key}: certificate {:?} is also marked as default; the oldest \
+                         certificate is used",
                         other.as_str()
                     )
                 }));
@@ -137,26 +139,26 @@ impl Written {
     }
 }
 
-/// Returns the warnings that concern only this certificate, at time `now`.
+/// Returns the warnings that apply to this certificate alone at time `now`.
 pub(crate) fn warnings(admitted: &Admitted, now: SystemTime) -> Vec<String> {
     let is_unreached =
         admitted.chain.hosts.is_empty() && !admitted.is_default && admitted.chain.is_for_servers;
     let unreached = is_unreached.then(|| {
-        "/certificate: no listener will present this certificate: it is not the default, and \
-         its subjectAltName has no exact or wildcard (`*.`) host"
+        "/certificate: no listener will present this certificate, because it is not the default \
+         and its subjectAltName has no exact or wildcard (`*.`) host"
             .to_owned()
     });
     let foreign = admitted.foreign_key.as_ref().map(|id| {
         format!(
             "/privateKey: was sealed with key {id}, which this node does not have, and is now \
-             sealed with this node's key: nodes without this node's key stop serving the \
-             certificate"
+             sealed with this node's key, so nodes without this node's key will stop serving \
+             the certificate"
         )
     });
     let key_mismatch = admitted.key_of_others.as_ref().map(|id| {
         format!(
             "/privateKey: is sealed with this node's key, but other certificates use key {id}, \
-             which this node does not have: nodes that have only that key do not serve this \
+             which this node does not have; nodes that have only that key cannot serve this \
              certificate"
         )
     });
@@ -175,20 +177,20 @@ fn validity(chain: &Chain, now: SystemTime) -> Option<String> {
     });
     if now > chain.not_after {
         return Some(format!(
-            "/certificate: it expired at {}: clients refuse it",
+            "/certificate: expired at {}, so clients will reject it",
             date(chain.not_after)
         ));
     }
     let early = now < chain.not_before;
     early.then(|| {
         format!(
-            "/certificate: it is not valid before {}: clients refuse it until then",
+            "/certificate: is not valid before {}, so clients will reject it until then",
             date(chain.not_before)
         )
     })
 }
 
-/// Formats a Unix time, capped at the year 9999 like X.509.
+/// Formats a Unix time, capped at the year 9999 as in X.509.
 fn date(seconds: i64) -> String {
     let last = 253_402_300_799;
     system_time(UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0).min(last)))

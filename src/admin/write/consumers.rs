@@ -1,4 +1,4 @@
-//! Validates the `Consumer` resources of a write and hashes their secrets.
+//! Validates the `Consumer` resources in a write and hashes their secrets.
 
 use std::collections::BTreeSet;
 
@@ -34,8 +34,8 @@ impl Sealer {
             .map(|parsed| parsed.spec);
         let present = self.stored_document(key);
         let mut hashed = document.clone();
-        // Keep a credential list that the document omits, so that credentials created in the
-        // cluster need not appear in the configuration file.
+        // If the document omits a credential list, keep the stored list, so that credentials
+        // created in the cluster do not have to appear in the configuration file.
         for list in CREDENTIAL_LISTS {
             if let Some(kept) = present
                 .as_ref()
@@ -168,6 +168,5 @@ fn hash_password(plain: &str, stored: Option<&str>) -> Result<String, String> {
     if let Some(stored) = stored.filter(|stored| bcrypt::verify(plain, stored).unwrap_or(false)) {
         return Ok(stored.to_owned());
     }
-    bcrypt::hash(plain, PASSWORD_COST)
-        .map_err(|error| format!("the password cannot be hashed: {error}"))
+    bcrypt::hash(plain, PASSWORD_COST).map_err(|error| format!("cannot hash the password: {error}"))
 }

@@ -1,4 +1,4 @@
-//! Validates the documents of a write and turns them into operations.
+//! Validates the documents in a write and converts them into operations.
 
 use std::collections::BTreeSet;
 
@@ -26,8 +26,8 @@ pub(crate) struct Draft {
     content: Content,
     errors: Vec<FieldError>,
     too_large: Option<String>,
-    /// Whether errors start with the resource's name, for requests in which the path alone is
-    /// unhelpful.
+    /// Whether error messages start with the resource's name. This is used when the path alone
+    /// would not identify the resource clearly.
     naming: bool,
     sealer: Sealer,
 }
@@ -74,7 +74,8 @@ impl Draft {
                 if document.bytes.len() > DOCUMENT_BYTES_MAX {
                     let bytes = document.bytes.len();
                     self.too_large.get_or_insert(format!(
-                        "the spec of {key} has {bytes} bytes, the limit is {DOCUMENT_BYTES_MAX}"
+                        "the spec of {key} is {bytes} bytes, but the limit is \
+                         {DOCUMENT_BYTES_MAX}"
                     ));
                 }
                 let spec = self.content.findings.add(&key, document, pointer);
@@ -98,7 +99,7 @@ impl Draft {
         self.errors.len() + usize::from(self.too_large.is_some())
     }
 
-    /// Returns the content so far, so that the caller can drain it incrementally.
+    /// Returns the content collected so far, so the caller can drain it incrementally.
     pub(crate) fn content(&mut self) -> &mut Content {
         &mut self.content
     }
@@ -149,13 +150,15 @@ pub(crate) fn check_limits(operations: &[Operation]) -> Result<(), Problem> {
     let count = operations.len();
     if count > TRANSACTION_OPERATIONS_MAX {
         return Err(Problem::too_large(format!(
-            "the transaction has {count} operations, the limit is {TRANSACTION_OPERATIONS_MAX}; use PUT /v1/config for a larger configuration"
+            "the transaction has {count} operations, but the limit is \
+             {TRANSACTION_OPERATIONS_MAX}; use PUT /v1/config for a larger configuration"
         )));
     }
     let bytes: usize = operations.iter().map(Operation::byte_count).sum();
     if bytes > TRANSACTION_BYTES_MAX {
         return Err(Problem::too_large(format!(
-            "the transaction has {bytes} bytes, the limit is {TRANSACTION_BYTES_MAX}; use PUT /v1/config for a larger configuration"
+            "the transaction is {bytes} bytes, but the limit is {TRANSACTION_BYTES_MAX}; use \
+             PUT /v1/config for a larger configuration"
         )));
     }
     Ok(())

@@ -30,7 +30,8 @@ impl Sealer {
                 .and_then(|stored| changed_destination(&stored.registry, &parsed.spec.registry));
             if let (Secret::Kept { .. }, Some(changed)) = (secret, changed) {
                 let message = format!(
-                    "the stored secret cannot be kept while `{changed}` changes, because it could reach another server: send the secret as text"
+                    "cannot keep the stored secret when `{changed}` changes, because the secret \
+                     could be sent to a different server; provide the secret as text"
                 );
                 return Err(vec![at(format!("/{field}"), message)]);
             }
@@ -52,7 +53,7 @@ impl Sealer {
     }
 }
 
-/// Returns the first changed field among those that decide which server receives the secret.
+/// Returns the first changed field that affects which server receives the secret.
 fn changed_destination(stored: &Registry, written: &Registry) -> Option<&'static str> {
     if stored.type_name() != written.type_name() {
         return Some("type");
@@ -101,7 +102,7 @@ fn warnings(spec: &DiscoverySpec, mut warnings: Vec<String>) -> Vec<String> {
         });
     if let (Some(server), Some((field, _))) = (plain, spec.registry.secrets().next()) {
         warnings.push(format!(
-            "/{field} is sent to {server} unencrypted: use https if others can read that network"
+            "/{field} is sent to {server} unencrypted; use https if the network is not trusted"
         ));
     }
     warnings

@@ -1,4 +1,4 @@
-//! Collects the references and warnings from the documents of a write.
+//! Collects the references and warnings from the documents in a write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
@@ -63,9 +63,9 @@ pub(crate) struct Document {
     /// The references to other kinds, such as certificates and registries, with their JSON
     /// pointers.
     named: Vec<(String, ResourceKey)>,
-    /// A certificate's hosts and default flag, to detect overlaps.
+    /// A certificate's hosts and default flag, used to detect overlaps.
     certificate: Option<Outline>,
-    /// A consumer's credentials, to detect duplicates.
+    /// A consumer's credentials, used to detect duplicates.
     credentials: Vec<Credential>,
     limit_captures: LimitCaptures,
     missing_ports: MissingPorts,
@@ -291,11 +291,11 @@ pub(crate) struct Findings {
     is_truncated: bool,
     /// The location and listener name of each listener binding.
     bindings: Vec<(String, String)>,
-    /// The route outlines. Above [`OUTLINES_MAX`] routes, only those added since the last
-    /// [`Findings::settle`] are kept.
+    /// The route outlines. If there are more than [`OUTLINES_MAX`] routes, only those added since
+    /// the last [`Findings::settle`] are kept.
     outlines: Vec<RouteOutline>,
     route_count: usize,
-    /// The complete route specs. Empty if they exceed one transaction.
+    /// The complete route specs. Empty if they do not fit in one transaction.
     pub(super) routes: Vec<(ResourceKey, RouteSpec)>,
     pub(super) route_bytes: usize,
     has_grpc: bool,
@@ -305,7 +305,7 @@ pub(crate) struct Findings {
     named: NamedResources,
     /// The number of regular expressions.
     pattern_count: usize,
-    /// The written certificates, to detect overlaps.
+    /// The written certificates, used to detect overlaps.
     pub(crate) certificates: Written,
     /// The credentials of the written consumers.
     credentials: Vec<(Name, Credential)>,
@@ -315,16 +315,17 @@ pub(crate) struct Findings {
     pub(crate) had_plain_secret: bool,
 }
 
-/// The maximum number of unresolved service references that are kept. Further ones get no warning.
+/// The maximum number of unresolved service references that are kept. References beyond this limit
+/// produce no warning.
 const REFERENCES_MAX: usize = 10_000;
 /// The maximum number of routes that are checked for conflicts before a write. Larger writes are
 /// checked against the resulting table.
 const OUTLINES_MAX: usize = 10_000;
 /// The maximum number of credentials per write that are checked for duplicates.
 const CREDENTIALS_MAX: usize = 10_000;
-/// The maximum number of regular expressions in the table, each of which uses kilobytes on every
-/// node. The check uses the receiving node's live table, so concurrent writes at several nodes can
-/// exceed the limit.
+/// The maximum number of regular expressions in the table. Each one uses several kilobytes on every
+/// node. The check uses the receiving node's live table, so concurrent writes through different
+/// nodes can exceed the limit.
 pub(crate) const PATTERNS_MAX: usize = 10_000;
 
 impl Findings {
@@ -412,7 +413,8 @@ impl Findings {
     /// Returns all warnings for the response:
     ///
     /// - the documents' own warnings and those in `waiting`;
-    /// - references to resources that are `gone`, or neither in `state` nor in this write;
+    /// - references to resources that are `gone`, or that exist neither in `state` nor in this
+    ///   write;
     /// - routes that this node's `listeners` do not serve.
     pub(crate) fn warnings(
         &self,
@@ -457,7 +459,8 @@ impl Findings {
         });
         missing.add(self.named.warnings(state, gone));
         if self.is_truncated && missing != Warnings::default() {
-            // Some kept references are unresolved, so some of the dropped ones may be too.
+            // Some retained references are unresolved, so some of the dropped references may also
+            // be unresolved.
             missing.cut();
         }
         warnings.append(missing);
@@ -501,12 +504,14 @@ impl Findings {
 
     fn unbound(&self, listeners: &[Listener]) -> impl Iterator<Item = String> {
         self.bindings.iter().filter(|(_, name)| !has_listener(name, listeners)).map(|(place, name)| {
-            format!("{place}: listener {name:?} does not exist on this node; only nodes that have it serve the route there")
+            format!("{place}: listener {name:?} does not exist on this node; the route is served on \
+                 that listener only by nodes that have it")
         })
     }
 
-    /// Drops findings that cannot produce a warning or exceed the limits, to bound the memory of a
-    /// large upload. `present` is the existing state, or `None` if it is being pruned.
+    /// Drops findings that cannot produce a warning, and findings beyond the limits, to bound the
+    /// memory use of a large upload. `present` is the existing state, or `None` if that state is
+    /// being pruned.
     pub(crate) fn settle(&mut self, present: Option<&State>, listeners: &[Listener]) {
         let mut references = std::mem::take(&mut self.references);
         references.retain(|reference| {
@@ -535,7 +540,8 @@ impl Findings {
             return Ok(());
         }
         Err(Problem::too_large(format!(
-            "the table would hold {count} regular expressions, the limit is {PATTERNS_MAX}; PathPrefix and PathTemplate do not count"
+            "the table would contain {count} regular expressions, but the limit is \
+             {PATTERNS_MAX}; PathPrefix and PathTemplate matches do not count toward the limit"
         )))
     }
 

@@ -1,4 +1,5 @@
-//! Extends `wait=live` to the first response of a registry about a service that a write changed.
+//! Makes `wait=live` also wait for a registry's first response about each service that a write
+//! changed.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const WAIT_MAX: Duration = Duration::from_secs(3);
 /// The maximum number of warnings.
 const WARNINGS_MAX: usize = 20;
 
-/// Waits until all members serve `revision` and the first instances of its services.
+/// Waits until all members serve `revision` and the first discovered instances of the services that
+/// it changed.
 ///
 /// Returns the state of each member, and a warning for each service whose registry has not
 /// responded.
@@ -63,7 +65,8 @@ pub(super) async fn await_with_instances(
     (members, warnings)
 }
 
-/// Returns each pair of a service and its registry of which `revision` changed at least one.
+/// Returns the `(service, registry)` pairs in which `revision` changed the service, the registry or
+/// both.
 fn changed_services(shared: &Shared, revision: Revision) -> Vec<(Name, Name)> {
     let state = shared.admin.cluster.state();
     let table = shared.admin.live.load();

@@ -1,5 +1,5 @@
-//! Converts internationalized host names to ASCII before they are stored. Clients send that form,
-//! and members of every version can read it.
+//! Converts internationalized hostnames to ASCII before they are stored. Clients send the ASCII
+//! form, and members running any version can read it.
 
 use std::borrow::Cow;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::model::Kind;
 use crate::model::hostname::to_ascii;
 
-/// Returns `spec` with the hosts of a route, its redirects and its rewrites converted to ASCII.
+/// Returns `spec` with the hosts in the route, its redirects and its rewrites converted to ASCII.
 pub(super) fn with_ascii_hosts(kind: Kind, spec: &Value) -> Cow<'_, Value> {
     let mut spec = Cow::Borrowed(spec);
     if matches!(kind, Kind::Route | Kind::GrpcRoute) && !is_ascii(&spec) {

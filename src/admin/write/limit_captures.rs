@@ -1,4 +1,4 @@
-//! Warns if a rule's rate limit counts by a path parameter that the rule does not capture.
+//! Warns if a rule's rate limit is keyed by a path parameter that the rule does not capture.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use crate::table::Snapshot;
 /// The maximum number of paths checked per write.
 const PATHS_MAX: usize = 10_000;
 
-/// The paths in a write and the path parameters that its rate limits count by.
+/// The paths in a write and the path parameters that its rate limits use as keys.
 #[derive(Debug, Default)]
 pub(super) struct LimitCaptures {
     /// Each path with its route and a policy that applies to it.
     paths: Vec<(ResourceKey, PathMatch, Name)>,
-    /// The parameters that each written policy counts by.
+    /// The parameters that each written policy uses as rate-limit keys.
     counted: BTreeMap<Name, Vec<Box<str>>>,
 }
 
@@ -66,7 +66,8 @@ impl LimitCaptures {
             let missing = counted.into_iter().find(|name| !captures(path, name))?;
             Some(format!(
                 "{route}: policy \"{policy}\" counts by capture:{missing}, but the path {:?} is \
-                 not a PathTemplate with {{{missing}}}: its requests are counted by address",
+                 not a PathTemplate with {{{missing}}}, so requests for that path are counted \
+                 by address",
                 path.value
             ))
         })

@@ -29,8 +29,9 @@ impl MissingPorts {
         let name = discovery.service_name(&key.name);
         if discovery.port.is_none() && !Dns::is_srv_name(name) {
             let warning = format!(
-                "{key}: {pointer}/discovery/port: the DNS addresses of {name:?} have no port and get no requests; set `port`, or \
-                 set `service` to an SRV name such as \"_http._tcp.{name}\""
+                "{key}: {pointer}/discovery/port: the DNS addresses of {name:?} have no port, \
+                 so they receive no requests; set `port`, or set `service` to an SRV name such \
+                 as \"_http._tcp.{name}\""
             );
             self.services.push((discovery.source.clone(), warning));
         }

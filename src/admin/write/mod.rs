@@ -3,8 +3,8 @@
 //!
 //! Only this module decides how a failed write is reported. A rejection is deterministic and final,
 //! `notApplied` means that nothing was proposed, and `unknown` means that the outcome cannot be
-//! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries when
-//! that is safe.
+//! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries
+//! whenever it is safe to do so.
 
 pub(super) mod certificates;
 mod consumers;
@@ -54,14 +54,14 @@ pub(crate) struct WriteOptions {
     pub(crate) dry_run: bool,
     /// Whether to delay the response until the write is live on all members.
     wait_live: bool,
-    /// Whether a warning rejects the write.
+    /// Whether any warning causes the write to be rejected.
     pub(crate) strict: bool,
-    /// The key that ensures that retries are applied only once.
+    /// The key that prevents a retried write from being applied twice.
     pub(crate) idempotency: Option<IdempotencyKey>,
 }
 
 impl WriteOptions {
-    /// Parses the options of a request with this body.
+    /// Parses the options of a request, given its body.
     pub(crate) fn read(
         parts: &Parts,
         parameters: &Parameters,
@@ -106,7 +106,7 @@ impl WriteOptions {
         ))
     }
 
-    /// Adds the idempotency key of a request whose body has this SHA-256.
+    /// Adds the request's idempotency key, given the SHA-256 digest of the body.
     pub(crate) fn keyed(
         self,
         parts: &Parts,
@@ -125,9 +125,9 @@ impl WriteOptions {
         })
     }
 
-    /// If the request contained a plaintext secret, replaces its hash with a keyed one, so that
-    /// reading the state does not allow guessing the secret offline. A node with a different
-    /// sealing key will treat a retry as a different request.
+    /// Replaces the request hash with a keyed hash if the request contained a plaintext secret, so
+    /// that someone who can read the state cannot guess the secret offline. As a result, a node
+    /// with a different sealing key treats a retry as a different request.
     pub(crate) fn guarded(self, shared: &Shared, had_plain_secret: bool) -> WriteOptions {
         if !had_plain_secret {
             return self;
@@ -222,8 +222,9 @@ pub(crate) fn result_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, P
     }
 }
 
-/// Waits until this node serves the write, so that the client can rely on it as soon as it has the
-/// response. With `wait=live`, waits for every member. A node that has no table yet does not wait.
+/// Waits until this node serves the write, so that the client can rely on the change as soon as the
+/// response arrives. With `wait=live`, waits for every member. A node that has no table yet does
+/// not wait.
 pub(crate) async fn await_live(
     shared: &Shared,
     call: &Call,
@@ -277,7 +278,8 @@ pub(crate) async fn dry_run(
     state: State,
     shape: Shape,
 ) -> Result<WriteResult, Problem> {
-    // With the key, the preview would return a recorded outcome instead of the current one.
+    // If the idempotency key were kept, the preview would return a recorded outcome instead of the
+    // current one.
     transaction.idempotency = None;
     let bytes = transaction
         .operations
@@ -346,7 +348,7 @@ fn not_proposed(error: &ProposeError) -> Problem {
             Problem::unknown_outcome(format!("the write may have been applied: {reason}"))
         }
         ProposeError::TooLarge { bytes, limit } => Problem::too_large(format!(
-            "the transaction takes {bytes} bytes in the log, the limit is {limit}"
+            "the transaction needs {bytes} bytes in the log, but the limit is {limit}"
         )),
     }
 }
@@ -386,7 +388,7 @@ pub(crate) fn refused(revision: Revision, refusal: &Refusal, shape: Shape) -> Pr
             format!("{key} is changed twice in one transaction"),
         ),
         Refusal::TooLarge { what, count, limit } => {
-            Problem::too_large(format!("{count} {what}, the limit is {limit}"))
+            Problem::too_large(format!("{count} {what}, but the limit is {limit}"))
         }
         Refusal::IdempotencyKeyReused => Problem::idempotency_key_reused(),
         Refusal::IdempotencyMemoryFull => {

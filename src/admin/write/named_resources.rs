@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use crate::model::{Kind, ResourceKey, State};
 
-/// The maximum number of unresolved references that are kept. Further ones get no warning.
+/// The maximum number of unresolved references that are kept. References beyond this limit produce
+/// no warning.
 const REFERENCES_MAX: usize = 10_000;
 
-/// The references in a write, and the resources in it that may resolve them.
+/// The references in a write, and the written resources that may resolve them.
 #[derive(Debug, Default)]
 pub(crate) struct NamedResources {
     /// The location and target of each reference.
@@ -53,7 +54,7 @@ impl NamedResources {
     }
 
     /// Drops resolved references and those over the limit. Returns true if the limit was exceeded.
-    /// `present` is the existing state, or `None` if it is being pruned.
+    /// `present` is the existing state, or `None` if that state is being pruned.
     pub(crate) fn settle(&mut self, present: Option<&State>) -> bool {
         let exists = |key: &ResourceKey| {
             self.written.contains(key) || present.is_some_and(|state| state.get(key).is_some())

@@ -79,7 +79,7 @@ impl Check {
         if bytes > DOCUMENT_BYTES_MAX {
             return Err(vec![at(
                 pointer,
-                format!("has {bytes} bytes, the limit is {DOCUMENT_BYTES_MAX}"),
+                format!("is {bytes} bytes, but the limit is {DOCUMENT_BYTES_MAX}"),
             )]);
         }
         Ok(())

@@ -1,9 +1,9 @@
-//! Seals the secrets of a write before it is proposed, or keeps a stored secret if the client sent
+//! Seals the secrets in a write before it is proposed, or keeps a stored secret if the client sent
 //! back its digest.
 //!
-//! A kept secret is looked up in the state against which the write is validated. If another client
-//! changes it concurrently, the later write wins, as with any other field. A certificate chain is
-//! checked against its private key here, while the plaintext key is available.
+//! A retained secret is looked up in the state against which the write is validated. If another
+//! client changes the secret concurrently, the later write wins, as with any other field. A
+//! certificate chain is checked against its private key here, while the plaintext key is available.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,15 +32,15 @@ const KEY_TIMEOUT: Duration = Duration::from_secs(3);
 /// The certificate field that is sealed.
 const PRIVATE_KEY: &str = "privateKey";
 
-/// The number of stored certificates sampled to detect that other nodes use a different sealing
-/// key.
+/// The number of stored certificates that are sampled to detect whether other nodes use a different
+/// sealing key.
 const OTHERS_MAX: usize = 16;
 
-/// Seals the secrets of one write.
+/// Seals the secrets in one write.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sealer {
     keyring: Arc<Keyring>,
-    /// The state in which kept secrets are looked up.
+    /// The state in which retained secrets are looked up.
     state: State,
 }
 
@@ -78,8 +78,8 @@ impl SecretUse {
         .await
     }
 
-    /// Classifies a resource. `spec` only matters for a `Discovery`: without credentials, it must
-    /// not wait for a sealing key that the cluster may never have.
+    /// Classifies a resource. `spec` only matters for a `Discovery`, because a registry without
+    /// credentials must not wait for a sealing key that the cluster may never have.
     fn of(kind: Kind, spec: &Value) -> SecretUse {
         let has_secret = || {
             parse_discovery(spec)
@@ -111,7 +111,7 @@ pub(crate) struct Admitted {
     /// Whether the private key was sent as plaintext.
     pub(crate) was_plain: bool,
     /// The id of the key that sealed the stored version, if this node lacks that key and uses its
-    /// own.
+    /// own key instead.
     pub(crate) foreign_key: Option<String>,
     /// For a new certificate, the id of a key that sealed other certificates and that this node
     /// lacks.
@@ -119,13 +119,13 @@ pub(crate) struct Admitted {
 }
 
 impl Sealer {
-    /// Creates a sealer that uses this node's keys and looks up kept secrets in `state`.
+    /// Creates a sealer that uses this node's keys and looks up retained secrets in `state`.
     pub(crate) fn new(keyring: Arc<Keyring>, state: State) -> Sealer {
         Sealer { keyring, state }
     }
 
-    /// Creates the sealer for a call. If the call has secrets, this performs a linearizable read to
-    /// look up kept ones.
+    /// Creates the sealer for a call. If the call contains secrets, performs a linearizable read so
+    /// that retained secrets can be looked up.
     pub(crate) async fn of_call(
         shared: &Shared,
         call: &Call,
@@ -141,7 +141,7 @@ impl Sealer {
             .await
             .map_err(|error| unreadable(&error))?;
         let keyring = shared.admin.live.keyring();
-        // A new cluster accepts writes shortly before its members have agreed on a key.
+        // A new cluster starts accepting writes shortly before its members have agreed on a key.
         if secrets == SecretUse::Seals {
             let deadline = call.deadline.min(Instant::now() + KEY_TIMEOUT);
             let mut added = keyring.added();
@@ -272,15 +272,12 @@ impl Sealer {
                          key in PEM format";
                     return Err(at(path, message));
                 }
-                // An unchanged chain was already checked, so even a node without the sealing key
-                // can keep it.
+                // An unchanged chain has already been checked, so even a node without the sealing
+                // key can keep the stored private key.
                 if *certificate != spec.certificate {
                     let plain = self.keyring.open(location, sealed);
                     let plain = plain.map_err(|error| {
-                        at(
-                            path,
-                            format!("the new certificate cannot be checked: {error}"),
-                        )
+                        at(path, format!("cannot check the new certificate: {error}"))
                     })?;
                     chain.with_key(&plain).map_err(field_error)?;
                 }

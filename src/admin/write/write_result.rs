@@ -24,10 +24,10 @@ pub(crate) struct WriteResult {
     difference: Option<Value>,
     /// The number of changes that `difference` omits.
     omitted: usize,
-    /// The numbers of puts and deletes of a staged upload, which has no individual results.
+    /// The number of puts and deletes in a staged upload, which has no per-operation results.
     uploaded: Option<[u64; 2]>,
-    /// The number of resources in an uploaded configuration that needed no change and have no
-    /// result.
+    /// The number of resources in an uploaded configuration that were unchanged and therefore have
+    /// no result.
     unchanged: Option<usize>,
     served: Served,
     /// Warnings that arose after the commit.
@@ -42,7 +42,7 @@ struct Written {
     is_deleted: bool,
 }
 
-/// The nodes that serve a write at the time of its response.
+/// The nodes that serve a write when its response is sent.
 #[derive(Debug, Default)]
 pub(crate) enum Served {
     /// This node serves the write, or nothing was written.
@@ -115,7 +115,8 @@ impl WriteResult {
         self
     }
 
-    /// Marks the result as a dry run at revision `present` that would change `difference`.
+    /// Marks the result as a dry run at revision `present`. `difference` lists the changes that the
+    /// write would make.
     pub(crate) fn into_dry_run(self, present: Revision, difference: Value) -> WriteResult {
         WriteResult {
             revision: present,
@@ -129,7 +130,7 @@ impl WriteResult {
         WriteResult { omitted, ..self }
     }
 
-    /// Sets the numbers of staged puts and deletes.
+    /// Sets the number of staged puts and deletes.
     pub(crate) fn with_uploaded(self, uploaded: Option<[u64; 2]>) -> WriteResult {
         WriteResult { uploaded, ..self }
     }

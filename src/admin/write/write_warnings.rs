@@ -1,4 +1,5 @@
-//! Computes the warnings of a write from the table that this node serves when the request arrives.
+//! Computes the warnings for a write, based on the table that this node serves when the request
+//! arrives.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub(crate) struct OtherResources {
     pub(crate) state: State,
     /// The resources to be deleted that other resources can refer to.
     pub(crate) gone: BTreeSet<ResourceKey>,
-    /// The routes and certificates to be deleted, or `None` for all of them.
+    /// The routes and certificates to be deleted, or `None` if all of them are to be deleted.
     pub(crate) removed: Option<Vec<ResourceKey>>,
 }
 
@@ -71,7 +72,8 @@ async fn dangling_references(
     }
     let table = shared.admin.live.load();
     let gone = gone.clone();
-    // Skip this check if the write has certificates, because they may cover the same hosts.
+    // Skip this check if the write contains certificates, because they may cover the same hosts as
+    // the deleted ones.
     if content.findings.certificates.is_empty() {
         let listeners = shared.admin.listeners();
         collected.add(
@@ -96,7 +98,8 @@ async fn dangling_references(
     .await
 }
 
-/// Returns a warning if `key` is the last certificate that TLS listeners have for some hosts.
+/// Returns a warning if `key` is the only remaining certificate that TLS listeners can use for some
+/// hosts.
 fn served_certificate(
     key: &ResourceKey,
     table: &Snapshot,
@@ -196,10 +199,16 @@ impl Findings {
         let shadowed = table
             .shadowed_after(std::mem::take(&mut self.routes), others)
             .into_iter();
-        let shadowed = shadowed.filter(|(key, _)| !is_waiting.contains(key)).map(|(key, winners)| {
-            let winners = winners.iter().take(WINNERS_MAX).join(" or ");
-            format!("{key}: gets no request: {winners} has the same match and is older, or first by name")
-        });
+        let shadowed =
+            shadowed
+                .filter(|(key, _)| !is_waiting.contains(key))
+                .map(|(key, winners)| {
+                    let winners = winners.iter().take(WINNERS_MAX).join(" or ");
+                    format!(
+                        "{key}: gets no request: {winners} has the same match and is older \
+                 or sorts first by name"
+                    )
+                });
         waiting
             .iter()
             .map(|(key, reason)| conflict_warning(key, reason))
@@ -213,7 +222,8 @@ fn conflict_warning(key: &ResourceKey, reason: &str) -> String {
     let advice = match key.kind {
         // The conflict is with a catch-all route, so it is probably unintended.
         Kind::GrpcRoute if reason.contains("hostname \"*\"") => {
-            "; give the two different `hostnames` or `listeners`, or write this one as a Route with the path prefix /PACKAGE.SERVICE"
+            "; give the two routes different `hostnames` or `listeners`, or write this route as \
+             a Route with the path prefix /PACKAGE.SERVICE"
         }
         _ => "",
     };
@@ -235,7 +245,7 @@ impl WriteWarnings {
     }
 
     /// Waits until `revision` is live or `deadline` passes, then reports the conflicts. `revision`
-    /// is `None` for a dry run. The write is committed regardless of the result.
+    /// is `None` for a dry run. The result has no effect on whether the write is committed.
     pub(crate) async fn warnings(
         self,
         shared: &Shared,
@@ -245,7 +255,8 @@ impl WriteWarnings {
     ) -> Warnings {
         let Some(revision) = revision else {
             return only(
-                "with so many routes, conflicts are reported only when the change is live",
+                "this write has too many routes to check in advance, so conflicts are reported \
+                 only when the change is live",
             );
         };
         let late = "this node does not serve the new revision yet; /v1/table will list routes that are inactive because of a conflict";

@@ -8,7 +8,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "= {",
             "= { 0 = \"h:1\",",
-            "`cluster.initial_members.0`: a member's id must be a number, starting from 1",
+            "`cluster.initial_members.0`: a member's id must be a positive integer",
         ),
         (
             "node_id = 1",
@@ -18,7 +18,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "node_id = 1",
             "node_id = 7",
-            "`cluster.initial_members`: node_id is 7, and no member has that id",
+            "`cluster.initial_members`: node_id is 7, but no member has that id",
         ),
         (
             "node_id = 1",
@@ -28,7 +28,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[cluster]",
             "[cluster]\njoin = \"h:1\"",
-            "`cluster.join`: joins a running cluster",
+            "`cluster.join`: cannot be combined with `cluster.initial_members`",
         ),
         (
             "[cluster]",
@@ -38,7 +38,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[cluster]",
             "[cluster]\nadvertise = \"h:1\"",
-            "`cluster.advertise`: applies only to a node that joins",
+            "`cluster.advertise`: applies only to a joining node",
         ),
         (
             "node_id = 1",
@@ -83,7 +83,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\nhostname = \"a.*\"",
-            "`listener[0].hostname`: a wildcard is not allowed here",
+            "`listener[0].hostname`: a wildcard is either not allowed here",
         ),
         (
             "[[listener]]",
@@ -113,7 +113,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\ntls = { cipher_suites = [] }",
-            "`listener[0].tls.cipher_suites`: is empty",
+            "`listener[0].tls.cipher_suites`: must not be empty",
         ),
         (
             "[[listener]]",
@@ -123,7 +123,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\ntls = { client_auth = \"request\" }",
-            "needs `listener[0].tls.client_ca`",
+            "requires `listener[0].tls.client_ca`",
         ),
         (
             "[[listener]]",
@@ -143,7 +143,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\nheader_bytes_max = \"1KiB\"",
-            "`listener[0].header_bytes_max`: must be from 4096 to 1048576, found 1024",
+            "`listener[0].header_bytes_max`: must be between 4096 and 1048576 (got 1024)",
         ),
         (
             "[[listener]]",
@@ -158,7 +158,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\nbody_rate_window = \"1ms\"",
-            "`listener[0].body_rate_window`: must be from 100ms to 24h, found 1ms",
+            "`listener[0].body_rate_window`: must be between 100ms and 24h (got 1ms)",
         ),
         (
             "[[listener]]",
@@ -168,12 +168,12 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\naddress = \"127.0.0.1:5\"\n[[listener]]",
-            "another listener is named `default` too",
+            "another listener is already named `default`",
         ),
         (
             "[[listener]]",
             "[[listener]]\nname = \"a\"\naddress = \"127.0.0.1:8081\"\n[[listener]]",
-            "`listener[1].address`: 127.0.0.1:8081 is the address of `listener[0].address` too, with the same `hostname`",
+            "`listener[1].address`: 127.0.0.1:8081 is already used by `listener[0].address` with the same `hostname`",
         ),
         (
             "[[listener]]",
@@ -188,7 +188,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "127.0.0.1:8081",
             "127.0.0.1:9081",
-            "`listener[0].address`: 127.0.0.1:9081 is the address of `admin.address` too",
+            "`listener[0].address`: 127.0.0.1:9081 is already used by `admin.address`",
         ),
         (
             "127.0.0.1:8081",
@@ -238,27 +238,27 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[admin]",
             "[tracing]\notlp_endpoint = \"http://h:4317/v1/traces\"\n[admin]",
-            "`tracing.otlp_endpoint`: `http://h:4317/v1/traces` is not the address of a collector",
+            "`tracing.otlp_endpoint`: `http://h:4317/v1/traces` must be the address of an OTLP/gRPC collector",
         ),
         (
             "[admin]",
             "[tracing]\notlp_endpoint = \"h:4317\"\n[admin]",
-            "`h:4317` is not the address of a collector",
+            "`h:4317` must be the address of an OTLP/gRPC collector",
         ),
         (
             "[admin]",
             "[tracing]\notlp_endpoint = \"http://h:4317\"\nsample_ratio = 1.5\n[admin]",
-            "`tracing.sample_ratio`: is 1.5, and must be from 0 to 1",
+            "`tracing.sample_ratio`: must be between 0 and 1 (got 1.5)",
         ),
         (
             "[admin]",
             "[tracing]\notlp_endpoint = \"http://h:4317\"\nsample_ratio = nan\n[admin]",
-            "`tracing.sample_ratio`: is NaN, and must be from 0 to 1",
+            "`tracing.sample_ratio`: must be between 0 and 1 (got NaN)",
         ),
         (
             "[cluster]",
             "workers = 0\n[cluster]",
-            "`workers`: must be from 1 to 1024, found 0",
+            "`workers`: must be between 1 and 1024 (got 0)",
         ),
         (
             "[cluster]",
@@ -296,7 +296,7 @@ fn a_refused_variable_is_named() {
         ),
         (
             ("RAFTGATE_LISTENER__5__NAME", "x"),
-            "(from RAFTGATE_LISTENER__5__NAME): there is no listener 4 before it",
+            "(from RAFTGATE_LISTENER__5__NAME): listener 4 must be defined first",
         ),
         (
             ("RAFTGATE_NODE_ID__X", "1"),

@@ -1,4 +1,4 @@
-//! Tests of configuration inputs and the settings or errors that they produce.
+//! Tests configuration inputs and the settings or errors that they produce.
 
 mod errors;
 

@@ -1,8 +1,8 @@
 //! Checks that run after all files have been read and before any change takes effect.
 //!
 //! - If two Kubernetes routes match the same requests, the same route must win here as in
-//!   Kubernetes. It does if the older route is already stored, or if both are new and the older
-//!   route sorts first by name.
+//!   Kubernetes. This is the case if the older route is already stored, or if both are new and the
+//!   older route sorts first by name.
 //! - Every `--gateway` must be referenced by a route. Otherwise a misspelt name combined with
 //!   `--prune` would delete routes.
 
@@ -20,7 +20,7 @@ use crate::ctl::reading::lock;
 use crate::ctl::stored::find;
 
 /// Rejects changes that would route requests differently than the files specify, and warns about
-/// stored routes that already do.
+/// stored routes that already have this problem.
 pub(super) async fn check(
     client: &Client,
     is_pruning: bool,
@@ -49,9 +49,12 @@ pub(super) async fn check(
         warning(text);
     };
     if !unused_gateways.is_empty() {
-        let text = format!("--gateway: no route names {}", unused_gateways.join(" or "));
+        let text = format!(
+            "--gateway: no route refers to {}",
+            unused_gateways.join(" or ")
+        );
         if is_pruning {
-            bail!("{text}; with --prune, routes that were applied for it would be removed");
+            bail!("{text}; --prune would delete the routes previously applied for that Gateway");
         }
         warning(&text);
     }
@@ -78,8 +81,8 @@ pub(super) async fn check(
     check_strict(is_strict, warning_count)
 }
 
-/// Returns a warning if the routes of `gateway` would be served on several listeners, because they
-/// could conflict there with the routes of another Gateway.
+/// Returns a warning if the routes of `gateway` would be served on multiple listeners, where they
+/// could conflict with another Gateway's routes.
 pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<String> {
     // Older nodes do not report their listeners.
     let table = client.get("/v1/table").await.ok()?;
@@ -91,8 +94,8 @@ pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<
     (names.len() > 1).then(|| {
         let names = names.join(", ");
         format!(
-            "routes of Gateway {gateway} have no sectionName, so they serve on all listeners ({names}); --gateway {gateway}=LISTENER,... \
-             limits them"
+            "routes of Gateway {gateway} have no sectionName, so they are served on all \
+             listeners ({names}); restrict them with --gateway {gateway}=LISTENER,..."
         )
     })
 }

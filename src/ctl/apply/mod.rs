@@ -1,8 +1,8 @@
 //! The `apply` command, which applies files atomically as one revision.
 //!
-//! Input that fits into one transaction is buffered and sent as that transaction. Larger input is
-//! streamed to `PUT /v1/config` while it is read. The node stages the upload and activates it once
-//! it is complete.
+//! Input that fits in one transaction is buffered and sent as a single transaction. Larger input is
+//! streamed to `PUT /v1/config` as it is read. The node stages the upload and activates it once it
+//! is complete.
 
 mod check;
 mod output;
@@ -161,7 +161,7 @@ async fn transact(
     }))
 }
 
-/// The JSON text before the items of a configuration. [`END`] follows them.
+/// The JSON text that precedes the items of a configuration. [`END`] follows the items.
 const BEGIN: &str = r#"{"items":["#;
 const END: &str = "\n]}\n";
 
@@ -273,7 +273,7 @@ impl Upload {
     }
 }
 
-/// Rewrites the request paths in a rejection as locations in the files.
+/// Converts the request paths in a rejection into file locations.
 fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
     match error {
         CallError::Refused(mut problem) => {
@@ -288,7 +288,7 @@ fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
                 *path = files.locate(path, items);
             }
             if problem.errors.len() == 1 {
-                // The detail repeats the only error, but with a path into the request.
+                // The detail only repeats the single error, with a path that refers to the request.
                 problem.detail.clear();
             }
             CallError::Refused(problem)
@@ -297,7 +297,7 @@ fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
     }
 }
 
-/// Adds advice on retrying to a rejection whose outcome is unknown.
+/// Adds retry advice to a rejection whose outcome is unknown.
 fn with_retry_advice(error: CallError) -> CallError {
     match error {
         CallError::Refused(mut problem) if problem.outcome.as_deref() == Some("unknown") => {

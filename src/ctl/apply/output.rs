@@ -14,7 +14,8 @@ const LINES_MAX: usize = 20;
 
 /// Prints the response to a write.
 ///
-/// If the write `waited` for all members, fails if a reachable member does not serve it yet.
+/// If `waited` is set, the write waited for all members. In that case, this function fails if a
+/// reachable member does not serve the write yet.
 pub(in crate::ctl) fn print_written(response: &Value, waited: bool) -> anyhow::Result<()> {
     print(response, usize::MAX, waited)
 }

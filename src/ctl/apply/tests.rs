@@ -129,7 +129,8 @@ impl<I: Iterator<Item = String>> Read for GeneratedText<I> {
     }
 }
 
-/// Returns a file of `count` services followed by `end`, and a counter of the bytes read from it.
+/// Returns a file containing `count` services followed by `end`, and a counter of the bytes read
+/// from the file.
 fn file(count: usize, pad: usize, end: &'static str) -> (Reading, Arc<AtomicUsize>) {
     let item = move |n| {
         let separator = if n == 0 { r#"{"items":["# } else { "," };
@@ -371,7 +372,7 @@ async fn an_upload_without_a_response_may_have_been_applied() {
         .unwrap_err()
         .to_string();
     assert!(
-        error.contains("it may have been applied anyway; the same command can be run again"),
+        error.contains("it may have been applied anyway; it is safe to run the same command again"),
         "{error}"
     );
     let address = serve(|_, body| async move {
@@ -386,7 +387,7 @@ async fn an_upload_without_a_response_may_have_been_applied() {
         .await
         .unwrap_err()
         .to_string();
-    let expected = "Timed out (504): d; the same command can be run again: unchanged resources are skipped\n  it may have";
+    let expected = "Timed out (504): d; it is safe to run the same command again, because unchanged resources are skipped\n  it may have";
     assert!(error.starts_with(expected), "{error}");
 }
 
@@ -403,7 +404,7 @@ async fn unreachable_servers_are_reported_before_anything_is_sent() {
     assert!(error.starts_with("no server responded:"), "{error}");
 }
 
-/// Returns a file of `count` services followed by two Kubernetes routes that match the same
+/// Returns a file containing `count` services followed by two Kubernetes routes that match the same
 /// requests.
 fn conflicting_routes(count: usize, older: &str, younger: &str) -> Reading {
     let service = |n| format!("kind: Service\nname: s{n}\nspec: {{}}\n---\n");
@@ -422,7 +423,8 @@ fn conflicting_routes(count: usize, older: &str, younger: &str) -> Reading {
 
 #[tokio::test]
 async fn the_route_that_is_older_in_kubernetes_must_get_the_requests() {
-    // Within one revision the first route by name wins, but a stored route wins over both.
+    // Within one revision, the route that sorts first by name wins, but a stored route takes
+    // precedence over new ones.
     for (stored, older, younger, is_refused) in [
         ("", "z-old", "a-new", true),
         ("", "a-old", "z-new", false),
@@ -525,7 +527,7 @@ async fn an_unreferenced_gateway_prevents_pruning() {
         .unwrap_err()
         .to_string();
     assert!(
-        error.contains("no route names egde; with --prune")
+        error.contains("no route refers to egde; --prune would delete")
             && error.contains("nothing was applied"),
         "{error}"
     );

@@ -4,15 +4,15 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// The default validity of a CA, in days.
+/// The default validity period of a CA, in days.
 pub(in crate::ctl) const CA_DAYS: u32 = 3650;
-/// The default validity of a node or client certificate, in days.
+/// The default validity period of a node or client certificate, in days.
 pub(in crate::ctl) const CERTIFICATE_DAYS: u32 = 365;
 
 /// Commands under `certs`.
 #[derive(Debug, Subcommand)]
 pub enum CertsCommand {
-    /// Create the CA of a cluster: ca.pem and ca-key.pem
+    /// Create the cluster CA (ca.pem and ca-key.pem)
     Ca {
         /// Output options
         #[command(flatten)]
@@ -21,7 +21,8 @@ pub enum CertsCommand {
         #[arg(long, value_name = "DAYS", default_value_t = CA_DAYS, value_parser = days())]
         days: u32,
     },
-    /// Create a node's certificate, for other nodes and its admin API: nodeN.pem and nodeN-key.pem
+    /// Create a node certificate for peer connections and the admin API (nodeN.pem and
+    /// nodeN-key.pem)
     Node {
         /// Node ID (key `node_id`)
         #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -40,7 +41,7 @@ pub enum CertsCommand {
         #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
         days: u32,
     },
-    /// Create a certificate for a client of the admin API: client-NAME.pem and client-NAME-key.pem
+    /// Create a client certificate for the admin API (client-NAME.pem and client-NAME-key.pem)
     Client {
         /// Client name, as shown in the history
         name: String,
@@ -53,7 +54,7 @@ pub enum CertsCommand {
     },
 }
 
-/// Flags of all commands under `certs`.
+/// Flags shared by all `certs` commands.
 #[derive(Debug, Args)]
 pub struct CertsArguments {
     /// Directory for the CA and the certificates it signs

@@ -11,7 +11,7 @@ use super::gateway::{GatewayArgument, gateway};
 /// Commands that use the admin API of a running node.
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
-    /// Create or update the resources in files, in one revision
+    /// Create or update resources from files in a single revision
     Apply {
         /// The files
         #[command(flatten)]
@@ -26,7 +26,7 @@ pub enum ClientCommand {
         kind: Kinds,
         /// Resource name [default: all resources of the kind]
         name: Option<String>,
-        /// Read this node's own data: may be stale, works without a quorum
+        /// Read this node's own data, which works without a quorum but may be stale
         #[arg(long)]
         local: bool,
         /// Output format
@@ -39,7 +39,7 @@ pub enum ClientCommand {
     /// Register endpoints with a service, or remove them
     #[command(subcommand)]
     Endpoint(EndpointCommand),
-    /// Remove resources, in one revision
+    /// Remove resources in a single revision
     Delete {
         /// Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer
         #[arg(value_parser = kind)]
@@ -64,16 +64,18 @@ pub enum ClientCommand {
         /// The request's method
         #[arg(long, short = 'X', default_value = "GET")]
         method: String,
-        /// A header of the request, as `Name: value`; may be repeated
+        /// Request header, as `Name: value`; may be repeated
         #[arg(long = "header", short = 'H', value_name = "NAME: VALUE", value_parser = header)]
         headers: Vec<(String, String)>,
-        /// Listener that accepts the request [default: the one for the URL's port and host]
+        /// Listener that accepts the request [default: the listener matching the URL's port and
+        /// host]
         #[arg(long)]
         listener: Option<String>,
         /// Client IP address [default: 127.0.0.1]
         #[arg(long, value_name = "IP")]
         source_address: Option<IpAddr>,
-        /// Use the routes of this revision, if it is still in the history [default: current routes]
+        /// Use the routes from this revision, which must still be in the history [default: current
+        /// routes]
         #[arg(long)]
         revision: Option<u64>,
         /// Output format
@@ -82,7 +84,7 @@ pub enum ClientCommand {
     },
     /// Show the history of changes
     History {
-        /// One revision, or the difference between two [default: the latest revisions]
+        /// Revision to show, or two revisions to compare [default: the latest revisions]
         #[arg(value_name = "REVISION|FROM..TO", value_parser = revisions)]
         asked: Option<String>,
         /// Maximum number of revisions to show
@@ -92,7 +94,7 @@ pub enum ClientCommand {
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
-    /// Restore all resources to an earlier revision, as one new revision
+    /// Restore all resources to an earlier revision, creating a single new revision
     Rollback {
         /// Revision to restore
         revision: u64,
@@ -108,20 +110,19 @@ pub enum ClientCommand {
         /// Start after this revision [default: the current one]
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
-        /// Show only changes of this kind: Route, GRPCRoute, Service, Certificate, Discovery,
-        /// Policy or Consumer
+        /// Show only changes to resources of this kind: Route, GRPCRoute, Service, Certificate,
+        /// Discovery, Policy or Consumer
         #[arg(long, value_parser = kind)]
         kind: Option<Kind>,
         /// Output format; `json` prints one revision per line
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
-    /// Write a backup of all resources and their history to a file, for `raftgate restore`
+    /// Back up all resources and their history to a file for use with `raftgate restore`
     Backup {
-        /// Output file, or `-` for standard output; an existing file is replaced once the backup is
-        /// complete
+        /// Output file, or `-` for stdout; an existing file is replaced once the backup is complete
         file: PathBuf,
-        /// Read this node's own data: may be stale, works without a quorum
+        /// Read this node's own data, which works without a quorum but may be stale
         #[arg(long)]
         local: bool,
     },
@@ -133,7 +134,7 @@ pub enum ClientCommand {
 /// Commands under `route`.
 #[derive(Debug, Subcommand)]
 pub enum RouteCommand {
-    /// Create a route with one rule, or change the given parts of one
+    /// Create a single-rule route, or change the specified parts of an existing one
     Set {
         /// The route
         #[command(flatten)]
@@ -177,7 +178,7 @@ pub enum ClusterCommand {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Enable the features of a level that all nodes support; cannot be undone
+    /// Raise the cluster to a feature level that all nodes support; this cannot be undone
     RaiseFeatureLevel {
         /// Feature level to enable
         level: u32,
@@ -197,7 +198,7 @@ pub(super) const CONNECTION_OPTIONS: [&str; 6] =
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Connection options")]
 pub struct Connection {
-    /// Admin addresses of nodes, comma-separated; the first that responds is used. Use
+    /// Comma-separated admin addresses of nodes; the first node that responds is used. Use
     /// `https://HOST:PORT` for TLS (implied by --ca and --cert)
     #[arg(
         long,
@@ -212,7 +213,7 @@ pub struct Connection {
     /// Bearer token
     #[arg(long, global = true, env = "RAFTGATE_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// CA certificates to trust (PEM) [default: the system's]
+    /// CA certificates to trust (PEM) [default: the system trust store]
     #[arg(long, global = true, env = "RAFTGATE_CA", value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// Client certificate (PEM)
@@ -230,7 +231,7 @@ pub struct Connection {
 #[derive(Debug, Args)]
 pub struct ApplyArguments {
     /// File or directory of YAML or JSON documents, either {kind, name, spec} or unmodified
-    /// Kubernetes HTTPRoutes and GRPCRoutes; `-` reads standard input; may be repeated
+    /// Kubernetes HTTPRoutes and GRPCRoutes; `-` reads from stdin; may be repeated
     #[arg(long = "file", short, value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
     /// Import the Kubernetes routes of this Gateway and serve them on these listeners; without
@@ -247,7 +248,7 @@ pub struct ApplyArguments {
     /// Wait until all nodes serve the change
     #[arg(long, conflicts_with = "dry_run")]
     pub wait: bool,
-    /// Fail and change nothing if there is a warning
+    /// Fail without changing anything if there are warnings
     #[arg(long)]
     pub strict: bool,
     /// Print one line per resource, even for large changes
@@ -264,7 +265,7 @@ pub struct DiffArguments {
     /// Kubernetes Gateway whose routes are imported, as for `apply`
     #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway)]
     pub gateways: Vec<GatewayArgument>,
-    /// Also show resources that are not in the files as deleted
+    /// Treat resources that are not in the files as deleted
     #[arg(long)]
     pub prune: bool,
 }
@@ -306,8 +307,8 @@ pub struct RouteArguments {
     /// Path prefix, or a template if it contains `{...}`; defaults to `/` for a new route
     #[arg(long)]
     pub path: Option<String>,
-    /// Service name, or an address that becomes the only endpoint of a service named after the
-    /// route. Required for a new route
+    /// Service name, or a backend address. An address becomes the only endpoint of a service named
+    /// after the route. Required for a new route
     #[arg(long, value_name = "SERVICE|HOST:PORT")]
     pub to: Option<String>,
     /// Wait until all nodes serve the change
@@ -386,7 +387,7 @@ fn kinds(text: &str) -> Result<Kinds, String> {
     }
 }
 
-/// Parses a kind in singular or plural, ignoring case: `Route`, `route`, `routes`.
+/// Parses a kind in singular or plural form, ignoring case: `Route`, `route`, `routes`.
 pub(in crate::ctl) fn kind(text: &str) -> Result<Kind, String> {
     let lower = text.to_ascii_lowercase();
     KINDS
@@ -423,7 +424,7 @@ fn timeout(text: &str) -> Result<Duration, String> {
     if allowed.contains(&timeout) {
         Ok(timeout)
     } else {
-        Err("expected 1ms to 30s".to_owned())
+        Err("expected a duration between 1ms and 30s".to_owned())
     }
 }
 
@@ -513,7 +514,7 @@ pub enum EndpointCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Show all endpoints of a service as the node sees them
+    /// Show all endpoints of a service, as seen by the node
     List {
         /// Service name
         service: String,

@@ -50,14 +50,15 @@ impl Arguments {
 
     /// Builds the clap definition of all commands and options.
     ///
-    /// If a command defines an option with the ID of a global option, clap uses the command's
+    /// If a command defines an option with the same ID as a global option, clap uses the command's
     /// definition and propagates the value to the global option.
     pub(super) fn definition() -> clap::Command {
         let command = Arguments::command();
         let options: Vec<Arg> = command.get_arguments().cloned().collect();
-        // Local commands accept these as hidden options only to reject them with a clear error.
+        // Local commands accept these as hidden options, but only in order to reject them with a
+        // clear error.
         let hidden = || options.iter().map(|option| option.clone().hide(true));
-        // `certificate set` has a --cert and a --key of its own.
+        // `certificate set` has its own --cert and --key options.
         let renamed = options
             .iter()
             .filter_map(|option| match option.get_long()? {
@@ -98,7 +99,7 @@ impl Arguments {
     }
 }
 
-/// Hides the offending word of a usage error if it could be a key or token.
+/// Hides the offending argument in a usage error if it could be a key or token.
 fn without_secrets(mut error: clap::Error) -> clap::Error {
     let context = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
@@ -110,7 +111,7 @@ fn without_secrets(mut error: clap::Error) -> clap::Error {
     };
     if matches!(error.get(context), Some(ContextValue::String(word)) if could_be_secret(word)) {
         error.insert(context, ContextValue::String(HIDDEN.to_owned()));
-        // Tips repeat the word.
+        // clap's tips would repeat the argument.
         error.remove(ContextKind::Suggested);
     }
     error
@@ -127,10 +128,10 @@ pub enum Command {
     Check(CheckArguments),
     /// Start three local nodes and an echo backend to try raftgate
     Demo(DemoArguments),
-    /// Recover from a permanent loss of the majority: start a new one-node cluster from the data of
-    /// a stopped node
+    /// Recover from permanent quorum loss by starting a new single-node cluster from a stopped
+    /// node's data
     Recover(RecoverArguments),
-    /// Create a new one-node cluster from a backup
+    /// Create a new single-node cluster from a backup
     Restore(RestoreArguments),
     /// Manage the keys that encrypt private keys in resources
     #[command(subcommand)]
@@ -141,7 +142,7 @@ pub enum Command {
     /// Commands that connect to a running node
     #[command(flatten)]
     Client(ClientCommand),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completions {
         /// Shell to print the script for
         shell: Shell,
@@ -168,10 +169,10 @@ pub struct InitArguments {
 /// Flags of `check`.
 #[derive(Debug, Args)]
 pub struct CheckArguments {
-    /// Node configuration files (TOML), or resource files and directories; `-` reads standard input
+    /// Node configuration files (TOML), or resource files and directories; `-` reads from stdin
     #[arg(value_name = "FILE", required_unless_present = "flagged")]
     pub files: Vec<PathBuf>,
-    /// Files to check, given with the same flags as for `apply` and `serve`
+    /// Files to check, specified with the same flags that `apply` and `serve` use
     #[arg(
         long = "file",
         short = 'f',
@@ -183,7 +184,7 @@ pub struct CheckArguments {
     /// Kubernetes Gateway whose routes are imported, as for `apply`
     #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway::gateway)]
     pub gateways: Vec<GatewayArgument>,
-    /// Fail if there is a warning
+    /// Fail if there are warnings
     #[arg(long)]
     pub strict: bool,
 }
@@ -219,10 +220,10 @@ pub struct ServeArguments {
     /// The node to run
     #[command(flatten)]
     pub node: NodeArguments,
-    /// Join the running cluster that has a member at this peer address (key `cluster.join`)
+    /// Join a running cluster through the member at this peer address (key `cluster.join`)
     #[arg(long, value_name = "HOST:PORT")]
     pub join: Option<String>,
-    /// Address to listen on for other nodes (key `cluster.peer_address`)
+    /// Address on which to listen for other nodes (key `cluster.peer_address`)
     #[arg(long, value_name = "IP:PORT")]
     pub peer_address: Option<SocketAddr>,
     /// Address of the admin API (key `admin.address`)
@@ -231,8 +232,8 @@ pub struct ServeArguments {
     /// Address of the first listener (key `listener[0].address`)
     #[arg(long, value_name = "IP:PORT")]
     pub address: Option<SocketAddr>,
-    /// Stop when standard input is closed; for a parent process that may be killed before it can
-    /// stop its nodes
+    /// Stop when stdin is closed; useful if the parent process may be killed before it can stop its
+    /// nodes
     #[arg(long, hide = true)]
     pub stop_with_stdin: bool,
 }
@@ -285,7 +286,7 @@ pub enum SecretsCommand {
     },
     /// Write the cluster's automatically generated key to a file, so that backups can be restored
     Export {
-        /// The node whose data directory contains the key; any member works
+        /// The node whose data directory contains the key; any member can be used
         #[command(flatten)]
         node: NodeArguments,
         /// Output file; must not exist

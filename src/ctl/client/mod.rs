@@ -1,4 +1,4 @@
-//! The client of the admin API.
+//! The admin API client.
 //!
 //! The client tries the configured servers in order and skips unreachable ones. The first response
 //! is final. A write carries the same idempotency key to every server, so it takes effect only once
@@ -65,7 +65,7 @@ pub(super) const UPLOAD_ABORTED: &str = "the upload was aborted, and nothing was
 
 /// The advice for an upload that may have been applied.
 pub(super) const RETRY_ADVICE: &str =
-    "the same command can be run again: unchanged resources are skipped";
+    "it is safe to run the same command again, because unchanged resources are skipped";
 
 fn lines(reasons: &[String]) -> String {
     reasons
@@ -74,7 +74,7 @@ fn lines(reasons: &[String]) -> String {
         .collect()
 }
 
-/// An error response in the format of RFC 9457.
+/// An error response in RFC 9457 format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Problem {
     pub(super) status: u16,
@@ -249,7 +249,8 @@ impl Client {
         .await
     }
 
-    /// Sends a membership change. It needs no idempotency key, because repeating it has no effect.
+    /// Sends a membership change. No idempotency key is needed, because repeating the change has no
+    /// effect.
     pub(super) async fn change(
         &self,
         method: Method,
@@ -271,7 +272,8 @@ impl Client {
         for server in &self.servers {
             match self.attempt(server, call).await? {
                 Attempt::Succeeded(body) => return Ok((server, body)),
-                // A removed node has applied nothing and never will, so try the next server.
+                // A removed node has not applied the request and never will, so try the next
+                // server.
                 Attempt::Refused(problem)
                     if problem.is_from_removed_node() && self.servers.len() > 1 =>
                 {
@@ -343,7 +345,7 @@ impl Attempt {
             Ok(body) if status.is_success() => Ok(Attempt::Succeeded(body)),
             Ok(body) => Ok(Attempt::Refused(Problem::read(status, &body))),
             Err(_) => Err(invalid_response(format!(
-                "{status} without JSON; is this an admin address?"
+                "received {status} without a JSON body; is this an admin address?"
             ))),
         }
     }
@@ -381,10 +383,10 @@ fn files(connection: &Connection) -> anyhow::Result<ClientFiles> {
         (Some(cert), Some(key)) => Some((cert.clone(), key.clone())),
         (None, None) => None,
         (Some(_), None) => {
-            anyhow::bail!("--cert needs the certificate's key: --key FILE (or RAFTGATE_KEY)")
+            anyhow::bail!("--cert requires a private key; pass --key FILE or set RAFTGATE_KEY")
         }
         (None, Some(_)) => {
-            anyhow::bail!("--key needs the certificate: --cert FILE (or RAFTGATE_CERT)")
+            anyhow::bail!("--key requires a certificate; pass --cert FILE or set RAFTGATE_CERT")
         }
     };
     let system = connection
@@ -571,7 +573,7 @@ mod tests {
             Client::new(&half)
                 .unwrap_err()
                 .to_string()
-                .contains("--cert needs the certificate's key")
+                .contains("--cert requires a private key")
         );
         let missing = Connection {
             ca: Some("/nowhere/ca.pem".into()),
@@ -590,7 +592,7 @@ mod tests {
         let (listener, address) = listen().await;
         tokio::spawn(async move {
             let (mut socket, _) = listener.accept().await.unwrap();
-            // Respond with a TLS alert, as a TLS server does to a plain HTTP request.
+            // Respond with a TLS alert, as a TLS server would to a plain HTTP request.
             assert!(socket.read(&mut [0; 1024]).await.unwrap() > 0);
             socket
                 .write_all(b"\x15\x03\x03\x00\x02\x02\x2f")

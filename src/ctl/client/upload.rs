@@ -1,8 +1,8 @@
 //! Uploads a streamed body, which cannot be resent.
 //!
 //! The size and duration of an upload are not known in advance, so there is no overall timeout.
-//! Instead, one timeout limits how long the server may stop reading the body, and another limits
-//! how long it may take to respond after receiving all of it.
+//! Instead, one timeout limits how long the server may stall while reading the body, and another
+//! limits how long it may take to respond after receiving the whole body.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use super::{Attempt, Call, CallError, Client, receive, root_cause};
 /// largest allowed value, because reading a file can delay the next chunk.
 const STEP_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The maximum time that the server may stop reading the body. The server waits for a leader at
-/// each step.
+/// The maximum time that the server may stall while reading the body. Stalls can occur because the
+/// server waits for a leader at each step.
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum time to wait for a response after sending the body. The server applies the whole
@@ -34,14 +34,14 @@ pub(in crate::ctl) const RESPONSE_TIME_MAX: Duration = Duration::from_secs(600);
 enum Progress {
     /// The server is waiting for the client to produce the next chunk.
     Waiting,
-    /// A chunk has been ready for the server since this time.
+    /// The next chunk has been ready to send since the given time.
     Sending(Instant),
     /// The whole body was sent at this time.
     Sent(Instant),
 }
 
 impl Progress {
-    /// Returns the deadline of the current state and the message to report if it passes.
+    /// Returns the deadline for the current state and the message to report if the deadline passes.
     fn deadline(self) -> Option<(Instant, &'static str)> {
         match self {
             Progress::Waiting => None,
@@ -150,8 +150,8 @@ async fn stalled(mut progress: watch::Receiver<Progress>) -> &'static str {
 mod tests {
     use super::*;
 
-    /// Returns the seconds until an upload at `progress` times out, and the message. Returns `None`
-    /// if it does not time out within a day.
+    /// Returns the number of seconds until an upload in state `progress` times out, along with the
+    /// error message. Returns `None` if the upload does not time out within a day.
     async fn time_until_stalled(progress: Progress) -> Option<(u64, &'static str)> {
         let (_report, seen) = watch::channel(progress);
         let begin = Instant::now();

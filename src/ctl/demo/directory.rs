@@ -1,9 +1,10 @@
 //! The temporary directory of a demo.
 //!
 //! A demo holds a lock (flock) on its directory until its process exits, for whatever reason. A
-//! process ID would be less reliable, because the system reuses IDs. An unlocked directory was left
-//! by a demo that could not clean up, and the next demo removes it. A directory gets its final name
-//! only after it is locked, so another demo cannot remove it in between.
+//! process ID would be less reliable, because the system reuses IDs. An unlocked directory must
+//! have been left behind by a demo that could not clean up, so the next demo removes it. A
+//! directory gets its final name only after it is locked, so another demo cannot remove it between
+//! creation and locking.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -25,8 +26,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Creates a directory in `parent`, after removing this user's abandoned demo directories
-    /// there.
+    /// Creates a directory in `parent`, after removing any abandoned demo directories that this
+    /// user left there.
     pub(super) fn make(parent: &Path) -> io::Result<Directory> {
         sweep(parent)?;
         let id = Uuid::new_v4();
@@ -91,7 +92,7 @@ mod tests {
     fn only_directories_of_killed_demos_are_removed() {
         let parent = tempfile::tempdir().unwrap();
         let alive = Directory::make(parent.path()).unwrap();
-        // A killed process keeps its files and loses its locks.
+        // A killed process leaves its files behind, but its locks are released.
         let killed = parent.path().join("raftgate-demo-killed");
         let linked = parent.path().join("linked");
         let foreign = parent.path().join("raftgate");

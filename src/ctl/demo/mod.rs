@@ -3,8 +3,8 @@
 //! The [`nodes`] are child processes of this program, and the [`backend`] runs in this process. The
 //! nodes' data is stored in a [`directory`] that is removed on exit, or by the next demo if this
 //! one is killed. First, [`proof`] shows that a change sent to any node is served by all three. The
-//! demo then runs until Ctrl-C. It restarts a killed node after five seconds, so that the user can
-//! watch the node catch up.
+//! demo then runs until the user presses Ctrl-C. It restarts a killed node after five seconds, so
+//! that the user can watch the node catch up.
 
 mod backend;
 mod directory;
@@ -99,32 +99,32 @@ fn print_hints(screen: &Screen, nodes: &Nodes) {
     screen.say(format!("\n{}", styled(STRONG, "Try, in another terminal:")));
     let hints = [
         (
-            "one change, sent to node 2 ...",
+            "send one change to node 2 ...",
             format!(
                 "{program} route set hello --server {} --path /hello --to echo --wait",
                 second.admin
             ),
         ),
         (
-            "... is served by all",
+            "... and all nodes serve it",
             format!("curl -i http://{}/hello", third.proxy),
         ),
         (
-            "which rule handles a request, and why others do not match",
+            "see which rule handles a request and why the others do not match",
             format!(
                 "{program} explain http://any.host/hello --server {}",
                 first.admin
             ),
         ),
         (
-            "the leader, and the revision that each node serves",
+            "show the leader and the revision that each node serves",
             format!(
                 "{program} cluster status --server {},{},{}",
                 first.admin, second.admin, third.admin
             ),
         ),
         (
-            "kill a node: the others keep serving, and it restarts after 5 s",
+            "kill a node; the others keep serving, and the killed node restarts after 5 s",
             format!("kill -9 {}", first.pid()),
         ),
     ];
@@ -135,7 +135,7 @@ fn print_hints(screen: &Screen, nodes: &Nodes) {
         ));
     }
     screen.say(format!(
-        "\n  data and logs: {}\n  {} stops everything and removes them",
+        "\n  data and logs: {}\n  {} stops everything and removes the data and logs",
         nodes.dir().display(),
         styled(STRONG, "Ctrl-C")
     ));
@@ -147,7 +147,7 @@ async fn watch(screen: &Screen, nodes: &mut Nodes) -> anyhow::Result<()> {
         let (index, status) = nodes.wait_for_death().await?;
         let id = nodes.node(index).id;
         screen.say(format!(
-            "\n{} node {id} exited ({status}); the others keep serving. It restarts in 5 s",
+            "\n{} node {id} exited ({status}) and will restart in 5 s; the others keep serving",
             styled(WARN, "down:")
         ));
         sleep(RESTART_AFTER).await;
@@ -161,7 +161,10 @@ async fn watch(screen: &Screen, nodes: &mut Nodes) -> anyhow::Result<()> {
                 let elapsed_ms = started.elapsed().as_millis();
                 let pid = nodes.node(index).pid();
                 let up = styled(GOOD, "up:");
-                screen.say(format!("{up} node {id} serves revision {revision} again, {elapsed_ms} ms after its start (pid {pid})"));
+                screen.say(format!(
+                    "{up} node {id} serves revision {revision} again, {elapsed_ms} ms after \
+                     restarting (pid {pid})"
+                ));
             }
             Err(error) => screen.say(format!(
                 "{} node {id} did not catch up: {error:#}",

@@ -21,7 +21,7 @@ use crate::ctl::client::Client;
 /// The number of nodes.
 const COUNT: usize = 3;
 
-/// The time that a node has to stop gracefully before it is killed.
+/// The time allowed for a node to stop gracefully before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The delay between checks of a node's state.
@@ -123,7 +123,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Starts a node, which logs to a file next to its data.
+    /// Starts a node, which logs to a file next to its data directory.
     pub(super) async fn start(&mut self, index: usize) -> anyhow::Result<()> {
         let node = &mut self.nodes[index];
         let log = fs::OpenOptions::new()
@@ -139,7 +139,7 @@ impl Nodes {
             command.env_remove(name);
         }
         // Use a separate process group so that Ctrl-C reaches only the demo, which then stops the
-        // nodes gracefully. The stdin pipe closes even if the demo is killed, which also stops the
+        // nodes gracefully. If the demo is killed, the stdin pipe closes, which also stops the
         // node.
         command
             .arg("serve")
@@ -287,7 +287,7 @@ impl Nodes {
         if tail.is_empty() {
             String::new()
         } else {
-            format!("; the end of its log:\n{}", tail.join("\n"))
+            format!("; last lines of its log:\n{}", tail.join("\n"))
         }
     }
 }
@@ -304,7 +304,7 @@ fn configuration(node: &Node, dir: &Path, members: &str) -> String {
         peer,
         ..
     } = node;
-    // A JSON string is a TOML string too.
+    // A JSON string is also a valid TOML string.
     let data = json!(dir.join(format!("node{id}")).to_string_lossy());
     format!(
         "node_id = {id}\ndata_dir = {data}\n\n[cluster]\nname = \"demo\"\npeer_address = \"{peer}\"\ninitial_members = {{ {members} }}\n\n\

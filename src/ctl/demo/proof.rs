@@ -1,5 +1,5 @@
-//! The demo's check that all three nodes serve a change sent to any of them, and a backend that
-//! registers itself.
+//! The demo's check. It verifies that all three nodes serve a change sent to any of them, and that
+//! they all use a backend that registers itself.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ struct ProxyResponse {
     path: Option<String>,
 }
 
-/// Sends one change to each node, and queries all three proxies before and after it. Returns true
-/// if every response was correct.
+/// Sends one change to each node, and queries all three proxies before and after each change.
+/// Returns true if every response was correct.
 pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> anyhow::Result<bool> {
     let http = client::builder(&ClientFiles::default())?
         .timeout(Duration::from_secs(5))
@@ -39,7 +39,7 @@ pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> an
         "\n{}",
         styled(
             STRONG,
-            "One change sent to each node, and the responses of the three proxies:"
+            "Sending one change to each node and checking the responses of all three proxies:"
         )
     ));
     let mut all_passed = true;
@@ -69,7 +69,7 @@ async fn change(
     let started = Instant::now();
     let written = put_route(&node.client()?, node.id, &path)
         .await
-        .with_context(|| format!("the change at node {}", node.id))?;
+        .with_context(|| format!("cannot apply the change through node {}", node.id))?;
     let took = started.elapsed();
     let revision = written.get("revision").and_then(Value::as_u64);
     let live = written.get("live").and_then(Value::as_bool) == Some(true);

@@ -1,5 +1,5 @@
-//! The demo's output. Printing never blocks, because the demo must still stop its nodes if the
-//! output is not being read.
+//! The demo's output. Printing never blocks, because the demo must be able to stop its nodes even
+//! if the reader of its output has stalled.
 
 use std::io;
 
@@ -8,7 +8,7 @@ use anstream::{AutoStream, ColorChoice};
 
 use crate::observe::Background;
 
-/// A non-blocking writer for standard output.
+/// A non-blocking writer for stdout.
 #[derive(Debug)]
 pub(super) struct Screen {
     lines: Background,

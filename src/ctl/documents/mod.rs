@@ -1,9 +1,9 @@
-//! Reads resource files: YAML or JSON documents of `{kind, name, spec}`, or
+//! Reads resource files, which contain YAML or JSON documents of the form `{kind, name, spec}`, or
 //! [Kubernetes](super::kubernetes) manifests.
 //!
-//! This module checks only the outer structure, and the node validates the specs. The node reports
-//! errors by a resource's position in the request, which [`Files::locate`] maps back to a file and
-//! a location in it.
+//! This module checks only the outer structure and leaves it to the node to validate the specs. The
+//! node reports errors by a resource's position in the request, which [`Files::locate`] maps back
+//! to a location in a file.
 //!
 //! Resources are passed on one at a time. [`Files`] keeps only their locations, using a few bytes
 //! for each run of consecutive resources.
@@ -26,8 +26,8 @@ use crate::documents::{Form, Limits, ReadError, ResourceLocation, Sink, read_jso
 /// reapplied.
 const SERVER_FIELDS: [&str; 3] = ["createdRevision", "revision", "updatedAt"];
 
-/// Limits on how much of a file is buffered. A node accepts a resource of 1 MiB in canonical form,
-/// and the margin allows for more verbose formatting.
+/// Limits on how much of a file is buffered. A node accepts resources of up to 1 MiB in canonical
+/// form, and the extra margin allows for more verbose formatting.
 const LIMITS: Limits = Limits {
     resource_bytes_max: 8 * 1024 * 1024,
     values_max: 1_000_000,
@@ -50,7 +50,7 @@ pub(super) enum DocumentError {
     Form {
         /// The file name.
         name: String,
-        /// The document number, counted from 1, and the index in its list.
+        /// The 1-based document number, and the index within that document's list.
         place: String,
         /// The description of the problem.
         message: String,
@@ -63,7 +63,7 @@ pub(super) enum DocumentError {
         /// Warnings about the documents that were skipped.
         left_out: Vec<String>,
     },
-    /// The receiver of the resources or the reader thread stopped early.
+    /// Either the resource receiver or the reader thread stopped early.
     #[error("the files were not read completely")]
     Interrupted,
 }
@@ -86,8 +86,8 @@ impl Item {
         }
     }
 
-    /// Returns the item as `{kind, name, spec}`. Moves the spec out, and keeps the kind and name
-    /// for error messages.
+    /// Returns the item as `{kind, name, spec}`. Moves the spec out of the item, but keeps the kind
+    /// and name for error messages.
     pub(super) fn take_value(&mut self) -> Value {
         let spec: Value = serde_json::from_str(&std::mem::take(&mut self.spec)).unwrap_or_default();
         json!({"kind": self.kind, "name": self.name, "spec": spec})
@@ -121,7 +121,7 @@ pub(super) struct Files {
     kubernetes: Kubernetes,
 }
 
-/// A run of consecutive resources: elements of one list, or documents of one file.
+/// A run of consecutive resources, which are either elements of one list or documents in one file.
 #[derive(Debug)]
 struct Run {
     /// The index of the run's first resource among all resources.
@@ -240,8 +240,8 @@ impl Files {
         format!("{file}: {}{resource}{rest}", format_location(place))
     }
 
-    /// Prefixes a node's warning with the file and document that it refers to. A warning without a
-    /// pointer is located by looking up its resource in `items`.
+    /// Prefixes a node's warning with the file and document that the warning refers to. A warning
+    /// without a pointer is located by looking up its resource in `items`.
     pub(super) fn locate_warning(&self, text: &str, items: &[Item]) -> String {
         let Some(NodeWarning {
             resource,
@@ -278,7 +278,7 @@ pub(super) trait ItemReceiver {
     fn take(&mut self, item: Item) -> bool;
 }
 
-/// Reads files and directories in order. The path `-` means standard input.
+/// Reads files and directories in order. The path `-` means stdin.
 pub(super) fn read_files(
     paths: &[PathBuf],
     receiver: &mut impl ItemReceiver,
@@ -397,7 +397,7 @@ impl<T: ItemReceiver> Sink for Resources<'_, T> {
     type Error = Stop;
 
     fn resource(&mut self, place: ResourceLocation, value: Value) -> Result<(), Stop> {
-        // Go writes an empty list as null.
+        // Go serialises an empty list as null.
         if is_list_kind(&value["kind"]) && value.get("items") == Some(&Value::Null) {
             return self.envelope(place.document, Form::Items, Map::new());
         }
@@ -413,8 +413,8 @@ impl<T: ItemReceiver> Sink for Resources<'_, T> {
         }
     }
 
-    /// Checks the fields next to `items`. Only a Kubernetes `List` may have any, and its metadata
-    /// is ignored because it describes the API response.
+    /// Checks the fields that accompany `items`. Only a Kubernetes `List` may have such fields, and
+    /// its metadata is ignored because it describes the API response.
     fn envelope(
         &mut self,
         document: usize,
@@ -449,7 +449,7 @@ fn is_list_kind(kind: &Value) -> bool {
 
 fn resource_of(resource: Value) -> Result<Item, String> {
     let Value::Object(mut fields) = resource else {
-        return Err("expected an object of {kind, name, spec}".to_owned());
+        return Err("expected an object of the form {kind, name, spec}".to_owned());
     };
     if let Some(message) = other_gateway(&fields) {
         return Err(message);

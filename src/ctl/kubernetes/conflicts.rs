@@ -1,9 +1,10 @@
 //! Finds Kubernetes routes that match the same requests, and determines which was created first.
 //!
-//! In Kubernetes the oldest route wins (`metadata.creationTimestamp`), then the first by namespace
-//! and name. Here the route with the lowest `createdRevision` wins, then the first by name, and all
-//! routes of one `apply` share a revision. Traffic could therefore go to a different service than
-//! in Kubernetes. [`super::super::apply`] prevents this by checking each [`Conflict`] found here.
+//! In Kubernetes, the oldest route (by `metadata.creationTimestamp`) wins, and ties are broken by
+//! namespace and name. In raftgate, the route with the lowest `createdRevision` wins, and ties are
+//! broken by name. Because all routes in one `apply` share a revision, traffic could go to a
+//! different service than in Kubernetes. [`super::super::apply`] prevents this by checking each
+//! [`Conflict`] found here.
 //!
 //! The files may not fit in memory, so at most [`MATCHES_MAX`] matches are tracked.
 
@@ -16,7 +17,8 @@ use serde_json::{Value, json};
 
 use super::NAMESPACE_DEFAULT;
 
-/// The maximum number of tracked combinations of host and match, which use about 20 MB.
+/// The maximum number of `(host, match)` pairs that are tracked. At this limit, they use about 20
+/// MB.
 const MATCHES_MAX: usize = 100_000;
 
 /// The maximum number of conflicts to report.
@@ -59,7 +61,7 @@ impl Created {
     }
 }
 
-/// Two routes with an equal match for the same host on the same listener.
+/// Two routes with an identical match for the same host on the same listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::ctl) struct Conflict {
     /// The route that wins in Kubernetes.
@@ -285,7 +287,7 @@ mod tests {
             (spec(&["a.com"], &[], &exact), false),
         ] {
             let mut other = other;
-            // Only the second match is equal.
+            // Only the second match is identical.
             other["rules"][0]["matches"][0] = json!({"path": {"value": "/other"}});
             for (first, second) in [(old, young), (young, old)] {
                 let mut finder = ConflictFinder::default();
@@ -332,7 +334,7 @@ mod tests {
             pairs(&finder),
             [("b", "c"), ("a", "b"), ("a", "shop_d"), ("a", "d")]
         );
-        // Equal timestamps are ordered by Kubernetes namespace and name.
+        // Routes with equal timestamps are ordered by Kubernetes namespace and name.
         let mut finder = ConflictFinder::default();
         for name in ["shop_a", "z", "a_a"] {
             finder.add("HTTPRoute", name, year(2023), &all);

@@ -1,9 +1,9 @@
 //! Maps the Kubernetes Gateways that routes belong to onto this gateway's listeners.
 //!
-//! In Kubernetes, a route is served by the Gateways in its `parentRefs`. If routes of several
-//! Gateways were imported onto the same listeners, internal pages could become public. Routes of
-//! more than one Gateway are therefore accepted only if `--gateway` selects each Gateway, and
-//! `=LISTENER,...` assigns its listeners. Routes of Gateways that are not selected are skipped.
+//! In Kubernetes, a route is served by the Gateways in its `parentRefs`. If routes from multiple
+//! Gateways were imported onto the same listeners, internal pages could become public. Routes from
+//! more than one Gateway are therefore accepted only if `--gateway` selects each Gateway and
+//! `=LISTENER,...` assigns its listeners. Routes from unselected Gateways are skipped.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -34,17 +34,18 @@ pub(super) enum Binding {
     Nowhere,
 }
 
-/// The Gateways referenced by all documents of a command.
+/// The Gateways referenced by the documents that a command reads.
 #[derive(Debug, Default)]
 pub(super) struct Gateways {
-    /// The Gateways selected with `--gateway`. If empty, the routes of any single Gateway are
-    /// accepted.
+    /// The Gateways selected with `--gateway`. If empty, routes are accepted as long as they all
+    /// belong to the same Gateway.
     selected: Vec<Selection>,
     /// The single Gateway used without `--gateway`, and the location of its first reference.
     only: Option<(Gateway, String)>,
-    /// The Gateway whose routes use all listeners, because neither they nor `--gateway` name one.
+    /// The Gateway whose routes use all listeners, because neither the routes nor `--gateway`
+    /// specify a listener.
     everywhere: Option<Gateway>,
-    /// The Gateway that owns each section name that is used as a listener name.
+    /// Maps each section name that is used as a listener name to the Gateway that owns it.
     sections: BTreeMap<String, Gateway>,
 }
 
@@ -171,16 +172,16 @@ impl Gateways {
         let matched = selected.matched.get_or_insert_with(|| gateway.clone());
         if matched != gateway {
             return Err(format!(
-                "`--gateway {}` matches both Gateway {matched} and Gateway {gateway}: name each \
-                 with its namespace",
+                "`--gateway {}` matches both Gateway {matched} and Gateway {gateway}; qualify \
+                 each Gateway with its namespace",
                 gateway.name
             ));
         }
         Ok(Some(selected.argument.clone()))
     }
 
-    /// Binds a section to the listener of the same name. Fails if another Gateway uses that
-    /// listener, because equally named sections of two Gateways are distinct.
+    /// Binds a section to the listener with the same name. Fails if another Gateway uses that
+    /// listener, because sections of different Gateways are distinct even if they share a name.
     fn own_section(&mut self, gateway: Gateway, section: String) -> Result<Binding, String> {
         let is_of_other = |selected: &&Selection| {
             selected.matched.as_ref() != Some(&gateway)
@@ -198,7 +199,7 @@ impl Gateways {
         match other.or_else(|| (*owner != gateway).then(|| owner.to_string())) {
             Some(other) => Err(format!(
                 "listener {section:?} of Gateway {gateway} is ambiguous, because Gateway \
-                 {other} has one of that name too: choose listeners with `--gateway \
+                 {other} also has a listener with that name; choose listeners with `--gateway \
                  {gateway}=LISTENER,...`"
             )),
             None => Ok(Binding::Listeners(vec![section])),

@@ -1,14 +1,15 @@
 //! Imports unmodified Kubernetes manifests.
 //!
 //! A Gateway API `HTTPRoute` becomes a `Route`, and a `GRPCRoute` becomes a `GRPCRoute`. Fields
-//! that only matter inside Kubernetes are dropped, with one warning per field that names its first
-//! location. A field that cannot be dropped without changing the routing is an error. All other
-//! fields are passed to the node, which validates them against the standard. Documents of other
-//! kinds, such as a Gateway or a Deployment, are skipped with a warning, but unsupported route
-//! kinds are errors.
+//! that only matter inside Kubernetes are dropped. Each such field produces one warning, which
+//! gives the location of its first occurrence. A field that cannot be dropped without changing the
+//! routing causes an error. All other fields are passed to the node, which validates them against
+//! the standard. Documents of other kinds, such as a Gateway or a Deployment, are skipped with a
+//! warning, but unsupported route kinds cause an error.
 //!
-//! Two things are tracked across all documents of a command: the Gateways that routes refer to
-//! ([`gateways`]), and the creation order of routes that match the same requests ([`conflicts`]).
+//! Two things are tracked across all documents that a command reads: the Gateways that routes refer
+//! to ([`gateways`]), and the creation order of routes that match the same requests
+//! ([`conflicts`]).
 //!
 //! A resource in the `default` namespace, or without a namespace, keeps its name. Any other
 //! resource is named `namespace_name`. Kubernetes names cannot contain `_`, so the names stay
@@ -63,7 +64,7 @@ const METADATA: [&str; 13] = [
     "uid",
 ];
 
-/// The state collected from all Kubernetes documents of a command.
+/// The state collected from all Kubernetes documents that a command reads.
 #[derive(Debug, Default)]
 pub(super) struct Kubernetes {
     ignored: Vec<Ignored>,
@@ -303,19 +304,26 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Removes `Connection` and `Upgrade` from a header modifier. Manifests often set them because
-    /// nginx needs them for WebSockets.
+    /// Removes `Connection` and `Upgrade` from a header modifier. Manifests often set these headers
+    /// because nginx needs them for WebSockets.
     fn drop_connection_headers(&mut self, modifier: &mut Fields, path: &str) {
         for (list, headers) in modifier
             .iter_mut()
             .filter_map(|(list, headers)| Some((list, headers.as_array_mut()?)))
         {
             headers.retain(|header| {
-                let name = header.get("name").unwrap_or(header).as_str().unwrap_or_default();
-                let is_own = ["connection", "upgrade"].iter().any(|own| name.eq_ignore_ascii_case(own));
+                let name = header
+                    .get("name")
+                    .unwrap_or(header)
+                    .as_str()
+                    .unwrap_or_default();
+                let is_own = ["connection", "upgrade"]
+                    .iter()
+                    .any(|own| name.eq_ignore_ascii_case(own));
                 if is_own {
                     let text = format!(
-                        "{path}/{list}: header {name} was skipped: the gateway sets it itself, and WebSockets need no filter"
+                        "{path}/{list}: header {name} was skipped, because the gateway sets \
+                         this header itself and WebSockets need no filter"
                     );
                     self.note(&format!("{path}/{name}"), &text);
                 }
@@ -331,7 +339,7 @@ impl Reading<'_> {
                 Some(other) if other != served => {
                     return Err(format!(
                         "{path}/{field}: {other:?} is not supported; a backend must be a \
-                         Service of the core group"
+                         Service in the core group"
                     ));
                 }
                 Some(_) => self.ignore(&format!("{path}/{field}"), "a backend is always a Service"),
@@ -355,8 +363,8 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Checks that `service` is always referenced with the same port. Ports belong to endpoints
-    /// here, so two ports would need two services.
+    /// Checks that `service` is always referenced with the same port. In raftgate, ports belong to
+    /// endpoints, so two ports would require two services.
     fn port(&mut self, service: &str, port: Value, path: &str) -> Result<(), String> {
         let here = format!("{}: {path}", self.place);
         let (known, at) = self

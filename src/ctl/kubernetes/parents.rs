@@ -50,14 +50,16 @@ impl Reading<'_> {
             spec.insert("listeners".to_owned(), json!(listeners));
         } else if self.state.gateways.are_named() {
             let text = format!(
-                "/spec/parentRefs: --gateway selects none of [{names}]; the route was skipped"
+                "/spec/parentRefs: --gateway selects none of [{names}], so the route was \
+                 skipped"
             );
             self.note("/spec/parentRefs", &text);
             return Ok(false);
         } else {
             self.note(
                 "/spec/parentRefs",
-                "/spec/parentRefs: there are none; the route is served on all listeners",
+                "/spec/parentRefs: no parents are listed, so the route is served on all \
+                 listeners",
             );
         }
         Ok(true)
@@ -114,7 +116,7 @@ impl Reading<'_> {
         match (&binding, section) {
             (Binding::All, _) if has_port => {
                 return Err(format!(
-                    "{path}/port: listeners are not chosen by port; name one by sectionName"
+                    "{path}/port: listeners cannot be selected by port; use sectionName instead"
                 ));
             }
             (Binding::All, _) if self.state.gateways.are_several() => {
@@ -127,7 +129,7 @@ impl Reading<'_> {
                 if !names.contains(&section) && names.len() > 1 =>
             {
                 let reason = format!(
-                    "the route is served on all listeners that --gateway names ({})",
+                    "the route is served on all listeners given with --gateway ({})",
                     names.join(", ")
                 );
                 self.ignore(&format!("{path}/sectionName"), &reason);

@@ -118,8 +118,9 @@ fn each_ignored_field_is_reported_once_with_its_location() {
     let (_, warnings) = read(text).unwrap();
     assert_eq!(warnings.len(), 1, "{warnings:?}");
     assert!(
-        warnings[0]
-            .ends_with("/spec/parentRefs: there are none; the route is served on all listeners"),
+        warnings[0].ends_with(
+            "/spec/parentRefs: no parents are listed, so the route is served on all listeners"
+        ),
         "{warnings:?}"
     );
 }
@@ -216,7 +217,7 @@ fn unsupported_fields_that_affect_routing_are_rejected() {
     let documents = [
         (
             "metadata: {name: r}\nspec: {parentRefs: [{name: g, port: 80}]}",
-            "/spec/parentRefs/0/port: listeners are not chosen",
+            "/spec/parentRefs/0/port: listeners cannot be selected",
         ),
         (
             "metadata: {name: r}\nspec: {parentRefs: [{name: s, kind: Service, group: \"\"}]}",
@@ -228,7 +229,7 @@ fn unsupported_fields_that_affect_routing_are_rejected() {
         ),
         (
             "metadata: {name: r}\nspec: {parentRefs: [{sectionName: -a}]}",
-            "/spec/parentRefs/0/sectionName: a name starts",
+            "/spec/parentRefs/0/sectionName: a name must start",
         ),
         (
             "metadata: {name: r}\nspec: {parentRefs: {name: g}}",
@@ -320,7 +321,8 @@ fn other_kinds_are_skipped_with_a_warning() {
             "{expected} in {warnings:#?}"
         );
     }
-    // Skipped documents alone count as empty input, so --prune cannot delete everything.
+    // Input that contains only skipped documents counts as empty, so --prune cannot delete
+    // everything.
     let lines = warnings[..4]
         .iter()
         .map(|warning| format!("\n  {warning}"))
@@ -357,8 +359,8 @@ fn kubernetes_names_map_to_unique_resource_names() {
     assert!(error.contains("at most 253 characters"), "{error}");
 }
 
-/// Reads routes given as namespace, name and parents. Returns each route's name with its listeners
-/// (`-` for all), and the warnings.
+/// Reads routes, each given as a namespace, a name and parents. Returns each route's name with its
+/// listeners (`-` for all), and the warnings.
 fn bound(
     gateways: &[&str],
     routes: &[(&str, &str, &str)],
@@ -416,7 +418,8 @@ fn routes_of_several_gateways_need_a_listener_each() {
     ] {
         assert!(error.contains(part), "{part}\n  not in {error}");
     }
-    // Two Gateways are also rejected within one route, or with one name in two namespaces.
+    // Two Gateways are also rejected if one route refers to both, or if they share a name but are
+    // in different namespaces.
     assert!(bound(&[], &[("a", "r", "{name: x}, {name: y}")]).is_err());
     assert!(bound(&[], &[("a", "r", "{name: x}"), ("b", "s", "{name: x}")]).is_err());
     let (listeners, _) = bound(
@@ -450,7 +453,7 @@ fn selected_gateways_bind_their_routes_to_listeners() {
         "{warnings:?}"
     );
 
-    // Equally named sections of two Gateways are different listeners.
+    // Sections of two Gateways are different listeners, even if they share a name.
     let sections = [
         ("a", "r", "{name: x, sectionName: https}"),
         ("b", "s", "{name: y, sectionName: https}"),
@@ -470,7 +473,7 @@ fn selected_gateways_bind_their_routes_to_listeners() {
             .err()
             .unwrap_or_default();
         assert!(
-            error.contains("has one of that name too"),
+            error.contains("also has a listener with that name"),
             "{gateways:?}: {error}"
         );
     }
@@ -490,11 +493,9 @@ fn selected_gateways_bind_their_routes_to_listeners() {
         ["a_r one", "b_s two", "c_t one"]
     );
     assert_eq!(bind(&["a/x=one"], &namespaces), ["a_r one", "c_t one"]);
-    assert!(
-        bound(&["x=one"], &namespaces)
-            .unwrap_err()
-            .contains("matches both Gateway a/x and Gateway b/x: name each with its namespace")
-    );
+    assert!(bound(&["x=one"], &namespaces).unwrap_err().contains(
+        "matches both Gateway a/x and Gateway b/x; qualify each Gateway with its namespace"
+    ));
 
     // A route has several parents, including one that is not a Gateway.
     let several = [(

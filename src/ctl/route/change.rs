@@ -11,12 +11,12 @@ type Fields = Map<String, Value>;
 const PATH_DEFAULT: &str = "/";
 
 /// Returns the new spec of a route. `stored` is the current spec, and `service` is the new backend.
-/// For an existing route, appends one line each for its hosts, path and service to `parts`.
+/// For an existing route, appends three lines to `parts`, describing its hosts, path and service.
 ///
 /// # Errors
 ///
-/// Returns an error if the route is new or has no rule and `service` is missing, or if it has more
-/// than one rule or match.
+/// Returns an error if the route has more than one rule or match. Also returns an error if
+/// `service` is missing and the route is new or has no rule.
 pub(super) fn change_route(
     stored: Option<&Value>,
     arguments: &RouteArguments,
@@ -26,7 +26,7 @@ pub(super) fn change_route(
     let name = &arguments.name;
     let Some(stored) = stored else {
         let Some(service) = service else {
-            bail!("route {name} does not exist: a new one needs --to SERVICE or --to HOST:PORT")
+            bail!("route {name} does not exist; to create it, pass --to SERVICE or --to HOST:PORT")
         };
         let path = arguments.path.as_deref().unwrap_or(PATH_DEFAULT);
         let rule =
@@ -62,7 +62,7 @@ pub(super) fn change_route(
         change_path(route_match, value, name)?;
     }
     if route_match.is_empty() {
-        // The rule had no matches, so remove the empty one that was just added.
+        // The rule had no matches, so remove the empty match that was just added.
         rule.remove("matches");
     }
     if let Some(service) = service {
@@ -134,7 +134,8 @@ fn change_path(route_match: &mut Fields, value: &str, name: &str) -> anyhow::Res
         Some("Exact") if path["type"] == "PathPrefix" => path["type"] = json!("Exact"),
         Some("RegularExpression") => {
             bail!(
-                "route {name} has a regular expression as its path: change it in a file, with `raftgate apply`"
+                "route {name} has a regular expression as its path; edit the route in a file \
+                 and use `raftgate apply`"
             )
         }
         _ => {}
@@ -144,7 +145,7 @@ fn change_path(route_match: &mut Fields, value: &str, name: &str) -> anyhow::Res
 }
 
 /// Replaces all backends with `service`. Keeps the other fields of an existing backend if it is the
-/// only one or has the same name.
+/// only backend or is already named `service`.
 fn change_backends(rule: &mut Fields, service: &str) {
     let stored = rule
         .get("backendRefs")
@@ -155,7 +156,8 @@ fn change_backends(rule: &mut Fields, service: &str) {
         several => several.iter().find(|backend| backend["name"] == service),
     };
     let mut backend = kept.and_then(Value::as_object).cloned().unwrap_or_default();
-    // Weights only matter among several backends, and a weight of 0 would block all requests.
+    // Weights only matter if there are multiple backends, and a weight of 0 would block all
+    // requests.
     if stored.len() > 1 || backend.get("weight").is_some_and(|weight| weight == 0) {
         backend.remove("weight");
     }
@@ -389,7 +391,7 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(
-            error.contains("route shop does not exist: a new one needs --to"),
+            error.contains("route shop does not exist; to create it, pass --to"),
             "{error}"
         );
     }

@@ -1,7 +1,7 @@
 //! The `route set` command, which creates or edits a single-rule route without a file.
 //!
-//! The command reads the route, edits it, and writes it back on condition that its revision has not
-//! changed. After a concurrent change it starts again, so no update is lost.
+//! The command reads the route, edits it, and writes it back only if its revision has not changed.
+//! After a concurrent change, the command starts over, so no update is lost.
 
 mod change;
 
@@ -52,7 +52,8 @@ impl Target<'_> {
     }
 }
 
-/// Creates or edits the route, and also its service if an address is given, in one transaction.
+/// Creates or edits the route. If an address is given, also writes the route's service in the same
+/// transaction.
 pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::Result<()> {
     let target = arguments.to.as_deref().map(Target::of).transpose()?;
     let path = format!(
@@ -124,7 +125,8 @@ impl Write {
         Ok(write)
     }
 
-    /// Adds a write of `spec`, on condition that the resource is still at the `stored` revision.
+    /// Adds a write of `spec`, with the precondition that the resource is still at the `stored`
+    /// revision.
     fn put(&mut self, kind: &str, name: &str, stored: Option<&Value>, spec: &Value) {
         let revision = stored.map_or(json!(0), |resource| resource["revision"].clone());
         let add = |list: &mut Value, item: Value| {

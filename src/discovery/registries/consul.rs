@@ -1,12 +1,12 @@
 //! The Consul client, which runs a blocking health query for each service.
 //!
-//! `passing` is not used, because it makes a service without instances look like one whose checks
-//! all fail.
+//! The `passing` filter is not used, because it makes a service without instances indistinguishable
+//! from one whose checks all fail.
 //!
-//! Since Consul 1.10, an agent serves blocking queries from a local view that it keeps current by
-//! streaming. That view has no information about leaders or ACL filtering, and is cleared when a
-//! token is revoked. A query without an index still goes to the servers, so it is used to confirm
-//! doubtful responses.
+//! Since Consul 1.10, an agent serves blocking queries from a local view that it keeps up to date
+//! via streaming. That view has no information about leaders or ACL filtering, and is cleared when
+//! a token is revoked. A query without an index still goes to the servers, so this client uses such
+//! a query to confirm suspicious responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,21 +25,21 @@ use super::{Access, Found, NAMES, Retry, without_brackets};
 use crate::model::spec::{Consul, Instance, InstanceStatus};
 use crate::upstream::{Connector, HttpClient};
 
-/// The time that a blocking query waits for a change.
+/// How long a blocking query waits for a change.
 const WAIT: Duration = Duration::from_secs(60);
 /// The time allowed for a response in addition to [`WAIT`]. A Consul election takes up to ten
 /// seconds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of concurrent blocking queries. An agent accepts 200 connections per client,
-/// and the connections of a restarted process count until they close.
+/// and after a restart, the old process's connections count toward that limit until they close.
 const WAITING_MAX: usize = 90;
 /// The maximum number of concurrent queries for the remaining services, which are polled and keep
 /// no connection open.
 const POLLING_MAX: usize = 8;
 /// The interval between queries for a service that is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The number of responses for one service that may arrive without a pause. One more is allowed per
-/// [`BURST_REFILL`].
+/// The number of responses for one service that may arrive in a burst. After that, one more
+/// response is allowed every [`BURST_REFILL`].
 const BURST: u32 = 5;
 const BURST_REFILL: Duration = Duration::from_secs(1);
 
@@ -75,7 +75,7 @@ struct Listing {
     found: Found,
     /// True if the agent responded from its streaming view.
     is_streamed: bool,
-    /// True if ACLs hide everything that no policy allows.
+    /// True if ACLs deny access to anything that no policy explicitly allows.
     is_denied_by_default: bool,
 }
 
@@ -85,8 +85,8 @@ impl Client {
         let mut retry = Retry::default();
         let mut limiter = QueryLimiter::new();
         let mut index = 0;
-        // Consul marks filtered responses only if the request has a token. Without one, an empty
-        // list proves nothing until an instance has been seen.
+        // Consul marks filtered responses only if the request has a token. Without a token, an
+        // empty list cannot be trusted until an instance has been seen.
         let mut trusts_empty = self.consul.token.is_some();
         let mut permit = None;
         loop {
@@ -107,7 +107,8 @@ impl Client {
                         && listing.is_denied_by_default
                         && !trusts_empty =>
                 {
-                    let error = "Consul lists nothing and denies access by default: set a `token` with service:read and node:read";
+                    let error = "Consul returned an empty list and denies access by default; set a \
+                         `token` with service:read and node:read";
                     access.report(&service, Err(error.to_owned())).await;
                     index = listing.index.max(1);
                 }
@@ -131,7 +132,8 @@ impl Client {
         }
     }
 
-    /// Waits for a change after `index`, and replaces a doubtful response with a direct read.
+    /// Waits for a change after `index`. If the response is suspicious, replaces it with a direct
+    /// read.
     async fn next_listing(
         &self,
         client: &mut HttpClient<'_>,
@@ -140,7 +142,8 @@ impl Client {
         index: u64,
     ) -> Result<Listing, String> {
         let listing = self.query(client, access, service, index).await?;
-        // Caused by a restored snapshot or a revoked token. Index 0 is sent as 1.
+        // The index moves backwards after a snapshot is restored or a token is revoked. Index 0 is
+        // sent as 1.
         let went_back = listing.index.max(1) < index;
         let may_be_filtered =
             index > 0 && listing.is_streamed && listing.found.instances.is_empty();
@@ -149,7 +152,7 @@ impl Client {
         }
         let mut direct = self.query(client, access, service, 0).await?;
         if !went_back && direct.found.instances.is_empty() {
-            // With an index below that of the view, the next query would not block.
+            // If the index were lower than the view's index, the next query would not block.
             direct.index = direct.index.max(listing.index);
         }
         Ok(direct)
@@ -225,7 +228,7 @@ impl Client {
     }
 }
 
-/// A rate limiter that slows a constantly changing service down to one query per second.
+/// A rate limiter that throttles a constantly changing service to one query per second.
 struct QueryLimiter {
     left: u32,
     since: Instant,
@@ -267,19 +270,21 @@ fn check_leader(headers: &HeaderMap, is_stale_allowed: bool) -> Result<(), Strin
     if has_leader || is_stale_allowed || is_streamed(headers) {
         Ok(())
     } else {
-        Err("Consul has no leader at present".to_owned())
+        Err("Consul currently has no leader".to_owned())
     }
 }
 
 fn read(headers: &HeaderMap, body: &[u8], has_names: bool) -> Result<Listing, String> {
     let value = |name: &HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    // A token for only some services always gets a filtered list of names.
+    // A token that covers only some services always gets a filtered list of names.
     if !has_names && value(&FILTERED) == Some("true") {
         return Err(
-            "the token may not read all instances: give it service:read and node:read".to_owned(),
+            "the token is not allowed to read all instances; grant it service:read and \
+             node:read"
+                .to_owned(),
         );
     }
-    let malformed = |error| format!("not a response of Consul: {error}");
+    let malformed = |error| format!("not a valid Consul response: {error}");
     let found = if has_names {
         let names: BTreeMap<String, IgnoredAny> =
             serde_json::from_slice(body).map_err(malformed)?;

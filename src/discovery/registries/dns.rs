@@ -1,7 +1,7 @@
-//! DNS: looks a name up again whenever its records expire.
+//! The DNS client, which re-resolves a name whenever its records expire.
 //!
-//! Names that start with `_`, or all names with `records: SRV`, are looked up as SRV records. Other
-//! names are looked up as A and AAAA records, which have no port.
+//! Names that start with `_` are looked up as SRV records, as are all names if `records: SRV` is
+//! set. Other names are looked up as A and AAAA records, which have no port.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -126,7 +126,8 @@ impl History {
                 without_address = Some(format!("target {} has no address", record.target));
             }
             let instance = |ip: IpAddr| Instance {
-                // A weight of zero means few requests, not none (RFC 2782).
+                // A weight of zero means that the target receives few requests rather than none
+                // (RFC 2782).
                 weight: record.weight.max(1).into(),
                 priority: record.priority.into(),
                 ..Instance::new(ip.to_string(), Some(record.port))
@@ -181,8 +182,8 @@ impl History {
         }
     }
 
-    /// Returns `found` plus the instances seen within `keep`, because some servers return only a
-    /// subset in each response.
+    /// Returns `found` plus the instances seen within the last `keep`, because some servers return
+    /// only a subset of the records in each response.
     fn keep(&mut self, found: Vec<Instance>, keep: Duration, now: Instant) -> Vec<Instance> {
         for instance in found {
             self.instances.insert(instance.id(), (instance, now));

@@ -1,7 +1,8 @@
-//! DNS queries over TLS (RFC 7858), signed with a key (RFC 8945), or both. There is no fallback to
-//! a weaker transport.
+//! DNS queries that are sent over TLS (RFC 7858), signed with a key (RFC 8945), or both. There is
+//! no fallback to a weaker transport.
 //!
-//! hickory's resolver does not sign ordinary queries, so only its message types are used here.
+//! hickory's resolver does not sign ordinary queries, so only hickory's message types are used
+//! here.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,13 +22,13 @@ use crate::dns::{LookupError, RecordSource, Records};
 use crate::model::spec::{Dns, DnsKey, RegistryServers, ServerAddress};
 use crate::upstream::{Connector, ServerConnection, ServerProtocol, TlsProblem};
 
-/// The connection limit for all names together. Each connection carries one query at a time, and
-/// unbound accepts ten by default.
+/// The connection limit across all names. Each connection carries one query at a time, and Unbound
+/// accepts ten connections by default.
 const CONNECTIONS_MAX: usize = 8;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of queries for one name if the server does not follow aliases itself.
 const ALIASES_MAX: usize = 8;
-/// The permitted clock difference, in seconds (RFC 8945 10).
+/// The permitted clock skew, in seconds (RFC 8945 10).
 const CLOCK_SKEW_MAX: u16 = 300;
 
 pub(super) struct SecuredResolver {
@@ -105,7 +106,7 @@ impl SecuredResolver {
             .map_err(io::Error::other)?;
         let secret = STANDARD
             .decode(secret.trim())
-            .map_err(|_| io::Error::other("/keySecret is not in base64"))?;
+            .map_err(|_| io::Error::other("/keySecret is not valid base64"))?;
         let signer = TSigner::new(
             secret,
             key.algorithm.clone(),
@@ -188,7 +189,7 @@ impl RecordSource for SecuredResolver {
             }
         }
         Err(LookupError::Failed(format!(
-            "the name leads through more than {ALIASES_MAX} aliases"
+            "the name resolves through more than {ALIASES_MAX} aliases"
         )))
     }
 }
@@ -214,7 +215,8 @@ async fn exchange(connection: &mut ServerConnection, request: &[u8]) -> io::Resu
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset
         | io::ErrorKind::BrokenPipe => io::Error::other(
-            "the server closed the connection: it may demand TLS or a client certificate (`tls`)",
+            "the server closed the connection; it may require TLS or a client certificate \
+             (`tls`)",
         ),
         _ => TlsProblem::behind(&error)
             .map_or(error, |problem| io::Error::other(problem.to_string())),
@@ -239,7 +241,7 @@ fn read_response(
             None => drop(
                 verifier
                     .verify(bytes)
-                    .map_err(|error| format!("the signature of the response is wrong: {error}"))?,
+                    .map_err(|error| format!("the response has an invalid signature: {error}"))?,
             ),
             Some(TsigError::BadKey) => {
                 return Err(
@@ -251,7 +253,7 @@ fn read_response(
                     "the server's clock differs by more than {CLOCK_SKEW_MAX}s"
                 ));
             }
-            Some(_) => return Err("the server rejects the signature: check `keySecret`".into()),
+            Some(_) => return Err("the server rejected the signature; check `keySecret`".into()),
         }
     }
     if !matches!(
@@ -325,7 +327,7 @@ mod tests {
             (read(None, |_| {}), "not signed"),
             (
                 read(Some("wrong"), |_| {}),
-                "signature of the response is wrong",
+                "the response has an invalid signature",
             ),
             (
                 read(Some("right"), |response| response.metadata.id ^= 1),

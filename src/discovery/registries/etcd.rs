@@ -1,7 +1,8 @@
 //! The etcd client, which reads all keys of a service and then watches them from the next revision.
 //!
 //! A watch is never resumed. When it ends, all keys are read again, because restoring a backup
-//! moves the revision backwards, and a watch on a future revision stays silent.
+//! moves the revision backwards, and a watch that starts at a future revision would miss changes
+//! without reporting an error.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,8 +46,9 @@ const DELETED: i32 = 1;
 
 /// The error that a login returns if authentication is disabled.
 const AUTH_DISABLED: &str = "authentication is not enabled";
-/// Errors that a new login fixes: the token expired, users or roles changed, or authentication was
-/// turned on. etcd's own client also recognizes them by their text.
+/// Errors that can be fixed by logging in again. They mean that the token expired, users or roles
+/// changed, or authentication was enabled. etcd's own client also recognizes these errors by their
+/// text.
 const LOGIN_ERRORS: [&str; 3] = [
     "invalid auth token",
     "revision of auth store is old",
@@ -105,7 +107,7 @@ impl Values {
         }
         if self.instances.is_empty() {
             let problem = format!(
-                "the registry lists no instance of it: no key begins with {:?}",
+                "the registry lists no instances of this service: no key begins with {:?}",
                 self.prefix
             );
             return Found {
@@ -119,7 +121,7 @@ impl Values {
             .filter(|(_, instances)| instances.is_none());
         let problem = unparsed.next().map(|(first, _)| {
             format!(
-                "{} values are not known to hold an address, such as that of {:?}",
+                "{} values contain no recognizable address, including the value of {:?}",
                 unparsed.count() + 1,
                 self.without_prefix(first)
             )
@@ -162,7 +164,7 @@ impl Client {
                 let error = grpc_error(
                     &session.server,
                     error,
-                    "name the client port of etcd, usually 2379",
+                    "use etcd's client port, usually 2379",
                 );
                 self.replace(session).await;
                 access.report(&service, Err(error)).await;
@@ -200,7 +202,7 @@ struct Login {
 }
 
 impl Login {
-    /// Builds a request that a member without a leader refuses instead of staying silent.
+    /// Builds a request that a leaderless member rejects instead of leaving it pending.
     fn request<M>(self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         request
@@ -225,7 +227,8 @@ impl Session {
         })
     }
 
-    /// Returns a login newer than `generation`. Services that need one at the same time share it.
+    /// Returns a login newer than `generation`. Services that need a new login at the same time
+    /// share a single one.
     async fn login_after(&self, access: &Access, generation: u64) -> Result<Login, String> {
         let Some((user, password)) = &self.etcd.login else {
             return Ok(Login::default());
@@ -261,7 +264,7 @@ impl Session {
         Ok(login.clone())
     }
 
-    /// Runs `call`, and repeats it once with a new login if etcd rejects the current one.
+    /// Runs `call`, and retries it once with a new login if etcd rejects the current login.
     async fn with_login<T, F>(
         &self,
         access: &Access,
@@ -397,7 +400,7 @@ impl Session {
             .unwrap_or_else(|_| Err(timeout_status()))
             .map_err(describe_status)?;
         let mut stream = stream.into_inner();
-        // The first message has no events: it confirms or refuses the watch.
+        // The first message has no events, because it only confirms or rejects the watch.
         timeout(CALL_TIMEOUT, receive(&mut stream))
             .await
             .map_err(|_| describe_status(timeout_status()))??;
@@ -437,7 +440,8 @@ fn timeout_status() -> Status {
     Status::deadline_exceeded("no response in time")
 }
 
-/// Returns the first key after those that start with `prefix`, which must end with a slash.
+/// Returns the first key that sorts after all keys starting with `prefix`. The prefix must end with
+/// a slash.
 fn end_of(prefix: &str) -> Bytes {
     let mut end = prefix.as_bytes().to_vec();
     if let Some(last) = end.last_mut() {

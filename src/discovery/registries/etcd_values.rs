@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::without_brackets;
 use crate::model::spec::{EtcdFormat, Instance};
 
-/// The weight that the resolvers of Kitex and Hertz use if a value has no positive one.
+/// The weight that the Kitex and Hertz resolvers use if a value does not specify a positive weight.
 const CLOUDWEGO_WEIGHT: u64 = 10;
 const WEIGHT_MAX: u32 = 1_000_000;
 
@@ -105,7 +105,8 @@ fn parse_object(fields: &Map<String, Value>) -> Option<Vec<Instance>> {
         None => Default::default(),
     };
     let weight = field(&["weight"]).and_then(Value::as_u64);
-    // Kitex and Hertz write 0 if no weight is set. In other values, 0 stops requests.
+    // Kitex and Hertz write 0 if no weight is set. In other formats, 0 means that the instance
+    // receives no requests.
     let weight = match field(&["network"]) {
         Some(_) => weight
             .filter(|weight| *weight > 0)

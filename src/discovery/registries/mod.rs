@@ -1,6 +1,6 @@
 //! Clients for service registries.
 //!
-//! Each client reports the complete set of a service's instances whenever it may have changed, or
+//! Whenever a service's instances may have changed, its client reports either the complete set or
 //! an error. The clients do not decide how a report affects requests.
 
 mod consul;
@@ -34,9 +34,9 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 const RETRY_FIRST: Duration = Duration::from_millis(500);
-/// The increase of the maximum retry delay per service, within the two bounds below. With few
-/// services, a recovered registry is noticed quickly. With many, an overloaded registry receives
-/// few queries.
+/// The amount that each service adds to the maximum retry delay, which is clamped to the two bounds
+/// below. With few services, the delay is short, so a recovered registry is noticed quickly. With
+/// many services, the longer delay limits the load on an overloaded registry.
 const RETRY_PER_SERVICE: Duration = Duration::from_millis(100);
 const RETRY_LONGEST_MIN: Duration = Duration::from_secs(3);
 const RETRY_LONGEST_MAX: Duration = Duration::from_secs(30);
@@ -82,14 +82,14 @@ impl From<Vec<Instance>> for Found {
     }
 }
 
-/// Removes the brackets with which some frameworks register an IPv6 address.
+/// Removes the brackets that some frameworks put around a registered IPv6 address.
 fn without_brackets(host: &str) -> &str {
     host.strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'))
         .unwrap_or(host)
 }
 
-/// Builds a gRPC client that connects lazily, to the configured port plus `port_offset`.
+/// Builds a gRPC client that connects lazily to the configured port plus `port_offset`.
 fn grpc_client(connector: Connector, port_offset: u16) -> Grpc<Channel> {
     // The address is a placeholder, because the connector chooses the server.
     let endpoint = Endpoint::from_static("http://registry")
@@ -109,7 +109,8 @@ fn grpc_client(connector: Connector, port_offset: u16) -> Grpc<Channel> {
     Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Adds the server's address to `error`, and `advice` if the server does not seem to speak gRPC.
+/// Adds the server's address to `error`. Also adds `advice` if the server does not appear to
+/// support gRPC.
 fn grpc_error(server: &ServerAddress, error: String, advice: &str) -> String {
     match error.contains("http2 error") {
         true => format!("{server} does not respond with gRPC: {advice} ({error})"),
@@ -198,7 +199,8 @@ impl Access {
     }
 }
 
-/// Exponential backoff that starts at half a second. Jitter keeps tasks from retrying in step.
+/// Exponential backoff that starts at half a second. Jitter prevents tasks from retrying in
+/// lockstep.
 #[derive(Debug, Default)]
 struct Retry {
     failures: u32,

@@ -1,7 +1,7 @@
 //! The client for Nacos 2 and 3, which uses one gRPC connection for all services.
 //!
-//! Messages are JSON in an envelope. When a service changes, the server pushes all its instances. A
-//! push can be lost, so subscriptions are renewed every minute.
+//! Messages are JSON wrapped in an envelope. When a service changes, the server pushes the
+//! service's complete instance list. A push can be lost, so subscriptions are renewed every minute.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -34,8 +34,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 const SUBSCRIBE_INTERVAL: Duration = Duration::from_secs(60);
-/// The interval at which the list of all services is polled, because Nacos has no subscription for
-/// it.
+/// The polling interval for the service list. The list must be polled because Nacos offers no
+/// subscription for it.
 const LIST_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of names per page of the service list.
 const PAGE_NAMES: usize = 500;
@@ -57,7 +57,7 @@ pub(super) async fn follow(nacos: Nacos, mut access: Access) {
     let connector = access.connector(&nacos.servers);
     let mut retry = Retry::default();
     loop {
-        // Both login paths and gRPC use one server, although the first path may fail.
+        // Use the same server for both login paths and for gRPC, even if the first path fails.
         let pinned = connector.pinned();
         let server = pinned.server();
         let Err(error) = follow_once(&nacos, &pinned, &mut access, &mut retry).await else {
@@ -67,7 +67,7 @@ pub(super) async fn follow(nacos: Nacos, mut access: Access) {
         let error = grpc_error(
             server,
             error,
-            "name the HTTP port of Nacos, usually 8848; gRPC is at that port + 1000",
+            "use the Nacos HTTP port, usually 8848; gRPC is at that port + 1000",
         );
         let wanted = access.services.borrow().clone();
         for service in wanted {
@@ -83,7 +83,7 @@ struct Session<'a> {
     connector: &'a Connector,
     grpc: Grpc<Channel>,
     token: Option<Token>,
-    /// The earliest time at which a refusal causes another login.
+    /// The earliest time at which a refused request triggers another login.
     relogin_at: Instant,
     /// The services whose subscription was accepted.
     subscribed: BTreeSet<String>,
@@ -244,7 +244,8 @@ impl Session<'_> {
             .ok_or_else(|| format!("Nacos responded to {name} with no JSON"))
     }
 
-    /// Makes the subscriptions match `wanted`, and repeats the existing ones if `renews` is true.
+    /// Updates the subscriptions to match `wanted`, and renews the existing ones if `renews` is
+    /// true.
     async fn update_subscriptions(
         &mut self,
         access: &Access,
@@ -254,7 +255,7 @@ impl Session<'_> {
         self.refused.retain(|service| wanted.contains(service));
         for service in &self.subscribed - wanted {
             self.subscribed.remove(&service);
-            // One subscription serves both spellings of a name, with and without its group.
+            // One subscription covers both forms of a name, with and without its group.
             if !wanted
                 .iter()
                 .any(|other| self.name(other) == self.name(&service))
@@ -283,7 +284,7 @@ impl Session<'_> {
                 }
             }
         }
-        // A server that fails for every service is replaced by the next one.
+        // If the server fails for every service, switch to the next server.
         server_error
             .filter(|_| self.subscribed.is_empty())
             .map_or(Ok(()), Err)
@@ -328,7 +329,7 @@ impl Session<'_> {
                     tokio::time::sleep(SETUP_RETRY).await
                 }
                 Some(UNREGISTERED) => return Err(message),
-                // An invalid token has the same code as a missing permission.
+                // An invalid token produces the same error code as a missing permission.
                 Some(FORBIDDEN) if self.token.is_some() && self.relogin_at <= Instant::now() => {
                     self.token = log_in(self.nacos, self.connector, access).await?;
                     self.relogin_at = Instant::now() + RELOGIN_INTERVAL;
@@ -344,7 +345,7 @@ impl Session<'_> {
         }
     }
 
-    /// Returns the names of all services of the group.
+    /// Returns the names of all services in the group.
     async fn names(&mut self, access: &Access) -> Result<Result<Vec<Instance>, Refusal>, String> {
         let mut names = Vec::new();
         for page in 1.. {
@@ -358,7 +359,7 @@ impl Session<'_> {
             };
             let found = response["serviceNames"]
                 .as_array()
-                .ok_or("the response of Nacos has no list of services")?;
+                .ok_or("the Nacos response has no list of services")?;
             names.extend(
                 found
                     .iter()
@@ -389,7 +390,7 @@ impl Session<'_> {
         let name = push.name().to_owned();
         let body = push.json().unwrap_or_default();
         if name == "ConnectResetRequest" {
-            return Err("Nacos asks for another connection".to_owned());
+            return Err("Nacos requested a reconnection".to_owned());
         }
         let Some(kind) = name.strip_suffix("Request") else {
             return Ok(());
@@ -428,8 +429,8 @@ impl Session<'_> {
 
 /// A service as Nacos lists it.
 ///
-/// While its protect threshold applies, Nacos marks every instance as healthy. All of them are then
-/// used, because nothing shows which ones have recovered.
+/// While a service's protection threshold is in effect, Nacos marks every instance as healthy. All
+/// instances are then used, because there is no way to tell which ones have recovered.
 #[derive(Debug, Deserialize)]
 struct ServiceInfo {
     hosts: Option<Vec<Value>>,
@@ -487,7 +488,7 @@ fn read(info: &Value) -> Result<Found, String> {
     let mut found = Found::default();
     for host in info
         .hosts
-        .ok_or("the response of Nacos has no list of instances")?
+        .ok_or("the Nacos response has no list of instances")?
     {
         match Host::deserialize(host) {
             Ok(host) if host.enabled => found.instances.push(host.instance()),
@@ -495,7 +496,7 @@ fn read(info: &Value) -> Result<Found, String> {
             Err(error) => found.problem = Some(format!("a malformed instance is skipped: {error}")),
         }
     }
-    // A format that is not understood at all must not look like an empty service.
+    // A completely unrecognized format must not be mistaken for an empty service.
     match found.problem {
         Some(problem) if found.instances.is_empty() => Err(problem),
         _ => Ok(found),
@@ -536,7 +537,7 @@ async fn log_in(
                 };
                 let text = body["accessToken"]
                     .as_str()
-                    .ok_or("the login response of Nacos contains no token")?
+                    .ok_or("the Nacos login response contains no token")?
                     .to_owned();
                 let ttl = Duration::from_secs(body["tokenTtl"].as_u64().unwrap_or(600));
                 return Ok(Some(Token {

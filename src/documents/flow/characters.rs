@@ -33,7 +33,7 @@ impl Scanner<'_> {
         self.at(0) == 0
     }
 
-    /// Returns true if white space or the end of the text is at offset `after`.
+    /// Returns true if offset `after` points to whitespace or the end of the text.
     pub(super) fn is_space_at(&self, after: usize) -> bool {
         matches!(self.at(after), b' ' | b'\t' | 0) || self.break_at(after) > 0
     }

@@ -1,19 +1,20 @@
 //! Measures the nesting depth of YAML flow collections before the document is parsed.
 //!
-//! libyaml visits every open collection for each token, and scans a whole document before its depth
-//! is rejected. 128 KiB of `{a: ` takes seconds, and 8 MiB would take hours, so the depth must be
-//! checked without libyaml.
+//! libyaml visits every open collection for each token, and it scans a whole document before
+//! excessive depth is rejected. Scanning 128 KiB of repeated `{a: ` takes seconds, and 8 MiB would
+//! take hours, so the depth must be checked without libyaml.
 //!
 //! Whether a bracket opens a collection or is part of a scalar or comment depends on the preceding
 //! text. [`Scanner`] therefore finds exactly the same token boundaries as libyaml's scanner
 //! (`yaml_parser_fetch_next_token` and its callees, for YAML 1.1). Any difference could be used to
-//! hide brackets, so there are only two simplifications: the scanner stores no values, and it skips
-//! invalid input, because libyaml reads nothing after an error.
+//! hide brackets, so there are only two simplifications. The scanner stores no values, and it skips
+//! invalid input, which is safe because libyaml reads nothing after an error.
 
 mod characters;
 mod scalars;
 
-/// The maximum number of open collections. The parser rejects deeper values too, but slowly.
+/// The maximum number of open collections. The parser also rejects deeper nesting, but it does so
+/// slowly.
 pub(super) const DEPTH_MAX: usize = 128;
 
 /// The maximum length of a simple key, in bytes.

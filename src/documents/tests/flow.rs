@@ -53,7 +53,7 @@ fn nested_flow_collections_are_bounded() {
     assert!(message.ends_with(" at line 5"), "{message}");
 }
 
-/// Uses the output format of `kubectl get -o yaml`, which has the last applied JSON in an
+/// Uses the output format of `kubectl get -o yaml`, which includes the last applied JSON in an
 /// annotation.
 #[test]
 fn brackets_in_strings_and_sibling_collections_are_not_limited() {
@@ -237,8 +237,8 @@ fn texts() -> impl Strategy<Value = String> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(4_000))]
 
-    /// Replacing a bracket with a letter preserves the structure only if it does not open a
-    /// collection.
+    /// Replacing a bracket with a letter preserves the structure only if that bracket does not open
+    /// a collection.
     #[test]
     fn the_scanner_classifies_brackets_like_the_parser(text in texts()) {
         let Some(whole) = parsed(&text) else { return Ok(()) };

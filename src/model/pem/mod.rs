@@ -22,11 +22,12 @@ const DASHES: &[u8] = b"-----";
 
 const CERTIFICATE: &str = "CERTIFICATE";
 
-/// Words that identify a certificate boundary even if its dashes are damaged.
+/// Words that identify a certificate boundary even if its dashes are malformed.
 const CERTIFICATE_WORDS: [&[u8]; 2] = [b"BEGIN CERTIFICATE", b"END CERTIFICATE"];
 
 /// The error message for a malformed boundary.
-const MALFORMED_BOUNDARY: &str = "a block is written as `-----BEGIN CERTIFICATE-----` and `-----END CERTIFICATE-----`, with five hyphens on each side";
+const MALFORMED_BOUNDARY: &str = "a block must be delimited by `-----BEGIN CERTIFICATE-----` and `-----END \
+     CERTIFICATE-----`, with five hyphens on each side";
 
 /// Labels of unsupported certificate formats, each with the command that converts it.
 const OTHER_FORMS: [(&str, &str); 6] = [
@@ -41,8 +42,8 @@ const OTHER_FORMS: [(&str, &str); 6] = [
     ("CMS", "`openssl pkcs7 -print_certs -in FILE`"),
 ];
 
-/// The maximum length of a label. A longer label has lost its closing dashes and may contain part
-/// of a key.
+/// The maximum length of a label. A longer label is probably missing its closing dashes and may
+/// contain part of a key.
 const LABEL_BYTES_MAX: usize = 40;
 
 /// A PEM syntax error and its location.
@@ -71,7 +72,8 @@ pub fn certificates(text: &[u8]) -> Result<Vec<CertificateDer<'static>>, PemErro
             OTHER_FORMS.iter().find(|(label, _)| block.label == *label)
         {
             return Err(block.error(format!(
-                "`BEGIN {label}` is not supported; {fix} converts it to `BEGIN {CERTIFICATE}`"
+                "`BEGIN {label}` is not supported; use {fix} to convert it to `BEGIN \
+                 {CERTIFICATE}`"
             )));
         }
     }
@@ -127,11 +129,11 @@ impl Block<'_> {
             let line = self.line + line_ends(&self.body[..at]);
             // The block may be a key, so the message must not quote it.
             let problem = match self.body[at] {
-                b'\\' => "there is a backslash in the block: line breaks are written as `\\n`; \
-                     replace them with real line breaks"
+                b'\\' => "the block contains a backslash because its line breaks were written as \
+                     `\\n`; replace them with real line breaks"
                     .to_owned(),
                 _ => format!(
-                    "there is a character in the block `{}` that is not base64",
+                    "the block `{}` contains a character that is not base64",
                     self.label
                 ),
             };
@@ -151,7 +153,7 @@ impl Block<'_> {
             .transpose();
         sections.map_err(|_| {
             self.error(format!(
-                "the block `{}` is damaged: its base64 is not complete",
+                "the block `{}` is damaged: its base64 data is incomplete",
                 self.label
             ))
         })
@@ -226,7 +228,7 @@ impl<'a> Blocks<'a> {
         let end_line = self.line;
         let end = self.label(END)?;
         if end != label {
-            let problem = format!("`END {end}` does not match `BEGIN {label}` in line {line}");
+            let problem = format!("`END {end}` does not match `BEGIN {label}` on line {line}");
             return Err(PemError {
                 line: end_line,
                 problem,

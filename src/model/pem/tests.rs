@@ -1,4 +1,4 @@
-//! Tests which real-world PEM layouts are accepted, and that errors name the right line.
+//! Tests that real-world PEM layouts are accepted, and that errors report the correct line.
 
 use std::sync::LazyLock;
 
@@ -162,14 +162,14 @@ fn errors_name_the_line() {
         (
             leaf.replace("END CERTIFICATE", "END PRIVATE KEY"),
             lines,
-            "`END PRIVATE KEY` does not match `BEGIN CERTIFICATE` in line 1",
+            "`END PRIVATE KEY` does not match `BEGIN CERTIFICATE` on line 1",
         ),
         (leaf.replacen('\n', "\n\n!", 1), 3, "is not base64"),
         (leaf.replace('\n', "\\n"), 1, "written as `\\n`"),
         (
             leaf.replacen("MII", "M=I", 1),
             1,
-            "its base64 is not complete",
+            "its base64 data is incomplete",
         ),
         (
             format!("{leaf}\n{}", relabelled(ca, "TRUSTED CERTIFICATE")),

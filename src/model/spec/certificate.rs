@@ -3,13 +3,13 @@
 
 use super::secret::Secret;
 
-/// The text that every PEM label of a private key contains.
+/// The text that appears in every private-key PEM label.
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 
 /// The parsed spec of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateSpec {
-    /// The chain in PEM, the leaf first. At most 64 KiB.
+    /// The PEM chain, starting with the leaf. At most 64 KiB.
     pub certificate: String,
     /// The leaf's private key in PEM (PKCS#8, PKCS#1 or SEC1). At most 16 KiB.
     pub private_key: Secret,
@@ -18,7 +18,7 @@ pub struct CertificateSpec {
     pub is_default: bool,
 }
 
-/// Returns the label of the first PEM section (RFC 7468) that is not a certificate, even if it is
+/// Returns the label of the first non-certificate PEM section (RFC 7468), even if the section is
 /// malformed, or `PRIVATE KEY` if those words occur anywhere.
 ///
 /// This matters because everything in a certificate field is stored and shown unencrypted.

@@ -5,7 +5,7 @@
 pub struct Compression {
     /// The offered encodings, in order of preference.
     pub encodings: Box<[ContentCoding]>,
-    /// The minimum size of a response to compress, in bytes.
+    /// The minimum response size for compression, in bytes.
     pub min_size: u64,
     /// The media types to compress, which may be wildcards like `text/*`. `None` selects a built-in
     /// list of compressible types.
@@ -32,8 +32,8 @@ impl ContentCoding {
 }
 
 impl Compression {
-    /// Returns true if responses with this `Content-Type` are compressed. Event streams never are,
-    /// because clients need each event immediately.
+    /// Returns true if responses with this `Content-Type` are compressed. Event streams are never
+    /// compressed, because clients need each event immediately.
     pub fn includes(&self, content_type: &str) -> bool {
         let name = content_type
             .split(';')

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 pub struct ConsumerSpec {
     /// Whether the consumer's credentials are accepted.
     pub enabled: bool,
-    /// The consumer's groups, which a policy's `access` section checks.
+    /// The consumer's groups, which are checked by a policy's `access` section.
     pub groups: Box<[Box<str>]>,
     /// The consumer's API keys.
     pub api_keys: Box<[ApiKey]>,
@@ -71,10 +71,10 @@ pub enum CertificateName {
     Sha256(Box<str>),
 }
 
-/// A secret that is only ever verified, so that storing its hash is enough.
+/// A secret that only needs to be verified, so only its hash is stored.
 #[derive(Clone, PartialEq, Eq)]
 pub enum HashedSecret {
-    /// The plain secret sent by a client. It is never written to the Raft log.
+    /// The plain-text secret sent by a client. It is never written to the Raft log.
     Plain(Zeroizing<String>),
     /// A hash that the client computed.
     Given(String),

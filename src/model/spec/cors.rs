@@ -17,7 +17,8 @@ pub struct Cors {
     pub allow_headers: Listed,
     /// The value of `Access-Control-Expose-Headers`.
     pub expose_headers: Listed,
-    /// The number of seconds that a browser may cache a preflight response. At least 1, default 5.
+    /// The number of seconds for which a browser may cache a preflight response. Must be at least
+    /// 1, and defaults to 5.
     pub max_age: u32,
 }
 
@@ -37,7 +38,7 @@ pub enum Listed {
 pub enum Origins {
     /// Any origin (`*`).
     All,
-    /// Origins that match one of at most 64 patterns.
+    /// Origins that match any of these patterns (at most 64).
     Of(Vec<OriginPattern>),
 }
 
@@ -119,7 +120,7 @@ impl OriginPattern {
 }
 
 impl Origins {
-    /// Returns true if this value of an `Origin` header is allowed.
+    /// Returns true if this `Origin` header value is allowed.
     pub fn contain(&self, value: &HeaderValue) -> bool {
         match self {
             Origins::All => true,

@@ -28,9 +28,9 @@ pub struct DiscoverySpec {
 /// registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteTemplate {
-    /// Patterns of the service names that get a route. `*` matches any text.
+    /// Name patterns for the services that get a route. `*` matches any text.
     pub include: Vec<String>,
-    /// Patterns of the service names that get no route, even if `include` matches them.
+    /// Name patterns for the services that do not get a route, even if they match `include`.
     pub exclude: Vec<String>,
     /// Tags that an instance must have for its service to get a route.
     pub tags: Vec<String>,
@@ -42,14 +42,14 @@ pub struct RouteTemplate {
     pub path: String,
     /// Whether the path prefix is kept in the request that is sent to the service.
     pub keep_prefix: bool,
-    /// The time that a route is kept after its service disappears from the registry.
+    /// How long a route is kept after its service disappears from the registry.
     pub forget_after: Duration,
     /// The spec of the generated services, without endpoints.
     pub service: Value,
 }
 
 impl RouteTemplate {
-    /// Returns true if a service gets a route only if its instances opt in with tags or metadata.
+    /// Returns true if services must opt in to getting a route through instance tags or metadata.
     pub fn is_opt_in(&self) -> bool {
         !self.tags.is_empty() || !self.metadata.is_empty()
     }
@@ -98,7 +98,7 @@ pub enum Registry {
     Etcd(Etcd),
     /// Nacos 2.0 and later.
     Nacos(Nacos),
-    /// Names with A, AAAA or SRV records.
+    /// DNS names with A, AAAA or SRV records.
     Dns(Dns),
 }
 
@@ -165,7 +165,8 @@ pub enum EtcdFormat {
 /// The settings for a Nacos registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Nacos {
-    /// The addresses of the Nacos members, with their HTTP ports. The gRPC port is 1,000 higher.
+    /// The addresses of the Nacos members, with their HTTP ports. The gRPC port is the HTTP port
+    /// plus 1,000.
     pub servers: RegistryServers,
     /// The user name and password.
     pub login: Option<(String, Secret)>,
@@ -180,11 +181,12 @@ pub struct Nacos {
 pub struct Dns {
     /// The DNS servers. If empty, the system's resolvers are used.
     pub servers: Vec<SocketAddr>,
-    /// The time that an address stays in use after the last response that contained it.
+    /// How long an address stays in use after the last response that contained it.
     pub keep: Duration,
-    /// The settings for DNS over TLS (RFC 7858). If this or `key` is set, `servers` is not empty.
+    /// The settings for DNS over TLS (RFC 7858). If this or `key` is set, `servers` must not be
+    /// empty.
     pub tls: Option<Arc<ServiceTls>>,
-    /// The key that signs queries and verifies responses.
+    /// The key used to sign queries and verify responses.
     pub key: Option<DnsKey>,
     /// Whether all names are looked up as SRV records, not only those that start with `_`.
     pub is_always_srv: bool,
@@ -204,14 +206,14 @@ pub struct DnsKey {
 /// Settings that protect services if a registry loses its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DropGuard {
-    /// The percentage of a service's instances that must disappear within a minute for them to be
-    /// held. With 100, they are held only if the list becomes empty.
+    /// The percentage of a service's instances that must disappear within a minute before the guard
+    /// holds them. At 100, instances are held only if the list becomes empty.
     pub max_drop_percent: u32,
-    /// The time to hold the instances. Zero disables the guard.
+    /// How long to hold the instances. Zero disables the guard.
     pub hold: Duration,
 }
 
-/// The selection of a service's instances from a registry.
+/// The settings that select a service's instances from a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServiceDiscovery {
     /// The `Discovery` resource.

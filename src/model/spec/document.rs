@@ -1,8 +1,8 @@
 //! A JSON document that is read once and then dropped.
 //!
 //! It is like `serde_json::Value`, but strings without escapes are borrowed from the input, and
-//! objects are vectors. Speed matters because a starting node reads one document per route before
-//! it can serve.
+//! objects are stored as vectors. Speed matters because a node must read one document per route at
+//! startup before it can serve traffic.
 
 use std::borrow::Cow;
 use std::fmt;

@@ -11,8 +11,8 @@ const DIGITS_MAX: usize = 5;
 /// Parses a duration. The error is a message that describes the expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let format_error = || {
-        "a duration has one to four parts, each with at most five digits and the unit h, m, s \
-         or ms, as in \"1h30m\" or \"250ms\""
+        "a duration must have one to four parts, each with at most five digits and the unit h, \
+         m, s or ms, as in \"1h30m\" or \"250ms\""
             .to_owned()
     };
     let mut rest = text;
@@ -33,16 +33,16 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Err(format_error())
 }
 
-/// Parses the unit at the start of `text`. Returns its length in milliseconds and the remaining
-/// text.
+/// Parses the unit at the start of `text`. Returns the number of milliseconds in that unit, and the
+/// remaining text.
 fn unit_of(text: &str) -> Option<(u64, &str)> {
     [("ms", 1), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)]
         .into_iter()
         .find_map(|(unit, milliseconds)| text.strip_prefix(unit).map(|tail| (milliseconds, tail)))
 }
 
-/// Formats a duration as in GEP-2257, largest unit first. It is truncated to milliseconds, and
-/// hours are capped at 99,999.
+/// Formats a duration as in GEP-2257, largest unit first. The duration is truncated to
+/// milliseconds, and hours are capped at 99,999.
 pub fn format_duration(duration: Duration) -> String {
     let milliseconds = duration.as_millis();
     let parts = [

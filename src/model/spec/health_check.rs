@@ -6,29 +6,30 @@ use std::time::Duration;
 
 use super::route::HeaderValue;
 
-/// The checks that take endpoints out of use. Endpoints that refuse connections are avoided even
-/// without them.
+/// The checks that take endpoints out of rotation. Endpoints that refuse connections are avoided
+/// even if no checks are configured.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthCheck {
     /// Checks that the gateway sends itself.
     pub active: Option<Arc<ActiveCheck>>,
     /// Checks based on the results of client requests.
     pub passive: PassiveCheck,
-    /// The percentage of healthy endpoints below which unhealthy endpoints also get requests.
+    /// If the percentage of healthy endpoints falls below this value, unhealthy endpoints also
+    /// receive requests.
     pub panic_percent: u32,
 }
 
 /// Settings for ejecting endpoints that fail several requests in a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PassiveCheck {
-    /// The number of consecutive errors that ejects an endpoint. Zero disables ejection.
+    /// The number of consecutive errors after which an endpoint is ejected. Zero disables ejection.
     pub consecutive_errors: u32,
-    /// The duration of the first ejection. Later ones last twice as long, three times as long, and
-    /// so on.
+    /// The duration of the first ejection. The second lasts twice as long, the third three times as
+    /// long, and so on.
     pub eject_for: Duration,
     /// The maximum percentage of the service's endpoints that may be ejected.
     pub max_ejected_percent: u32,
-    /// Whether HTTP statuses are errors, in addition to resets and timeouts.
+    /// Whether HTTP error statuses count as errors, in addition to resets and timeouts.
     pub counts_responses: bool,
     /// The statuses that count as errors. The default is 502, 503 and 504.
     pub statuses: Option<Box<[RangeInclusive<u16>]>>,
@@ -39,7 +40,7 @@ pub struct PassiveCheck {
 pub struct ActiveCheck {
     /// The request to send.
     pub request: CheckRequest,
-    /// Additional headers of HTTP and gRPC checks.
+    /// Additional headers to send with HTTP and gRPC checks.
     pub headers: Box<[HeaderValue]>,
     /// The port to check, if it differs from the endpoint's port.
     pub port: Option<u16>,
@@ -47,9 +48,9 @@ pub struct ActiveCheck {
     pub interval: Duration,
     /// The time limit for connecting and receiving the response.
     pub timeout: Duration,
-    /// The number of consecutive successes that makes an endpoint healthy again.
+    /// The number of consecutive successes after which an endpoint is marked healthy again.
     pub healthy_after: u32,
-    /// The number of consecutive failures that makes an endpoint unhealthy.
+    /// The number of consecutive failures after which an endpoint is marked unhealthy.
     pub unhealthy_after: u32,
 }
 
@@ -62,7 +63,7 @@ pub enum CheckRequest {
         path: Box<str>,
         /// The `Host` header. Defaults to the endpoint's address.
         host: Option<Box<str>>,
-        /// The statuses of a healthy endpoint.
+        /// The response statuses that indicate a healthy endpoint.
         expected_statuses: Box<[RangeInclusive<u16>]>,
     },
     /// A call to `grpc.health.v1.Health/Check`, which must return `SERVING`.

@@ -1,4 +1,4 @@
-//! An instance of a service as a registry lists it.
+//! A service instance as listed by a registry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,21 +34,22 @@ pub struct Instance {
     /// The protocol (`grpc` or `http`), if the address serves only one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheme: Option<String>,
-    /// The Unix time until which the instance is held, although the registry no longer lists it.
+    /// The Unix time until which the instance is held, even though the registry no longer lists it.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "heldUntil")]
     pub held_until: Option<u64>,
-    /// The number of instances that were held when the list became empty. While it is set, a held
+    /// The number of instances that were held when the list became empty. While this is set, a held
     /// instance stays in normal use.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "heldAmong")]
     pub held_among: Option<u32>,
-    /// Whether the instance changes so often that it gets requests only if no other is ready.
+    /// Whether the instance is flapping, in which case it gets requests only if no other instance
+    /// is ready.
     #[serde(
         default,
         skip_serializing_if = "std::ops::Not::not",
         rename = "flapping"
     )]
     pub is_flapping: bool,
-    /// The priority of an SRV record. The lowest is used first.
+    /// The SRV record priority. Lower values are used first.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub priority: u32,
 }
@@ -93,10 +94,10 @@ fn is_zero(priority: &u32) -> bool {
 }
 
 impl Instance {
-    /// The id of the entry that is stored instead of instances if the registry lists none.
+    /// The id of the marker entry that is stored if the registry lists no instances.
     ///
-    /// It distinguishes an empty list from a missing response. Its document `{}` is not an
-    /// instance, so readers of all versions skip it.
+    /// The marker distinguishes an empty list from a missing response. Its document, `{}`, is not a
+    /// valid instance, so all raftgate versions skip it when reading.
     pub const EMPTY_LIST_ID: &str = "";
 
     /// Creates a ready instance with default settings.
@@ -146,8 +147,8 @@ impl Instance {
         self.address(None).unwrap_or_else(|| self.host.clone())
     }
 
-    /// Returns true if a service with these settings uses the instance. `is_grpc` says whether the
-    /// service speaks gRPC.
+    /// Returns true if a service with these settings uses the instance. `is_grpc` indicates whether
+    /// the service uses gRPC.
     pub fn is_selected(&self, discovery: &ServiceDiscovery, is_grpc: bool) -> bool {
         let has_scheme = self
             .scheme

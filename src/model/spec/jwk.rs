@@ -1,7 +1,7 @@
 //! Reads the public keys of token issuers (RFC 7517, RFC 7518 6, RFC 8037).
 //!
-//! Issuers often deviate from the standard encoding, so this accepts base64 padding, both base64
-//! alphabets, and numbers with too many or too few leading zeros.
+//! Issuers often deviate from the standard encoding, so the parser accepts base64 padding, both
+//! base64 alphabets, and numbers with too many or too few leading zeros.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -34,7 +34,7 @@ pub(crate) enum KeyMaterial {
 }
 
 impl Jwk {
-    /// Reads one entry of a JWKS, or returns the reason why it cannot verify tokens.
+    /// Reads one JWKS entry, or returns the reason why the entry cannot be used to verify tokens.
     pub(crate) fn read(key: &Value) -> Result<Jwk, &'static str> {
         let text = |name| key.get(name).and_then(Value::as_str);
         if text("use").is_some_and(|purpose| purpose != "sig") {
@@ -88,7 +88,7 @@ fn point(key: &Value, width: usize) -> Result<KeyMaterial, &'static str> {
         let coordinate =
             number(key, name).filter(|coordinate| (1..=width).contains(&coordinate.len()));
         let coordinate =
-            coordinate.ok_or("`x` and `y` must be coordinates of the curve in base64url")?;
+            coordinate.ok_or("`x` and `y` must be base64url-encoded coordinates on the curve")?;
         point.resize(point.len() + width - coordinate.len(), 0);
         point.extend(coordinate);
     }

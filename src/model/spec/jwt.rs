@@ -20,7 +20,8 @@ pub struct JwtMethod {
     pub audiences: Box<[Box<str>]>,
     /// The source of the issuer's public keys.
     pub keys: KeySource,
-    /// The accepted signature algorithms. An empty list accepts all that suit the keys.
+    /// The accepted signature algorithms. An empty list accepts any algorithm that is compatible
+    /// with the keys.
     pub algorithms: Box<[SignatureAlgorithm]>,
     /// The tolerated clock skew between the issuer and the gateway.
     pub leeway: Duration,
@@ -38,11 +39,11 @@ pub struct JwtMethod {
     pub forward: bool,
 }
 
-/// The source of an issuer's keys. It is kept as text, so that it can also identify the keys in
-/// files and metrics.
+/// The source of an issuer's keys. The source is kept as text, so that it can also identify the
+/// keys in files and metrics.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum KeySource {
-    /// The issuer's URL, from which OpenID Connect Discovery finds the JWKS.
+    /// The issuer's URL, which is used to locate the JWKS via OpenID Connect Discovery.
     Issuer(Arc<str>),
     /// A JWKS at this URL.
     Url(Arc<str>),
@@ -134,7 +135,7 @@ impl ClaimPath {
         value.filter(|value| !value.is_null())
     }
 
-    /// Returns true if the claim equals `wanted` or lists it.
+    /// Returns true if the claim equals `wanted` or is a list that contains it.
     pub fn has(&self, claims: &Value, wanted: &str) -> bool {
         match self.of(claims) {
             Some(Value::String(text)) if text == wanted => true,

@@ -14,13 +14,13 @@ use crate::model::limits::{
     SECURED_DNS_LEVEL,
 };
 
-/// The feature level of services over TLS.
+/// The feature level required for services that use TLS.
 const TLS_LEVEL: u32 = 2;
-/// The feature level of `RequestRedirect` as a filter of a backend.
+/// The feature level required for `RequestRedirect` as a backend filter.
 const BACKEND_REDIRECT_LEVEL: u32 = 4;
-/// The feature level of a service's `healthCheck`.
+/// The feature level required for a service's `healthCheck`.
 const HEALTH_CHECK_LEVEL: u32 = 5;
-/// The feature level of a service's `limits` and `breaker`.
+/// The feature level required for a service's `limits` and `breaker`.
 const OVERLOAD_LEVEL: u32 = 6;
 /// The type name of the redirect filter.
 const REDIRECT: &str = "RequestRedirect";
@@ -126,7 +126,8 @@ struct FilterOutline<'a> {
 }
 
 /// Returns the feature level required to write a resource of `kind` with this document. A member
-/// that does not know one of its fields would store the resource, but respond with 500 for it.
+/// that does not recognise one of the document's fields would store the resource, but respond to
+/// its requests with 500.
 pub fn feature_level(kind: Kind, document: &[u8]) -> u32 {
     let document_level = match kind {
         Kind::Service => level_of_service(document),
@@ -219,7 +220,7 @@ fn level_of_discovery(document: &[u8]) -> u32 {
 
 fn level_of_route(document: &[u8]) -> u32 {
     // A substring search is much cheaper than parsing each of a million routes. A `\u` escape could
-    // hide a letter of a name, so it also triggers parsing.
+    // hide a letter in one of the names, so such an escape also triggers parsing.
     let names = [REDIRECT, POLICY_PART, "\\u"];
     if !names
         .iter()

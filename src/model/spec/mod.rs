@@ -4,7 +4,8 @@
 //! *every* error as a JSON pointer (RFC 6901) and a message: unknown fields, wrong types, values
 //! out of range, and fields that this version does not implement ("not supported yet").
 //! [`canonical`] then produces the document for the log. A node parses documents from the log with
-//! the same functions. If it cannot parse one, it keeps the document and reports the error.
+//! the same functions. If a node cannot parse a document, it keeps the document and reports the
+//! error.
 
 mod certificate;
 mod compression;

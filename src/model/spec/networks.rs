@@ -53,7 +53,8 @@ fn has<T: Ord + Copy>(ranges: &[(T, T)], address: T) -> bool {
         .is_some_and(|index| address <= ranges[index].1)
 }
 
-/// Sorts the ranges and removes those nested in another. Networks cannot overlap in any other way.
+/// Sorts the ranges and removes any range that is nested in another. Networks cannot overlap in any
+/// other way.
 fn merged<T: Ord + Copy>(mut ranges: Vec<(T, T)>) -> Box<[(T, T)]> {
     ranges.sort_unstable_by(|(first, last), (other, end)| first.cmp(other).then(end.cmp(last)));
     let mut kept: Vec<(T, T)> = Vec::with_capacity(ranges.len());
@@ -77,9 +78,7 @@ pub(super) fn parse_network(text: &str) -> Result<IpNet, String> {
     let network = text.parse::<IpNet>().map_err(|_| shape())?;
     let whole = network.trunc();
     if whole != network {
-        return Err(format!(
-            "{network} has bits after its prefix: write {whole}"
-        ));
+        return Err(format!("{network} has host bits set; use {whole} instead"));
     }
     Ok(canonical_network(whole))
 }
@@ -153,8 +152,8 @@ mod tests {
     #[test]
     fn errors_suggest_the_correct_form() {
         for (text, part) in [
-            ("10.0.0.1/8", "write 10.0.0.0/8"),
-            ("2001:db8::1/32", "write 2001:db8::/32"),
+            ("10.0.0.1/8", "use 10.0.0.0/8"),
+            ("2001:db8::1/32", "use 2001:db8::/32"),
             ("10.0.0.0/33", "must be a network"),
             ("office", "must be a network"),
             ("10.0.0.0-10.0.0.9", "must be a network"),

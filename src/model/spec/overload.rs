@@ -7,7 +7,7 @@ use std::time::Duration;
 pub struct OverloadPolicy {
     /// The limits, which apply to each node separately.
     pub limits: Limits,
-    /// The circuit breaker, which stops requests while too many fail.
+    /// The circuit breaker, which blocks requests while the failure rate is too high.
     pub breaker: Option<BreakerPolicy>,
 }
 
@@ -33,7 +33,7 @@ pub struct BreakerPolicy {
     pub window: Duration,
     /// The minimum number of requests in the window before the breaker can open.
     pub min_requests: u32,
-    /// The time that the breaker first stays open. It doubles each time the breaker reopens.
+    /// How long the breaker initially stays open. This time doubles whenever the breaker reopens.
     pub open_for: Duration,
     /// The number of trial requests that must all succeed to close the breaker.
     pub probes: u32,

@@ -1,8 +1,9 @@
 //! Regular expressions in matches. They use the `regex` crate, so matching takes linear time.
 //!
-//! They match bytes: `.` is any byte except a line feed, and `\w`, `\d`, `\s` and `(?i)` cover only
-//! ASCII, as in RE2, which Envoy uses. With full Unicode, `\w{3}` compiles to 260 kB. Many routes
-//! may use the same expression, so equal texts share one compiled regex.
+//! Expressions match bytes: `.` is any byte except a line feed, and `\w`, `\d`, `\s` and `(?i)`
+//! cover only ASCII, as in RE2, which Envoy uses. With full Unicode support, `\w{3}` would compile
+//! to 260 kB. Many routes may use the same expression, so identical expressions share one compiled
+//! regex.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,18 +16,18 @@ use regex_syntax::hir::{Hir, HirKind, Look};
 /// The maximum length of an expression, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 1024;
 
-/// The maximum size of a compiled expression. Its lazy DFA may use the same amount again in each
-/// thread.
+/// The maximum size of a compiled expression. The expression's lazy DFA may also use up to this
+/// much memory in each thread.
 const COMPILED_BYTES_MAX: usize = 64 * 1024;
 
-/// The minimum number of cache entries before unused ones are removed.
+/// The minimum cache size at which unused entries are removed.
 const SWEEP_MIN: usize = 64;
 
 /// The maximum nesting depth of groups.
 const NEST_MAX: u32 = 64;
 
-/// A compiled regular expression that must match a whole value, or a pair of them for the service
-/// and method of a gRPC path.
+/// A compiled regular expression that must match a whole value, or a pair of expressions for the
+/// service and method in a gRPC path.
 ///
 /// Two patterns are equal if their text and form are equal.
 #[derive(Clone)]
@@ -57,7 +58,7 @@ impl Pattern {
     /// Compiles `text`, in the syntax of the `regex` crate (no look-around or back-references). The
     /// error is a message for the user.
     pub fn new(text: &str) -> Result<Pattern, String> {
-        // Parse the bare expression first, to reject texts like `a)|(b` that are only valid inside
+        // Parse the bare expression first, to reject input like `a)|(b` that is only valid inside
         // the anchoring group.
         let tree = ParserBuilder::new()
             .utf8(false)
@@ -142,7 +143,7 @@ impl Pattern {
             },
         };
         // Escapes in a path keep their upper-case digits, so the literal must end before the first
-        // one.
+        // escape.
         let literal = self
             .literal
             .iter()
@@ -163,14 +164,14 @@ impl Pattern {
         &self.text
     }
 
-    /// Returns a prefix that every matching value starts with. It may not be the longest such
-    /// prefix.
+    /// Returns a prefix that every matching value starts with. This is not necessarily the longest
+    /// such prefix.
     pub fn literal(&self) -> &[u8] {
         &self.literal
     }
 
-    /// Returns the lengths that give longer expressions precedence: the length of the text, or for
-    /// gRPC the lengths of the service and method expressions.
+    /// Returns the lengths used to rank longer expressions first: the length of the text or, for
+    /// gRPC, the lengths of the service and method expressions.
     pub fn lengths(&self) -> (usize, usize) {
         self.lengths
     }
@@ -207,7 +208,7 @@ static REGEX_CACHE: LazyLock<Mutex<RegexCache>> = LazyLock::new(Mutex::default);
 #[derive(Default)]
 struct RegexCache {
     by_text: HashMap<Box<str>, Weak<Regex>>,
-    /// The number of entries at which unused ones are next removed.
+    /// The cache size at which unused entries will next be removed.
     sweep_at: usize,
 }
 

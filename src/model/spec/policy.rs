@@ -22,8 +22,8 @@ pub const ALL_LISTENERS: &str = "*";
 pub struct PolicySpec {
     /// Whether the policy is active. A disabled policy applies nowhere.
     pub enabled: bool,
-    /// The listeners whose requests the policy applies to without a reference. [`ALL_LISTENERS`]
-    /// selects all.
+    /// The listeners on which the policy applies to all requests, without having to be referenced.
+    /// [`ALL_LISTENERS`] selects every listener.
     pub listeners: Box<[String]>,
     /// The allowed and denied client addresses.
     pub addresses: Option<Box<AddressRules>>,
@@ -35,7 +35,7 @@ pub struct PolicySpec {
     pub authentication: Option<Box<Authentication>>,
     /// An external service that authorizes each request.
     pub external_auth: Option<Box<ExternalAuth>>,
-    /// The access rules, of which a request must match at least one.
+    /// The access rules. A request must match at least one of them.
     pub access: Option<Box<[AccessRule]>>,
     /// The settings for cross-origin requests.
     pub cors: Option<Box<Cors>>,
@@ -50,7 +50,8 @@ pub struct PolicySpec {
 pub struct PolicyRef {
     /// The name of the policy.
     pub name: Name,
-    /// Whether the policy applies. False disables it here, even if it is attached elsewhere.
+    /// Whether the policy applies. If false, the policy is disabled here even if it is attached
+    /// elsewhere.
     pub enabled: bool,
     /// Whether the reference belongs to the route rather than the rule.
     pub is_of_route: bool,
@@ -83,7 +84,7 @@ pub struct FixedResponse {
 /// A cluster-wide limit on the request rate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RateLimit {
-    /// The quota for callers that are in none of `groups`.
+    /// The quota for callers that do not belong to any group in `groups`.
     pub quota: Quota,
     /// The period over which `requests` tokens are refilled.
     pub per: Duration,
@@ -102,7 +103,8 @@ pub struct Quota {
     pub burst: u64,
 }
 
-/// One component of a bucket's key. If the request lacks it, the client's address is used instead.
+/// One component of a bucket's key. If the request has no value for the component, the client's
+/// address is used instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LimitKey {
     /// The client's IP address, or its /64 for IPv6.
@@ -147,7 +149,8 @@ pub struct Authentication {
     pub anonymous: bool,
     /// The networks of clients that need no credentials.
     pub exempt_addresses: Networks,
-    /// Whether CORS preflights pass without a credential, for backends that respond to them.
+    /// Whether CORS preflights are allowed without a credential, for backends that handle
+    /// preflights themselves.
     pub exempt_preflights: bool,
 }
 
@@ -180,10 +183,11 @@ pub struct ExternalAuth {
     pub path: Box<str>,
     /// A fixed path that is requested with GET instead of the request's own path.
     pub path_override: Option<Box<str>>,
-    /// The client headers to send in addition to those that are always sent. `None` sends all.
+    /// The client headers to send in addition to those that are always sent. `None` sends all
+    /// headers.
     pub allowed_headers: Option<Box<[HeaderName]>>,
     /// The headers that are copied from an approving response to the backend request. Clients
-    /// cannot set them.
+    /// cannot set these headers.
     pub allowed_response_headers: Box<[HeaderName]>,
     /// The time limit for the whole exchange.
     pub timeout: Duration,
@@ -192,11 +196,12 @@ pub struct ExternalAuth {
 /// A rule that allows a request if all its non-empty conditions are met.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessRule {
-    /// The groups, of which the caller must be in at least one. Empty matches any caller.
+    /// The allowed groups. The caller must belong to at least one. An empty list matches any
+    /// caller.
     pub groups: Box<[Box<str>]>,
-    /// The allowed consumers. Empty matches any caller.
+    /// The allowed consumers. An empty list matches any caller.
     pub consumers: Box<[Name]>,
-    /// The allowed request methods. Empty matches any method.
+    /// The allowed request methods. An empty list matches any method.
     pub methods: Box<[Method]>,
     /// The conditions on the token's claims, which must all be met.
     pub claims: Box<[ClaimRule]>,
@@ -209,12 +214,12 @@ impl AccessRule {
     }
 }
 
-/// A condition on a claim of a token.
+/// A condition on a token claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimRule {
     /// The claim to check.
     pub claim: ClaimPath,
-    /// The accepted values. The claim must equal or list one of them.
+    /// The accepted values. The claim must equal one of them, or be a list that contains one.
     pub values: Box<[Box<str>]>,
 }
 

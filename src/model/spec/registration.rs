@@ -13,7 +13,7 @@ pub struct Registration {
     pub address: String,
     /// The load-balancing weight, as in a service's spec.
     pub weight: u32,
-    /// The time after the last renewal at which the registration expires.
+    /// How long the registration remains valid after its last renewal.
     pub ttl: Duration,
     /// Whether the endpoint should receive no new requests.
     pub is_draining: bool,

@@ -23,9 +23,10 @@ use crate::model::Name;
 /// A parsed route, ready to be served.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RouteSpec {
-    /// Host names in lower case, `*.` only as the first label; empty means every host.
+    /// The host names, in lower case. `*.` may appear only as the first label. An empty list
+    /// matches every host.
     pub hostnames: Vec<String>,
-    /// The names of the listeners that serve the route; empty means all.
+    /// The names of the listeners that serve the route. An empty list means all listeners.
     pub listeners: Vec<String>,
     /// The policies that apply to all rules of the route.
     pub policies: Box<[Name]>,
@@ -47,15 +48,15 @@ impl Rule {
     }
 }
 
-/// A rule: its matches (any one is enough), its filters and its backends.
+/// A rule: its matches (at least one of which must match), its filters and its backends.
 ///
-/// There may be a million rules, so the layout is compact: lists have no spare capacity and rare
-/// fields are boxed. The fields are laid out in declaration order, with those that a lookup reads
-/// first, followed by those that every request reads.
+/// There may be a million rules, so the layout is compact: lists have no spare capacity and rarely
+/// used fields are boxed. The fields are laid out in declaration order. The fields that a lookup
+/// reads come first, followed by those that every request reads.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[repr(C)]
 pub struct Rule {
-    /// The matches. Never empty: the default is a single `PathPrefix /`.
+    /// The matches. Never empty, because the default is a single `PathPrefix /`.
     pub matches: MostlyOne<RouteMatch>,
     /// The backends, which share requests in proportion to their weights.
     pub backend_refs: MostlyOne<BackendRef>,
@@ -119,13 +120,13 @@ impl<T> Deref for MostlyOne<T> {
     }
 }
 
-/// A set of conditions that a request must all meet.
+/// A set of conditions, all of which a request must meet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RouteMatch {
     /// The condition on the normalised path.
     pub path: PathMatch,
-    /// The required method, compared case-sensitively (RFC 9110 9.1). A static reference saves
-    /// space, and routes can name only a few methods.
+    /// The required method, compared case-sensitively (RFC 9110 9.1). Routes support only a fixed
+    /// set of methods, so a static reference is used to save space.
     pub method: Option<&'static Method>,
     /// The header conditions. If the document repeats a name, only the first is kept.
     pub headers: Box<[HeaderMatch]>,
@@ -234,8 +235,8 @@ pub enum Filter {
     RequestHeaderModifier(HeaderModifier),
     /// Changes the response's headers before it is sent to the client.
     ResponseHeaderModifier(HeaderModifier),
-    /// Responds with a redirect. On a rule, it excludes backends. On a backend, it handles that
-    /// backend's share of requests.
+    /// Responds with a redirect. A rule with this filter cannot have backends. On a backend, the
+    /// filter handles that backend's share of requests.
     RequestRedirect(RequestRedirect),
     /// Changes the host or path that the backend receives.
     UrlRewrite(UrlRewrite),
@@ -318,18 +319,18 @@ pub struct BackendRef {
     /// The relative weight, from 0 to 1,000,000 (default 1). A backend with weight 0 gets no
     /// requests.
     pub weight: u32,
-    /// Filters that run after the rule's, only for this backend's requests. A rewrite here
-    /// overrides the parts that the rule's rewrite sets.
+    /// Filters that run after the rule's filters, and only for this backend's requests. A rewrite
+    /// here overrides the corresponding parts of the rule's rewrite.
     pub filters: Box<[Filter]>,
 }
 
 /// The timeouts of a rule. `None` disables a timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Timeouts {
-    /// The limit from receiving the request headers to the end of the response, across all
+    /// The time limit from receiving the request headers to the end of the response, across all
     /// attempts.
     pub request: Option<Duration>,
-    /// The limit for one attempt. At most `request`, if that is set.
+    /// The time limit for one attempt. Must not exceed `request`, if `request` is set.
     pub backend_request: Option<Duration>,
 }
 
@@ -345,7 +346,8 @@ pub struct RuleLimits {
 pub struct Retry {
     /// The response statuses (400 to 599) that cause a retry, regardless of the request's method.
     pub codes: Vec<StatusCode>,
-    /// The maximum number of retries after the first attempt. At least 1, which is the default.
+    /// The maximum number of retries after the first attempt. Must be at least 1, and defaults to
+    /// 1.
     pub attempts: u32,
     /// The minimum delay before a retry. Default 25 ms.
     pub backoff: Duration,

@@ -14,7 +14,7 @@ use crate::model::Kind;
 /// The value of a secret field.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Secret {
-    /// The plain secret sent by a client. It is never written to the Raft log.
+    /// The plain-text secret sent by a client. It is never written to the Raft log.
     Plain(Zeroizing<String>),
     /// A request to keep the stored secret that has this digest.
     Kept {
@@ -53,8 +53,8 @@ impl SealedSecret {
     }
 }
 
-/// Replaces each secret in a document of `kind` with its digest, or with a `null` digest if it has
-/// none.
+/// Replaces each secret in a document of `kind` with its digest, or with a `null` digest if the
+/// secret has no digest.
 pub fn redact(kind: Kind, document: &mut Value) {
     if kind == Kind::Consumer {
         let lists = document

@@ -23,7 +23,7 @@ pub struct ServiceSpec {
     pub connect_timeout: Duration,
     /// The health checks. `None` means [`HealthCheck::standard`].
     pub health_check: Option<Arc<HealthCheck>>,
-    /// The selection of additional endpoints from a registry.
+    /// The settings that select additional endpoints from a registry.
     pub discovery: Option<Arc<ServiceDiscovery>>,
     /// The limits and circuit breaker, or `None` if the service has neither.
     pub overload: Option<Arc<OverloadPolicy>>,
@@ -39,8 +39,8 @@ pub struct Endpoint {
     /// The relative weight, from 0 to 1,000,000 (default 1). An endpoint with weight 0 gets no
     /// requests.
     pub weight: u32,
-    /// The priority, from 0 (default) to 65,535. The lowest priority with a usable endpoint gets
-    /// all requests.
+    /// The priority, from 0 (default) to 65,535. All requests go to the lowest-numbered priority
+    /// that has a usable endpoint.
     pub priority: u32,
 }
 
@@ -55,11 +55,11 @@ pub enum Protocol {
     /// HTTP/1.1 in clear text.
     #[default]
     Http1,
-    /// HTTP/2 in clear text, by prior knowledge (RFC 9113 3.3).
+    /// HTTP/2 in clear text, with prior knowledge (RFC 9113 3.3).
     H2c,
     /// HTTP/1.1 over TLS.
     Https,
-    /// HTTP/2 over TLS, negotiated with ALPN (RFC 9113 3.2).
+    /// HTTP/2 over TLS, negotiated via ALPN (RFC 9113 3.2).
     H2,
 }
 

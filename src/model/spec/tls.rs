@@ -10,9 +10,9 @@ use crate::model::Name;
 /// The TLS settings for connections to a service's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServiceTls {
-    /// The name that certificates must be valid for, also sent as SNI. Defaults to the host of each
-    /// endpoint's address. If that is an IP address, the certificate must list it, and no SNI is
-    /// sent.
+    /// The name that certificates must be valid for, which is also sent via SNI. Defaults to the
+    /// host in each endpoint's address. If that host is an IP address, the certificate must list
+    /// the address, and no SNI is sent.
     pub hostname: Option<String>,
     /// The CAs that are trusted to sign endpoint certificates.
     pub authorities: Authorities,

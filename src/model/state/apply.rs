@@ -1,4 +1,5 @@
-//! Applies commands to the state: first the limits and preconditions, then the operations.
+//! Applies commands to the state by checking the limits and preconditions and then running the
+//! operations.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -75,9 +76,9 @@ impl State {
         (outcome, state)
     }
 
-    /// Advances the clock, which is used only for expiry. The first command sets it. Later commands
-    /// advance it by at most [`CLOCK_STEP_MAX`], so that a node whose clock jumped cannot expire
-    /// entries that are still needed.
+    /// Advances the clock, which is used only for expiry. The first command sets the clock. Later
+    /// commands advance it by at most [`CLOCK_STEP_MAX`], so that a node whose wall clock has
+    /// jumped forward cannot expire entries that are still needed.
     fn advance_clock(&mut self, proposed_at: Timestamp) {
         let bound = self.clock.plus_millis(CLOCK_STEP_MAX.as_millis() as u64);
         let proposed = if self.clock == Timestamp::default() {
@@ -163,8 +164,9 @@ impl State {
 
     /// Applies a staged upload as one transaction. Deleting a missing resource is not an error.
     ///
-    /// The outcome has no per-operation results, and the history keeps the changes only if they fit
-    /// in one transaction, because both would be as large as the upload.
+    /// Per-operation results and history changes would each be as large as the upload. The outcome
+    /// therefore has no per-operation results, and the history keeps the changes only if they fit
+    /// in one transaction.
     fn activate(&mut self, command: &Command, activation: &Activation) -> Outcome {
         let Some(upload) = self.staging.get(activation.upload).cloned() else {
             return self.refused(Refusal::Upload { chunks: None });
@@ -342,11 +344,12 @@ impl State {
         )
     }
 
-    /// Returns the effect of an operation on its resource, or `None` if it changes nothing.
+    /// Returns the effect of an operation on its resource, or `None` if the operation changes
+    /// nothing.
     ///
     /// Writing an identical spec or deleting a missing resource changes nothing. Restoring a
-    /// different `created_revision` is a change even with an identical spec, because it decides
-    /// precedence between routes.
+    /// different `created_revision` is a change even with an identical spec, because
+    /// `created_revision` determines precedence between routes.
     pub(in crate::model) fn effect(
         &self,
         operation: &Operation,

@@ -74,7 +74,7 @@ impl State {
             self.removed_members_digest().0.as_slice(),
         ]);
         // Fields from later feature levels are included only when non-empty, so that all versions
-        // compute the same digest below that level.
+        // compute the same digest until the cluster is raised to those levels.
         let digest = match self.staging.is_empty() {
             true => digest,
             false => Digest::of_parts([digest.0.as_slice(), self.staging.digest().0.as_slice()]),
@@ -116,8 +116,8 @@ impl State {
         &self.endpoints
     }
 
-    /// Replaces the endpoints, for a node that discovers them itself. The digests of the result are
-    /// meaningless.
+    /// Replaces the endpoints, for a node that discovers them itself. The digests of the resulting
+    /// state are meaningless.
     pub fn with_endpoints(self, endpoints: Endpoints) -> State {
         State { endpoints, ..self }
     }
@@ -146,8 +146,8 @@ impl State {
         self.resources.values()
     }
 
-    /// Returns the resources after the key `after` (or all), ordered by kind and then name.
-    /// Starting costs O(log n).
+    /// Returns the resources after the key `after` (or all resources), ordered by kind and then
+    /// name. Finding the first resource costs O(log n).
     pub fn resources_from(
         &self,
         after: Option<&ResourceKey>,
@@ -158,8 +158,8 @@ impl State {
             .map(|(_, resource)| resource)
     }
 
-    /// Returns the resources of one kind whose names sort after `after`, ordered by name. Starting
-    /// costs O(log n).
+    /// Returns the resources of one kind whose names sort after `after`, ordered by name. Finding
+    /// the first resource costs O(log n).
     pub fn resources_after(
         &self,
         kind: Kind,
@@ -190,7 +190,7 @@ impl State {
         self.history.get(revision)
     }
 
-    /// Returns the history entries before `end` (or all), oldest first.
+    /// Returns the history entries before `end` (or all entries), oldest first.
     pub fn history_before(
         &self,
         end: Option<Revision>,
@@ -220,10 +220,10 @@ impl State {
         }
     }
 
-    /// Returns a state with only the resources as they were at `revision`.
+    /// Returns a state that contains only the resources as they were at `revision`.
     ///
-    /// Returns `None` if `revision` is in the future, or if the history lacks some later changes
-    /// (it does not keep those of a large upload). Costs O(changes since `revision`).
+    /// Returns `None` if `revision` is in the future, or if the history is missing some later
+    /// changes, such as those made by a large upload. Costs O(changes since `revision`).
     pub fn at(&self, revision: Revision) -> Option<State> {
         let mut past = State {
             revision,
@@ -279,8 +279,8 @@ impl State {
         })
     }
 
-    /// Returns the state as snapshot records, from header to footer. Call it on an O(1) clone, so
-    /// that the original can keep applying commands.
+    /// Returns the state as snapshot records, from header to footer. Call this on a clone, which
+    /// costs O(1), so that the original can keep applying commands.
     pub fn records(&self) -> impl Iterator<Item = StateRecord> + '_ {
         let header = StateRecord::Header {
             revision: self.revision,
@@ -388,8 +388,8 @@ impl State {
         self.idempotency.set_next_sequence(sequence);
     }
 
-    /// Inserts a resource from a snapshot or the history. `digest` is its digest, if already
-    /// computed.
+    /// Inserts a resource from a snapshot or the history. `digest` is the resource's digest, if it
+    /// has already been computed.
     pub(super) fn restore_resource(&mut self, resource: Resource, digest: Option<Digest>) {
         self.hash
             .insert(digest.unwrap_or_else(|| digest_of_resource(&resource)));

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// A node that does not know a kind must have the same digest and resource order as one that does.
+/// A node that does not recognise a kind must have the same digest and resource order as a node
+/// that does.
 #[test]
 fn an_unknown_kind_does_not_change_the_digest() {
     let state_with = |kind: Kind| {

@@ -102,7 +102,7 @@ fn a_backup_contains_only_resources_and_history() {
         (None, state.feature_level())
     );
     let mut other = backup.clone();
-    // The backup's clock starts again, and the old cluster's idempotency keys are forgotten.
+    // The backup's clock is reset, and the old cluster's idempotency keys are discarded.
     assert_eq!(
         applied(&other.apply(&keyed(9_999_999, "l", 2, vec![put("a", "3")]))),
         (3, true)

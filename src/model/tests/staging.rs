@@ -323,7 +323,7 @@ fn an_activation_with_a_key_is_applied_once() {
     state.apply(&staged(0, UPLOAD, 0, puts(0..2)));
     let first = state.apply(&command);
     assert_eq!(applied(&first), (1, true));
-    // An upload that a retry staged again is also removed.
+    // An upload that was staged again by a retry is also removed.
     state.apply(&staged(2, UPLOAD, 0, puts(0..2)));
     assert_eq!(state.apply(&command), first);
     assert_eq!(staged_count(&state), 0);

@@ -64,8 +64,8 @@ pub(super) fn known_methods() -> Vec<String> {
         .collect()
 }
 
-/// Returns this node's resource attributes. The environment overrides the defaults, but not a
-/// configured service name.
+/// Returns this node's resource attributes. Environment variables override the defaults, but do not
+/// override a configured service name.
 pub(super) fn resource(options: &TraceOptions) -> BTreeMap<String, String> {
     let mut attributes = BTreeMap::from([
         (

@@ -24,7 +24,7 @@ use crate::observe::{CounterVec, LogThrottle, Metrics};
 
 /// The maximum number of spans per message.
 const BATCH_MAX: usize = 512;
-/// The time that the task waits for more spans after the first span of a batch.
+/// How long the task waits for more spans after the first span of a batch arrives.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// How long the collector may take to accept a message.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -104,7 +104,7 @@ impl ExportTask {
                 partial.error_message,
             ),
             Ok(Err(status)) => (count, status.to_string()),
-            Err(_) => (count, "no response in time".to_owned()),
+            Err(_) => (count, "the request timed out".to_owned()),
         };
         self.counted
             .with_label_values(&["exported"])
@@ -112,7 +112,7 @@ impl ExportTask {
         self.counted.with_label_values(&["failed"]).inc_by(failed);
         if failed == 0 {
             if self.failing.end(&()) {
-                tracing::info!("the collector accepts spans again");
+                tracing::info!("the collector is accepting spans again");
             }
         } else if let Some(messages) = self.failing.note((), Instant::now()) {
             tracing::warn!(error, messages, "spans not exported");

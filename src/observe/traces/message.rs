@@ -109,8 +109,8 @@ impl Encoder {
     }
 }
 
-/// Returns the error of a failed span. By the conventions for servers, a client error (4xx) is not
-/// a failure, but an aborted response is.
+/// Returns the error for a failed span. Under the conventions for server spans, a client error
+/// (4xx) is not a failure, but an aborted response is.
 fn failure(entry: &AccessEntry) -> Option<String> {
     match entry.status {
         400..500 => None,

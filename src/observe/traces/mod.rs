@@ -1,10 +1,11 @@
-//! OpenTelemetry traces: one span per sampled request, sent to a collector by OTLP over gRPC.
+//! OpenTelemetry traces: one span per sampled request, sent to a collector via OTLP over gRPC.
 //! Tracing is disabled by default.
 //!
 //! Workers pass request data through a bounded channel and never wait. If the channel is full, the
-//! span is dropped and counted. One task encodes the spans, batches them and sends them. An
-//! unreachable collector only causes spans to be lost. Attribute names follow OpenTelemetry's
-//! semantic conventions for HTTP, and gateway-specific attributes are named `raftgate.*`.
+//! span is dropped and counted. One task encodes the spans, batches them and sends them. If the
+//! collector is unreachable, spans are lost but nothing else is affected. Attribute names follow
+//! OpenTelemetry's semantic conventions for HTTP, and gateway-specific attributes are named
+//! `raftgate.*`.
 
 mod environment;
 mod export;
@@ -31,7 +32,7 @@ const MILLION: u64 = 1_000_000;
 pub struct TraceOptions {
     /// The collector's address, as `http://HOST:PORT`.
     pub endpoint: String,
-    /// The sampling rate, per million, for requests that carry no sampling decision.
+    /// The sampling rate, in parts per million, for requests that carry no sampling decision.
     pub sampled_per_million: u32,
     /// The `service.name` of all spans.
     pub service_name: String,

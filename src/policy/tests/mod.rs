@@ -177,7 +177,7 @@ async fn one_method_suffices_and_a_wrong_credential_never_does() {
             Some("key ci"),
             true,
         ),
-        // A certificate from the listener's CA that belongs to no consumer.
+        // A certificate that was issued by the listener's CA but belongs to no consumer.
         (
             (vec![], None, certificate("spiffe://x/b", "")),
             Some("certificate CN=a"),
@@ -253,7 +253,7 @@ async fn policies_combine_and_are_evaluated_in_a_fixed_order() {
     let mut login =
         json!({"authentication": {"apiKey": {}}, "addresses": {"deny": ["198.51.100.0/24"]}});
     let with_key: TestRequest<'_> = (vec![("x-api-key", KEY)], None, None);
-    // `access` comes after `authentication`, whichever policy is first.
+    // `access` runs after `authentication`, regardless of the order of the policies.
     let both = table(access.clone(), login.clone());
     let (decided, steps) = ask(&both, Method::GET, with_key.clone()).await;
     assert!(decided.is_ok());

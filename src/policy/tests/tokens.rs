@@ -313,7 +313,7 @@ async fn an_unknown_key_id_triggers_a_fetch() {
         set(&[&old, &new], 0);
     });
     assert!(rotated.is_ok() && concurrent.is_ok() && ask(&old).await.is_ok());
-    // Invented key ids do not trigger another fetch so soon.
+    // Made-up key ids do not trigger another fetch this soon after the last one.
     checks.issuers.take_asked();
     for _ in 0..2 {
         assert!(matches!(
@@ -322,7 +322,7 @@ async fn an_unknown_key_id_triggers_a_fetch() {
         ));
     }
     assert!(checks.issuers.take_asked().is_empty());
-    // A withdrawn key stops verifying tokens, even cached ones.
+    // Tokens signed with a withdrawn key are rejected, even if they are cached.
     set(&[&new], 0);
     assert!(matches!(
         ask(&old).await,

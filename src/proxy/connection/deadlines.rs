@@ -1,4 +1,4 @@
-//! The timeouts of connections and streams, checked on each tick of the worker.
+//! Connection and stream timeouts, which are checked on each worker tick.
 
 use std::time::{Duration, Instant};
 
@@ -117,7 +117,8 @@ impl ClientConnection {
         self.wake();
     }
 
-    /// Returns true if the client of the current exchange is below the minimum rate.
+    /// Returns true if the client in the current exchange is transferring data below the minimum
+    /// rate.
     fn is_too_slow(&self, now: Instant) -> bool {
         let Some(min_rate) = &self.min_rate else {
             return false;

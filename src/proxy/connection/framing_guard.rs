@@ -33,7 +33,7 @@ pub(super) struct FramingGuard<I> {
     /// Checked bytes that did not fit into hyper's buffer because escaping made them longer. Boxed
     /// because this is rare.
     early: Option<Box<Bytes>>,
-    /// The unwritten rest of the interim responses.
+    /// The interim-response bytes that have not been written yet.
     interim: Bytes,
     /// The number of exchanges that had ended at the last complete flush.
     flushed: u64,
@@ -77,8 +77,8 @@ impl<I> FramingGuard<I> {
         self.refusal.is_some()
     }
 
-    /// Returns the error that still needs a response, once hyper has stopped because of it and all
-    /// earlier responses are written.
+    /// Returns the framing error that still needs a response. The error is returned only once it
+    /// has caused hyper to stop and all earlier responses have been written.
     pub(super) fn unanswered(&self) -> Option<FramingError> {
         self.refusal
             .filter(|_| self.has_reported_eof)
@@ -109,8 +109,8 @@ impl<I> FramingGuard<I> {
         Poll::Ready(Ok(()))
     }
 
-    /// Passes the bytes of `buffer` after the first `before` on to hyper, and escapes the
-    /// characters of a request target that hyper would reject.
+    /// Passes the bytes in `buffer` from offset `before` onwards to hyper, escaping any
+    /// request-target characters that hyper would reject.
     fn pass(&mut self, buffer: &mut ReadBuf<'_>, before: usize) {
         if let Some(escaped) = self.checker.escaped(&buffer.filled()[before..]) {
             buffer.set_filled(before);
@@ -254,7 +254,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for FramingGuard<I> {
     }
 
     /// Flushes the socket and writes any queued interim responses. hyper flushes only after it has
-    /// written all of its buffer, so they cannot end up inside another response.
+    /// written its whole buffer, so the interim responses cannot end up inside another response.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_interim(cx))?;
         if !self.connection.interim.borrow().is_empty() {

@@ -16,8 +16,8 @@ use super::io::Watched;
 use super::{ClientConnection, Protocol, lingering_close};
 use crate::upstream::ClientBody;
 
-/// The size that hyper's buffer may grow to: enough for a 64 KiB body and its headers. It is raised
-/// if the listener allows larger headers.
+/// The size that hyper's buffer may grow to, which is enough for a 64 KiB body and its headers.
+/// This limit is raised if the listener allows larger headers.
 const BUFFER_BYTES_MIN: usize = 80 * 1024;
 
 /// Serves requests until the connection ends or is upgraded, and then runs the tunnel.
@@ -52,10 +52,11 @@ where
 {
     let header_bytes_max = connection.listener().options.header_bytes_max;
     let mut builder = http1::Builder::new();
-    // The worker's tick enforces this timeout. hyper's timer would allocate for each request.
+    // The worker's tick enforces this timeout, because hyper's timer would allocate for each
+    // request.
     builder.header_read_timeout(None);
-    // `max_headers` is not set: hyper's default equals the checker's `FIELDS_MAX`, and an explicit
-    // limit costs a loop over that many slots.
+    // `max_headers` is not set, because hyper's default already equals the checker's `FIELDS_MAX`,
+    // and an explicit limit would add a loop over that many slots.
     builder.half_close(false).max_header_size(header_bytes_max);
     builder.max_buf_size(header_bytes_max.max(BUFFER_BYTES_MIN));
     let service = service_fn(|request| {
@@ -111,8 +112,8 @@ where
         return None;
     };
     if !parts.read_buf.is_empty() || framed.has_refused() {
-        // The client sent these bytes before it could know of the upgrade, so they may be a
-        // smuggled request.
+        // The client sent these bytes before it could have known that the upgrade was accepted, so
+        // they may be a smuggled request.
         tracing::debug!(client = %connection.peer(), "the client sent data before the upgrade was accepted");
         return None;
     }

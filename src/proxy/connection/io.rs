@@ -18,13 +18,13 @@ pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The size of the read that wakes up an idle connection.
 const WAITING_BYTES: usize = 16;
 
-/// A socket that reports its activity to the connection's deadlines. Over HTTP/2 it also counts the
-/// requests that h2 rejects by itself.
+/// A socket that reports its activity so that the connection's deadlines can be updated. Over
+/// HTTP/2 it also counts the requests that h2 itself rejects.
 #[derive(Debug)]
 pub(super) struct Watched<I> {
     io: I,
     connection: Rc<ClientConnection>,
-    /// Bytes that were read ahead and not consumed yet.
+    /// Bytes that were read ahead and have not been consumed yet.
     early: Bytes,
     /// The frame inspectors, for HTTP/2 only.
     frames: Option<Box<FrameInspectors>>,
@@ -36,8 +36,7 @@ impl<I> Watched<I> {
         self.frames = Some(Box::new(frames));
     }
 
-    /// Inspects the bytes of `buffer` after the first `before`, and removes those that h2 must not
-    /// read.
+    /// Inspects the bytes in `buffer` from offset `before`, and removes any that h2 must not read.
     fn follow(
         &mut self,
         cx: &Context<'_>,
@@ -53,7 +52,7 @@ impl<I> Watched<I> {
                 });
             connection.note_block(frames.blocks.are_open(), frames.blocks.take_ended());
             if buffer.filled().len() == before {
-                // An empty read would mean the end of the connection.
+                // An empty read would be interpreted as EOF.
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
@@ -105,7 +104,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
             let mut rest = [0; PREFACE.len()];
             let rest = &mut rest[read.len()..];
             match self.read(rest).await? {
-                // The input ends within the preface. Leave that to the HTTP/1.1 code.
+                // The input ends partway through the preface. Let the HTTP/1.1 code handle it.
                 0 => break Protocol::Http1,
                 count => read.extend_from_slice(&rest[..count]),
             }
@@ -114,7 +113,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Watched<I> {
         Ok(protocol)
     }
 
-    /// Waits until data or the end of input arrives. The bytes are kept for the next read.
+    /// Waits for data or EOF. Any bytes received are kept for the next read.
     pub(super) async fn wait(&mut self) -> io::Result<()> {
         if self.early.is_empty() {
             let mut read = [0; WAITING_BYTES];
@@ -162,8 +161,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
             let count = self.early.len().min(buffer.remaining());
             buffer.put_slice(&self.early.split_to(count));
             if self.early.is_empty() && buffer.remaining() > 0 {
-                // Usually the rest of the headers is available, so return it in the same read. An
-                // error can be ignored because the next read repeats it.
+                // The rest of the headers is usually available, so return it in the same read. An
+                // error can be ignored here because the next read reports it again.
                 let _ = Pin::new(&mut self.io).poll_read(cx, buffer);
             }
             return self.follow(cx, buffer, before);

@@ -1,4 +1,5 @@
-//! Closes an HTTP/1.1 connection: writes any pending error response, then does a lingering close.
+//! Closes an HTTP/1.1 connection by writing any pending error response and then performing a
+//! lingering close.
 //!
 //! If a socket is closed with unread bytes, the kernel resets the connection, and the client may
 //! lose a response that it has not read yet (RFC 9112 9.6). The gateway therefore closes its
@@ -22,8 +23,8 @@ use crate::proxy::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID}
 
 /// The timeout for writing the last bytes, and for each read after that.
 const LINGER: Duration = Duration::from_secs(2);
-/// The maximum time for which the client may keep sending. Many clients read the response only
-/// after sending the whole request.
+/// How long the client may keep sending. Many clients read the response only after sending the
+/// whole request.
 const LINGER_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of bytes that are read and discarded.
 const LINGER_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -109,9 +110,9 @@ async fn discard(io: &mut (impl AsyncRead + Unpin)) -> io::Result<()> {
 }
 
 impl ClientConnection {
-    /// Counts a rejection within a body immediately, because the exchange sends the response, if
-    /// any. A rejection between messages is counted only when its response is written, because
-    /// bytes after the last request of a connection do not matter.
+    /// Counts a rejection immediately if it occurs within a body, because the exchange is
+    /// responsible for sending any response. A rejection between messages is counted only when its
+    /// response is written, because bytes after the last request on a connection are irrelevant.
     pub(super) fn note_refusal(&self, refusal: &Refusal) {
         if refusal.is_within_body {
             self.count_refusal(refusal.flaw.reason);

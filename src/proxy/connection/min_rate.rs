@@ -1,14 +1,14 @@
 //! Enforces a minimum transfer rate for clients (`body_rate_min`).
 //!
-//! A client that sends or reads one byte a minute is never idle, and occupies a backend connection
-//! all the time. Time counts only while the gateway is waiting for the client: while the backend
-//! would accept more of the request than has arrived, or while more of the response is available
-//! than the client reads. A stream on which neither side sends anything is not affected.
+//! A client that sends or reads one byte a minute is never idle, yet it ties up a backend
+//! connection the whole time. The clock runs only while the gateway is waiting for the client, that
+//! is, while the backend is ready for more request data or while response data is waiting to be
+//! read. A stream on which neither side sends anything is not affected.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// The rate check for the current exchange of a connection.
+/// The rate check for the current exchange on a connection.
 #[derive(Debug)]
 pub(super) struct MinRate {
     /// The minimum rate in bytes per second.
@@ -40,7 +40,7 @@ impl Debt {
 }
 
 impl MinRate {
-    /// Creates a check for `rate` bytes per second. A client may fall behind by `window`.
+    /// Creates a check for `rate` bytes per second. A client may fall behind by up to `window`.
     pub(super) fn new(rate: u64, window: Duration, now: Instant) -> MinRate {
         MinRate {
             rate,
@@ -67,7 +67,7 @@ impl MinRate {
         self.is_exempt.set(true);
     }
 
-    /// Records that a response chunk was passed on to be written.
+    /// Records that a response chunk was queued for writing.
     pub(super) fn note_response_chunk(&self, bytes: usize) {
         self.taken.pay(bytes as u64);
         self.last_chunk.set(bytes as u64);
@@ -80,7 +80,8 @@ impl MinRate {
     }
 
     /// Returns true if the client has fallen too far behind. `sent` is the number of request bytes
-    /// since the last call, and `is_clients_turn` is true if the gateway is waiting for more.
+    /// received since the last call, and `is_clients_turn` is true if the gateway is waiting for
+    /// more.
     pub(super) fn is_too_slow(&self, sent: u64, is_clients_turn: bool, now: Instant) -> bool {
         let due = bytes_in(
             now.saturating_duration_since(self.checked_at.replace(now)),
@@ -119,8 +120,8 @@ fn bytes_in(time: Duration, rate: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// Returns the seconds until the client is too slow, or `None` if that takes over ten minutes.
-    /// `step` returns the bytes sent in each second.
+    /// Returns the number of seconds until the client is considered too slow, or `None` if that
+    /// does not happen within ten minutes. `step` returns the number of bytes sent in each second.
     fn seconds(step: impl Fn(u64, &MinRate) -> (u64, bool)) -> Option<u64> {
         let start = Instant::now();
         let min_rate = MinRate::new(1000, Duration::from_secs(10), start);
@@ -159,7 +160,8 @@ mod tests {
                 (0, false)
             })
         };
-        // A 64 kB chunk may take 64 s plus the slack before the next one must be read.
+        // The client has 64 s plus the slack to read a 64 kB chunk before it must read the next
+        // one.
         assert_eq!(with_response(64_000, 60), None);
         assert_eq!(with_response(64_000, 1000), Some(75));
         assert_eq!(with_response(1, 1), Some(11));

@@ -1,17 +1,17 @@
-//! Client connections: protocol detection, and the deadlines that hyper lacks.
+//! Client connections, including protocol detection and the deadlines that hyper does not provide.
 //!
 //! [`serve`] detects HTTP/1.1 or HTTP/2 and passes the connection to `http1` or `http2`. Before
-//! that, during the TLS handshake, the connection is an [`Arrival`].
+//! that, during the TLS handshake, the connection is represented by an [`Arrival`].
 //!
 //! Deadlines belong to the connection, not to the request. Over HTTP/1.1 there is one exchange at a
-//! time, and any byte read or written counts as activity. Over HTTP/2 each stream has its own
-//! [`ClientConnection`] in addition to the socket's, because one stream may be idle while others
-//! are active, and body frames count as activity. The worker's tick calls
-//! [`ClientConnection::check_deadlines`], so no timer is created per request. `min_rate` enforces a
+//! time, and any byte read or written counts as activity. Over HTTP/2, one stream may be idle while
+//! others are active, so each stream has its own [`ClientConnection`] in addition to the socket's,
+//! and body frames count as activity. The worker's tick calls
+//! [`ClientConnection::check_deadlines`], so no per-request timer is needed. `min_rate` enforces a
 //! minimum transfer rate if the listener has one.
 //!
-//! An HTTP/1.1 connection that is idle for half a second *rests*: it releases hyper's buffers until
-//! its next byte arrives (`http1`).
+//! An HTTP/1.1 connection that is idle for half a second *rests*, meaning that it releases hyper's
+//! buffers until the next byte arrives (see `http1`).
 
 mod deadlines;
 mod framing_guard;
@@ -43,8 +43,8 @@ use super::tls::Secured;
 use super::worker::Worker;
 use crate::upstream::{BodyProgress, BodyState};
 
-/// The idle time after which an HTTP/1.1 connection frees its buffers, which are most of its
-/// memory.
+/// The idle time after which an HTTP/1.1 connection frees its buffers, which account for most of
+/// its memory use.
 const REST_AFTER: Duration = Duration::from_millis(500);
 
 /// The HTTP version of a connection.
@@ -65,11 +65,11 @@ enum Phase {
     Head,
     /// A request is being served.
     Exchange,
-    /// All responses are sent. Remaining input is discarded, under separate limits.
+    /// All responses have been sent. Any remaining input is discarded, subject to separate limits.
     Ending,
 }
 
-/// The client information shared by all exchanges of a connection.
+/// The client information shared by all exchanges on a connection.
 #[derive(Debug)]
 struct Peer {
     worker: Rc<Worker>,
@@ -115,13 +115,13 @@ pub(super) struct ClientConnection {
     streams: Cell<usize>,
     /// The number of streams that were reset before their response started (HTTP/2 only).
     abandoned: Cell<u32>,
-    /// The start of the current phase or, while idle or in an exchange, the time of the last
-    /// activity.
+    /// The time of the last activity while idle or in an exchange. In other phases, the time at
+    /// which the phase started.
     since: Cell<Instant>,
     is_stalled: Cell<bool>,
     /// Whether the connection has been idle long enough to free its buffers (HTTP/1.1 only).
     should_rest: Cell<bool>,
-    /// Whether all responses are completely written and no further request has started (HTTP/1.1
+    /// Whether all responses have been fully written and no further request has started (HTTP/1.1
     /// only).
     is_flushed: Cell<bool>,
     /// The sequence number of the request whose body is incomplete (HTTP/1.1 only).
@@ -130,7 +130,7 @@ pub(super) struct ClientConnection {
     messages_begun: Cell<u64>,
     /// The time at which the current HTTP/2 header block started to arrive.
     block_since: Cell<Option<Instant>>,
-    /// Whether part of the current response body has been passed on to be written.
+    /// Whether part of the current response body has been queued for writing.
     has_response_started: Cell<bool>,
     /// Whether the connection is shutting down with GOAWAY (HTTP/2 only).
     is_leaving: Cell<bool>,
@@ -225,8 +225,9 @@ impl ClientConnection {
         self.parent.is_none()
     }
 
-    /// Returns true if the connection can be closed without loss: it has no request, and has been
-    /// inactive for two ticks, so that the last response has had time to be sent.
+    /// Returns true if the connection can be closed without losing data. It must have no request in
+    /// progress and must have been inactive for two ticks, which allows time for the last response
+    /// to be sent.
     pub(super) fn is_idle(&self) -> bool {
         self.phase.get() == Phase::Idle
             && self.worker().now().duration_since(self.since.get()) >= 2 * super::worker::TICK
@@ -257,7 +258,7 @@ impl ClientConnection {
         self.should_rest.get() && self.is_flushed.get() && self.phase.get() == Phase::Idle
     }
 
-    /// Returns true if part of the current request has not arrived yet (HTTP/1.1 only).
+    /// Returns true if the current request has not fully arrived yet (HTTP/1.1 only).
     pub(super) fn is_request_unfinished(&self) -> bool {
         self.unfinished.get() == Some(self.exchanges_ended() + 1)
     }
@@ -275,8 +276,8 @@ impl ClientConnection {
         self.messages_begun.get() > self.exchanges_ended() + 1
     }
 
-    /// Starts the header timeout of a partly received pipelined request, once the previous response
-    /// is completely written (HTTP/1.1 only).
+    /// Starts the header timeout for a partially received pipelined request once the previous
+    /// response has been fully written (HTTP/1.1 only).
     fn note_next_head(&self) {
         if self.phase.get() == Phase::Idle && self.messages_begun.get() > self.exchanges_ended() {
             self.enter(Phase::Head);
@@ -296,7 +297,7 @@ impl ClientConnection {
         }
     }
 
-    /// Records that a response chunk was passed on to be written.
+    /// Records that a response chunk was queued for writing.
     pub(super) fn note_response_bytes(&self, bytes: usize) {
         self.note_progress();
         self.has_response_started.set(true);
@@ -313,7 +314,7 @@ impl ClientConnection {
     }
 
     /// Tracks a request body for the idle timeout and the minimum rate. gRPC calls are exempt from
-    /// the rate because they may pause.
+    /// the minimum rate because they may pause.
     pub(super) fn follow(
         &self,
         progress: Option<Rc<BodyProgress>>,
@@ -343,11 +344,11 @@ impl ClientConnection {
         self.interim.borrow_mut().push(interim);
     }
 
-    /// Waits until all interim responses are written, because none may follow the final response.
-    /// Over HTTP/2 they are always sent first.
+    /// Waits until all interim responses have been written, because they must precede the final
+    /// response. Over HTTP/2 they are always sent first, so there is no need to wait.
     pub(super) async fn interim_responses_sent(&self) {
         if self.protocol.get() == Protocol::Http1 && !self.interim.borrow().is_empty() {
-            // No waker is needed, because this same task writes them.
+            // No waker is needed, because this same task writes the interim responses.
             let informed = poll_fn(|_| {
                 if self.interim.borrow().is_empty() {
                     Poll::Ready(())
@@ -431,7 +432,7 @@ impl ClientConnection {
             // The bytes may belong to any stream, or to none.
             (Protocol::Http2, _) => {}
             (Protocol::Http1, Phase::Idle) => self.enter(Phase::Head),
-            // Sending the headers byte by byte must not extend their timeout.
+            // A client must not be able to extend the header timeout by sending one byte at a time.
             (Protocol::Http1, Phase::Head | Phase::Ending) => {}
             (Protocol::Http1, Phase::Exchange) => self.since.set(self.worker().now()),
         }
@@ -485,7 +486,8 @@ pub(super) async fn serve<I>(
     }
 }
 
-/// A guard that unregisters a connection or stream from the worker's tick, however its task ends.
+/// A guard that unregisters a connection or stream from the worker's tick, regardless of how its
+/// task ends.
 #[derive(Debug)]
 pub(super) struct Registration {
     connection: Rc<ClientConnection>,

@@ -12,8 +12,8 @@ use super::super::listener::Listener;
 use super::super::worker::Worker;
 use super::{ClientConnection, Peer, Phase, Protocol, Registration, lingering_close};
 
-/// A connection before HTTP starts. The worker's tick closes it after `header_read_timeout` or
-/// during a drain.
+/// A connection on which HTTP has not started yet. The worker's tick closes it after
+/// `header_read_timeout` or during a drain.
 #[derive(Debug)]
 pub(in crate::proxy) struct Arrival(Registration);
 

@@ -1,5 +1,5 @@
-//! The first phase of an exchange: rejects ambiguous requests, and finds the listener and the
-//! normalised path.
+//! The first phase of an exchange, which rejects ambiguous requests, finds the listener and
+//! normalises the path.
 
 use std::borrow::Cow;
 
@@ -59,7 +59,7 @@ pub(super) fn admit<'c>(
         path => match path::normalize(path, options.escaped_slashes) {
             Ok(Cow::Borrowed(_)) => None,
             Ok(Cow::Owned(normal)) => Some(normal),
-            // Over HTTP/1.1 the framing guard has escaped what clients send unescaped.
+            // Over HTTP/1.1, the framing guard has already escaped these bytes.
             Err(PathError::Byte(0x80..)) => {
                 path::normalize(&path::escaped_for_clients(path), options.escaped_slashes)
                     .ok()
@@ -79,8 +79,8 @@ pub(super) fn admit<'c>(
     })
 }
 
-/// Counts and converts a framing error in an HTTP/2 request. Over HTTP/1.1 the framing guard
-/// rejects these earlier.
+/// Counts a framing error in an HTTP/2 request and converts it to a [`ProxyError`]. Over HTTP/1.1,
+/// the framing guard rejects such requests earlier.
 fn refused(connection: &ClientConnection, error: &FramingError) -> ProxyError {
     connection.count_refusal(error.reason);
     ProxyError::refused(error)
@@ -103,8 +103,9 @@ fn is_target(head: &request::Parts, is_secured: bool) -> bool {
     };
     let is_server = path::is_whole_server(&head.method, uri.path());
     match uri.scheme_str() {
-        // Like Envoy, accept both schemes over any HTTP/2 connection. If an intermediary adds or
-        // removes TLS, the client's scheme differs from the connection's. Nothing depends on it.
+        // Like Envoy, accept both schemes over any HTTP/2 connection, because the client's scheme
+        // differs from the connection's if an intermediary adds or removes TLS. Nothing depends on
+        // the client's scheme.
         scheme if head.version == Version::HTTP_2 => {
             let is_http = |scheme: &str| {
                 ["http", "https"]
@@ -119,7 +120,7 @@ fn is_target(head: &request::Parts, is_secured: bool) -> bool {
 }
 
 /// Sets the headers that describe the client. This runs before routing, so that rules match the
-/// real values and not the client's claims.
+/// real values rather than values supplied by the client.
 pub(super) fn set_client_headers(
     connection: &ClientConnection,
     head: &mut request::Parts,

@@ -20,9 +20,9 @@ use crate::wire::Trailers;
 
 /// The number of response bytes after which a connection yields to the worker's other tasks.
 ///
-/// Otherwise a fast backend and a fast client could occupy a worker for megabytes, and thousands of
-/// large responses could delay other requests for seconds. A smaller value makes large responses
-/// more expensive.
+/// Without yielding, a fast backend and a fast client could monopolise a worker while transferring
+/// megabytes, and thousands of large responses could delay other requests for seconds. A smaller
+/// value makes large responses more expensive.
 const TURN_BYTES: usize = 512 * 1024;
 
 /// The reason why a response body ended early. Over HTTP/1.1 the only way to report it is to close
@@ -35,7 +35,7 @@ pub(crate) enum BodyError {
     /// Compression failed.
     #[error("the response could not be compressed")]
     Compression(#[source] std::io::Error),
-    /// A timeout of the rule expired.
+    /// One of the rule's timeouts expired.
     #[error("the response did not end in time")]
     Deadline,
 }
@@ -65,7 +65,7 @@ enum Source {
 struct Turn(usize);
 
 impl Turn {
-    /// Yields once if the byte limit of this turn is reached.
+    /// Yields once if the byte limit for this turn has been reached.
     fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
         if self.0 < TURN_BYTES {
             return Poll::Ready(());
@@ -150,10 +150,11 @@ impl ResponseBody {
         }
     }
 
-    /// Fails the body with `error` on the next poll. The delay lets the headers and earlier data be
-    /// sent first, because an error closes the connection or stream immediately.
+    /// Fails the body with `error` on the next poll. The delay allows the headers and earlier data
+    /// to be sent first, because an error closes the connection or stream immediately.
     ///
-    /// A gRPC call that times out gets trailers with its status instead, if trailers are possible.
+    /// A gRPC call that times out instead ends with trailers that carry its status, if trailers can
+    /// be sent.
     fn fail(
         &mut self,
         error: BodyError,
@@ -173,7 +174,7 @@ impl ResponseBody {
                 }
             }
         }
-        // A body with a declared length is still incomplete, so trailers cannot end it.
+        // A body with a declared length would still be incomplete, so it cannot end with trailers.
         let is_open = self.size_hint().exact().is_none();
         if is_open
             && matches!(

@@ -13,7 +13,7 @@ use super::body::BodyError;
 use crate::model::spec::ContentCoding;
 use crate::upstream::UpstreamBody;
 
-/// The fastest compression level, as in other gateways. The same applies to gzip.
+/// The fastest compression level, as used by other gateways. gzip also uses its fastest level.
 const ZSTD_LEVEL: i32 = 1;
 const GZIP_LEVEL: u32 = 1;
 /// The base-2 logarithm of the zstd window size. A larger window would cost megabytes per response.

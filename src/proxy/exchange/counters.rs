@@ -15,7 +15,7 @@ use crate::model::{Name, known_method};
 use crate::observe::{CountedRoutes, Metrics, OTHER_ROUTES, RequestMetrics, RouteSeries};
 
 /// The maximum number of handles in each of a worker's maps. A full map is cleared, because the
-/// working set does not fit anyway.
+/// working set would not fit in it anyway.
 const HANDLES_MAX: usize = 65_536;
 
 /// The labels under which a request is counted.
@@ -72,7 +72,7 @@ pub(crate) struct Counters {
     counted_routes: CountedRoutes,
     /// The handles for routes that are counted by name.
     named: RefCell<Handles>,
-    /// The handles shared by all other routes. Their keys contain no route.
+    /// The handles shared by all other routes. Their keys do not include the route.
     others: RefCell<Handles>,
 }
 

@@ -1,8 +1,8 @@
-//! Checks a request with an authorization service, in the way of Traefik's `forwardAuth` and
-//! nginx's `auth_request`.
+//! Checks a request with an authorization service, like Traefik's `forwardAuth` and nginx's
+//! `auth_request`.
 //!
 //! The authorization request has the client's method and headers but no body, and describes the
-//! original target in `X-Forwarded-*`. It uses the worker's own connections to the service.
+//! original target in `X-Forwarded-*` headers. It uses the worker's own connections to the service.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -38,7 +38,8 @@ const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 /// The maximum size of a response that is passed on to the client, such as a login page.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 const TIMED_OUT: &str = "the authorization service did not respond in time";
-/// The maximum number of attempts if connections fail to open or close before a response.
+/// The maximum number of attempts if a connection cannot be opened or is closed before a response
+/// arrives.
 const TRIES_MAX: usize = 3;
 
 /// The client for authorization services, which are looked up in the table that matched the
@@ -86,10 +87,10 @@ impl AuthServices<'_> {
                 overload::admit(self.connection.worker(), service, policy),
             )
             .await;
-            admission = admitted
-                .ok()
-                .and_then(Result::ok)
-                .ok_or("the authorization service is at its limits, or its breaker is open")?;
+            admission = admitted.ok().and_then(Result::ok).ok_or(
+                "the authorization service has reached its limits or its circuit breaker is \
+                     open",
+            )?;
         }
         let mut is_excused = false;
         let outcome = self
@@ -113,7 +114,7 @@ impl AuthServices<'_> {
     ) -> Result<AuthAnswer, &'static str> {
         let certificate = self.matched.snapshot.client_certificate(service);
         let certificate = certificate
-            .map_err(|_| "the client certificate of the authorization service is missing")?;
+            .map_err(|_| "the client certificate for the authorization service is missing")?;
         let upstreams = &self.connection.worker().upstreams;
         let connect_timeout = service.spec.connect_timeout;
         let mut tried = Vec::new();
@@ -130,7 +131,7 @@ impl AuthServices<'_> {
                 match timeout_at(deadline, endpoint.connection(connect_timeout, reuse)).await {
                     Ok(Ok(connection)) => connection,
                     Ok(Err(_)) if may_retry(false) => continue,
-                    Ok(Err(_)) => return Err("no connection to the authorization service"),
+                    Ok(Err(_)) => return Err("could not connect to the authorization service"),
                     Err(_) => {
                         endpoint.give_up(connect_timeout);
                         return Err(TIMED_OUT);
@@ -171,8 +172,8 @@ impl AuthServices<'_> {
 
     fn request(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> Option<Request<RequestBody>> {
         let head = self.head;
-        // Use the normalised path that rules match and the backend gets. Otherwise the service
-        // could authorize a different path from the one that is served.
+        // Use the normalised path, which rules match against and the backend receives. Otherwise
+        // the service could authorize a different path from the one that is served.
         let path = self.admitted.path.of(&head.uri);
         let target = head
             .uri
@@ -222,7 +223,7 @@ impl AuthServices<'_> {
             };
             remove_where(&mut sent, |name| !is_core(name) && !allowed.contains(name));
         }
-        // Even a trusted proxy may pass these on from its client.
+        // Even a trusted proxy may forward these headers unchanged from its own client.
         remove_where(&mut sent, describes_target);
         sent.insert(X_FORWARDED_HOST, self.admitted.authority.field.clone());
         sent.insert(
@@ -236,8 +237,8 @@ impl AuthServices<'_> {
     }
 }
 
-/// Interprets the service's response: 2xx allows the request, 1xx and 5xx are errors, and any other
-/// response goes to the client.
+/// Interprets the service's response. A 2xx status allows the request, 1xx and 5xx are errors, and
+/// any other response is returned to the client.
 async fn interpret_response(
     settings: &ExternalAuth,
     response: Response<UpstreamBody>,
@@ -249,11 +250,12 @@ async fn interpret_response(
     let (mut head, mut body) = response.into_parts();
     let mut content = BytesMut::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|_| "the response of the authorization service was truncated")?;
+        let frame =
+            frame.map_err(|_| "the response from the authorization service was truncated")?;
         if let Some(data) = frame.data_ref() {
             content.extend_from_slice(data);
             if content.len() > RESPONSE_BYTES_MAX {
-                return Err("the response of the authorization service is over 1 MiB");
+                return Err("the response from the authorization service is larger than 1 MiB");
             }
         }
     }

@@ -59,8 +59,8 @@ pub(super) fn find_rule(
     Ok(matched)
 }
 
-/// Builds the response for a redirect filter of the rule or of the chosen backend. `of_backend`
-/// holds that backend's filters.
+/// Builds the response for a redirect filter on the rule or on the chosen backend. `of_backend`
+/// contains that backend's filters.
 pub(super) fn redirected(
     connection: &ClientConnection,
     head: &request::Parts,
@@ -91,8 +91,8 @@ pub(super) fn redirected(
     Ok(reply)
 }
 
-/// Returns the response if the rule needs no backend, for a CORS preflight or a redirect. Fails if
-/// the declared body is too large.
+/// Returns the response to a CORS preflight or a redirect, neither of which needs a backend. Fails
+/// if the declared body size is too large.
 pub(super) fn respond_directly(
     connection: &ClientConnection,
     head: &request::Parts,
@@ -121,7 +121,7 @@ pub(super) fn respond_directly(
     }
 }
 
-/// Returns the limit for the request body: the rule's if it has one, otherwise the listener's.
+/// Returns the rule's request body size limit, falling back to the listener's limit.
 pub(super) fn body_bytes_max(matched: &Matched, admitted: &Admitted<'_>) -> Option<u64> {
     matched
         .rule

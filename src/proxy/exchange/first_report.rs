@@ -1,8 +1,8 @@
 //! Delays requests to a service whose registry has not reported its instances yet.
 //!
-//! The leader starts to read a name only after a service has asked for it, so the first instances
-//! arrive some milliseconds after the revision. Without this wait, each such change would fail
-//! requests with 503.
+//! The leader starts to look up a name only after a service refers to it, so the first instances
+//! arrive a few milliseconds after the revision. Without this wait, each such change would cause
+//! requests to fail with 503.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,11 @@ use crate::table::Service;
 /// The maximum time that a request waits.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// Returns `service` with its first instances, or unchanged if they do not arrive in time.
+/// Returns `service` with its first instances, or returns it unchanged if they do not arrive in
+/// time.
 ///
-/// Only endpoints for the same spec count, so that the request is still served by one revision.
+/// Only endpoints for the same service spec are accepted, so that the request is still served by a
+/// single revision.
 pub(super) async fn await_first_report(
     worker: &Worker,
     service: &Arc<Service>,

@@ -1,4 +1,4 @@
-//! Chooses the backend of a request, and runs the forwarding phase: tries endpoints until one
+//! Chooses the backend for a request and runs the forwarding phase, which tries endpoints until one
 //! responds.
 
 use std::future::{Future, poll_fn};
@@ -92,7 +92,7 @@ pub(crate) fn choose_backend<'a>(
 /// A backend's response and the deadline for its body.
 pub(crate) type Forwarded = (Response<UpstreamBody>, Option<Instant>);
 
-/// Sends `request` to endpoints of the backend's service until one responds or no attempt is left.
+/// Sends `request` to endpoints of the backend's service until one responds or no attempts remain.
 pub(crate) async fn forward(
     connection: &Rc<ClientConnection>,
     rule: &Rule,
@@ -142,7 +142,7 @@ pub(crate) async fn forward(
                 Reuse::Shared
             }
             true => Reuse::Any,
-            // The failure may have been a stale pooled connection, so open a new one.
+            // The failure may have been caused by a stale pooled connection, so open a new one.
             false => Reuse::No,
         };
         let next = match attempts.once(&endpoint, request, reuse, record).await? {
@@ -200,12 +200,12 @@ struct Attempts<'a> {
     retries: Retries<'a>,
     /// The number of attempts that timed out while connecting.
     connect_timeouts: u32,
-    /// Whether every attempt failed because its connection did not open or was closed.
+    /// Whether every attempt failed because its connection could not be opened or was closed.
     is_unreachable: bool,
 }
 
-/// The number of connect timeouts after which only the rule's retry policy allows another attempt.
-/// Each one takes the service's whole `connectTimeout`.
+/// The number of connect timeouts after which further attempts require a retry policy on the rule.
+/// Each timeout lasts for the service's full `connectTimeout`.
 const CONNECT_TIMEOUTS_MAX: u32 = 2;
 
 /// The result of one attempt.
@@ -320,7 +320,8 @@ impl Attempts<'_> {
                             .complete_since(sent)
                             .is_some_and(|since| had_enough_time(since, started))
                 };
-                // The service is judged by the time of all attempts, the endpoint only by this one.
+                // The service is judged on the duration of all attempts, but the endpoint only on
+                // the duration of this attempt.
                 self.note_failed(record, !is_to_blame(first_started));
                 if is_to_blame(attempt_started) && !self.connection.is_stalled() {
                     self.note_error(endpoint, &"no response in time");
@@ -330,7 +331,8 @@ impl Attempts<'_> {
         }
     }
 
-    /// Records the outcome of an attempt. The breaker counts that of the last one.
+    /// Records the outcome of an attempt. The circuit breaker counts only the last attempt's
+    /// outcome.
     fn note_outcome(&mut self, record: &mut ExchangeRecord, outcome: Outcome) {
         self.retries.is_excused = matches!(outcome, Outcome::Excused);
         record.outcome = outcome;

@@ -16,7 +16,7 @@ const X_CONSUMER_GROUPS: HeaderName = HeaderName::from_static("x-consumer-groups
 /// The identity headers of one request.
 #[derive(Debug)]
 pub(super) struct CallerHeaders {
-    /// Whether `X-Consumer` and its relatives are reserved for the gateway.
+    /// Whether `X-Consumer` and related headers are reserved for the gateway.
     reserves_consumer: bool,
     /// The other reserved headers, whether or not this request gets a value for them.
     reserved: Vec<HeaderName>,
@@ -27,11 +27,11 @@ pub(super) struct CallerHeaders {
 }
 
 impl CallerHeaders {
-    /// Removes the client's own identity headers, so that no policy relies on them.
+    /// Removes identity headers sent by the client, so that no policy relies on them.
     ///
-    /// This includes the headers of policies that are switched off, or that only other rules for
-    /// `service` name: the backend trusts them in every request. This applies to trusted proxies
-    /// too, because most of them pass on whatever a client sends.
+    /// This includes headers used by disabled policies, and headers named only by other rules for
+    /// `service`, because the backend trusts them in every request. They are removed even if the
+    /// peer is a trusted proxy, because most proxies forward whatever a client sends.
     pub(super) fn new(
         chain: &[AttachedPolicy],
         matched: &Matched,
@@ -93,13 +93,14 @@ impl CallerHeaders {
         self.claims = claims;
     }
 
-    /// Returns true if only the gateway may set a header of this name.
+    /// Returns true if only the gateway may set a header with this name.
     pub(super) fn are_about(&self, name: &HeaderName) -> bool {
         (self.reserves_consumer && is_consumer_claim(name.as_str()))
             || self.reserved.iter().any(|own| is_spelled_like(name, own))
     }
 
-    /// Writes the headers. Call it after removing those that the client's `Connection` lists.
+    /// Writes the identity headers. Must be called after the headers listed in the client's
+    /// `Connection` header have been removed.
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         for (name, _) in &self.claims {
             headers.remove(name);
@@ -129,9 +130,10 @@ impl CallerHeaders {
     }
 }
 
-/// Returns true for headers with a client's credentials.
+/// Returns true for headers that carry a client's credentials.
 ///
-/// Policies need to read them, and a backend verifies them itself if no policy replaces them.
+/// Policies need to read these headers, and a backend verifies them itself if no policy replaces
+/// them.
 fn is_credential(name: &HeaderName) -> bool {
     name == AUTHORIZATION || name == COOKIE
 }

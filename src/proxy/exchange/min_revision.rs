@@ -15,7 +15,7 @@ const MIN_REVISION: &str = "raftgate-min-revision";
 const TIMEOUT: &str = "raftgate-timeout";
 /// The maximum number of waiting requests per worker.
 pub(crate) const PARKED_MAX: usize = 1024;
-/// The wait for a request without `Raftgate-Timeout`.
+/// The maximum wait for a request that has no `Raftgate-Timeout` header.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5);
 /// The maximum wait, regardless of `Raftgate-Timeout`.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -35,7 +35,8 @@ impl RevisionWaiters {
         }
     }
 
-    /// Waits until the revision named in `headers` is live. Returns immediately if they name none.
+    /// Waits until the revision specified in `headers` is live. Returns immediately if no revision
+    /// is specified.
     pub(crate) async fn wait(&self, headers: &HeaderMap) -> Result<(), ProxyError> {
         let Some(value) = headers.get(MIN_REVISION) else {
             return Ok(());
@@ -46,7 +47,7 @@ impl RevisionWaiters {
             .and_then(|text| text.parse().ok())
             .map(Revision);
         let min_revision = min_revision.ok_or(ProxyError::bad_request(
-            "Raftgate-Min-Revision is not a number",
+            "Raftgate-Min-Revision must be a number",
         ))?;
         let wait = match headers.get(TIMEOUT) {
             None => WAIT_DEFAULT,
@@ -55,7 +56,7 @@ impl RevisionWaiters {
                 .ok()
                 .and_then(|text| crate::model::spec::parse_duration(text).ok())
                 .ok_or(ProxyError::bad_request(
-                    "Raftgate-Timeout is not a duration (\"5s\", \"250ms\")",
+                    "Raftgate-Timeout must be a duration, such as \"5s\" or \"250ms\"",
                 ))?,
         };
         if self.published.borrow().revision >= min_revision {
@@ -72,7 +73,8 @@ impl RevisionWaiters {
         }
     }
 
-    /// Checks `condition` after each new table, and returns true once it is met.
+    /// Checks `condition` whenever a new routing table is published, and returns true once the
+    /// condition is met.
     ///
     /// Returns false after `timeout`, or immediately if too many requests are waiting.
     pub(crate) async fn wait_until(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {

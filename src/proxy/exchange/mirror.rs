@@ -1,12 +1,13 @@
 //! Mirrored requests (Gateway API `HTTPRequestMirrorFilter`).
 //!
-//! A request is mirrored once, not per attempt. The copy reflects the rule's filters before the
-//! mirror, but not those of the chosen backend. It runs in its own task: the original never waits
-//! for it, and its response is read and discarded.
+//! A request is mirrored once, not once per attempt. The copy reflects the rule's filters that
+//! precede the mirror, but not the chosen backend's filters. The copy runs in its own task, so the
+//! original never waits for it. Its response is read and discarded.
 //!
-//! There are limits on the number of copies in total and per service (so that a hanging service
-//! cannot crowd out the others), on their duration, on how far a body may lag behind the original,
-//! and on how much of the response is read. A copy that exceeds a limit is dropped and counted.
+//! There are limits on the number of copies in total and per service (so that an unresponsive
+//! service cannot crowd out the others), on their duration, on how far a body may lag behind the
+//! original, and on how much of the response is read. A copy that exceeds a limit is dropped and
+//! counted.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -30,7 +31,7 @@ use crate::upstream::{Endpoint, RequestBody, Reuse, UpstreamBody};
 const MIRRORS_MAX: usize = 128;
 /// The maximum number of mirrored requests in flight per service and worker.
 pub(crate) const MIRRORS_OF_SERVICE_MAX: usize = 32;
-/// The timeout of a mirrored request, unless the rule's timeouts are shorter.
+/// The timeout for a mirrored request, unless the rule's timeouts are shorter.
 const TIME_MAX: Duration = Duration::from_secs(30);
 /// The maximum number of response bytes that are read in order to reuse the connection.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
@@ -42,8 +43,8 @@ pub(crate) struct Mirrors(RefCell<InFlight>);
 #[derive(Debug, Default)]
 struct InFlight {
     tasks: JoinSet<()>,
-    /// A token per service that each of its mirrored requests clones, so the reference count is
-    /// their number plus one.
+    /// One token per service. Each mirrored request clones its service's token, so the reference
+    /// count is the number of requests plus one.
     by_service: HashMap<Name, Rc<()>>,
 }
 
@@ -80,10 +81,11 @@ fn changes_request(filter: &Filter) -> bool {
     )
 }
 
-/// Starts a mirrored request for each mirror of the rule that samples this request.
+/// Starts a mirrored request for each of the rule's mirrors that samples this request.
 ///
-/// `head` and `body` are the request after all filters. If a filter after a mirror changes the
-/// request, `before` is called with the mirror's index to get the headers at that point.
+/// `head` and `body` are the request after all filters have been applied. If a filter after a
+/// mirror changes the request, `before` is called with the mirror's index to get the headers at
+/// that point.
 pub(crate) fn send_copies(
     worker: &Worker,
     matched: &Matched,

@@ -98,7 +98,8 @@ pub(super) async fn serve(
     };
     connection.interim_responses_sent().await;
     let coding = match &content {
-        // A response that ends with its headers is empty, even without `Content-Length`.
+        // A response that ends immediately after its headers is empty, even without
+        // `Content-Length`.
         Content::Backend { body, .. } if body.is_end_stream() => {
             response_headers.compression(&mut head, Some(0))
         }
@@ -158,8 +159,8 @@ pub(super) async fn serve(
 
 /// Runs the phases listed in the module documentation.
 ///
-/// Sets `options` to those of the accepting listener once the host is known, and `response_headers`
-/// to the headers that the rule and its policies add to every response.
+/// Sets `options` to the accepting listener's options once the host is known. Sets
+/// `response_headers` to the headers that the rule and its policies add to every response.
 async fn run<'c>(
     connection: &'c Rc<ClientConnection>,
     request: Request<ClientBody>,
@@ -185,7 +186,7 @@ async fn run<'c>(
     }
 
     if head.method == Method::OPTIONS && !body.is_end_stream() {
-        // A preflight has no body, so this request must not be exempt like one.
+        // A real preflight has no body, so this request must not get a preflight's exemptions.
         head.headers.remove(ACCESS_CONTROL_REQUEST_METHOD);
     }
     set_client_headers(connection, &mut head, &admitted.authority, present);

@@ -1,7 +1,9 @@
-//! Decides whether an attempt counts against a service, for passive health and the breaker.
+//! Decides whether an attempt counts against a service in passive health checks and the circuit
+//! breaker.
 //!
-//! Both protect all clients, so no single client may be able to trip them. A failure that the
-//! client caused or chose is [`Outcome::Excused`]: it is neither a success nor an error.
+//! Both mechanisms protect all clients, so a single client must not be able to trip them. A failure
+//! that the client caused or chose is [`Outcome::Excused`], which is neither a success nor an
+//! error.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -24,9 +26,9 @@ const TIMER_SLACK: Duration = Duration::from_millis(5);
 pub(super) enum Outcome {
     Success,
     Failure,
-    /// A failure that the client or a limit of the gateway caused.
+    /// A failure caused by the client or by one of the gateway's limits.
     Excused,
-    /// A gRPC call to this endpoint, whose status follows in trailers.
+    /// A gRPC call to this endpoint. The call's status will arrive in the trailers.
     Pending(Rc<Endpoint>),
 }
 
@@ -75,7 +77,7 @@ impl ClientInfluence<'_> {
         is_of_upload || failure.is_of_request() || self.is_past_deadline()
     }
 
-    /// Returns the time at which the backend had the whole request, or `None` if the upload is
+    /// Returns the time at which the backend received the whole request, or `None` if the upload is
     /// incomplete.
     pub(super) fn complete_since(&self, sent: Instant) -> Option<Instant> {
         self.progress.map_or(Some(sent), |progress| {
@@ -84,13 +86,14 @@ impl ClientInfluence<'_> {
     }
 }
 
-/// Returns true if the service had at least half of a request's time, which began at `started`.
-/// Otherwise a timeout says more about the upload, a queue or earlier attempts.
+/// Returns true if the service had at least half of the time since `started` to respond. Otherwise
+/// a timeout is more likely due to the upload, queueing or earlier attempts.
 pub(super) fn had_enough_time(since: Instant, started: Instant) -> bool {
     2 * since.elapsed() >= started.elapsed()
 }
 
-/// Returns true for server errors that any client can provoke with a method or a version.
+/// Returns true for server errors that any client can provoke through its choice of method or HTTP
+/// version.
 pub(super) fn is_provoked(status: StatusCode) -> bool {
     matches!(
         status,

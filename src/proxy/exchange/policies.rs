@@ -54,8 +54,8 @@ impl ResponseHeaders {
         }
     }
 
-    /// Returns the coding for a backend response of `length` bytes if it should be compressed, and
-    /// updates its headers to match.
+    /// Returns the content coding to use if a backend response of `length` bytes should be
+    /// compressed, and updates the response headers to match.
     pub(super) fn compression(
         &self,
         head: &mut Response<()>,
@@ -79,7 +79,8 @@ impl ResponseHeaders {
         self.is_shared_by_rule = true;
     }
 
-    /// Applies the policies in `chain`, replacing the settings from before the service was known.
+    /// Applies the policies in `chain`, replacing the settings that were chosen before the service
+    /// was known.
     fn take(&mut self, chain: &[AttachedPolicy], head: &request::Parts) {
         let mut specs = chain.iter().filter_map(AttachedPolicy::spec);
         if !self.is_shared_by_rule {
@@ -99,8 +100,8 @@ impl ResponseHeaders {
     }
 }
 
-/// Collects the response headers from the policies of the rule, route and listener. They also apply
-/// to redirects, which policies do not otherwise affect.
+/// Collects the response headers from the policies of the rule, route and listener. These headers
+/// also apply to redirects, which policies do not otherwise affect.
 pub(super) fn note_response_headers(
     matched: &Matched,
     admitted: &Admitted<'_>,
@@ -114,7 +115,7 @@ pub(super) fn note_response_headers(
 pub(super) enum Enforced {
     /// The request is allowed.
     Passes(Box<CallerHeaders>),
-    /// The gateway responds.
+    /// The gateway handles the request itself.
     Responds(Reply),
 }
 

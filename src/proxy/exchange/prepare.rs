@@ -142,7 +142,8 @@ fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
     headers::write_length_plainly(&mut head.headers);
 }
 
-/// Returns `head` after the filters before index `place`, or `None` if the result is invalid.
+/// Returns `head` with the filters before index `place` applied, or `None` if the result is
+/// invalid.
 fn filtered_up_to(
     place: usize,
     mut head: request::Parts,

@@ -17,8 +17,8 @@ use crate::proxy::message::{grpc, headers};
 use crate::upstream::{Switched, UpstreamBody};
 use crate::wire::Trailers;
 
-/// Adds a `Trailer` header for the trailers of a gRPC call. Backends omit it, but over HTTP/1.1
-/// only announced trailers are sent.
+/// Adds a `Trailer` header that announces the trailers of a gRPC call. Backends omit this header,
+/// but over HTTP/1.1 only announced trailers are sent.
 fn announce_grpc(head: &mut Response<()>) {
     if matches!(Trailers::of(head.headers()), Trailers::OfGrpc) {
         head.headers_mut().append(TRAILER, grpc::TRAILERS);
@@ -31,8 +31,8 @@ pub(super) fn trailers_after(protocol: Protocol, head: &Response<()>) -> Trailer
     match protocol {
         Protocol::Http1 if head.headers().contains_key(TRAILER) => {
             match Trailers::of(head.headers()) {
-                // The gateway announced these itself, and may need them to report the call's
-                // status.
+                // The gateway announced these trailers itself, and may need them to report the
+                // call's status.
                 Trailers::OfGrpc => Trailers::OfGrpc,
                 _ => Trailers::OfHead,
             }
@@ -90,16 +90,17 @@ impl Content {
         is_chunked: bool,
         is_http10: bool,
     ) -> bool {
-        // The gateway does not wait for the rest of a request after its response (RFC 9112 9.3),
-        // and hyper drains only one chunk of an unread body.
+        // The gateway does not wait for the rest of a request after sending the response (RFC 9112
+        // 9.3), and hyper drains only one chunk of an unread body.
         let leaves_rest =
             connection.is_request_unfinished() || is_chunked && !connection.is_body_read();
         match self {
             Content::Tunnel(_) => false,
             _ if connection.is_ending() => true,
             Content::Whole(_) => leaves_rest || is_chunked,
-            // A successful response of unknown length may still read the rest of the request. For
-            // HTTP/1.0, only closing the connection marks its end (RFC 9112 6.3).
+            // The backend may still read the rest of the request while it sends a successful
+            // response of unknown length. Over HTTP/1.0, the end of such a response can be
+            // signalled only by closing the connection (RFC 9112 6.3).
             Content::Backend { body, .. } if body.size_hint().exact().is_none() => {
                 is_http10 || leaves_rest && !status.is_success()
             }
@@ -120,8 +121,8 @@ pub(super) fn respond(
     let (mut head, body) = response.into_parts();
     let present = HeaderSet::of(&head.headers);
     if head.status == StatusCode::NO_CONTENT {
-        // A 204 response must not have a length (RFC 9110 8.6). Over HTTP/2 it would be malformed
-        // (RFC 9113 8.1.1).
+        // A 204 response must not have a `Content-Length` (RFC 9110 8.6). Over HTTP/2, that header
+        // would make the response malformed (RFC 9113 8.1.1).
         head.headers.remove(CONTENT_LENGTH);
     }
     // Trailers require chunked encoding or HTTP/2, and a client that accepts them.

@@ -35,23 +35,23 @@ use crate::upstream::{Admission, Delivery, Keep, RequestBody};
 
 /// The number of retries without a retry policy.
 const RETRIES_DEFAULT: u32 = 1;
-/// The number of retries for requests that a backend rejected. It is low because the backend may be
-/// overloaded.
+/// The number of retries for requests that a backend rejected. The limit is low because the backend
+/// may be overloaded.
 const RETRIES_REFUSED: u32 = 3;
 /// The number of retries for requests left unprocessed by a graceful connection shutdown.
 ///
-/// It is high because a backend that closes each connection after 50 requests can turn the same
-/// requests away repeatedly under load. Each retry costs the backend at most a connection.
+/// The limit is high because, under load, a backend that closes each connection after 50 requests
+/// can turn the same requests away repeatedly. Each retry costs the backend at most one connection.
 const RETRIES_NOT_PROCESSED: u32 = 16;
 /// The maximum factor by which the backoff can grow.
 const GROWTH_MAX: u32 = 10;
 /// The maximum backoff, unless the policy's minimum is longer.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The request of a failed attempt, as far as it is available for a retry.
+/// The request from a failed attempt, if it is still available for a retry.
 #[derive(Debug)]
 pub(crate) enum FailedRequest {
-    /// The original request, of which no byte was sent.
+    /// The original request. None of it was sent.
     Unsent(Box<Request<RequestBody>>),
     /// The original request, which may have been sent.
     Sent(Box<Request<RequestBody>>),
@@ -79,10 +79,10 @@ impl FailedRequest {
     }
 }
 
-/// A copy of a request, for a retry if a failed attempt does not return the original.
+/// A copy of a request, used for a retry if a failed attempt does not return the original.
 ///
 /// Most copies are never used, so the headers are stored in a list, which is cheaper to clone and
-/// drop than a map with its index.
+/// drop than an indexed map.
 #[derive(Debug)]
 pub(crate) struct RequestCopy {
     method: Method,
@@ -123,7 +123,8 @@ pub(crate) struct Next {
     pub(crate) request: Box<Request<RequestBody>>,
     /// The delay before the attempt.
     pub(crate) wait: Duration,
-    /// Whether a pooled connection may be used. False if the last failure suggests a stale one.
+    /// Whether a pooled connection may be used. False if the last failure suggests that pooled
+    /// connections are stale.
     pub(crate) may_reuse: bool,
 }
 
@@ -314,8 +315,9 @@ impl<'a> Retries<'a> {
     }
 }
 
-/// Returns the backoff after `made` earlier retries. It is uniformly distributed between `least`
-/// and a bound that doubles each time, so that clients that failed together do not retry together.
+/// Returns the backoff after `made` earlier retries. The backoff is uniformly distributed between
+/// `least` and an upper bound that doubles with each retry, so that clients that failed at the same
+/// time do not retry at the same time.
 fn wait(least: Duration, made: u32, random: u64) -> Duration {
     let factor = 2_u32
         .checked_pow(made.saturating_add(1))

@@ -103,8 +103,8 @@ pub(crate) fn state(trace: Trace, headers: &HeaderMap) -> String {
         .join(",")
 }
 
-/// Sets `traceparent` for the backend. An unsampled trace from the client gets no span here, so its
-/// headers are forwarded unchanged.
+/// Sets `traceparent` for the backend. The gateway creates no span for an unsampled client trace,
+/// so in that case the trace headers are forwarded unchanged.
 pub(crate) fn pass_on(trace: Trace, headers: &mut HeaderMap) {
     if !trace.is_sampled && trace.parent.is_some() {
         return;
@@ -179,7 +179,7 @@ mod tests {
         let table = [
             (format!("00-{trace}-{parent}-01"), known(true)),
             (format!("00-{trace}-{parent}-00"), known(false)),
-            // Only the lowest bit means sampled (Trace Context 3.2.2.5).
+            // Only the lowest bit indicates that the trace is sampled (Trace Context 3.2.2.5).
             (format!("00-{trace}-{parent}-fe"), known(false)),
             (format!("01-{trace}-{parent}-03-more"), known(true)),
             (format!("00-{trace}-{parent}-01-more"), None),

@@ -1,4 +1,4 @@
-//! Checks of HTTP/2 request headers that h2 leaves to its caller.
+//! The HTTP/2 request header checks that h2 leaves to its caller.
 
 use http::header::{CONTENT_LENGTH, COOKIE};
 use http::request;
@@ -8,14 +8,16 @@ use super::{FIELDS_MAX, TARGET_BYTES_MAX};
 use crate::proxy::message::framing_error::{self, FramingError};
 use crate::wire::is_malformed;
 
-/// The bytes that HTTP/2 counts for a header in addition to its name and value (RFC 9113 6.5.2).
+/// The per-header overhead in bytes that HTTP/2 adds to the length of the name and value (RFC 9113
+/// 6.5.2).
 const FIELD_OVERHEAD: usize = 32;
 
 /// Applies the HTTP/1.1 limits and checks to the headers of an HTTP/2 request.
 ///
-/// Rejects a target that is too long, too many headers, and more than `bytes_max` bytes (as HTTP/2
-/// counts them, without pseudo-headers). Also rejects values with leading or trailing white space
-/// (RFC 9113 8.2.1), and requests that frame inspection marked as malformed.
+/// Rejects a request whose target is too long, that has too many headers, or whose headers exceed
+/// `bytes_max` bytes (as HTTP/2 counts them, excluding pseudo-headers). Also rejects values with
+/// leading or trailing whitespace (RFC 9113 8.2.1), and requests that frame inspection marked as
+/// malformed.
 pub(in super::super) fn check_head(
     head: &request::Parts,
     bytes_max: usize,
@@ -43,7 +45,8 @@ pub(in super::super) fn check_head(
         let mut length = Length::Named;
         length.read(value.as_bytes()).and_then(|()| length.end())?;
     }
-    // Split cookies count as one header (RFC 9113 8.2.3), because a browser may send a hundred.
+    // Split cookies count as one header (RFC 9113 8.2.3), because a browser may send a hundred
+    // separate cookie fields.
     let is_over = headers.len() > FIELDS_MAX
         && headers.len() - headers.get_all(COOKIE).iter().skip(1).count() > FIELDS_MAX;
     match (is_over, is_malformed(headers)) {

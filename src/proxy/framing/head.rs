@@ -22,7 +22,7 @@ enum ParserState {
     StartLf,
     Method,
     Target(Target),
-    /// Within the version, after this many bytes.
+    /// Within the version. Contains the number of version bytes read so far.
     Version(u8),
     LineEnd,
     LineLf,
@@ -40,7 +40,8 @@ enum ParserState {
 enum Target {
     First,
     Asterisk,
-    /// Within a scheme or a host. Holds the number of bytes that match `https`, if all do.
+    /// Within a scheme or a host. Contains the number of bytes read so far if they are a prefix of
+    /// `https`.
     Word(Option<u8>),
     /// After `scheme:` or `host:`.
     Colon(Option<u8>),
@@ -48,7 +49,7 @@ enum Target {
     /// At the first byte of the host after `//`.
     HostFirst,
     Host,
-    /// Within a bracketed IPv6 address, after this many colons.
+    /// Within a bracketed IPv6 address. Contains the number of colons read so far.
     Address(u8),
     AddressEnd,
     /// Within a port. The flag is true if a path may follow.
@@ -73,7 +74,7 @@ pub(super) enum Content {
     Chunks,
 }
 
-/// The ascending offsets of the characters that need escaping in the current input.
+/// The offsets, in ascending order, of the characters in the current input that need escaping.
 #[derive(Debug, Default)]
 #[expect(
     clippy::box_collection,
@@ -97,7 +98,7 @@ impl Unescaped {
         }
     }
 
-    /// Keeps only the first `count` offsets, and only those below `end`.
+    /// Keeps only the first `count` offsets, and drops any of those that are not below `end`.
     pub(super) fn truncate(&mut self, count: usize, end: usize) {
         if let Some(places) = &mut self.0 {
             places.truncate(count);

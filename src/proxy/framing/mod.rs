@@ -38,20 +38,21 @@ use head::{Content, Head};
 
 use crate::model::path;
 
-/// The maximum number of headers, and of trailers, in a request.
+/// The maximum number of headers in a request. The same limit applies separately to trailers.
 pub(super) const FIELDS_MAX: usize = 100;
 /// The maximum size of a request target in bytes.
 pub(super) const TARGET_BYTES_MAX: usize = 8 * 1024;
 /// The number of bytes that percent-encoding adds to one character.
 const ESCAPE_GROWTH: usize = 2;
 
-/// A rejection, after which no more bytes of the connection are passed on.
+/// A rejection, after which no more bytes from the connection are passed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Refusal {
     /// The number of bytes of the current input that may still be passed on.
     pub passed: usize,
-    /// Whether the accepted bytes end within a body, whose reader must then get an error. Otherwise
-    /// they end between two messages, or within headers that arrived in several reads.
+    /// Whether the accepted bytes end within a body, in which case the body's reader must get an
+    /// error. Otherwise they end between two messages, or within headers that arrived in several
+    /// reads.
     pub is_within_body: bool,
     /// The reason for the rejection.
     pub flaw: FramingError,
@@ -63,7 +64,7 @@ pub struct FramingChecker {
     part: Part,
     head: Head,
     head_bytes_max: usize,
-    /// The remaining size limit in bytes for the current headers or trailers.
+    /// The number of bytes that the current headers or trailers may still use.
     room: usize,
     heads: u64,
 }
@@ -98,7 +99,7 @@ impl FramingChecker {
     ///
     /// Returns a [`Refusal`] if the bytes are invalid. A message that started within `bytes` is
     /// withheld completely. For a body that started earlier, the bytes before the error must still
-    /// be passed on. After a refusal all further input is rejected.
+    /// be passed on. After a refusal, all further input is rejected.
     pub fn follow(&mut self, bytes: &[u8]) -> Result<(), Refusal> {
         let mut began = None;
         let mut at = 0;
@@ -124,8 +125,8 @@ impl FramingChecker {
         Ok(())
     }
 
-    /// Returns a copy of `passed` in which the target characters that hyper would reject are
-    /// escaped, or `None` if there are none. `passed` is the accepted part of the last input.
+    /// Returns a copy of `passed` with the target characters that hyper would reject escaped, or
+    /// `None` if nothing needs escaping. `passed` is the accepted part of the last input.
     pub fn escaped(&self, passed: &[u8]) -> Option<Vec<u8>> {
         let places = self.head.unescaped.places();
         if places.is_empty() {
@@ -188,7 +189,7 @@ impl FramingChecker {
         let is_head = matches!(self.part, Part::Head);
         let unescaped = self.head.unescaped.places().len();
         let count = self.head.follow(&bytes[..bytes.len().min(self.room)])?;
-        // Count the escaped length, because hyper applies its limit to that.
+        // Count the escaped length, because hyper applies its limit after escaping.
         let length = count + ESCAPE_GROWTH * (self.head.unescaped.places().len() - unescaped);
         self.room = self
             .room
@@ -229,7 +230,7 @@ impl FramingChecker {
     fn begin_trailers(&mut self) {
         self.part = Part::Trailers;
         self.head.begin_trailers();
-        // Subtract one, because hyper already rejects trailers of exactly the limit.
+        // Subtract one, because hyper rejects trailers whose size is exactly at the limit.
         self.room = self.head_bytes_max.saturating_sub(1);
     }
 
@@ -245,7 +246,7 @@ impl FramingChecker {
                 is_within_body: false,
                 flaw,
             },
-            // hyper already has the start of these headers, and has no use for the rest.
+            // hyper already has the start of these headers, and does not need the rest.
             None if is_head => Refusal {
                 passed: 0,
                 is_within_body: false,

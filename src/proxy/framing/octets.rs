@@ -1,4 +1,4 @@
-//! Character classes of HTTP syntax, and functions that scan for them.
+//! Character classes used in HTTP syntax, and functions that scan for them.
 
 const TOKEN: u8 = 1;
 const PATH: u8 = 2;
@@ -36,8 +36,8 @@ const fn classes() -> [u8; 256] {
         {
             class |= TOKEN;
         }
-        // Browsers send more than RFC 3986 3.3 and 3.4 allow. This set is still narrower than
-        // HTML's URLs, and never includes non-ASCII bytes, `#`, `<` or `>`.
+        // Browsers send characters that RFC 3986 3.3 and 3.4 do not allow. This set is still
+        // narrower than HTML allows in URLs, and never includes non-ASCII bytes, `#`, `<` or `>`.
         if matches!(byte, 0x21 | 0x24..=0x3b | b'=' | 0x40..=0x5f | 0x61..=0x7e) {
             class |= PATH | QUERY;
         }
@@ -82,8 +82,8 @@ pub(super) fn query(bytes: &[u8]) -> usize {
     span(bytes, QUERY)
 }
 
-/// Returns the length of the registered name without escapes (RFC 3986 3.2.2) at the start of
-/// `bytes`.
+/// Returns the length of the registered name (RFC 3986 3.2.2) at the start of `bytes`.
+/// Percent-escapes are not accepted.
 pub(super) fn registered_name(bytes: &[u8]) -> usize {
     span(bytes, HOST)
 }
@@ -91,8 +91,8 @@ pub(super) fn registered_name(bytes: &[u8]) -> usize {
 const LANES: u64 = 0x0101_0101_0101_0101;
 const HIGH: u64 = LANES << 7;
 
-/// Returns the length of the header value (RFC 9110 5.5) at the start of `bytes`. It ends at the
-/// first control character other than tab.
+/// Returns the length of the header value (RFC 9110 5.5) at the start of `bytes`. The value ends at
+/// the first control character other than a tab.
 pub(super) fn value(bytes: &[u8]) -> usize {
     let mut at = 0;
     loop {
@@ -110,8 +110,9 @@ fn plain(bytes: &[u8]) -> usize {
     let mut at = 0;
     while let Some(eight) = bytes.get(at..).and_then(<[u8]>::first_chunk::<8>) {
         let word = u64::from_le_bytes(*eight);
-        // Set the high bit of each byte that is below 0x20 or equal to 0x7f. A borrow can only mark
-        // bytes above a real match, and only the lowest match is used.
+        // Set the high bit of each byte that is below 0x20 or equal to 0x7f. A borrow can cause
+        // false positives only in bytes above a real match, which is harmless because only the
+        // lowest match is used.
         let low = word.wrapping_sub(LANES * 0x20) & !word;
         let delete = (word ^ (LANES * 0x7f)).wrapping_sub(LANES) & !(word ^ (LANES * 0x7f));
         let found = (low | delete) & HIGH;

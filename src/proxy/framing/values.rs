@@ -3,7 +3,8 @@
 
 use crate::proxy::message::framing_error::{self, FramingError};
 
-/// The maximum `Content-Length`. It exceeds any real body, and fits a signed 64-bit integer.
+/// The maximum `Content-Length`. It exceeds any real body size, and fits in a signed 64-bit
+/// integer.
 const LENGTH_MAX: u64 = i64::MAX as u64;
 const CHUNKED: &[u8; 7] = b"chunked";
 
@@ -11,15 +12,15 @@ fn is_space(byte: u8) -> bool {
     byte == b' ' || byte == b'\t'
 }
 
-/// The parser state for `Content-Length` (RFC 9110 8.6): digits with optional surrounding white
-/// space.
+/// The parser state for `Content-Length` (RFC 9110 8.6), which consists of digits with optional
+/// surrounding whitespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Length {
     Absent,
-    /// The header name was read.
+    /// The header name has been read.
     Named,
     Digits(u64),
-    /// White space after the digits.
+    /// Whitespace after the digits.
     Ended(u64),
 }
 
@@ -81,7 +82,7 @@ impl Length {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Codings {
     lines: u8,
-    /// The number of list elements. The next field counts those that are `chunked`.
+    /// The number of list elements. The `chunked` field counts how many of them are `chunked`.
     elements: u8,
     chunked: u8,
     has_empty: bool,
@@ -94,9 +95,9 @@ pub(super) struct Codings {
 enum Element {
     #[default]
     Before,
-    /// The element matches this many bytes of `chunked`.
+    /// The number of bytes of `chunked` that the element matches so far.
     Matches(u8),
-    /// White space after this many matching bytes.
+    /// Whitespace after the element. Contains the number of bytes that matched.
     After(u8),
     /// The element is not `chunked`.
     Differs,

@@ -1,8 +1,8 @@
 //! Creates a listener's sockets in two steps.
 //!
-//! [`bind`] reserves the port, so that a port in use is an error at startup.
-//! [`BoundListener::listen`] follows once the node is ready to serve. In between the kernel refuses
-//! connections, so a load balancer's port check sees that the node is not up.
+//! [`bind`] reserves the port, so that a port that is already in use causes an error at startup.
+//! [`BoundListener::listen`] is called once the node is ready to serve. Between the two steps the
+//! kernel refuses connections, so a load balancer's port check sees that the node is not up.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};
@@ -16,10 +16,11 @@ use super::per_address_limit::PerAddressLimit;
 use super::{Listener, ListenerOptions};
 use crate::table::Live;
 
-/// The maximum number of connections that wait to be accepted on each socket.
+/// The maximum number of connections waiting to be accepted on each socket.
 const BACKLOG: i32 = 1024;
 
-/// A listener whose port is reserved, with one socket per worker. Other listeners may share it.
+/// A listener whose port is reserved, with one socket per worker. Other listeners may share its
+/// address.
 #[derive(Debug)]
 pub struct BoundListener {
     pub(in crate::proxy) options: ListenerOptions,
@@ -31,16 +32,16 @@ pub struct BoundListener {
 }
 
 impl BoundListener {
-    /// Returns the bound address, with the actual port.
+    /// Returns the bound address, including the port that was actually assigned.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Adds a listener with another hostname to this address.
+    /// Adds a listener with a different hostname to this address.
     ///
-    /// The first listener's settings for whole connections still apply: header and connection
-    /// limits, timeouts, trusted proxies, and whether TLS is used. Each listener has its own TLS
-    /// settings.
+    /// The first listener's connection-level settings still apply. These are the header and
+    /// connection limits, timeouts, trusted proxies, and whether TLS is used. Each listener has its
+    /// own TLS settings.
     pub fn share(&mut self, options: ListenerOptions) {
         self.sharing.push(options);
     }
@@ -51,8 +52,8 @@ impl BoundListener {
         self.sharing = sharing;
     }
 
-    /// Starts listening. The proxy does this when it starts to serve the listener, but calling it
-    /// earlier reports errors sooner.
+    /// Starts listening. The proxy does this when it starts to serve the listener, but calling this
+    /// method earlier surfaces errors sooner.
     ///
     /// # Errors
     ///
@@ -63,8 +64,8 @@ impl BoundListener {
             .iter()
             .map(SockRef::from)
             .try_for_each(|socket| {
-                // Connections inherit this option. Without it, closed connections would block the
-                // port for the next process for a minute.
+                // Connections inherit this option. Without it, closed connections would prevent the
+                // next process from binding the port for a minute.
                 socket.set_reuse_address(true)?;
                 socket.listen(BACKLOG)
             });
@@ -75,7 +76,7 @@ impl BoundListener {
         })
     }
 
-    /// Takes one socket and builds the listener for `worker`. Call this once per worker.
+    /// Takes one socket and builds the listener for `worker`. Must be called once per worker.
     pub(in crate::proxy) fn part(
         &mut self,
         worker: usize,
@@ -99,12 +100,12 @@ pub struct BindError {
     pub source: io::Error,
 }
 
-/// Reserves `address` for `workers` workers. Port 0 selects a free port. Clients are refused until
-/// [`BoundListener::listen`].
+/// Reserves `address` for `workers` workers. Port 0 selects a free port. Connections are refused
+/// until [`BoundListener::listen`] is called.
 ///
 /// # Errors
 ///
-/// Returns an error if another process uses or has reserved the address, or if permission is
+/// Returns an error if another process is using or has reserved the address, or if permission is
 /// denied.
 pub fn bind(
     options: ListenerOptions,
@@ -114,7 +115,7 @@ pub fn bind(
     bind_with(options, address, workers, socket)
 }
 
-/// Like [`bind`], but for an IPv6 address that leaves IPv4 clients to another listener.
+/// Like [`bind`], but accepts only IPv6 clients, so that another listener can serve IPv4 clients.
 ///
 /// # Errors
 ///
@@ -162,14 +163,15 @@ fn bind_with(
 
 /// Binds one socket per worker, and reserves the port without listening on it.
 ///
-/// Binding alone would not exclude other processes. With `SO_REUSEPORT`, a second node of the same
-/// user could take half of the connections. With `SO_REUSEADDR` it could reserve the same port, but
-/// without that option, closed connections of the previous process would block the port.
+/// Binding alone would not keep other processes out. With `SO_REUSEPORT`, a second node run by the
+/// same user could take half of the connections. With `SO_REUSEADDR`, a second node could reserve
+/// the same port, but without that option, the previous process's closed connections would block
+/// the port.
 ///
 /// The first socket therefore binds with `SO_REUSEADDR`, listens briefly, and clears the option
-/// while it listens. From then on the kernel refuses the address to any socket without
-/// `SO_REUSEPORT`, which includes this function's first socket in another process. `shutdown` stops
-/// the listening but keeps the port.
+/// while it is listening. From then on, the kernel refuses to bind any socket without
+/// `SO_REUSEPORT` to the address, including the first socket that this function creates in another
+/// process. `shutdown` stops listening but keeps the port reserved.
 fn reserve(
     address: SocketAddr,
     workers: usize,

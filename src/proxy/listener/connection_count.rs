@@ -1,4 +1,4 @@
-//! Counts the open connections of an address, in total and per worker.
+//! Counts the open connections on an address, in total and per worker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-/// The tolerated imbalance: a worker may have one extra connection for this many of the least
-/// loaded worker before it hands new ones over. With many connections, the kernel distributes them
-/// evenly enough.
+/// The tolerated imbalance. For every `UNEVENNESS` connections on the least loaded worker, another
+/// worker may have one extra connection before it hands new ones over. When there are many
+/// connections, the kernel distributes them evenly enough.
 const UNEVENNESS: usize = 8;
 
-/// The connection counts of one address. They do not synchronise other data, so relaxed ordering is
-/// enough.
+/// The connection counts for one address. They are not used to synchronise other data, so relaxed
+/// ordering is sufficient.
 #[derive(Debug, Clone)]
 pub(crate) struct ConnectionCounts(Arc<Counts>);
 
@@ -54,7 +54,7 @@ impl ConnectionCounts {
         self.counted(worker)
     }
 
-    /// Counts a connection, or returns `None` if there are already `most`.
+    /// Counts a connection, or returns `None` if there are already `most` connections.
     pub(crate) fn add_below(&self, worker: usize, most: usize) -> Option<CountedConnection> {
         let added = self
             .0
@@ -65,7 +65,7 @@ impl ConnectionCounts {
         added.ok().map(|_| self.counted(worker))
     }
 
-    /// Returns true if there are at least `most` connections, so that clients may be waiting.
+    /// Returns true if there are at least `most` connections, in which case clients may be waiting.
     pub(crate) fn are_at(&self, most: usize) -> bool {
         self.0.all.load(Ordering::Relaxed) >= most
     }
@@ -101,7 +101,7 @@ impl ConnectionCounts {
 }
 
 impl CountedConnection {
-    /// Returns the worker that the connection is counted for.
+    /// Returns the worker that the connection is counted against.
     pub(crate) fn worker(&self) -> usize {
         self.worker
     }

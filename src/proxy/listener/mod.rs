@@ -29,11 +29,12 @@ use crate::descriptors;
 use crate::model::hostname;
 use crate::table::Live;
 
-/// The pause after a failed accept, which usually means that file descriptors have run out.
+/// The pause after a failed accept. Such a failure usually means that file descriptors have run
+/// out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// The maximum number of unsent bytes that the kernel buffers for a client. With its full 4 MiB
-/// buffer, a client that reads 100 kB per second would accept no writes for ten seconds at a time,
-/// and look stalled.
+/// The maximum number of unsent bytes that the kernel buffers for a client. With the full 4 MiB
+/// kernel buffer, a client that reads 100 kB per second would block writes for ten seconds at a
+/// time and appear to have stalled.
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 
 /// One worker's view of a listener, including the listeners that share its address.
@@ -49,8 +50,9 @@ pub(super) struct Listener {
     /// Whether new options have replaced this listener. Its connections then close after their next
     /// response, so that clients reconnect with the new options.
     is_replaced: Cell<bool>,
-    /// The time at which the address was closed, shared by all successive listeners on it.
-    /// Connections close after their next response, and at the latest after `drain_timeout`.
+    /// The time at which the address was closed, shared by all successive listeners on that
+    /// address. Connections then close after their next response, or after `drain_timeout` at the
+    /// latest.
     drained: Arc<OnceLock<Instant>>,
 }
 
@@ -78,7 +80,8 @@ impl Listener {
         }
     }
 
-    /// Returns a replacement with new options, which keeps the address and the connection counts.
+    /// Returns a replacement listener that has new options but keeps the address and the connection
+    /// counts.
     pub(super) fn replaced_by(
         &self,
         options: ListenerOptions,
@@ -128,10 +131,11 @@ impl Listener {
         self.loads.are_at(self.options.connections_max)
     }
 
-    /// Counts a new connection for this worker or a less loaded one. Returns `None` at the limit.
+    /// Counts a new connection against this worker or a less loaded one. Returns `None` if the
+    /// limit has been reached.
     ///
-    /// Balancing is needed because the kernel spreads a few connections unevenly, and one HTTP/2
-    /// connection may carry the load of many.
+    /// Balancing is needed because the kernel distributes small numbers of connections unevenly,
+    /// and a single HTTP/2 connection may carry as much load as many other connections.
     pub(super) fn add(&self) -> Option<CountedConnection> {
         let worker = self
             .loads
@@ -150,8 +154,8 @@ pub(super) struct HandedOver {
     load: CountedConnection,
 }
 
-/// Accepts connections until a drain starts or the address is closed. Then accepts those already
-/// waiting, and closes the socket.
+/// Accepts connections until a drain starts or the address is closed. Then accepts any connections
+/// that are already waiting, and closes the socket.
 pub(super) async fn accept_all(
     worker: Rc<Worker>,
     slot: Rc<ListenerSlot>,
@@ -197,8 +201,8 @@ pub(super) async fn accept_all(
     }
     let listener = slot.listener();
     listener.drained.get_or_init(Instant::now);
-    // Use the system call directly, because tokio may report no connection before it has polled the
-    // socket.
+    // Use the system call directly, because tokio may report that no connection is waiting if it
+    // has not polled the socket yet.
     let socket = socket.into_std();
     let waiting = std::iter::from_fn(|| {
         let (stream, peer) = socket.as_ref().ok()?.accept().ok()?;
@@ -216,7 +220,8 @@ pub(super) async fn accept_all(
     slot.note_closed();
 }
 
-/// Serves a new connection on this worker, or hands it to the worker that it is counted for.
+/// Serves a new connection on this worker, or hands it over to the worker that it is counted
+/// against.
 fn begin_where_counted(
     worker: &Rc<Worker>,
     listener: &Rc<Listener>,

@@ -29,11 +29,12 @@ pub struct ListenerOptions {
     pub min_revision: bool,
     /// The networks (address and prefix length in bits) whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Vec<(IpAddr, u8)>,
-    /// The time that requests in flight get to finish during a drain.
+    /// How long in-flight requests have to finish during a drain.
     pub drain_timeout: Duration,
     /// The handling of `%2f` and `%5c` in paths.
     pub escaped_slashes: EscapedSlashes,
-    /// The maximum size of the request line and headers in bytes. At least 8 KiB are allowed.
+    /// The maximum size of the request line and headers in bytes. The effective limit is never
+    /// below 8 KiB.
     pub header_bytes_max: usize,
     /// The time allowed from the first byte of a request to the end of its headers.
     pub header_read_timeout: Duration,
@@ -42,7 +43,7 @@ pub struct ListenerOptions {
     /// The minimum rate in bytes per second at which a client must send request bodies and read
     /// responses, while the gateway is waiting for it.
     pub body_rate_min: Option<u64>,
-    /// The time by which a client may fall behind `body_rate_min`.
+    /// How far a client may fall behind `body_rate_min`, expressed as a duration.
     pub body_rate_window: Duration,
     /// The maximum number of open connections across all workers. Further clients wait in the
     /// backlog.
@@ -50,10 +51,10 @@ pub struct ListenerOptions {
     /// The maximum number of connections from one IPv4 address or IPv6 /64, across all workers.
     /// Further connections are closed.
     pub connections_per_address_max: Option<usize>,
-    /// The time that a connection may wait for its next request. It is capped at a minute while
-    /// `connections_max` is reached.
+    /// How long a connection may wait for its next request. The timeout is capped at one minute
+    /// while the listener is at `connections_max`.
     pub idle_timeout: Duration,
-    /// The time that an exchange may go without a byte in either direction.
+    /// How long an exchange may go without transferring a byte in either direction.
     pub stream_idle_timeout: Duration,
 }
 

@@ -6,11 +6,11 @@ use std::collections::hash_map::Entry;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The length of the IPv6 prefix that identifies a site. Its owner can choose the remaining bits
-/// freely.
+/// The length of the IPv6 prefix that identifies a site. The site's owner can choose the remaining
+/// bits freely.
 const IPV6_SITE_BITS: u32 = 64;
 
-/// The number of a listener's connections per client address.
+/// A listener's connection count for each client address.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PerAddressLimit(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
@@ -22,7 +22,8 @@ pub(crate) struct Permit {
 }
 
 impl PerAddressLimit {
-    /// Counts a connection from `address`, or returns `None` if it already has `connections_max`.
+    /// Counts a connection from `address`, or returns `None` if that address already has
+    /// `connections_max` connections.
     pub(crate) fn admit(&self, address: IpAddr, connections_max: usize) -> Option<Permit> {
         let site = site_of(address);
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);

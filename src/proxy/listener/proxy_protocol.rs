@@ -1,8 +1,8 @@
-//! The PROXY protocol, versions 1 and 2, with which a load balancer reports the client's address.
+//! The PROXY protocol, versions 1 and 2, which a load balancer uses to report the client's address.
 //!
-//! A listener with `proxy_protocol = true` requires the header on every connection. It is not
-//! optional, because a client that connects directly could forge it. Such a listener must be
-//! reachable only by the load balancer.
+//! A listener with `proxy_protocol = true` requires the header on every connection. The header
+//! cannot be optional, because a client that connects directly could forge it. Such a listener must
+//! be reachable only by the load balancer.
 
 use std::io;
 use std::net::IpAddr;
@@ -18,12 +18,13 @@ const V1_BYTES_MAX: usize = 107;
 const V2_BYTES_MIN: usize = 16;
 /// The maximum size of the addresses and extensions in a version 2 header.
 const V2_REST_BYTES_MAX: usize = 4096;
-/// The size of the type and length of a version 2 extension.
+/// The size of the type and length fields of a version 2 extension.
 const EXTENSION_BYTES_MIN: usize = 3;
-/// The signature of version 2. Every version 1 header is longer, so this much can always be read.
+/// The version 2 signature. Every version 1 header is longer than the signature, so it is always
+/// safe to read that many bytes.
 const V2_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 
-/// An error reading the PROXY header, which closes the connection.
+/// An error reading the PROXY header. Any such error closes the connection.
 #[derive(Debug, Error)]
 pub(crate) enum HeaderError {
     /// The connection ended or failed.
@@ -37,8 +38,8 @@ pub(crate) enum HeaderError {
     TooLong,
 }
 
-/// Reads exactly the PROXY header and returns the client's address, or `peer` if the header has
-/// none.
+/// Reads the PROXY header without reading past it. Returns the client's address, or `peer` if the
+/// header contains no address.
 pub(crate) async fn read_client<I: AsyncRead + Unpin>(
     io: &mut I,
     peer: IpAddr,
@@ -123,7 +124,8 @@ fn are_extensions_valid(bytes: &[u8], header: &v2::Header<'_>) -> bool {
     })
 }
 
-/// Returns true if the bytes at `place` are the CRC32C of `bytes`, computed with them set to zero.
+/// Returns true if the bytes at `place` hold the CRC32C of `bytes`, computed with the checksum
+/// field set to zero.
 fn is_checksum(bytes: &[u8], place: Range<usize>) -> bool {
     let (Some(before), Some(after)) = (bytes.get(..place.start), bytes.get(place.end..)) else {
         return false;

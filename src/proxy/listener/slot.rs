@@ -61,7 +61,8 @@ impl ListenerSlot {
         drop(self.closing.take());
     }
 
-    /// Returns true if the socket is closed and `worker` has no connections left from it.
+    /// Returns true if the socket is closed and `worker` has no remaining connections on this
+    /// address.
     pub(crate) fn is_over(&self, worker: usize) -> bool {
         self.is_closed.get() && self.listener().loads.of(worker) == 0
     }

@@ -9,7 +9,7 @@ use crate::model::hostname::{host_of, without_dot};
 /// A request's authority.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Authority {
-    /// The `Host` value to forward: as the client sent it, including the port.
+    /// The `Host` value to forward, exactly as the client sent it, including the port.
     pub(crate) field: HeaderValue,
     /// The length of the host within `field`.
     host_bytes: usize,
@@ -52,8 +52,8 @@ impl Authority {
 /// Returns the authority of a request.
 ///
 /// HTTP/1.1 (RFC 9112 3.2) requires exactly one valid `Host`, but an absolute-form target takes
-/// precedence. HTTP/2 (RFC 9113 8.3.1) uses `:authority` or else `Host`, which must match if both
-/// are present.
+/// precedence. HTTP/2 (RFC 9113 8.3.1) uses `:authority` and falls back to `Host`. If both are
+/// present, they must match.
 pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> {
     let is_http2 = head.version == Version::HTTP_2;
     let mut fields = head.headers.get_all(HOST).iter();
@@ -64,7 +64,7 @@ pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> 
     let host_text = host.map(|host| host.to_str().ok().and_then(host_of));
     if host_text == Some(None) {
         return Err(ProxyError::bad_request(
-            "Host is not a valid host with an optional port",
+            "Host must be a valid host with an optional port",
         ));
     }
     match (head.uri.authority(), host) {
@@ -93,7 +93,7 @@ pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> 
         ) {
             (Ok(field), Some(host)) => Ok(Authority::new(field, host, false)),
             _ => Err(ProxyError::bad_request(
-                "the target's authority is not a valid host with an optional port",
+                "the target's authority must be a valid host with an optional port",
             )),
         },
     }

@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Ver
 
 use crate::model::spec::{Compression, ContentCoding};
 
-/// The headers with digests of the uncompressed body, which compression invalidates.
+/// The headers that carry digests of the uncompressed body. Compression invalidates these digests.
 const DIGESTS: [HeaderName; 3] = [
     HeaderName::from_static("content-digest"),
     HeaderName::from_static("digest"),
@@ -50,10 +50,11 @@ impl CompressionOffer {
         }
     }
 
-    /// Sets the headers of a backend's response, and returns the coding to apply to its body.
+    /// Updates the headers of a backend's response, and returns the coding to apply to its body.
     ///
-    /// `length` is the length of the body, if known. A response to HEAD and a 304 get the headers
-    /// of the corresponding 200, because caches update the stored response with them.
+    /// `length` is the length of the body, if known. HEAD responses and 304 responses get the same
+    /// headers as the corresponding 200 response, because caches use those headers to update the
+    /// stored response.
     pub(crate) fn apply(
         &self,
         head: &mut Response<()>,
@@ -92,7 +93,7 @@ impl CompressionOffer {
         (!self.is_head).then_some(coding)
     }
 
-    /// Returns true if a client that accepts a coding would get the full response compressed.
+    /// Returns true if the full response would be compressed for a client that accepts compression.
     fn may_compress(&self, status: StatusCode, headers: &HeaderMap, length: Option<u64>) -> bool {
         if status == StatusCode::NO_CONTENT
             || status.is_informational()
@@ -105,7 +106,8 @@ impl CompressionOffer {
             .get(CONTENT_TYPE)
             .and_then(|value| value.to_str().ok());
         if status == StatusCode::NOT_MODIFIED {
-            // A 304 rarely has a type or a length, so the client's copy shows how the 200 was sent.
+            // A 304 response rarely has a content type or length, so infer from the client's cached
+            // copy whether the 200 response was compressed.
             let was_skipped = self.coding.is_some() && self.has_uncompressed_copy(headers);
             return !was_skipped && content_type.is_none_or(|name| self.settings.includes(name));
         }

@@ -1,7 +1,7 @@
 //! CORS response headers, as defined by the Fetch standard and Gateway API's `HTTPCORSFilter`.
 //!
 //! For a rule with this filter, the gateway replaces the backend's CORS headers. A disallowed
-//! origin gets the same response without CORS headers, so its browser hides the response from the
+//! origin gets the same response without CORS headers, so the browser hides the response from the
 //! page. The gateway responds to a preflight (OPTIONS with `Origin` and
 //! `Access-Control-Request-Method`) with 204, and never forwards it. Browsers do not accept `*`
 //! together with credentials, so in that case the headers echo the request's values.

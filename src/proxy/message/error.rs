@@ -21,10 +21,10 @@ const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
 const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json");
 const METHODS: HeaderValue =
     HeaderValue::from_static("GET, HEAD, POST, PUT, DELETE, OPTIONS, TRACE, PATCH");
-/// The maximum number of characters of the detail in `Proxy-Status`.
+/// The maximum length of the detail in `Proxy-Status`, in characters.
 const DETAIL_CHARS_MAX: usize = 300;
 
-/// An error for which the gateway responds instead of a backend.
+/// An error that the gateway responds with in place of a backend's response.
 #[derive(Debug)]
 pub(crate) struct ProxyError {
     status: StatusCode,
@@ -34,7 +34,7 @@ pub(crate) struct ProxyError {
     ends_connection: bool,
     /// Whether gRPC clients also get an HTTP error, because the problem is below the gRPC layer.
     is_http_only: bool,
-    /// The headers that help the client to retry, such as `Retry-After`.
+    /// The headers that help the client retry, such as `Retry-After`.
     help: Vec<(HeaderName, HeaderValue)>,
     /// The policy whose rate limit was exceeded.
     violated_policy: Option<Name>,
@@ -71,7 +71,7 @@ impl ProxyError {
     }
 
     /// Converts a framing error. Oversized headers can still be parsed, so gRPC clients get a gRPC
-    /// status for them.
+    /// status in that case.
     pub(crate) fn refused(flaw: &FramingError) -> ProxyError {
         let is_http_only = flaw.status != StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
         ProxyError {
@@ -91,7 +91,7 @@ impl ProxyError {
         let supported = (SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
         ProxyError {
             help: vec![supported],
-            ..ProxyError::bad_request("Sec-WebSocket-Version is not 13")
+            ..ProxyError::bad_request("Sec-WebSocket-Version must be 13")
         }
     }
 
@@ -113,7 +113,7 @@ impl ProxyError {
     pub(crate) fn body_too_large() -> ProxyError {
         let error = ProxyError::of_client(
             StatusCode::PAYLOAD_TOO_LARGE,
-            "the request's body is over the limit",
+            "the request body exceeds the size limit",
         );
         ProxyError {
             is_http_only: false,
@@ -136,7 +136,7 @@ impl ProxyError {
     }
 
     /// Returns 400 for a path that backends could interpret as a protected path. The response does
-    /// not reveal which one.
+    /// not reveal the protected path.
     pub(crate) fn ambiguous_path() -> ProxyError {
         let detail =
             "the path is ambiguous: check its letter case, slashes, parameters and escapes";
@@ -148,13 +148,13 @@ impl ProxyError {
         ProxyError::new(
             StatusCode::NOT_FOUND,
             "destination_not_found",
-            "no listener of this address accepts the host",
+            "no listener on this address accepts the host",
         )
     }
 
-    /// Returns 421 for a host that belongs to a different listener than the TLS handshake selected
-    /// (RFC 9110 15.5.20). A client that shares a connection between hosts then retries on a new
-    /// one.
+    /// Returns 421 for a host that belongs to a listener other than the one selected during the TLS
+    /// handshake (RFC 9110 15.5.20). A client that shares a connection between hosts then retries
+    /// on a new connection.
     pub(crate) fn misdirected() -> ProxyError {
         let detail = "this host belongs to a different listener than the TLS connection; open a new \
              connection";
@@ -222,15 +222,19 @@ impl ProxyError {
         )
     }
 
-    /// Returns 503 for a service that is at its request limit or has an open breaker.
+    /// Returns 503 for a service that has reached its request limit or whose circuit breaker is
+    /// open.
     pub(crate) fn over_limit(name: &Name, refused: Refused) -> ProxyError {
         let (detail, wait) = match refused {
             Refused::Requests => (
-                format!("service {name} has reached its limit of requests in progress"),
+                format!("service {name} has reached its limit on concurrent requests"),
                 Duration::ZERO,
             ),
             Refused::Breaker(time) => (
-                format!("the breaker of service {name} is open: too many requests failed"),
+                format!(
+                    "the circuit breaker for service {name} is open because too many requests \
+                     failed"
+                ),
                 time,
             ),
         };
@@ -244,7 +248,7 @@ impl ProxyError {
         }
     }
 
-    /// Returns the error for a request that a policy rejected. The client learns only enough to
+    /// Returns the error for a request that a policy rejected. The client is told only enough to
     /// retry, and the details go to the log.
     pub(crate) fn refused_by_policy(policy: &Name, reason: &Reason) -> ProxyError {
         let denied =
@@ -259,7 +263,7 @@ impl ProxyError {
             // Only gRPC calls get here. They receive a status instead of the fixed response's body.
             Reason::Responds(response) => denied(
                 response.status_code,
-                "the gateway responds to these requests itself",
+                "the gateway handles these requests itself",
             ),
             Reason::Unauthenticated { challenges, .. } if challenges.is_empty() => denied(
                 StatusCode::FORBIDDEN,
@@ -276,7 +280,7 @@ impl ProxyError {
                 }
             }
             Reason::WrongPasswords(wait) => {
-                let detail = "too many wrong passwords came from this address";
+                let detail = "too many failed password attempts from this address";
                 ProxyError {
                     help: vec![retry_after(*wait)],
                     ..denied(StatusCode::TOO_MANY_REQUESTS, detail)
@@ -303,11 +307,11 @@ impl ProxyError {
             Reason::Busy => ProxyError::new(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "proxy_internal_error",
-                "too many passwords are being checked",
+                "too many password checks are in progress",
             ),
             Reason::Forbidden { .. } => denied(
                 StatusCode::FORBIDDEN,
-                "the caller is not allowed to do this",
+                "the caller is not allowed to make this request",
             ),
         }
     }
@@ -381,7 +385,7 @@ impl ProxyError {
             SendFailure::Resolve { .. } => (
                 StatusCode::BAD_GATEWAY,
                 "dns_error",
-                "the endpoint's name does not resolve",
+                "the endpoint's hostname could not be resolved",
             ),
             SendFailure::Refused { .. } => (
                 StatusCode::BAD_GATEWAY,
@@ -389,7 +393,7 @@ impl ProxyError {
                 "the connection was refused",
             ),
             SendFailure::TooMany { .. } => {
-                let cause = "this node has reached its limit of open files";
+                let cause = "this node has reached its open-file limit";
                 (
                     StatusCode::SERVICE_UNAVAILABLE,
                     "connection_limit_reached",
@@ -399,7 +403,7 @@ impl ProxyError {
             SendFailure::ConnectionLimit { .. } => (
                 StatusCode::SERVICE_UNAVAILABLE,
                 "connection_limit_reached",
-                "its maxConnections limit is reached",
+                "the maxConnections limit has been reached",
             ),
             SendFailure::Connect { .. } => (
                 StatusCode::BAD_GATEWAY,
@@ -409,7 +413,7 @@ impl ProxyError {
             SendFailure::ResolveTimeout { .. } => (
                 StatusCode::GATEWAY_TIMEOUT,
                 "dns_timeout",
-                "the endpoint's name was not resolved in time",
+                "resolving the endpoint's hostname timed out",
             ),
             SendFailure::ConnectTimeout { .. } => (
                 StatusCode::GATEWAY_TIMEOUT,
@@ -420,10 +424,10 @@ impl ProxyError {
             SendFailure::Terminated { .. } => (
                 StatusCode::BAD_GATEWAY,
                 "connection_terminated",
-                "closed before a response",
+                "the connection was closed before a response",
             ),
             SendFailure::Protocol { source, .. } if source.is_head_size() => {
-                let cause = "the response headers are over 80 KiB or 100 fields";
+                let cause = "the response headers exceed 80 KiB or 100 fields";
                 (
                     StatusCode::BAD_GATEWAY,
                     "http_response_header_section_size",
@@ -433,7 +437,7 @@ impl ProxyError {
             SendFailure::Protocol { source, .. } if source.is_head_truncated() => (
                 StatusCode::BAD_GATEWAY,
                 "http_response_incomplete",
-                "closed within the response headers",
+                "the connection was closed before the response headers were complete",
             ),
             SendFailure::Protocol { source, .. } => (
                 StatusCode::BAD_GATEWAY,
@@ -444,8 +448,8 @@ impl ProxyError {
         ProxyError::new(status, error, format!("service {name}: {cause}"))
     }
 
-    /// Returns 503 if all retries are used up and every attempt failed because its connection did
-    /// not open or was closed.
+    /// Returns 503 if all retries are exhausted and every attempt failed because its connection
+    /// could not be opened or was closed.
     pub(crate) fn unreachable(name: &Name, failure: &SendFailure) -> ProxyError {
         ProxyError {
             status: StatusCode::SERVICE_UNAVAILABLE,
@@ -536,12 +540,12 @@ impl ProxyError {
     }
 }
 
-/// The problem type of draft-ietf-httpapi-ratelimit-headers.
+/// The problem type defined in draft-ietf-httpapi-ratelimit-headers.
 const QUOTA_EXCEEDED: &str = "https://iana.org/assignments/http-problem-types#quota-exceeded";
 
 const DENIED: &str = "the authorization service denied the request";
 
-/// Returns a `Retry-After` header, clamped to between a second and a minute.
+/// Returns a `Retry-After` header, clamped to between one second and one minute.
 fn retry_after(wait: Duration) -> (HeaderName, HeaderValue) {
     let seconds = wait.as_millis().div_ceil(1000).clamp(1, 60) as u64;
     (RETRY_AFTER, HeaderValue::from(seconds))

@@ -50,8 +50,8 @@ pub(crate) fn answer(error: &ProxyError) -> (HeaderMap, Bytes) {
     (headers, Bytes::new())
 }
 
-/// Returns the trailers for a response that timed out after it started. They may follow a partial
-/// message, which no client mistakes for a complete one.
+/// Returns the trailers for a response that timed out after it started. The trailers may follow a
+/// partial message, which is safe because no client mistakes it for a complete one.
 pub(crate) fn late() -> HeaderMap {
     let message = HeaderValue::from_static("the response did not end in time");
     HeaderMap::from_iter([

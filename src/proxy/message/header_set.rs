@@ -1,5 +1,5 @@
-//! A bit set of the headers that the gateway looks for. One pass over the names replaces about
-//! twenty lookups of headers that are usually absent.
+//! A bit set of the headers that the gateway looks for. A single pass over the header names
+//! replaces about twenty lookups for headers that are usually absent.
 
 use http::header::{
     CONNECTION, COOKIE, EXPECT, FORWARDED, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER,
@@ -41,7 +41,7 @@ impl HeaderSet {
             .fold(HeaderSet(0), |seen, name| seen.and(HeaderSet::by(name)))
     }
 
-    /// Returns true if any header of `field` is present.
+    /// Returns true if any header in the set `field` is present.
     pub(crate) fn has(self, field: HeaderSet) -> bool {
         self.0 & field.0 != 0
     }

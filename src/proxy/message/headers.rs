@@ -13,7 +13,7 @@ use crate::model::spec::Filter;
 
 /// The header that identifies a request across services.
 pub(crate) const X_REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-/// The header with the revision that served a request, on listeners with `debug_headers`.
+/// The header that reports which revision served a request, on listeners with `debug_headers`.
 pub(crate) const RAFTGATE_REVISION: HeaderName = HeaderName::from_static("raftgate-revision");
 /// The maximum size of a client's request ID. Longer IDs are replaced.
 const REQUEST_ID_BYTES_MAX: usize = 256;
@@ -46,8 +46,8 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, present: HeaderSet) {
     }
 }
 
-/// Returns the `Upgrade` value of a backend's 426 response, which is meaningless without it (RFC
-/// 9110 15.5.22).
+/// Returns the `Upgrade` value of a backend's 426 response. A 426 response is meaningless without
+/// this header (RFC 9110 15.5.22).
 pub(crate) fn demanded_upgrade(status: StatusCode, headers: &HeaderMap) -> Option<HeaderValue> {
     if status != StatusCode::UPGRADE_REQUIRED || !headers.contains_key(UPGRADE) {
         return None;
@@ -76,8 +76,9 @@ pub(crate) fn prepare_response(
         .for_each(|filters| filter::modify_response(filters, headers));
 }
 
-/// Removes the headers that `Connection` lists, except for protected ones. Otherwise a client could
-/// hide its address or credentials from the backend, or break the framing.
+/// Removes the headers that `Connection` lists, except for protected headers. Without that
+/// exception, a client could hide its address or credentials from the backend, or break the
+/// framing.
 fn remove_listed(headers: &mut HeaderMap) {
     let listed = headers
         .get_all(CONNECTION)
@@ -123,8 +124,8 @@ fn is_protected(name: &HeaderName) -> bool {
     name.as_str().starts_with("x-forwarded-") || fixed.contains(&name.as_str())
 }
 
-/// Rejects any transfer coding other than a single `chunked`, which hyper would accept (RFC 9112
-/// 6.1, 6.3).
+/// Rejects any transfer coding other than a single `chunked` (RFC 9112 6.1, 6.3), because hyper is
+/// more lenient.
 pub(crate) fn check_framing(headers: &HeaderMap, present: HeaderSet) -> Result<(), ProxyError> {
     if !present.has(HeaderSet::TRANSFER_ENCODING) {
         return Ok(());
@@ -141,7 +142,7 @@ pub(crate) fn check_framing(headers: &HeaderMap, present: HeaderSet) -> Result<(
     match coding.as_bytes().eq_ignore_ascii_case(b"chunked") {
         true => Ok(()),
         false => Err(ProxyError::not_implemented(
-            "Transfer-Encoding other than chunked",
+            "Transfer-Encoding other than chunked is not supported",
         )),
     }
 }
@@ -159,8 +160,8 @@ pub(crate) fn check_expectation(headers: &HeaderMap, present: HeaderSet) -> Resu
     }
 }
 
-/// Decrements `Max-Forwards` for OPTIONS and TRACE (RFC 9110 7.6.2). Returns false if it is zero,
-/// in which case the gateway must respond itself.
+/// Decrements `Max-Forwards` for OPTIONS and TRACE (RFC 9110 7.6.2). Returns false if it is already
+/// zero, in which case the gateway must handle the request itself.
 pub(crate) fn count_down(method: &Method, headers: &mut HeaderMap) -> bool {
     if !matches!(*method, Method::OPTIONS | Method::TRACE) {
         return true;
@@ -223,7 +224,7 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap, present: HeaderSet) {
     }
 }
 
-/// The ID of a request across services.
+/// The ID that identifies a request across services.
 #[derive(Debug, Clone)]
 pub(crate) enum RequestId {
     /// An ID that the client sent.

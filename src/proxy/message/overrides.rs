@@ -1,7 +1,7 @@
-//! Headers with which a client can make a server act on another method, host or path.
+//! Headers that a client can use to make a server act on a different method, host or path.
 //!
-//! Policies check the request line. These headers are removed wherever they could make a backend or
-//! an authorization service see a different request.
+//! Policies check the request line, so these headers are removed wherever they could make a backend
+//! or an authorization service see a different request.
 
 use http::{HeaderMap, HeaderName};
 
@@ -84,7 +84,8 @@ fn is_among(name: &HeaderName, list: &[&str]) -> bool {
         .any(|listed| listed.len() == name.as_str().len() && starts_with(name, listed))
 }
 
-/// Compares like CGI, for which `X_Original_URL` equals `X-Original-URL` (RFC 3875 4.1.18).
+/// Compares names the way CGI does, treating `X_Original_URL` and `X-Original-URL` as equal (RFC
+/// 3875 4.1.18).
 fn starts_with(name: &HeaderName, prefix: &str) -> bool {
     let bytes = name.as_str().bytes().map(|byte| {
         if byte.is_ascii_alphanumeric() {

@@ -1,9 +1,9 @@
 //! The `RateLimit-Policy` and `RateLimit` headers, which report each limit's quota and how much of
 //! it remains (draft-ietf-httpapi-ratelimit-headers).
 //!
-//! Up to version 11, the draft uses `r` for the remaining quota and `t` for the seconds until it
-//! increases. Version 12 uses `a` and `w`. Both ignore unknown parameters, so each item contains
-//! both forms.
+//! Up to version 11, the draft uses `r` for the remaining quota and `t` for the number of seconds
+//! until the quota is replenished. Version 12 uses `a` and `w`. Both versions ignore unknown
+//! parameters, so each item contains both forms.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};

@@ -1,8 +1,9 @@
 //! Builds the `Location` of a redirect (Gateway API `HTTPRequestRedirectFilter`).
 //!
-//! Parts that the filter omits come from the URL that the client used. This may differ from the
-//! gateway's own scheme and port, because a load balancer may terminate TLS and a container's port
-//! may be remapped. The values therefore come from `Host` and from the headers of trusted proxies.
+//! Parts that the filter omits come from the URL that the client used. That URL's scheme and port
+//! may differ from the gateway's own, because a load balancer may terminate TLS and a container's
+//! port may be remapped. The values therefore come from `Host` and from headers set by trusted
+//! proxies.
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
@@ -80,7 +81,8 @@ pub(crate) fn location(
     } else {
         ("http", 80)
     };
-    // Use the filter's port, else the default port of the filter's scheme, else the client's port.
+    // Use the filter's port, falling back to the default port of the filter's scheme and then to
+    // the client's port.
     let port = redirect
         .port
         .or(if redirect.scheme.is_some() {

@@ -1,10 +1,10 @@
 //! Protocol upgrades: `Upgrade` in HTTP/1.1 (RFC 9110 7.8) and extended CONNECT in HTTP/2 (RFC
 //! 8441).
 //!
-//! Both forms are matched and filtered like the HTTP/1.1 request, and sent to the backend with
-//! `Upgrade`. The connection switches only after the backend has responded with 101 for the
-//! requested protocol (CVE-2026-2833) and the whole request body is sent. Some upgrade requests
-//! have a body, such as that of `docker exec`.
+//! Both forms are matched and filtered as an HTTP/1.1 upgrade request, and are sent to the backend
+//! with `Upgrade`. The connection switches only after the backend has responded with 101 for the
+//! requested protocol (CVE-2026-2833) and the whole request body has been sent. Some upgrade
+//! requests, such as those from `docker exec`, have a body.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -63,7 +63,7 @@ impl Upgrade {
     ) -> Result<Upgrade, ProxyError> {
         if !is_websocket(&protocol) {
             return Err(ProxyError::not_implemented(
-                "extended CONNECT to a protocol other than websocket",
+                "extended CONNECT is supported only for the websocket protocol",
             ));
         }
         if head
@@ -112,8 +112,8 @@ impl Upgrade {
             || is_http2(protocol)
             || is_websocket && has_content()
         {
-            // A server may ignore an upgrade (RFC 9110 7.8). A WebSocket handshake cannot have a
-            // body.
+            // A server may ignore an upgrade (RFC 9110 7.8). Among the cases ignored here is a
+            // WebSocket handshake with a body, which is invalid.
             return Ok(None);
         }
         let accept = match is_websocket {
@@ -157,8 +157,9 @@ impl Upgrade {
         response.status() == StatusCode::SWITCHING_PROTOCOLS && is_same && is_accepted
     }
 
-    /// Returns true if the client would mistake `status` for an accepted upgrade. Any 2xx accepts a
-    /// CONNECT (RFC 8441 5), but the backend was responding to an ordinary GET.
+    /// Returns true if the client would mistake `status` for an accepted upgrade. Any 2xx status
+    /// means that a CONNECT was accepted (RFC 8441 5), but the backend was responding to an
+    /// ordinary GET.
     pub(crate) fn is_mistaken_for(&self, status: StatusCode) -> bool {
         self.is_connect && status.is_success()
     }
@@ -233,7 +234,7 @@ fn websocket_key(head: &request::Parts) -> Result<&[u8], ProxyError> {
     match (key, keys.next()) {
         (Some(key), None) => Ok(key.as_bytes()),
         _ => Err(ProxyError::bad_request(
-            "Sec-WebSocket-Key must be a single key of 16 bytes",
+            "Sec-WebSocket-Key must be a single 16-byte key",
         )),
     }
 }

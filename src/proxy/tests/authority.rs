@@ -73,7 +73,7 @@ impl Authority {
         self.issue(&params)
     }
 
-    /// Issues a client certificate with a URI name that expires in `seconds`.
+    /// Issues a client certificate that has a URI name and expires in `seconds` seconds.
     pub(super) fn client(&self, name: &str, uri: &str, seconds: i64) -> Issued {
         let mut params = named(name);
         params.subject_alt_names = vec![SanType::URI(uri.try_into().unwrap())];
@@ -93,7 +93,7 @@ fn named(name: &str) -> CertificateParams {
     params
 }
 
-/// Returns the keyring with which the test gateways encrypt and decrypt secrets.
+/// Returns the keyring that the test gateways use to encrypt and decrypt secrets.
 pub(super) fn keyring() -> Arc<Keyring> {
     Arc::new(Keyring::of_bytes(&[1]))
 }

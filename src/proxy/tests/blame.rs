@@ -1,4 +1,5 @@
-//! Tests that the backend's failures count against a service, and the client's do not.
+//! Tests that failures caused by the backend count against a service, while failures caused by the
+//! client do not.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -36,15 +37,16 @@ fn with_breaker(mut spec: Value) -> Value {
     spec
 }
 
-/// Runs `provoke` against a service whose breaker opens at the first failure, and against one that
-/// ejects at the first error. Returns whether the breaker and passive health counted it.
+/// Runs `provoke` against a service whose breaker opens on the first failure, and against one that
+/// ejects an endpoint on the first error. Returns whether the breaker and the passive health check
+/// each counted the failure.
 fn counts(mut spec: Value, timeout: &str, provoke: impl Fn(&Gateway)) -> [bool; 2] {
     let rule = json!({"timeouts": {"request": timeout}});
     let guarded = gateway(with_breaker(spec.clone()), rule.clone());
     provoke(&guarded);
     let is_open = guarded.request(GET).contains("breaker");
 
-    // The second endpoint has a tiny share, unless the first one is ejected.
+    // The second endpoint gets a tiny share of the requests unless the first one is ejected.
     let is_http2 = spec["protocol"] == "h2c";
     let spare = match is_http2 {
         true => backend(|stream| head(stream, true, &[(":status", "204")])),
@@ -57,8 +59,8 @@ fn counts(mut spec: Value, timeout: &str, provoke: impl Fn(&Gateway)) -> [bool; 
     [is_open, status(&watched.request(GET)) == 204]
 }
 
-/// Starts a backend that serves GET, and sends `reaction` after the headers of other requests and
-/// `delay`. Without a reaction it stays silent.
+/// Starts a backend that serves GET requests normally. For other requests it reads the headers,
+/// waits for `delay` and sends `reaction`, or sends nothing if `reaction` is `None`.
 fn reacting(delay: u64, reaction: Option<&'static str>) -> Value {
     let backend = Backend::raw(move |mut stream| {
         while read_until(&mut stream, &mut Vec::new(), "\r\n\r\n").starts_with("GET") {

@@ -82,7 +82,7 @@ pub(super) fn a_broken_request_body_aborts_the_upstream_request() {
         let gateway = Gateway::to(&backend);
         let mut client = gateway.connect();
         client.send(CHUNKED);
-        // Wait for the connection first, because a request that arrives malformed in one piece is
+        // Wait for the connection first, because a malformed request that arrives in one piece is
         // never forwarded.
         wait_for("the request upstream", || backend.connections() == 1);
         client.send(rest);

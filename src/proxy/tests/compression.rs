@@ -1,4 +1,4 @@
-//! Tests the compression of responses.
+//! Tests response compression.
 
 use std::io::{Read as _, Write as _};
 use std::sync::mpsc::channel;

@@ -195,8 +195,8 @@ pub(super) fn a_resting_connection_serves_further_requests() {
 
 #[test]
 pub(super) fn a_client_that_reads_late_still_gets_its_whole_response() {
-    // The body exceeds the socket buffers, so its end waits in the gateway for longer than it takes
-    // an idle connection to rest.
+    // The body is larger than the socket buffers, so its last part stays in the gateway for longer
+    // than it takes an idle connection to start resting.
     let large = format!(
         "HTTP/1.1 200 OK\r\nContent-Length: 16000000\r\n\r\n{}",
         "x".repeat(16_000_000)

@@ -12,7 +12,7 @@ use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 use crate::proxy::exchange::min_revision::PARKED_MAX;
 
-/// Returns a local address on which nothing listens.
+/// Returns a local address on which nothing is listening.
 fn unused_address() -> std::net::SocketAddr {
     TcpListener::bind("127.0.0.1:0")
         .unwrap()
@@ -113,19 +113,19 @@ pub(super) fn every_error_response_names_its_cause() {
             "/wide",
             502,
             "http_response_header_section_size",
-            "service wide: the response headers are over 80 KiB or 100 fields",
+            "service wide: the response headers exceed 80 KiB or 100 fields",
         ),
         (
             "/silent",
             502,
             "connection_terminated",
-            "service silent: closed before a response",
+            "service silent: the connection was closed before a response",
         ),
         (
             "/broken",
             502,
             "http_response_incomplete",
-            "service broken: closed within the response headers",
+            "service broken: the connection was closed before the response headers were complete",
         ),
         (
             "/unasked",
@@ -329,7 +329,7 @@ fn the_number_of_requests_waiting_for_a_revision_is_limited() {
     // One more request is refused immediately. If it waited, the client's read would time out.
     let refused = gateway.request(&ask("30s"));
     assert_eq!(status(&refused), 503, "{refused}");
-    // A client that disconnects frees its place.
+    // A client that disconnects frees its slot.
     drop(parked.pop());
     wait_for("a place", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64 - 1
@@ -392,7 +392,7 @@ pub(super) fn a_client_that_stalls_is_not_the_services_fault() {
     ];
     wire.send(&[head(1, false, &fields), frame(DATA, 0, 1, b"part")].concat());
     assert_eq!(wire.outcome(1), Outcome::Status(408));
-    // The other streams of the connection continue.
+    // The other streams on the connection are unaffected.
     wire.send(&get(3, "/"));
     assert_eq!(wire.outcome(3), Outcome::Status(200));
 }

@@ -1,5 +1,5 @@
-//! Writes and reads raw HTTP/2 frames (RFC 9113 4.1), to send input that no library would. Headers
-//! are encoded only as HPACK literals (RFC 7541 6.2.2).
+//! Writes and reads raw HTTP/2 frames (RFC 9113 4.1), so that tests can send input that no library
+//! would produce. Headers are encoded only as HPACK literals (RFC 7541 6.2.2).
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -187,8 +187,8 @@ impl Wire {
         Ok(Wire { stream })
     }
 
-    /// Sends `bytes`. Returns false if that fails, because the gateway may have closed the
-    /// connection.
+    /// Sends `bytes`. Returns false on failure instead of panicking, because the gateway may have
+    /// closed the connection.
     pub(super) fn send(&mut self, bytes: &[u8]) -> bool {
         self.stream.write_all(bytes).is_ok()
     }

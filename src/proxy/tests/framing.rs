@@ -36,10 +36,10 @@ const BEFORE: &[u8] = b"GET /before HTTP/1.1\r\nHost: before\r\n\r\n";
 const AFTER: &[u8] = b"GET /after HTTP/1.1\r\nHost: after\r\n\r\n";
 /// The timeout for an expected response.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// A longer input may be read in several pieces, so part of its body may be forwarded before an
-/// error is found.
+/// Inputs longer than this may be read in several pieces, so part of the body may be forwarded
+/// before an error is found.
 const PIECE_BYTES_MAX: usize = 4096;
-/// Longer inputs are not sent byte by byte.
+/// Inputs longer than this are not sent byte by byte.
 const SINGLE_BYTES_MAX: usize = 700;
 
 #[test]
@@ -201,7 +201,7 @@ fn escaped(bytes: &[u8]) -> String {
     text
 }
 
-/// Decodes the escapes and repetitions in a text of the script.
+/// Decodes the escapes and repetitions in text from the script.
 fn bytes(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut rest = text;
@@ -262,7 +262,7 @@ impl Run {
         }
     }
 
-    /// Runs a case alone and between two valid requests. Returns the result of the first run.
+    /// Runs a case alone and then between two valid requests. Returns the result of the first run.
     fn case(&mut self, block: &Block) -> Outcome {
         let expected = &block.expected;
         let count = expected.statuses.len();
@@ -407,7 +407,7 @@ impl Run {
     }
 }
 
-/// The counters of refusals.
+/// The refusal counters.
 struct Reasons([u64; 13]);
 
 impl Reasons {

@@ -73,7 +73,7 @@ pub(super) struct Gateway {
     pub(super) metrics: Metrics,
     pub(super) address: SocketAddr,
     pub(super) handle: Option<ProxyHandle>,
-    /// Adds TLS for plain-text clients if the test runs over TLS.
+    /// A relay that adds TLS on behalf of plaintext clients if the test runs over TLS.
     _relay: Option<Relay>,
 }
 
@@ -223,7 +223,8 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) fn send(&mut self, bytes: &str) {
-        // The gateway may already have refused the request and closed. The response shows that.
+        // The gateway may already have refused the request and closed the connection. If so, the
+        // response will show it.
         let _ = self.stream.write_all(bytes.as_bytes());
     }
 

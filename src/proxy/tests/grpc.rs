@@ -97,8 +97,8 @@ fn errors_of_a_grpc_route_use_grpc_codes() {
             "{response}"
         );
     }
-    // A gRPC request gets a gRPC error if no route has its host, and is forwarded if only HTTP
-    // routes have it.
+    // A gRPC request gets a gRPC error if no route matches its host, but is forwarded if only HTTP
+    // routes match the host.
     assert_eq!(
         outcome(&call(
             &gateway,

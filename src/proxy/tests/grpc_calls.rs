@@ -508,8 +508,8 @@ pub(super) fn an_endless_stream_waits_for_its_reader() {
             waiting = streamed();
             tokio::time::sleep(Duration::from_millis(500)).await;
         }
-        // Only the windows and buffers of the client, gateway and server may fill. Each is at most
-        // a few hundred KiB (400 KiB in hyper's server).
+        // Only the windows and buffers of the client, gateway and server may fill up. Each holds at
+        // most a few hundred KiB (400 KiB in hyper's server).
         assert!(waiting * 16 * 1024 <= 8 << 20, "{waiting} messages wait");
         drop(responses);
         until("the end of the exchange", || {

@@ -1,4 +1,5 @@
-//! Requests that try to look different to a guard and to the backend, and preflights.
+//! Tests preflights, and requests crafted so that a guard and the backend would interpret them
+//! differently.
 
 use serde_json::{Value, json};
 

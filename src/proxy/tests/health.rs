@@ -1,4 +1,4 @@
-//! Tests endpoints that fail requests or checks, and then recover.
+//! Tests endpoints that fail requests or health checks, and then recover.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ fn gateway(backends: &[&Backend], health_check: Value) -> Gateway {
     )
 }
 
-/// Returns the client requests that `backend` received, without health checks.
+/// Returns the client requests that `backend` received, excluding health checks.
 fn requests(backend: &Backend) -> Vec<Seen> {
     backend
         .seen()
@@ -138,17 +138,17 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
             .contains("service s has no healthy endpoint")
     );
 
-    // Health survives changes to other fields of the service.
+    // Health status is preserved when other fields of the service change.
     let mut spec = service(&backends.each_ref().map(|backend| backend.address));
     spec["healthCheck"] = json!({"active": active});
     spec["connectTimeout"] = json!("2s");
     gateway.put(&[(Service, "s", spec.clone())]);
     assert_eq!(served_by(&gateway), (vec![503; 8], [0, 0]));
-    // Below the panic threshold, unhealthy endpoints get requests too.
+    // Below the panic threshold, unhealthy endpoints also receive requests.
     spec["healthCheck"]["panicPercent"] = json!(50);
     gateway.put(&[(Service, "s", spec.clone())]);
     assert_eq!(served_by(&gateway), (vec![200; 8], [4, 4]));
-    // Without checks no endpoint is unhealthy.
+    // Without health checks, every endpoint is considered healthy.
     spec["healthCheck"] = json!({});
     gateway.put(&[(Service, "s", spec)]);
     wait_for("both get requests", || {

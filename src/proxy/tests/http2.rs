@@ -68,7 +68,8 @@ pub(super) fn h2c(addresses: &[SocketAddr]) -> serde_json::Value {
     spec
 }
 
-/// A 204 response must not have a length (RFC 9110 8.6). An HTTP/2 client treats one as malformed.
+/// A 204 response must not have a `Content-Length` (RFC 9110 8.6). An HTTP/2 client treats such a
+/// response as malformed.
 #[test]
 fn a_204_response_has_no_content_length() {
     let backend = Backend::responding("HTTP/1.1 204 No Content\r\nContent-Length: 4\r\n\r\n");
@@ -444,7 +445,7 @@ pub(super) fn a_service_may_speak_http2() {
             (Route, "r", route_to("s")),
         ],
     );
-    // From an HTTP/1.1 client, the length, headers and trailers are carried over.
+    // The length, headers and trailers of an HTTP/1.1 request are preserved.
     let response = gateway.request(
         "POST /x?y=1 HTTP/1.1\r\nHost: A.example:81\r\nTE: trailers\r\nConnection: TE, keep-alive\r\nContent-Length: 5\r\n\r\nhello",
     );
@@ -536,7 +537,7 @@ fn only_announced_request_trailers_are_forwarded() {
     };
     assert_eq!(names(), ["x-t"]);
     // Hop-by-hop and gateway-controlled headers are dropped even if announced as trailers. h2 would
-    // refuse to send the first.
+    // refuse to send the hop-by-hop ones.
     for (name, content_type) in [
         ("Keep-Alive", "text/plain"),
         ("X-Forwarded-For", "text/plain"),

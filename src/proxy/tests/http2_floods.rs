@@ -1,5 +1,5 @@
-//! Tests HTTP/2 floods and stalls, each limited in count and time. The connection must end or stop
-//! costing resources, while other clients are still served.
+//! Tests HTTP/2 floods and stalls, each of which is bounded in size and duration. The connection
+//! must close or stop consuming resources, and other clients must still be served.
 
 use std::time::{Duration, Instant};
 
@@ -22,8 +22,9 @@ fn stream(number: u32) -> u32 {
     2 * number + 1
 }
 
-/// Sends up to `count` times until the gateway closes the connection, and checks every 100 times
-/// that another client is served. Returns the number of sends and the GOAWAY error code, if any.
+/// Sends up to `count` times, stopping if the gateway closes the connection. Every 100 sends,
+/// checks that another client is still served. Returns the number of sends and the GOAWAY error
+/// code, if any.
 fn flood(
     gateway: &Gateway,
     wire: &mut Wire,
@@ -100,7 +101,7 @@ pub(super) fn requests_refused_by_a_limit_are_counted() {
     wire.send(&get_with(1, "x", &"y".repeat(5000)));
     assert_eq!(wire.outcome(1), Outcome::Status(431));
     assert_eq!((refused("head_size"), answered("431")), (1, true));
-    // Far above the listener's limit, h2 responds by itself.
+    // If the headers are far above the listener's limit, h2 itself responds.
     let mut other = Wire::open(gateway.address);
     other.send(&get_with(1, "x", &"y".repeat(9000)));
     assert_eq!(
@@ -138,7 +139,7 @@ pub(super) fn rapid_resets_end_the_connection() {
     let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
     let mut wire = Wire::open(gateway.address);
-    // Send ten per write, so that they are read before any is served.
+    // Send ten requests per write, so that all ten are read before any is served.
     let (_, code) = flood(&gateway, &mut wire, 500, |turn| {
         let streams = (turn * 10..turn * 10 + 10).map(stream);
         streams
@@ -201,12 +202,13 @@ fn resets_for_the_clients_own_errors_end_the_connection() {
     assert!(reached < 2000, "{reached} requests reached the backend");
 }
 
-/// Each request costs the backend work and a connection, although few are open at a time.
+/// Each request creates work for the backend and uses up a connection, even though few requests are
+/// open at a time.
 #[test]
 fn cancelling_many_requests_in_flight_ends_the_connection() {
     let backend = Backend::raw(|mut stream| drop(std::io::copy(&mut stream, &mut std::io::sink())));
-    // On a busy machine the gateway reads some requests together with their resets. Those count
-    // towards another limit, which may be reached first, so retry with longer pauses.
+    // On a busy machine, the gateway reads some requests together with their resets. Those requests
+    // count towards a different limit, which may be reached first, so retry with longer pauses.
     let is_confirmed = [2, 4, 8, 16, 32].into_iter().any(|pause| {
         let gateway = Gateway::to(&backend);
         let mut wire = Wire::open(gateway.address);
@@ -231,7 +233,8 @@ fn cancelling_many_requests_in_flight_ends_the_connection() {
     );
 }
 
-/// Sends requests and resets each after `pause`, until the connection ends. Returns their number.
+/// Sends requests and resets each one after `pause`, until the connection ends. Returns the number
+/// of requests sent.
 fn give_up(wire: &mut Wire, pause: Duration) -> u32 {
     let mut sent = 0;
     while sent < 4000 {
@@ -257,7 +260,7 @@ fn give_up(wire: &mut Wire, pause: Duration) -> u32 {
 }
 
 /// A stream that is opened and made to fail in the same write is already closed when it is
-/// processed, so most never reach a backend.
+/// processed, so most such streams never reach a backend.
 #[test]
 fn streams_that_are_closed_on_arrival_are_not_forwarded() {
     let backend = Backend::responding(OK);
@@ -351,7 +354,8 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
                     .get()
             };
             wait_for(name, || ended() == 1);
-            // The limit is 10,000 frames plus ten per request, and some more are in flight.
+            // The limit is 10,000 frames plus ten per request, and some additional frames are still
+            // in flight.
             assert!(!is_read || sent < 2000, "{name}: {sent} times 100");
             drop(wire);
             ends(&gateway);
@@ -360,7 +364,7 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
     }
 }
 
-/// A client that sends a request after every few such frames is not flooding.
+/// A client that sends a request after every few empty frames is not flooding the connection.
 #[test]
 #[ignore = "large input: .ci/run runs it"]
 fn frames_that_carry_nothing_are_allowed_between_requests() {

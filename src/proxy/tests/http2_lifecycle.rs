@@ -124,7 +124,8 @@ pub(super) fn a_drain_finishes_streams_in_flight_and_accepts_no_more() {
     });
 }
 
-/// Some clients acknowledge a PING before they send their queued requests, which must not be lost.
+/// Some clients acknowledge a PING before they send their queued requests. Those requests must not
+/// be lost.
 #[test]
 fn a_drain_accepts_requests_that_were_already_on_their_way() {
     let mut gateway = Gateway::to(&Backend::responding(OK));
@@ -161,8 +162,8 @@ fn a_drain_accepts_requests_that_were_already_on_their_way() {
     draining.join().unwrap();
 }
 
-/// Clients that send the whole request before they read would lose a response that is followed by a
-/// reset.
+/// Clients that send the whole request before they start reading would lose the response if it were
+/// followed by a reset.
 #[test]
 fn an_early_response_waits_for_the_rest_of_its_request() {
     let gateway = Gateway::to(&Backend::responding(OK));
@@ -173,7 +174,7 @@ fn an_early_response_waits_for_the_rest_of_its_request() {
         (":path", "/"),
         (":authority", "a@b"),
     ];
-    // The second upload continues for a while, and the first never does.
+    // The second upload continues for a while, but the first sends no more data.
     wire.send(&[head(1, false, &post), head(3, false, &post)].concat());
     assert_eq!(
         [next_head(&mut wire), next_head(&mut wire)],
@@ -196,7 +197,7 @@ fn an_early_response_waits_for_the_rest_of_its_request() {
 fn the_preface_may_come_in_pieces_and_http2_may_be_off() {
     let backend = Backend::responding(OK);
     let gateway = Gateway::to(&backend);
-    // Input that only begins like the preface is parsed as HTTP/1.1.
+    // Input that matches only the start of the preface is parsed as HTTP/1.1.
     let mut client = gateway.connect();
     client.send("PR");
     client.send("OPFIND / HTTP/1.1\r\nHost: a\r\n\r\n");

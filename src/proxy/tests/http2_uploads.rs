@@ -72,10 +72,11 @@ fn asking(reporter: Sender<&'static str>) -> Gateway {
     })
 }
 
-/// The gateway's own timeout for `100 Continue`. If the client gets one sooner, it came from the
-/// backend.
+/// The gateway's own timeout for `100 Continue`. If the client receives `100 Continue` sooner than
+/// this, it must have come from the backend.
 const OWN_WAIT: Duration = Duration::from_secs(1);
-/// The number of attempts, so that at least one is not delayed by a busy machine.
+/// The number of attempts. Several are made so that at least one is unaffected by delays on a busy
+/// machine.
 const TRIES: usize = 5;
 const IN_ORDER: [&str; 4] = [
     "backend has the head",
@@ -347,8 +348,8 @@ fn unread_responses_leave_room_for_others() {
                 }
                 _ => continue,
             };
-            // The gateway reads the first piece, which then waits for the client. It does not read
-            // the others.
+            // The gateway reads the first piece and holds it until the client is ready, so it does
+            // not read the other pieces.
             for piece in [1, 16_384, 16_384, 16_384, 16_383] {
                 if room >= piece {
                     room -= piece;
@@ -381,7 +382,7 @@ fn unread_responses_leave_room_for_others() {
 
 #[test]
 fn late_frames_for_cancelled_streams_end_no_connection() {
-    // The backend sends the headers first, and data only after the stream is reset.
+    // The backend sends the headers first, and sends data only after the stream has been reset.
     let gateway = gateway(|mut wire| {
         let mut given_up = HashSet::new();
         while let Some(received) = next(&mut wire, &[HEADERS, RST_STREAM]) {

@@ -1,4 +1,5 @@
-//! Tests ambiguous and invalid requests. They check how many reach a backend, not only the status.
+//! Tests ambiguous and invalid requests. The tests check both the status and how many requests
+//! reach a backend.
 
 use std::io::Write;
 

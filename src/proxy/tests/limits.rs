@@ -72,7 +72,7 @@ fn requests_over_the_limit_wait_or_are_refused() {
             let response = second.response();
             assert!(
                 status(&response) == 503
-                    && response.contains("reached its limit of requests in progress"),
+                    && response.contains("reached its limit on concurrent requests"),
                 "{response}"
             );
             assert!(
@@ -150,7 +150,7 @@ fn a_breaker_opens_for_a_failing_service_and_closes_when_it_recovers() {
     assert!(
         gateway
             .request(GET)
-            .contains("the breaker of service s is open")
+            .contains("the circuit breaker for service s is open")
     );
     assert_eq!(backend.seen().len(), 10);
     code.store(200, Ordering::SeqCst);

@@ -1,5 +1,5 @@
-//! Tests listeners that change while the proxy runs, and the distribution of connections over
-//! workers.
+//! Tests listeners that change while the proxy is running, and the distribution of connections
+//! across workers.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -22,7 +22,8 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
         .block_on(future)
 }
 
-/// Returns options with `debug_headers`, which reveal which options served a request.
+/// Returns options with `debug_headers` enabled, so that a response shows which options were in
+/// effect.
 fn debug_options() -> ListenerOptions {
     ListenerOptions {
         debug_headers: true,
@@ -91,7 +92,8 @@ fn the_connection_limit_applies_across_all_workers() {
         assert_eq!(status(&client.response()), 200);
         open.push(client);
     }
-    // More clients wait than there are workers. Each is served once any worker has room.
+    // There are more waiting clients than workers. Each client is served as soon as any worker has
+    // room.
     let mut waiting: Vec<_> = (0..8).map(|_| connect()).collect();
     wait_for("one that waits", || {
         gateway.metrics.connections_held_back.get() > 0

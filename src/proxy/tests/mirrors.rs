@@ -253,7 +253,7 @@ fn percent_and_fraction_select_the_requests_to_copy() {
         client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
         assert_eq!(status(&client.response()), 200);
     }
-    // Nothing is sent to a service that is missing, and that is counted.
+    // Nothing is sent to a missing service, but each skipped request is counted.
     assert_eq!(count(&gateway, "all", "no_service"), 200);
     assert!(
         (50..=150).contains(&count(&gateway, "half", "no_service")),

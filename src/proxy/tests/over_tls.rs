@@ -1,5 +1,5 @@
-//! Repeats tests of other modules with TLS between client and gateway. Their plain-text clients
-//! connect through a relay that adds TLS.
+//! Reruns tests from other modules with TLS between the client and the gateway. The tests'
+//! plaintext clients connect through a relay that adds TLS.
 
 use super::secure::over_tls;
 

@@ -59,7 +59,8 @@ fn the_backend_learns_the_consumer_and_a_client_cannot_forge_it() {
         !seen.contains("consumer") && !seen.contains("admin"),
         "{seen}"
     );
-    // Neither listing the headers in Connection nor sending them as trailers helps.
+    // A client cannot bypass this by listing the headers in `Connection` or by sending them as
+    // trailers.
     for (target, more) in [
         ("/a?b=1", format!("X-API-Key: {KEY}\r\n")),
         (
@@ -419,8 +420,8 @@ fn a_failing_authorization_service_fails_closed() {
     assert!(backend.seen().is_empty());
 }
 
-/// Each response belongs to one revision. With the policy it is a 403 with security headers, and
-/// without it a plain 200.
+/// Each response must come from a single revision: either a 403 with security headers (policy
+/// enabled) or a plain 200 (policy disabled).
 #[test]
 fn a_toggled_policy_applies_to_whole_requests() {
     let backend = Backend::responding(OK);

@@ -75,7 +75,7 @@ async fn a_slow_start_is_no_divergence() {
         Arc::clone(&live),
         metrics.clone(),
     ));
-    // The first check of the table is overdue by then.
+    // After this sleep, the first check of the table is overdue.
     tokio::time::sleep(Duration::from_secs(10)).await;
     begin.send(()).unwrap();
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -301,7 +301,7 @@ fn the_expiry_of_each_served_certificate_is_exported() {
 }
 
 /// Revision n routes to a service named after n, with filters that set headers to n. If the three
-/// numbers in a response differ, two tables were mixed.
+/// numbers in a response differ, the request was served by a mix of two tables.
 #[test]
 fn no_request_is_served_by_parts_of_two_tables() {
     let backend = Backend::with(|_, seen, stream| {

@@ -27,7 +27,7 @@ fn send(gateway: &Gateway, request: &str) -> String {
 #[test]
 fn each_key_has_its_own_bucket() {
     let backend = Backend::responding(OK);
-    // The first two requests share a bucket, the third has another.
+    // The first two requests share a bucket, but the third uses a different one.
     for (by, requests) in [
         (
             &["address"][..],

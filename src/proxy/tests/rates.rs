@@ -139,8 +139,8 @@ fn a_steady_reader_above_the_minimum_rate_is_not_aborted() {
     let gateway = Gateway::with(options, &backend);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    // Read at three times the minimum rate, for as long as the kernel's buffers could hide the
-    // progress.
+    // Read at three times the minimum rate, for as long as the kernel's buffers could hide this
+    // progress from the gateway.
     let begun = Instant::now();
     let mut piece = vec![0; 32 * 1024];
     for count in 1..=400 {
@@ -156,7 +156,7 @@ fn a_stream_whose_window_opens_byte_by_byte_is_aborted() {
     let (backend, ended) = endless();
     let gateway = Gateway::with(rate_options(), &backend);
     let mut wire = Wire::bare(gateway.address);
-    // No window at first, then a byte at a time.
+    // Start with a zero window, then open it one byte at a time.
     wire.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0])].concat());
     wire.send(&get(1, "/"));
     let deadline = Instant::now() + Duration::from_secs(20);
@@ -188,7 +188,7 @@ fn waiting_for_the_backend_does_not_count_against_the_client() {
     let mut slow = gateway.connect();
     events.send("GET /events HTTP/1.1\r\nHost: a\r\n\r\n");
     assert!(events.until("first").ends_with("first"));
-    // Once a second, slow client has timed out, the first has waited long enough.
+    // By the time a second, slow client has timed out, the first client has waited long enough.
     slow.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
     assert_eq!(status(&slow.response()), 408);
     assert_eq!(gateway.metrics.slow_clients.get(), 1);
@@ -198,7 +198,7 @@ fn waiting_for_the_backend_does_not_count_against_the_client() {
             .until("0\r\n\r\n")
             .ends_with("6\r\nsecond\r\n0\r\n\r\n")
     );
-    // The connection stays usable, also after a timely upload.
+    // The connection remains usable, even after an upload that completes in time.
     events.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 4\r\n\r\nbody");
     assert_eq!(status(&events.response()), 200);
 }

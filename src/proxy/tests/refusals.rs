@@ -1,5 +1,5 @@
-//! Tests how a connection ends after a refused request: responses stay in order, the refusal
-//! arrives, and the time is bounded.
+//! Tests how a connection ends after a refused request. Responses must stay in order, the refusal
+//! must reach the client, and the connection must close within a bounded time.
 
 use std::io::{Read, Write};
 use std::sync::Mutex;
@@ -33,7 +33,7 @@ pub(super) fn a_refusal_waits_for_the_responses_before_it() {
         stream.write_all(OK.as_bytes()).is_ok()
     });
     let gateway = Gateway::to(&backend);
-    // The malformed request arrives in the same write, in the next one, or split over two.
+    // The malformed request arrives in the same write, in the next write, or split across both.
     let slow = "GET /slow HTTP/1.1\r\nHost: a\r\n\r\n";
     for pieces in [
         &[&(slow.to_owned() + BAD)[..]][..],
@@ -66,7 +66,7 @@ pub(super) fn a_refusal_waits_for_the_responses_before_it() {
             "{pieces:?}: {refusal}"
         );
         assert!(
-            refusal.contains("a header name is not a token followed by a colon"),
+            refusal.contains("a header name must be a token followed by a colon"),
             "{refusal}"
         );
         assert!(client.is_closed());
@@ -92,8 +92,8 @@ pub(super) fn a_refusal_arrives_although_the_client_is_still_sending() {
     for (begin, expected) in [(too_large, 413), (BAD, 400)] {
         let mut client = gateway.connect();
         client.send(begin);
-        // The client has not read the response when it sends the rest, so a TCP reset would discard
-        // it.
+        // The client has not read the response when it sends the rest of the request, so a TCP
+        // reset would discard the response.
         wait_for("the answer", || {
             client.stream.peek(&mut [0; 64]).unwrap() == 64
         });

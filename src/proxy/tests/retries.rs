@@ -1,4 +1,4 @@
-//! Tests the retrying of requests.
+//! Tests request retries.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -30,7 +30,7 @@ fn gateway(backend: &Backend, timeouts: Value, retry: Value) -> Gateway {
     )
 }
 
-/// Starts a backend that sends these responses in order and then repeats the last. An empty
+/// Starts a backend that sends these responses in order and then repeats the last one. An empty
 /// response closes the connection.
 fn in_turn(responses: &'static [&'static str]) -> Backend {
     let count = Mutex::new(0);
@@ -174,8 +174,8 @@ fn refusing() -> SocketAddr {
         .unwrap()
 }
 
-/// An address that drops all connection attempts, like a host without power, because its accept
-/// queue is full.
+/// An address whose accept queue is full, so that it drops all connection attempts like a
+/// powered-off host.
 struct Silent {
     address: SocketAddr,
     queued: Vec<TcpStream>,
@@ -273,8 +273,8 @@ fn a_silent_endpoint_is_skipped_by_all_workers_until_it_recovers() {
             .map(|line| line["attempts"].as_u64().unwrap())
             .collect()
     };
-    // Each worker starts at a random endpoint. Repeat until a request hits the silent one and is
-    // retried.
+    // Each worker starts at a random endpoint. Repeat until a request hits the silent endpoint and
+    // is retried.
     while attempts(1) == [1] {}
     assert_eq!(attempts(30), [1; 30], "both workers know");
     let back = silent.responding();
@@ -322,7 +322,7 @@ fn a_request_that_cannot_be_replayed_does_not_use_an_idle_connection() {
     let chunked =
         "PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n"
             .to_owned();
-    // Only idempotent requests are ever sent again.
+    // Only idempotent requests are ever resent.
     for (request, connections) in [
         (GET.to_owned(), 1),
         (known("PUT", "abc"), 1),
@@ -401,7 +401,7 @@ fn retry_delays_respect_the_backoff_and_the_requests_deadline() {
         "{:?}",
         started.elapsed()
     );
-    // A backoff that would outlast the deadline times out immediately (Gateway API,
+    // If the backoff would outlast the deadline, the request times out immediately (Gateway API,
     // `timeouts.request`).
     let backend = in_turn(&[BUSY]);
     let started = Instant::now();

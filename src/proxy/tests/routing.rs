@@ -91,7 +91,7 @@ fn options_and_trace_respect_max_forwards() {
         ("TRACE", "0", 501, None),
         ("OPTIONS", "3", 200, Some("2")),
         ("TRACE", "1", 200, Some("0")),
-        // `Max-Forwards` is ignored for other methods, and if it is not a number.
+        // `Max-Forwards` is ignored for other methods, or if its value is not a number.
         ("GET", "0", 200, Some("0")),
         ("OPTIONS", "few", 200, Some("few")),
     ];
@@ -173,8 +173,8 @@ fn rules_match_the_real_forwarded_values_and_not_the_clients_claims() {
             if is_true { (2, 0) } else { (0, 2) },
             "{name}: {value}"
         );
-        // A trusted proxy's values are believed. `X-Forwarded-For` is skipped, because rules match
-        // the whole list.
+        // Values from a trusted proxy are accepted. `X-Forwarded-For` is skipped here, because
+        // rules match against the whole list.
         if !is_true && name != "x-forwarded-for" {
             let trusted_proxies = vec![("127.0.0.0".parse().unwrap(), 8)];
             let (gateway, chosen, _) = choosing(
@@ -507,8 +507,8 @@ fn the_access_log_includes_template_captures() {
             "/users/7/files/a/b".to_owned(),
             json!({"id": "7", "rest": "a/b"}),
         ),
-        // Captures are logged as matched, when characters that could confuse JSON or a terminal are
-        // already escaped.
+        // Captures are logged as they were matched. At that point, characters that could confuse a
+        // JSON parser or a terminal have already been escaped.
         (
             "/users/%7e%22%0a\"{}/files/a".to_owned(),
             json!({"id": "~%22%0A%22%7B%7D", "rest": "a"}),
@@ -601,7 +601,8 @@ fn listeners_of_one_address_divide_its_hosts() {
                 "exact",
                 route(json!(["exact"]), json!(["*.com"]), "s1"),
             ),
-            // This route attaches to all listeners, but only for hosts that it shares with each.
+            // This route attaches to all listeners, but only for the hosts that it has in common
+            // with each listener.
             (
                 Route,
                 "other",

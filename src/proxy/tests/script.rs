@@ -158,8 +158,8 @@ fn raw(request: &[&str]) -> String {
     raw + "\r\n"
 }
 
-/// Returns the requests that service `name` received since `before`. Waits for one unless none is
-/// expected, because a mirrored request may still be in flight.
+/// Returns the requests that service `name` has received since `before`. If a request is expected,
+/// waits for it, because a mirrored request may still be in flight.
 fn got(table: &Table, name: &str, before: &[usize], line: &str) -> String {
     let place = table
         .backends

@@ -1,4 +1,4 @@
-//! TLS helpers for tests: certificates, clients, and a relay that adds TLS for plain-text clients.
+//! TLS helpers for tests: certificates, clients, and a relay that adds TLS for plaintext clients.
 
 use std::cell::Cell;
 use std::fmt;
@@ -59,7 +59,7 @@ pub(super) fn client(protocols: &[&[u8]]) -> ClientConfig {
     client_with(protocols, None, true)
 }
 
-/// Builds a client configuration with an optional certificate, optionally limited to TLS 1.2.
+/// Builds a client configuration that may include a certificate and may be limited to TLS 1.2.
 pub(super) fn client_with(
     protocols: &[&[u8]],
     identity: Option<&Issued>,
@@ -163,7 +163,8 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Performs the handshake with the server name `name`. An IP address sends no SNI.
+    /// Performs the handshake with the server name `name`. No SNI is sent if `name` is an IP
+    /// address.
     pub(super) fn open(
         stream: TcpStream,
         config: &Arc<ClientConfig>,
@@ -185,7 +186,7 @@ impl Client {
 
     /// Sends a request and returns as much of the response as arrives.
     pub(super) fn request(&mut self, request: &str) -> String {
-        // If the server has closed the connection, the response shows that.
+        // If the server has closed the connection, the response will show it.
         let _ = io::Write::write_all(&mut self.stream, request.as_bytes());
         read_message(&mut self.stream, &mut self.buffer).0
     }
@@ -225,8 +226,8 @@ pub(super) fn take_over(bound: &mut BoundListener) {
     }
 }
 
-/// A relay that forwards plain-text connections over TLS, choosing ALPN from their first bytes. It
-/// stops when dropped.
+/// A relay that forwards plaintext connections over TLS, choosing the ALPN protocol from each
+/// connection's first bytes. It stops when dropped.
 pub(super) struct Relay {
     pub(super) address: SocketAddr,
     _stop: oneshot::Sender<()>,

@@ -1,4 +1,4 @@
-//! Tests CORS: preflights, and the headers on responses to other origins.
+//! Tests CORS preflights and the headers on cross-origin responses.
 
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ fn actual(gateway: &Gateway, path: &str, origin: &str) -> String {
     ))
 }
 
-/// Returns the CORS headers of a response without their common prefix, and `vary`.
+/// Returns a response's `vary` header and its CORS headers, with their common prefix removed.
 fn fields(response: &str) -> Vec<(String, String)> {
     let lines = response
         .split("\r\n\r\n")
@@ -189,7 +189,8 @@ fn the_backends_cors_headers_are_replaced() {
         &actual(&gateway, "/", "https://b.example"),
         &[("vary", "Accept"), ("vary", "Origin")],
     );
-    // A cache must not serve the response to a request without `Origin` to one that has it.
+    // A cache must not reuse the response to a request without `Origin` for a request that has that
+    // header.
     assert_fields(&gateway.get("/"), &[("vary", "Accept"), ("vary", "Origin")]);
 }
 

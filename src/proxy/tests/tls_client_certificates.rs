@@ -112,8 +112,8 @@ fn changing_the_certificate_drains_the_old_connections() {
         front.noted.last_client().1.as_ref(),
         Some(&second.certificate)
     );
-    // Two handshakes used the first certificate, and one of them resumed. The one with the new
-    // certificate did not resume.
+    // Two handshakes used the first certificate, and one of them resumed a session. The handshake
+    // with the new certificate did not.
     assert_eq!(front.noted.counts(), (3, 1, 0));
     wait_for("the end of the idle connection", || {
         front.noted.open.load(Ordering::SeqCst) == 2

@@ -15,7 +15,7 @@ use crate::proxy::ListenerOptions;
 
 const DAY: i64 = 86_400;
 
-/// Returns the options of a listener that requests client certificates from `authority`.
+/// Returns the options for a listener that requests client certificates issued by `authority`.
 pub(super) fn asking(authority: &Authority, client_auth: ClientAuth) -> ListenerOptions {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("ca.pem");
@@ -128,8 +128,8 @@ fn a_requested_certificate_may_be_missing_but_not_bad() {
     );
 }
 
-/// The pattern from docs/tls.md for one URI. It does not match a name that merely contains that
-/// text.
+/// The pattern from docs/tls.md that matches a specific URI. It does not match a name that merely
+/// contains the URI's text.
 const PATTERN: &str =
     r#"Hash=[^;]*;Subject="[^"]*"(;(DNS|URI)=([^;"]*|"[^"]*"))*;URI=spiffe://x/admin(;.*)?"#;
 
@@ -163,7 +163,7 @@ fn a_rule_may_match_on_the_clients_identity() {
         assert_eq!(ask(&gateway, identity, true, fields), 200);
         assert_eq!(counts(), expected, "{fields}");
     }
-    // It is also removed on a plain-text listener.
+    // The forged header is also removed on a plaintext listener.
     let plain = Gateway::start(
         ListenerOptions::default(),
         &[

@@ -1,4 +1,4 @@
-//! A TLS terminator (a "front") that forwards bytes to a plain-text test backend.
+//! A TLS terminator (a "front") that forwards bytes to a plaintext test backend.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -73,7 +73,7 @@ impl<'a> Terms<'a> {
     }
 }
 
-/// The observations of a front.
+/// The events that a front has recorded.
 #[derive(Debug, Default)]
 pub(super) struct Noted {
     /// The number of completed handshakes.
@@ -116,7 +116,7 @@ struct Fronts {
     by_backend: HashMap<(String, &'static str), Front>,
 }
 
-/// Runs a plain-text test with TLS between the gateway and its backends.
+/// Runs a plaintext test with TLS between the gateway and its backends.
 pub(super) fn with_tls_to_backends(test: impl FnOnce()) {
     let authority = Authority::another();
     let issued = authority.issue_as(NAME, |_| ());
@@ -178,7 +178,7 @@ impl Fronts {
     }
 }
 
-/// A server that terminates TLS for a plain-text backend. It runs until the process exits.
+/// A server that terminates TLS for a plaintext backend. It runs until the process exits.
 pub(super) struct Front {
     pub(super) address: SocketAddr,
     pub(super) noted: Arc<Noted>,
@@ -217,7 +217,7 @@ impl Front {
         front
     }
 
-    /// Builds a service with this front as its endpoint, which trusts `authority` for [`NAME`].
+    /// Builds a service that has this front as its endpoint and trusts `authority` for [`NAME`].
     pub(super) fn service(&self, protocol: &str, authority: &Authority) -> Value {
         self.service_with(
             protocol,
@@ -285,7 +285,8 @@ fn note(tls: &TlsStream<tokio::net::TcpStream>, noted: &Noted) {
         .push((session.server_name().map(str::to_owned), certificate));
 }
 
-/// Forwards bytes until the backend closes, and then omits `close_notify`.
+/// Forwards bytes until the backend closes, and then closes the connection without sending
+/// `close_notify`.
 async fn cut_off(tls: &mut TlsStream<tokio::net::TcpStream>, plain: &mut tokio::net::TcpStream) {
     let (mut from_client, mut to_client) = tokio::io::split(tls);
     let (mut from_backend, mut to_backend) = plain.split();

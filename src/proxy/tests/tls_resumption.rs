@@ -1,4 +1,4 @@
-//! Tests session resumption, and that it bypasses no check.
+//! Tests that session resumption works and does not bypass any checks.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::config::{ClientAuth, ListenerTlsConfig};
 use crate::model::Kind::{Certificate, Route, Service};
 use crate::proxy::ListenerOptions;
 
-/// Returns the kind of handshake and the response to one request, which is empty if the server
-/// refused.
+/// Returns the kind of handshake and the response to one request. The response is empty if the
+/// server refused the client.
 fn ask(
     gateway: &Gateway,
     config: &Arc<ClientConfig>,

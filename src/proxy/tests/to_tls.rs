@@ -1,4 +1,4 @@
-//! Repeats tests of other modules with TLS between the gateway and its backends.
+//! Reruns tests from other modules with TLS between the gateway and its backends.
 
 use super::tls_front::with_tls_to_backends;
 

@@ -371,7 +371,7 @@ pub(super) fn other_protocols_pass_and_end_with_either_side() {
     client.send("ping");
     assert_eq!(client.until("ping"), "ping");
     assert!(client.is_closed());
-    // The client may keep sending until it closes its side too.
+    // The client may keep sending until it also closes its side.
     drop(client);
     wait_for("the end of the exchange", || {
         gateway.metrics.requests_active.get() == 0
@@ -391,7 +391,7 @@ pub(super) fn a_silent_tunnel_ends() {
     assert!(client.is_closed());
 }
 
-/// The ways to send the body `{}`, as headers and encoded body.
+/// The ways to send the body `{}`, each given as headers and the encoded body.
 const CONTENTS: [(&str, &str); 4] = [
     ("Content-Length: 2\r\n", "{}"),
     (

@@ -1,8 +1,9 @@
 //! Describes a client certificate as an element of `X-Forwarded-Client-Cert`, in Envoy's format.
 //!
-//! The element is `Hash=...;Subject="...";URI=...;DNS=...`: the certificate's SHA-256 hash, its
-//! subject in RFC 4514 form, and its alternative names. The certificate is verified, but its owner
-//! may have chosen the names, so all characters that could end a value are escaped.
+//! The element is `Hash=...;Subject="...";URI=...;DNS=...`, which gives the certificate's SHA-256
+//! hash, its subject in RFC 4514 form, and its alternative names. The certificate has been
+//! verified, but its owner may have chosen the names, so all characters that could terminate a
+//! value are escaped.
 
 use std::fmt::Write as _;
 
@@ -16,7 +17,7 @@ use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
 use crate::policy::ClientCertificate;
 
-/// The maximum size of an element. A longer one is reduced to the hash.
+/// The maximum size of an element. A longer element is reduced to just the hash.
 const ELEMENT_BYTES_MAX: usize = 4096;
 
 /// The OpenSSL (and Envoy) names of attributes that the parser's registry lacks or names
@@ -52,7 +53,8 @@ pub(super) fn element(certificate: &CertificateDer<'_>) -> HeaderValue {
     } else {
         hash
     };
-    HeaderValue::try_from(element).expect("every value is of visible ASCII and spaces")
+    HeaderValue::try_from(element)
+        .expect("every value consists of visible ASCII characters and spaces")
 }
 
 /// Extracts the certificate's properties that policies can match.
@@ -103,8 +105,8 @@ fn names(certificate: &X509Certificate<'_>) -> String {
     names
 }
 
-/// Formats a name as in RFC 4514: its parts in reverse order and separated by commas, with `+`
-/// between the attributes of one part.
+/// Formats a name according to RFC 4514. Its parts are written in reverse order and separated by
+/// commas, with `+` between the attributes of each part.
 fn subject(name: &X509Name<'_>) -> String {
     let part = |attributes: Vec<String>| attributes.join("+");
     let parts: Vec<String> = name

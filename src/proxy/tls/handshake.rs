@@ -1,9 +1,9 @@
-//! The TLS handshake of one connection.
+//! The TLS handshake for one connection.
 //!
 //! The handshake must finish within `header_read_timeout`, and counts against the connection limits
-//! from its first byte. A failed handshake gets a TLS alert and is counted by reason. The
-//! connection then ends with a lingering close, because closing a socket with unread bytes would
-//! lose the alert.
+//! from its first byte. If a handshake fails, the gateway sends a TLS alert and counts the failure
+//! by reason. The connection then ends with a lingering close, because closing a socket with unread
+//! bytes would lose the alert.
 
 use std::io;
 use std::net::IpAddr;
@@ -35,7 +35,7 @@ const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 const PLAIN_HTTP: FramingError = FramingError {
     status: StatusCode::BAD_REQUEST,
     reason: "plain_http",
-    detail: "this port requires HTTPS, and the request was unencrypted",
+    detail: "this port requires HTTPS, but the request was unencrypted",
 };
 
 /// The reason why a handshake failed.
@@ -93,7 +93,7 @@ impl Failure {
 /// A failed handshake, with the socket if it is still available.
 type Failed = (Failure, Option<TcpStream>);
 
-/// Serves one connection of a TLS listener.
+/// Serves one connection on a TLS listener.
 pub(in crate::proxy) async fn serve(
     worker: Rc<Worker>,
     listener: Rc<Listener>,
@@ -145,7 +145,8 @@ async fn run_handshake(
         .server_name()
         .map(str::to_ascii_lowercase);
     let selected = listener.of_host(name.as_deref().unwrap_or_default());
-    // If no listener accepts the name, requests only get 421 or 404, so any settings will do.
+    // If no listener accepts the name, requests can only get 421 or 404, so any listener's settings
+    // will do.
     let Some(tls) = selected.unwrap_or(&listener.options).tls.as_ref() else {
         return Err((Failure::NotTls, Some(start.io)));
     };

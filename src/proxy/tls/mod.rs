@@ -35,7 +35,7 @@ pub use settings::{Tls, TlsError};
 /// The result of a TLS handshake.
 #[derive(Debug)]
 pub(super) struct Secured {
-    /// The protocol negotiated with ALPN, or HTTP/1.1 without ALPN.
+    /// The protocol negotiated via ALPN, or HTTP/1.1 if ALPN was not used.
     pub(super) protocol: Protocol,
     /// The name of the listener that the client's SNI selected, or `None` if no listener on the
     /// address accepts that name.

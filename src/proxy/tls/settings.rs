@@ -40,7 +40,7 @@ pub enum TlsError {
     #[error("none of these cipher suites supports TLS {0} or later")]
     NoSuite(&'static str),
     /// The client CA file cannot be read.
-    #[error("cannot read PEM from {path}: {source}")]
+    #[error("cannot read the PEM file {path}: {source}")]
     ClientCa {
         /// The path of the file.
         path: PathBuf,
@@ -58,10 +58,10 @@ pub enum TlsError {
         source: PemError,
     },
     /// The client CA file contains no certificate.
-    #[error("{0} contains no certificate in PEM")]
+    #[error("{0} contains no PEM-encoded certificate")]
     NoClientCa(PathBuf),
     /// The client CA file contains an invalid certificate.
-    #[error("{path} contains a certificate that cannot be a CA: {source}")]
+    #[error("{path} contains a certificate that cannot be used as a CA: {source}")]
     ClientCaContent {
         /// The path of the file.
         path: PathBuf,
@@ -79,7 +79,7 @@ pub enum TlsError {
         source: VerifierBuilderError,
     },
     /// The system's random number generator could not provide a session ticket key.
-    #[error("cannot generate a key for session tickets: {0}")]
+    #[error("cannot generate a session ticket key: {0}")]
     Tickets(#[source] rustls::Error),
 }
 
@@ -135,8 +135,8 @@ struct Clients {
 }
 
 impl Tls {
-    /// Builds the settings from `config` and the files that it names. If `http2` is true, ALPN
-    /// offers HTTP/2.
+    /// Builds the settings from `config` and the files that it refers to. If `http2` is true,
+    /// HTTP/2 is offered via ALPN.
     ///
     /// # Errors
     ///
@@ -201,8 +201,8 @@ impl Tls {
         })
     }
 
-    /// Makes the settings use the certificates of the live table. Until then they have no
-    /// certificate.
+    /// Makes the settings use the certificates in the live table. Until this is called, they have
+    /// no certificate.
     pub(in crate::proxy) fn with_certificates_of(self, live: &Arc<Live>) -> Tls {
         let mut config = Arc::unwrap_or_clone(self.config);
         config.cert_resolver = Arc::new(LiveCertificates(Arc::clone(live)));
@@ -217,7 +217,8 @@ impl Tls {
         Arc::clone(&self.config)
     }
 
-    /// Verifies the client certificate of a resumed session again, because it may have expired.
+    /// Re-verifies the client certificate of a resumed session, because the certificate may have
+    /// expired.
     ///
     /// # Errors
     ///
@@ -272,7 +273,8 @@ fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     })
 }
 
-/// Builds a client certificate verifier for `authorities`. `path` is their file, for errors.
+/// Builds a client certificate verifier for `authorities`. `path` is the file they were read from,
+/// and is used in error messages.
 fn verifier(
     provider: &Arc<CryptoProvider>,
     path: &Path,

@@ -31,18 +31,19 @@ use crate::upstream::{EndpointRegistry, TlsClients, Upstreams};
 
 /// The interval at which a worker updates its clock and checks deadlines.
 pub(super) const TICK: Duration = Duration::from_millis(100);
-/// The number of ticks between two sweeps of the connection pools.
+/// The number of ticks between sweeps of the connection pools.
 const SWEEP_TICKS: u64 = 10;
-/// The delay before freed memory can be returned to the system. mimalloc keeps it for a second.
+/// The delay before freed memory can be returned to the system. mimalloc retains freed memory for
+/// one second.
 const PURGE_DELAY: Duration = Duration::from_millis(1100);
 /// An allocation size that gets its own page in mimalloc. Freeing such a page makes mimalloc return
 /// unused memory to the system.
 const OWN_PAGE_BYTES: usize = 1024 * 1024;
-/// The time for which idle connections stay open after a drain starts, so that requests in transit
-/// are still served.
+/// How long idle connections stay open after a drain starts, so that requests in transit are still
+/// served.
 ///
-/// HTTP/2 connections accept requests for this long, then get the final GOAWAY and the same time
-/// again to acknowledge it.
+/// HTTP/2 connections accept requests for this period. They are then sent the final GOAWAY and
+/// given the same period again to acknowledge it.
 pub(super) const DRAIN_GRACE: Duration = Duration::from_secs(1);
 /// The increase in the nice value of worker threads, so that Raft and other threads take priority.
 const NICENESS: i32 = 5;
@@ -68,8 +69,8 @@ pub(super) struct Setup {
 pub(super) enum Command {
     /// Accept connections on an additional socket.
     Listen(Box<(Listener, std::net::TcpListener)>),
-    /// Replace the listeners of an address for new connections. The first one's options apply to
-    /// whole connections.
+    /// Replace the listeners on an address for new connections. The first listener provides the
+    /// connection-level options.
     Set(SocketAddr, Box<(ListenerOptions, Vec<ListenerOptions>)>),
     /// Stop accepting on the address, and drain its connections. The sender is dropped once the
     /// socket is closed.
@@ -126,7 +127,7 @@ pub(super) struct Worker {
     random: RefCell<fastrand::Rng>,
     now: Cell<Instant>,
     draining_since: Cell<Option<Instant>>,
-    /// The times of the first and last buffer release whose memory may not have been returned to
+    /// The times of the first and last buffer releases whose memory may not have been returned to
     /// the system yet.
     resting: Cell<Option<(Instant, Instant)>>,
     connections: RefCell<HashMap<u64, Rc<ClientConnection>, foldhash::fast::RandomState>>,
@@ -234,8 +235,8 @@ impl Worker {
         self.resting.set(Some((first, now)));
     }
 
-    /// Makes the allocator return the freed buffers to the system. It normally does so during later
-    /// work, but a worker whose clients are all idle has none.
+    /// Makes the allocator return the freed buffers to the system. The allocator normally does this
+    /// during later work, but a worker whose clients are all idle has no work to do.
     fn release_memory(&self, now: Instant) {
         let Some((first, last)) = self.resting.get() else {
             return;
@@ -322,8 +323,8 @@ async fn run_worker(setup: Setup) {
             }
             _ = interval.tick() => ticks += 1,
         }
-        // A drain keeps the sender until the workers stop. If it is gone, the handle was dropped,
-        // so stop immediately.
+        // During a drain, the sender is kept until the workers stop. If the sender is gone, the
+        // handle must have been dropped, so stop immediately.
         if slots.draining.has_changed().is_err() {
             return;
         }
@@ -382,7 +383,7 @@ impl ListenerSlots {
                 }
             }
             Command::Serve(handed) => {
-                // The connection is counted for this slot, so the slot still exists.
+                // The connection is counted against this slot, so the slot still exists.
                 if let Some(slot) = self.all.get(&handed.place) {
                     take_over(&self.worker, &slot.listener(), handed);
                 }

@@ -123,7 +123,7 @@ pub struct ProxyHandle {
     draining: watch::Sender<bool>,
     workers: Arc<[mpsc::UnboundedSender<Command>]>,
     ended: Vec<oneshot::Receiver<()>>,
-    /// The longest drain timeout of all current and former listeners.
+    /// The longest drain timeout among all current and former listeners.
     drain_timeout: Duration,
     _monitor: EndpointMonitor,
 }

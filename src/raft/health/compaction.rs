@@ -12,7 +12,7 @@ use crate::raft::shared::{Raft, Shared};
 use crate::store::{Advice, SnapshotTrigger};
 
 /// The delay before a snapshot is requested again if none was built, for example because another
-/// was in progress.
+/// snapshot was in progress.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Builds snapshots and purges the log as `trigger` recommends, until the node stops.
@@ -38,11 +38,11 @@ async fn follow_advice(raft: &Raft, advice: Advice) {
     if advice.snapshot_due
         && let Err(error) = raft.trigger().snapshot().await
     {
-        tracing::debug!(%error, "snapshot not built: raft has stopped");
+        tracing::debug!(%error, "could not build a snapshot because Raft has stopped");
     }
     if let Some(upto) = advice.purge_upto
         && let Err(error) = raft.trigger().purge_log(upto.index).await
     {
-        tracing::debug!(%error, "log not purged: raft has stopped");
+        tracing::debug!(%error, "could not purge the log because Raft has stopped");
     }
 }

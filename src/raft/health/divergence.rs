@@ -33,9 +33,9 @@ use crate::store::{LogId, Membership, Sample, Samples};
 
 /// The maximum number of samples stored per peer.
 const PEER_SAMPLES_MAX: usize = 256;
-/// The number of a peer's newest samples that are searched for a verdict.
+/// How many of a peer's newest samples are searched for a verdict.
 const VERDICT_SAMPLES_MAX: usize = 64;
-/// The timeout of one attempt to transfer leadership.
+/// The timeout for a single leadership-transfer attempt.
 const HAND_OVER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay between attempts to transfer leadership.
 const HAND_OVER_PAUSE: Duration = Duration::from_millis(200);
@@ -109,7 +109,7 @@ pub(crate) struct Divergence {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The samples that each peer reported, oldest first, with one per log ID.
+    /// The samples that each peer reported, oldest first, with one sample per log ID.
     reported: BTreeMap<NodeId, VecDeque<Sample>>,
     /// The first point at which each peer differed from this node, by kind.
     findings: BTreeMap<(NodeId, &'static str), ComparePoint>,
@@ -272,8 +272,8 @@ impl Divergence {
             if inner.is_unsettled(own, peer) {
                 let text = |other| {
                     format!(
-                        "it differs from node {other} at {point}, and neither is known to agree \
-                         with a majority"
+                        "this member differs from node {other} at {point}, and neither is known \
+                         to agree with a majority"
                     )
                 };
                 report.members.entry(peer).or_insert_with(|| text(own));
@@ -362,8 +362,8 @@ impl Shared {
                     tracing::error!(
                         member,
                         why = reason,
-                        "a member differs from the majority: remove it, and add a node under a \
-                         new id"
+                        "a member's data differs from the majority's: remove the member and add \
+                         a node with a new ID"
                     );
                 }
             }
@@ -382,10 +382,10 @@ impl Shared {
     }
 }
 
-/// Waits until this node must isolate itself, and then disables its elections.
+/// Waits until this node must isolate itself, and then stops it from starting elections.
 ///
-/// From then on, it transfers leadership whenever it becomes the leader, because it may still win
-/// an election that was already in progress.
+/// The node may still win an election that was already in progress, so from then on it transfers
+/// leadership whenever it becomes the leader.
 pub(crate) async fn isolate_on_divergence(shared: Arc<Shared>) {
     let isolation = async {
         if shared
@@ -398,11 +398,14 @@ pub(crate) async fn isolate_on_divergence(shared: Arc<Shared>) {
         {
             return;
         }
-        // The samples came from polling a peer, which only a node with a running core does.
+        // The samples came from polling a peer, and a node polls peers only while its core is
+        // running.
         let Some(raft) = shared.raft() else { return };
         raft.runtime_config().elect(false);
         tracing::error!(
-            "this node has isolated itself because its data differs from the majority: no linearizable reads, no leadership; it continues to proxy with its last table"
+            "this node has isolated itself because its data differs from the majority: it will \
+             not serve linearizable reads or act as leader, but it continues to proxy with its \
+             last table"
         );
         let mut metrics = raft.server_metrics();
         loop {

@@ -1,8 +1,8 @@
-//! The latest status report of each other member.
+//! The latest status report from each of the other members.
 //!
 //! One task polls every member once per [`POLL_INTERVAL`]. The reports are shown in `/v1/cluster`
 //! and used to compare digests ([`super::divergence`]). They also tell a leader whether a transfer
-//! target is alive, and a follower whether there is a quorum.
+//! target is alive, and tell a follower whether there is a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,9 +24,9 @@ use crate::store::{LogId, Sample};
 
 /// The interval between status requests to one member.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout of one status request.
+/// The timeout for a single status request.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time after its last response for which a member counts as reachable.
+/// How long a member is considered reachable after its last response.
 const REACHABLE_FOR: Duration = Duration::from_secs(1);
 /// The maximum number of samples read from one response.
 const SAMPLES_MAX: usize = 64;
@@ -100,7 +100,7 @@ impl Report {
     }
 }
 
-/// The last report of every member.
+/// The latest report from each member.
 #[derive(Debug, Default)]
 pub(crate) struct MemberReports {
     inner: Mutex<Inner>,
@@ -191,7 +191,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
                 }
                 Err(error) => {
                     // The error does not identify the member, so allow new polls of all members.
-                    tracing::error!(%error, "poll of a peer failed");
+                    tracing::error!(%error, "failed to poll a peer");
                     in_flight.clear();
                 }
             }
@@ -269,8 +269,8 @@ impl Shared {
         Ok(report)
     }
 
-    /// Returns the leader that a quorum follows, as far as this node knows. Raft's own metrics keep
-    /// naming the term's leader even after it has died.
+    /// Returns the leader that a quorum follows, as far as this node knows. Raft's own metrics
+    /// cannot be used alone, because they keep reporting the term's leader even after it has died.
     pub(crate) fn leader_with_quorum(&self) -> Option<NodeId> {
         self.leader().filter(|&id| {
             if id == self.node_id() {

@@ -36,7 +36,7 @@ use crate::raft::shared::{Raft, Shared};
 use crate::store::{ClusterId, Incarnation, Member};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout of a hello request.
+/// The timeout for a hello request.
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of polls between log lines that explain the wait.
 const POLLS_PER_LOG_LINE: u32 = 50;
@@ -59,8 +59,8 @@ pub(crate) fn members_hash(name: &str, members: &BTreeMap<NodeId, String>) -> By
 /// A member's response to a hello request.
 #[derive(Debug, Clone)]
 struct Hello {
-    /// The responding node. It may differ from the expected node only if it belongs to a formed
-    /// cluster.
+    /// The ID of the responding node. It may differ from the expected ID only if the node belongs
+    /// to a cluster that has already formed.
     node_id: NodeId,
     cluster_id: Option<ClusterId>,
     incarnation: Incarnation,
@@ -139,11 +139,11 @@ impl Shared {
         // use.
         let is_member = response.formed && !response.cluster_id.is_empty();
         if response.node_id != id && !is_member {
-            return Err(format!("node {} responds at {address}", response.node_id));
+            return Err(format!("the node at {address} has ID {}", response.node_id));
         }
         if response.protocol != PROTOCOL {
             return Err(format!(
-                "it uses protocol {}, but this node uses {PROTOCOL}",
+                "the node uses protocol {}, but this node uses {PROTOCOL}",
                 response.protocol
             ));
         }
@@ -209,15 +209,17 @@ fn next_step(
                 _ => format!("member {id}"),
             };
             return Step::Stop(format!(
-                "{member} already belongs to cluster {cluster}: start this node with an empty data directory under a new id and \
-                 join it (serve --join ADDRESS, with cluster.initial_members taken out of its configuration); if node {own} was a member, \
-                 remove it first (raftgate cluster remove {own})"
+                "{member} already belongs to cluster {cluster}: start this node with an empty \
+                 data directory and a new ID, and join the cluster (serve --join ADDRESS, with \
+                 cluster.initial_members removed from this node's configuration); if node {own} \
+                 was a member, remove it first (raftgate cluster remove {own})"
             ));
         }
         if let Some(cluster) = hello.cluster_id.filter(|_| own == lowest) {
             return Step::Stop(format!(
-                "member {id} has adopted cluster {cluster}, which this node does not know: its data directory was lost while the \
-                 cluster was formed; empty the data directories of all members and start again"
+                "member {id} has adopted cluster {cluster}, which this node does not recognise \
+                 because this node's data directory was lost while the cluster was being \
+                 formed; empty the data directories of all members and start again"
             ));
         }
     }
@@ -272,9 +274,10 @@ async fn raise_first_level(shared: &Arc<Shared>) {
     let deadline = Instant::now() + FIRST_LEVEL_DEADLINE;
     loop {
         match shared.raise_to_common_level(deadline).await {
-            Ok(level) => return tracing::info!(level, "feature level of the new cluster"),
+            Ok(level) => return tracing::info!(level, "set the feature level of the new cluster"),
             Err(error) if Instant::now() >= deadline => {
-                return tracing::warn!(%error, "feature level not raised: use `raftgate cluster raise-feature-level`");
+                return tracing::warn!(%error, "could not raise the feature level; run `raftgate cluster \
+                     raise-feature-level`");
             }
             Err(_) => tokio::time::sleep(FIRST_LEVEL_PAUSE).await,
         }

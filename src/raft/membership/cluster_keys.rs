@@ -1,8 +1,9 @@
-//! Distributes the keys that encrypt secrets among the members, if no key is configured.
+//! Distributes encryption keys for secrets among the members if no key is configured.
 //!
-//! The leader creates a key once all members can accept one and none has one yet. Each member sends
-//! its keys to the members that lack them, but never unencrypted to another machine. A key is used
-//! for encryption only after all members have it ([`ClusterKeys::confirm`]).
+//! The leader creates a key once all members can accept keys, provided that no member has a key
+//! yet. Each member sends its keys to the members that lack them, but never sends them unencrypted
+//! to another machine. A key is used for encryption only after all members have it
+//! ([`ClusterKeys::confirm`]).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub(crate) struct KeySharing {
 pub(crate) struct KeyReport {
     /// Whether the member's version and settings allow it to receive keys.
     pub(crate) takes_keys: bool,
-    /// Whether the member's configuration names a key.
+    /// Whether the member's configuration specifies a key.
     pub(crate) is_configured: bool,
     pub(crate) keys: Vec<String>,
     /// The IDs of the keys that are confirmed to have reached all members.
@@ -113,11 +114,10 @@ impl Shared {
                 let keys = Arc::clone(&sharing.keys);
                 let id = key.id.clone();
                 match self.blocking.run(move || keys.confirm(&id)).await {
-                    Ok(()) => tracing::info!(
-                        key = key.id,
-                        "all members share a key that encrypts secrets"
-                    ),
-                    Err(error) => tracing::error!(%error, "failed to write a key for secrets"),
+                    Ok(()) => {
+                        tracing::info!(key = key.id, "all members now share an encryption key")
+                    }
+                    Err(error) => tracing::error!(%error, "failed to write an encryption key"),
                 }
             }
         }
@@ -133,7 +133,7 @@ impl Shared {
         if needs_key && self.leads_with_quorum() && others.iter().all(can_begin) {
             let keys = Arc::clone(&sharing.keys);
             if let Err(error) = self.blocking.run(move || keys.create()).await {
-                tracing::error!(%error, "failed to create a key for secrets");
+                tracing::error!(%error, "failed to create an encryption key");
             }
         }
     }
@@ -149,7 +149,7 @@ impl Shared {
         };
         let mut client = peer.control();
         if let Err(error) = call(CALL_TIMEOUT, client.share_key(request)).await {
-            tracing::debug!(peer = id, %error, "failed to send a key for secrets");
+            tracing::debug!(peer = id, %error, "failed to send an encryption key");
         }
     }
 

@@ -37,8 +37,8 @@ impl Shared {
             }
         }
         self.propose_feature_level(level, deadline).await?;
-        // The command is committed but may not be applied here yet. The level never decreases, so
-        // waiting for at least `level` is enough.
+        // The command is committed but may not have been applied on this node yet. The level never
+        // decreases, so it is enough to wait until it is at least `level`.
         let mut states = self.states.clone();
         let applied = tokio::time::timeout_at(
             deadline,

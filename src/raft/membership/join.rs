@@ -34,7 +34,7 @@ use crate::store::{AppliedState, ClusterId, Incarnation, Member};
 
 /// The delay between join requests.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The timeout of one join request.
+/// The timeout for a single join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of join requests between log lines that explain the wait.
 const ATTEMPTS_PER_LOG_LINE: u32 = 25;
@@ -55,21 +55,22 @@ impl Candidate {
         let refused = |reason: String| Err(MemberError::Refused(reason));
         if request.protocol != PROTOCOL {
             return refused(format!(
-                "it uses protocol {}, but this cluster uses {PROTOCOL}",
+                "the joining node uses protocol {}, but this cluster uses {PROTOCOL}",
                 request.protocol
             ));
         }
         if request.cluster_name != cluster_name {
             return refused(format!(
-                "its cluster.name is {:?}, but this cluster's is {cluster_name:?}",
+                "the joining node's cluster.name is {:?}, but this cluster's is \
+                 {cluster_name:?}",
                 request.cluster_name
             ));
         }
         if request.feature_level_max < feature_level {
             let known = request.feature_level_max;
             return refused(format!(
-                "its version supports feature levels up to {known}, but the cluster is at level \
-                 {feature_level}"
+                "the joining node's version supports feature levels up to {known}, but the \
+                 cluster is at level {feature_level}"
             ));
         }
         let incarnation = wire::read_incarnation(&request.incarnation);
@@ -97,7 +98,7 @@ enum JoinDecision {
     Admit(NodeId),
 }
 
-/// The fix for a node whose ID cannot join.
+/// The advice given to a node that cannot join with its current ID.
 const NEW_ID_ADVICE: &str = "join under a new ID. Remove `node_id`; with TLS the certificate in \
     `cluster.tls.cert` sets the ID, so replace it and its key (raftgate certs node)";
 
@@ -119,7 +120,7 @@ fn decide_join(
             Ok(JoinDecision::Member(id))
         } else {
             refused(format!(
-                "it is member {id} at {} already",
+                "the joining node is already member {id} at {}",
                 known.peer_address
             ))
         };
@@ -130,12 +131,12 @@ fn decide_join(
     {
         let address = &requested.peer_address;
         return refused(format!(
-            "{address} is the address of member {id}, which had another data directory: remove that member first (raftgate cluster \
-             remove {id})"
+            "{address} is the address of member {id}, which had a different data directory: \
+             remove that member first (raftgate cluster remove {id})"
         ));
     }
     match candidate.node_id {
-        // Use the ID after the greatest that any current or former member has had.
+        // Use the next ID after the highest that any current or former member has had.
         None => Ok(JoinDecision::Admit(
             members
                 .keys()
@@ -146,10 +147,11 @@ fn decide_join(
                 + 1,
         )),
         Some(id) if members.contains_key(&id) => refused(format!(
-            "node {id} is a member with another data directory: remove it (raftgate cluster remove {id}) and {NEW_ID_ADVICE}"
+            "node {id} is already a member with a different data directory: remove it (raftgate \
+             cluster remove {id}) and {NEW_ID_ADVICE}"
         )),
         Some(id) if removed(id) => refused(format!(
-            "node {id} was removed, and IDs are never used again: {NEW_ID_ADVICE}"
+            "node {id} was removed, and IDs are never reused: {NEW_ID_ADVICE}"
         )),
         Some(id) => Ok(JoinDecision::Admit(id)),
     }
@@ -164,8 +166,7 @@ impl Shared {
     ) -> Result<(ClusterId, NodeId), MemberError> {
         let cluster = self.identity.cluster_id();
         let later = |reason: &str| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
-        let cluster =
-            cluster.ok_or_else(|| later("this node does not belong to a cluster itself"))?;
+        let cluster = cluster.ok_or_else(|| later("this node does not belong to a cluster yet"))?;
         self.raft_to_propose()?;
         let level = self.states.borrow().feature_level();
         let candidate = Candidate::read(&request, &self.cluster_name, level)?;
@@ -243,12 +244,12 @@ impl Shared {
             Err(error) => Err(error),
         };
         let hello = response.map_err(|error| {
-            let reason = format!("no response from the node at its address {address}: {error}");
+            let reason = format!("no response from the joining node at {address}: {error}");
             MemberError::not_applied(NotAppliedKind::NoLeader, reason)
         })?;
         if hello.incarnation[..] != candidate.member.incarnation.0 {
             return Err(MemberError::Refused(format!(
-                "another node responds at its address {address}"
+                "a different node responded at the advertised address {address}"
             )));
         }
         Ok(())
@@ -273,8 +274,8 @@ impl Shared {
             tokio::time::timeout_at(deadline, applied.wait_for(|applied| own(applied).is_some()))
                 .await;
         let join_address = is_member.ok().and_then(|applied| own(&*applied.ok()?));
-        let join_address =
-            join_address.ok_or_else(|| no_leader("this node is not a member itself".to_owned()))?;
+        let join_address = join_address
+            .ok_or_else(|| no_leader("this node is not a cluster member".to_owned()))?;
         let request = pb::InviteRequest {
             node_id: node_id.unwrap_or(0),
             cluster_name: self.cluster_name.to_string(),
@@ -317,7 +318,7 @@ impl Shared {
             incarnation: Bytes::new(),
         };
         if let Some(cluster) = self.identity.cluster_text() {
-            return refuse(format!("it belongs to cluster {cluster} already"));
+            return refuse(format!("it already belongs to cluster {cluster}"));
         }
         if request.protocol != PROTOCOL {
             return refuse(format!(
@@ -337,7 +338,7 @@ impl Shared {
         }
         if !self.initial_members.is_empty() {
             return refuse(
-                "it has cluster.initial_members, and forms a cluster of its own".to_owned(),
+                "it has cluster.initial_members set, so it forms its own cluster".to_owned(),
             );
         }
         let node_id = Some(request.node_id).filter(|&id| id != 0);
@@ -368,8 +369,8 @@ fn member_id<'a>(
         .map(|(id, _)| *id)
 }
 
-/// Sends join requests until this node is admitted, or returns the reason why it never will be. The
-/// caller must sync the identity and then start Raft.
+/// Sends join requests until this node is admitted, or returns the reason why it can never be
+/// admitted. The caller must sync the identity and then start Raft.
 pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), String> {
     let mut invitation = shared.invitation.subscribe();
     let mut attempts = 0;
@@ -392,7 +393,7 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
             Ok(joined) => return Ok(joined),
             Err(MemberError::Refused(reason)) => {
                 return Err(format!(
-                    "the cluster at {address} refuses this node: {reason}"
+                    "the cluster at {address} refused to admit this node: {reason}"
                 ));
             }
             Err(error) if attempts % ATTEMPTS_PER_LOG_LINE == 0 => {
@@ -460,9 +461,9 @@ fn read_response(
         Some(JoinResult::Joined(joined)) => {
             let cluster = wire::read_cluster_id(&joined.cluster_id)
                 .map_err(|error| later(error.to_string()))?;
-            let cluster = cluster
-                .filter(|_| joined.node_id != 0)
-                .ok_or_else(|| later("a response without a cluster or ID".to_owned()))?;
+            let cluster = cluster.filter(|_| joined.node_id != 0).ok_or_else(|| {
+                later("the response is missing the cluster ID or node ID".to_owned())
+            })?;
             Ok((cluster, joined.node_id))
         }
         Some(JoinResult::Refused(reason)) => Err(MemberError::Refused(reason)),
@@ -514,16 +515,16 @@ mod tests {
             (
                 Some(2),
                 member(3, 3),
-                "node 2 is a member with another data directory",
+                "node 2 is already a member with a different data directory",
             ),
             (
                 Some(5),
                 member(3, 3),
-                "node 5 was removed, and IDs are never used again",
+                "node 5 was removed, and IDs are never reused",
             ),
             (None, member(2, 3), "h:2 is the address of member 2"),
-            (Some(3), member(2, 2), "it is member 2 at h:2 already"),
-            (None, member(3, 2), "it is member 2 at h:2 already"),
+            (Some(3), member(2, 2), "is already member 2 at h:2"),
+            (None, member(3, 2), "is already member 2 at h:2"),
         ] {
             let refused = decision(id, requested.clone()).unwrap_err();
             assert!(

@@ -1,8 +1,8 @@
 //! Transfers leadership, on request and before a node stops.
 //!
-//! Proposals wait until the transfer is complete. If the log kept growing, a voter that lacks the
-//! last entries would refuse to take over. openraft cannot cancel a transfer, because the followers
-//! have already given up their leases, so an election would be needed.
+//! Proposals wait until the transfer is complete, because if the log kept growing, the target would
+//! lack the last entries and refuse to take over. An election would then be needed, since the
+//! followers have already given up their leases and openraft cannot cancel a transfer.
 
 use std::time::Duration;
 
@@ -15,16 +15,15 @@ use crate::raft::shared::{Raft, Shared};
 
 /// The time within which a voter must respond to be chosen as the next leader.
 const SUCCESSOR_POLL_TIMEOUT: Duration = Duration::from_millis(100);
-/// The time for which a leader searches for a successor. Other nodes wait equally long to see the
-/// new leader.
+/// How long a leader searches for a successor. Other nodes wait just as long to see the new leader.
 pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Shared {
     /// Transfers leadership to `wanted`, or to any responsive voter that has this node's entire
-    /// log, and waits for a new leader until `deadline`.
+    /// log, and waits until `deadline` for a new leader.
     ///
-    /// Returns true if `wanted` is then the leader or, without `wanted`, if any other node is. On a
-    /// follower, this does nothing and returns true.
+    /// Returns true if `wanted` becomes the leader or, when `wanted` is `None`, if any other node
+    /// does. On a follower, this does nothing and returns true.
     pub(crate) async fn hand_over(&self, wanted: Option<NodeId>, deadline: Instant) -> bool {
         let own = self.node_id();
         let Some(raft) = self.raft() else { return true };
@@ -37,7 +36,8 @@ impl Shared {
             let Some(target) = self.find_successor(&raft, wanted, deadline).await else {
                 tracing::warn!(
                     ?wanted,
-                    "no voter is caught up and reachable: leadership is not transferred"
+                    "cannot transfer leadership because no other voter is caught up and \
+                     reachable"
                 );
                 return false;
             };

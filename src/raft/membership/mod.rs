@@ -1,14 +1,14 @@
 //! Membership changes (Raft 6). The leader makes one change at a time.
 //!
-//! Changing the voters takes two entries: a joint configuration and the final one. The openraft
-//! call on the leader writes both. If that leader fails in between, the next leader completes the
-//! change ([`run`]). A departing voter then remains as a learner, because a demotion can be undone
-//! and a removal cannot. Every change is conditional on the membership that it was planned against,
-//! so changes from two leaders cannot interleave.
+//! Changing the voters requires two entries: a joint configuration and the final configuration. A
+//! single openraft call on the leader writes both. If that leader fails in between, the next leader
+//! completes the change ([`run`]). A departing voter then remains as a learner, because a demotion
+//! can be undone but a removal cannot. Every change is conditional on the membership that it was
+//! planned against, so changes from two leaders cannot interleave.
 //!
 //! A change is refused if a majority of the resulting voters is unreachable. A removed member's ID
-//! and incarnation stay in the state permanently. When that member contacts another, it is told
-//! that it was removed ([`super::peers::identity`]), and it stops its Raft core.
+//! and incarnation stay in the state permanently. When a removed member contacts another member, it
+//! is told that it was removed ([`super::peers::identity`]) and stops its Raft core.
 
 pub(super) mod bootstrap;
 pub(super) mod cluster_keys;
@@ -36,10 +36,10 @@ use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::store::{LogId, Member, StoredMembership, TypeConfig};
 
-/// The maximum lag, in entries, at which a learner counts as caught up. That many entries may
-/// simply be in flight.
+/// The maximum lag, in entries, at which a learner counts as caught up. A lag this small may just
+/// be entries that are still in flight.
 const CAUGHT_UP_ENTRIES: u64 = 128;
-/// The timeout of a status request that a membership change depends on.
+/// The timeout for a status request that a membership change depends on.
 pub(super) const MEMBER_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The interval at which a leader checks for an abandoned joint configuration.
 const JOINT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -185,7 +185,7 @@ impl Shared {
                 let after = self
                     .propose_members(&raft, turn, proposed, deadline)
                     .await?;
-                tracing::info!(?change, before = %describe(&seen), after = %after.1, "the members have changed");
+                tracing::info!(?change, before = %describe(&seen), after = %after.1, "the membership has changed");
                 Ok(after.0)
             }
             Plan::HandOver(target) => {
@@ -194,7 +194,8 @@ impl Shared {
                 match change {
                     MemberChange::Lead(_) if moved => Ok(seen.log_id().map_or(0, |id| id.index)),
                     MemberChange::Lead(id) => Err(MemberError::Conflict(format!(
-                        "leadership did not move to node {id}: it is behind or does not respond"
+                        "leadership was not transferred to node {id} because that node is \
+                         behind or is not responding"
                     ))),
                     _ if moved => Err(MemberError::not_applied(
                         NotAppliedKind::NoLeader,
@@ -231,7 +232,7 @@ impl Shared {
             }
             if !self.pause(deadline).await {
                 return Err(MemberError::Conflict(
-                    "another membership change is not committed yet".to_owned(),
+                    "another membership change has not been committed yet".to_owned(),
                 ));
             }
         }
@@ -287,7 +288,7 @@ impl Shared {
         let rest: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != id).collect();
         if rest.is_empty() {
             return Err(MemberError::Refused(format!(
-                "node {id} is the only voter: promote another first"
+                "node {id} is the only voter: promote another member first"
             )));
         }
         self.check_majority(&rest).await?;
@@ -300,8 +301,8 @@ impl Shared {
         ))
     }
 
-    /// Checks that a majority of `voters` is reachable. It polls them now, because the stored
-    /// reports may be a second old or missing.
+    /// Checks that a majority of `voters` is reachable. The voters are polled now, because the
+    /// stored reports may be a second old or missing.
     async fn check_majority(&self, voters: &[NodeId]) -> Result<(), MemberError> {
         let polls = voters.iter().map(|&id| async move {
             id == self.node_id() || self.poll(id, MEMBER_POLL_TIMEOUT).await.is_ok()
@@ -391,7 +392,7 @@ impl Shared {
             Ok(Ok(written)) => written,
             Ok(Err(error)) => Err(MemberError::Unknown(error.to_string())),
             Err(_) => Err(MemberError::Unknown(
-                "not committed before the deadline".to_owned(),
+                "the change was not committed before the deadline".to_owned(),
             )),
         }
     }
@@ -408,7 +409,7 @@ impl Shared {
             },
         )
         .await?;
-        tracing::info!(index, before = %describe(joint), %after, "finished the membership change that a previous leader began");
+        tracing::info!(index, before = %describe(joint), %after, "completed a membership change started by a previous leader");
         Ok(())
     }
 
@@ -465,7 +466,8 @@ impl Shared {
         if is_first {
             tracing::error!(
                 reason,
-                "this node was removed from the cluster: it no longer votes and receives no changes"
+                "this node was removed from the cluster, so it no longer votes or receives \
+                 changes"
             );
         }
     }
@@ -502,7 +504,7 @@ fn no_member(id: NodeId) -> MemberError {
     MemberError::NotFound(format!("node {id} is not a member"))
 }
 
-/// Converts the error of a change whose first entry was not appended.
+/// Converts the error from a change whose first entry was not appended.
 fn member_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MemberError {
     let no_leader = |reason: String| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
     match error {
@@ -556,7 +558,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         // If another task holds the lock, that task completes the change.
         let Ok(_turn) = shared.turn() else { continue };
         if let Err(error) = shared.finish_joint(&raft, &effective).await {
-            tracing::debug!(%error, "a joint configuration is not finished yet");
+            tracing::debug!(%error, "could not complete a joint configuration yet");
         }
     }
 }

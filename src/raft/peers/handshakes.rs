@@ -1,7 +1,7 @@
-//! TLS handshakes with peers, in both directions.
+//! TLS handshakes for incoming and outgoing peer connections.
 //!
 //! A client is unauthenticated until its handshake completes. Handshakes therefore run outside the
-//! accept loop, with a timeout and a limit on their number ([`HandshakeLimit`]).
+//! accept loop, with a timeout and a concurrency limit ([`HandshakeLimit`]).
 
 use std::io;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use super::transport::{CONNECT_TIMEOUT, Connection, Dialer};
 use crate::observe::Metrics;
 use crate::tls::{HandshakeError, HandshakeLimit, PeerTls};
 
-/// The timeout of a handshake with a peer, in either direction.
+/// The handshake timeout for both incoming and outgoing peer connections.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum number of authenticated connections that wait for the server to take them.
+/// The maximum number of authenticated connections that can be queued for the server.
 const AUTHENTICATED_QUEUE_MAX: usize = 16;
 /// The delay after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -37,7 +37,7 @@ const REMOVED: &str = "removed";
 /// The metadata key of a machine-readable refusal reason.
 const REFUSAL: &str = "raftgate-refusal";
 
-/// The refusal reason while this node does not know its cluster yet.
+/// The refusal reason used while this node has not yet joined a cluster.
 const NOT_JOINED: &str = "not_joined";
 
 /// The identity that this node sends with all its messages.
@@ -127,11 +127,11 @@ impl Identity {
         }
     }
 
-    /// Builds a header that is addressed to one `incarnation` of the receiver.
+    /// Builds a header that is addressed to a specific `incarnation` of the receiver.
     ///
     /// This is used for requests whose response grants a vote or confirms that data is on disk. A
-    /// different data directory under the same node ID would not know the promises that the member
-    /// has made.
+    /// node with the same ID but a different data directory must not respond, because it has no
+    /// record of the promises that the member has made.
     pub(crate) fn header_to(&self, receiver: NodeId, incarnation: Incarnation) -> Header {
         let is_known = incarnation != Incarnation::default();
         let receiver_incarnation = if is_known {
@@ -145,8 +145,8 @@ impl Identity {
         }
     }
 
-    /// Checks an incoming header against the authenticated `sender`. A refusal is counted, and its
-    /// status explains the reason.
+    /// Checks an incoming header against the authenticated `sender`. If the message is refused, the
+    /// refusal is counted and the returned status explains why.
     pub(crate) fn admit(&self, header: Option<&Header>, sender: Proved) -> Result<(), Status> {
         self.check_claim(header.map(|header| header.sender), sender)?;
         match self.refusal(header) {
@@ -226,7 +226,10 @@ impl Identity {
         if header.protocol != PROTOCOL {
             return Some((
                 "protocol",
-                format!("protocol {}; this node uses {PROTOCOL}", header.protocol),
+                format!(
+                    "the sender uses protocol {}, but this node uses {PROTOCOL}",
+                    header.protocol
+                ),
             ));
         }
         let Some(cluster) = self.cluster.get() else {
@@ -276,7 +279,8 @@ impl Identity {
             }
             Some(_) if !KnownBug::IdReuse.is_on() => {
                 let detail = format!(
-                    "node {} was removed, and its id is never used again: add this node under a new one",
+                    "node {} was removed, and its id cannot be reused: add this node under a \
+                     new id",
                     header.sender
                 );
                 return Some(("incarnation", detail));
@@ -296,7 +300,7 @@ impl Identity {
     }
 }
 
-/// Returns true if a peer's refusal says that this node was removed from the cluster.
+/// Returns true if a peer's refusal indicates that this node was removed from the cluster.
 pub(crate) fn says_removed(status: &Status) -> bool {
     status
         .metadata()

@@ -107,7 +107,7 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    /// Creates an empty set of peers. `dialer` makes the connections, on the caller's runtime.
+    /// Creates an empty set of peers. `dialer` opens the connections on the caller's runtime.
     pub(super) fn new(dialer: Dialer) -> Peers {
         Peers {
             known: Mutex::default(),
@@ -116,8 +116,8 @@ impl Peers {
         }
     }
 
-    /// Returns the connections to node `id` at `address`. Cached connections to a different address
-    /// are dropped.
+    /// Returns the connections to node `id` at `address`. If the node has cached connections to a
+    /// different address, they are dropped.
     pub(super) fn get(&self, id: NodeId, address: &str) -> Result<Arc<Peer>, CallError> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(peer) = known.get(&id).filter(|peer| peer.address == address) {
@@ -155,7 +155,7 @@ pub(super) enum CallError {
     Broken(String),
 }
 
-/// Awaits a call for at most `limit`, and classifies any failure.
+/// Awaits a call with a timeout of `limit`, and classifies any failure.
 pub(super) async fn call<T>(
     limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
@@ -183,7 +183,7 @@ fn classify(status: &Status) -> CallError {
         }
         source = error.source();
     }
-    // Only raftgate's own checks use this code. The transport never does.
+    // This status code comes only from raftgate's own checks, never from the transport.
     if status.code() == Code::FailedPrecondition {
         let reason = status.message().to_owned();
         return if says_removed(status) {

@@ -1,8 +1,8 @@
-//! Implements openraft's network traits with the peer gRPC service.
+//! Implements openraft's network traits using the peer gRPC service.
 //!
 //! Entries and snapshots use raftgate's own timeouts. openraft sets an append's time to live to the
-//! heartbeat interval, so a 4 MiB entry on a slow disk would be resent forever. Batches are
-//! truncated to a byte limit, and openraft continues after the accepted part.
+//! heartbeat interval, which would cause a 4 MiB entry to be resent forever to a peer with a slow
+//! disk. Batches are truncated to a byte limit, and openraft resumes after the last accepted entry.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -32,9 +32,9 @@ use crate::store::{
 
 /// The maximum total size of the entries in one append. A single larger entry is sent alone.
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The timeout of an append with entries, covering the transfer, sync and response.
+/// The timeout for an append that carries entries, covering the transfer, sync and response.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum timeout of an append without entries.
+/// The minimum timeout for an empty append.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// The size of one snapshot chunk.
 const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
@@ -93,8 +93,8 @@ impl Network {
         self.identity.header_to(self.target, self.incarnation)
     }
 
-    /// Converts a call error for openraft. `Unreachable` makes openraft back off, whereas a broken
-    /// connection is retried immediately.
+    /// Converts a call error to an openraft error. `Unreachable` makes openraft back off, whereas a
+    /// broken connection is retried immediately.
     fn rpc_error(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
         match error {
             CallError::Timeout(timeout) => RPCError::Timeout(Timeout {

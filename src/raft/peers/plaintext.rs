@@ -1,8 +1,9 @@
 //! Unencrypted TCP connections between nodes.
 //!
-//! A peer that uses TLS is recognised by its first byte. TLS records start with 20 to 23, whereas
-//! HTTP/2 starts with a frame length below 2^20 or with the letter P. Neither side could parse the
-//! other's data, so this module logs the actual cause.
+//! A peer that uses TLS is recognised by the first byte that it sends. A TLS record starts with a
+//! byte from 20 to 23, whereas HTTP/2 starts with a frame length below 2^20 or with the letter P.
+//! Neither side can parse the other's data, so this module detects the mismatch and logs it as the
+//! cause.
 
 use std::io;
 use std::io::IoSlice;
@@ -76,8 +77,8 @@ pub(crate) fn incoming(
 /// A stream that fails if its first incoming byte indicates TLS.
 struct ClearText {
     stream: TcpStream,
-    /// The peer's address and the recorder for a rejection. This is `None` once the first byte has
-    /// arrived.
+    /// The peer's address and the recorder to notify if the peer is rejected. This is `None` once
+    /// the first byte has arrived.
     unchecked: Option<(String, Arc<RejectedPeers>)>,
 }
 
@@ -103,8 +104,8 @@ impl AsyncRead for ClearText {
             && let Some((address, rejected_peers)) = self.unchecked.take()
             && TLS_RECORDS.contains(&first)
         {
-            const TLS_MISMATCH: &str =
-                "it uses TLS, and this node does not: set cluster.tls on all nodes, or on none";
+            const TLS_MISMATCH: &str = "the peer uses TLS, but this node does not: set cluster.tls on all nodes, or on \
+                 none";
             rejected_peers.record(&address, "tls", &TLS_MISMATCH);
             return Poll::Ready(Err(io::Error::new(
                 io::ErrorKind::InvalidData,

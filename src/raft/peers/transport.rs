@@ -29,7 +29,7 @@ use crate::tls::PeerTls;
 /// The timeout for establishing a connection, excluding the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The transport for peer connections in both directions.
+/// The transport for incoming and outgoing peer connections.
 pub enum Transport {
     /// Plain TCP. Peers connect to this listener and are not authenticated.
     Tcp(TcpListener),
@@ -110,7 +110,8 @@ impl fmt::Debug for Transport {
 type Connect =
     dyn Fn(Uri, Option<NodeId>) -> BoxFuture<'static, io::Result<Connection>> + Send + Sync;
 
-/// A connector to the host and port of a URI, which can require a specific node to respond.
+/// A connector that dials the host and port of a URI, and can require the peer to be a specific
+/// node.
 #[derive(Clone)]
 pub struct Dialer {
     connect: Arc<Connect>,
@@ -167,8 +168,9 @@ impl Dialer {
     }
 }
 
-/// The number of a channel's open connections on which the peer has sent data. An open connection
-/// alone proves nothing, because the kernel accepts connections even for a stuck process.
+/// The number of open connections in a channel on which the peer has sent data. An open connection
+/// alone does not prove that the peer is alive, because the kernel accepts connections even for a
+/// stuck process.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LiveConnections(Arc<AtomicUsize>);
 

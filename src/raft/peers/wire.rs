@@ -176,8 +176,8 @@ fn read_entry(message: pb::Entry) -> Result<Entry, WireError> {
 
 /// Copies a command out of its message.
 ///
-/// A message's bytes are slices of the connection's read buffer. Without the copy, each command of
-/// a few hundred bytes in the log's tail would keep an 8 KiB buffer alive.
+/// A message's bytes are slices of the connection's read buffer. Without the copy, every command in
+/// the log's tail would keep an 8 KiB buffer alive, even if it is only a few hundred bytes long.
 pub(crate) fn own(command: &Bytes) -> Proposal {
     Proposal(Bytes::copy_from_slice(command))
 }

@@ -189,7 +189,8 @@ fn read_not_applied_kind(message: &pb::NotApplied) -> NotAppliedKind {
         Kind::NoQuorum => NotAppliedKind::NoQuorum,
         Kind::Busy => NotAppliedKind::Busy,
         Kind::Unsupported => NotAppliedKind::Unsupported,
-        // These failures concern the leader and not this node, and a new leader will be elected.
+        // These failures affect the leader rather than this node. A new leader will be elected, so
+        // they are reported as a missing leader.
         Kind::StorageFailed | Kind::Stopping | Kind::Removed => NotAppliedKind::NoLeader,
     }
 }

@@ -118,15 +118,15 @@ impl Lane {
         position.is_ok_and(|position| queue.waiting.remove(position).is_some())
     }
 
-    /// Returns true if proposals are queued. Otherwise marks the lane as idle, and the sending task
-    /// must exit.
+    /// Returns true if proposals are queued. Otherwise marks the lane as idle, in which case the
+    /// sending task must exit.
     fn has_more(&self) -> bool {
         let mut queue = self.queue();
         queue.is_busy = !queue.waiting.is_empty();
         queue.is_busy
     }
 
-    /// Removes and returns the next batch. It is empty if all queued proposals were abandoned.
+    /// Removes and returns the next batch, which is empty if all queued proposals were abandoned.
     fn take(&self) -> Vec<Waiting> {
         let mut queue = self.queue();
         let mut batch = Vec::new();
@@ -234,8 +234,8 @@ impl Shared {
         }
     }
 
-    /// Sends the next batch and delivers its results. Waits at most until the latest deadline in
-    /// the batch.
+    /// Sends the next batch and delivers its results. Gives up once the latest deadline in the
+    /// batch has passed.
     async fn send_next(self: &Arc<Self>, leader: NodeId, lane: &Lane) {
         let connected = match leader == self.node_id() {
             true => None,
@@ -289,7 +289,7 @@ impl Shared {
             send_results(batch, results);
         });
         if let Ok(Err(error)) = tokio::time::timeout_at(last, write).await {
-            tracing::error!(%error, "a batch of proposals ended without results");
+            tracing::error!(%error, "a proposal batch ended without results");
         }
     }
 
@@ -336,7 +336,7 @@ impl Shared {
                     .collect();
             }
             Ok(response) => unknown(format!(
-                "leader {leader}: {} results for {}",
+                "leader {leader} returned {} results for {} proposals",
                 response.results.len(),
                 batch.len()
             )),

@@ -1,9 +1,9 @@
-//! Proposes commands, locally on the leader or by forwarding them from a follower.
+//! Proposes commands, either locally on the leader or by forwarding them from a follower.
 //!
-//! Every failure is classified by whether the command may have been applied. A *not applied*
-//! failure is retried until the deadline if there was no leader or quorum. An *unknown* outcome
-//! ends the call, unless the command has an idempotency key that the state machine remembers
-//! (invariant I9).
+//! Every failure is classified by whether the command may have been applied. If a command was *not
+//! applied* because there was no leader or quorum, it is retried until the deadline. An *unknown*
+//! outcome ends the call, unless the command has an idempotency key that the state machine
+//! remembers (invariant I9).
 
 pub(super) mod batches;
 pub(super) mod reads;
@@ -25,15 +25,15 @@ use crate::model::{Command, CommandBody, Outcome};
 use crate::observe::KnownBug;
 use crate::store::{Proposal, decode_command, encode_command};
 
-/// The maximum size of an encoded command: a full transaction plus its encoding overhead. It fits
-/// into one peer message.
+/// The maximum size of an encoded command: a maximum-size transaction plus its encoding overhead. A
+/// command of this size fits into one peer message.
 pub(super) const COMMAND_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 2 * 1024 * 1024;
 /// The maximum number of pending proposals on one node.
 const PENDING_MAX: usize = 4096;
-/// The maximum total size of the pending proposals on one node. Each is in memory several times: as
-/// a log entry and in the messages to peers.
+/// The maximum total size of the pending proposals on one node. Each proposal has multiple copies
+/// in memory: in a log entry and in the messages to peers.
 const PENDING_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// The time that a command waits for its required feature level, once there is a leader.
+/// How long a command waits for its required feature level once there is a leader.
 const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of bytes that one semaphore permit represents.
 const PERMIT_BYTES: usize = 1024;
@@ -250,8 +250,8 @@ impl Shared {
     }
 }
 
-/// Submits all commands to the Raft core in one call. Returns their results in order, but fewer
-/// results if the core stops.
+/// Submits all commands to the Raft core in one call and returns their results in order. If the
+/// core stops, there may be fewer results than commands.
 async fn write_all(raft: &Raft, commands: Vec<Bytes>) -> Vec<Result<Outcome, ProposeError>> {
     let mut results = Vec::with_capacity(commands.len());
     let Ok(mut written) = raft

@@ -1,9 +1,9 @@
 //! Linearizable reads (ReadIndex, Raft 6.4), batched into rounds.
 //!
-//! In each round, the leader confirms its leadership with a quorum. A reader joins only a round
-//! that has not started, so the round's commit index covers every write that was acknowledged
-//! before the read. All readers that arrive during a round share the next one. On a follower, a
-//! round is one call to the leader, which serves it from its own rounds.
+//! In each round, the leader confirms its leadership with a quorum. A reader can only join a round
+//! that has not started yet, so the round's commit index covers every write that was acknowledged
+//! before the read. All readers that arrive during a round share the next round. On a follower, a
+//! round is a single call to the leader, which adds that call to one of its own rounds.
 
 use std::future::Future;
 
@@ -65,12 +65,12 @@ where
     stopping.run_until_cancelled(rounds).await;
 }
 
-/// Waits until this node may serve a read at `read`. Returns `None` if the node stops first.
+/// Waits until this node may serve a read at log ID `read`. Returns `None` if the node stops first.
 ///
-/// `read` can be the uncommitted first entry of a leader, which a later leader may replace. An idle
-/// cluster may then never reach its index. Log IDs are ordered by leader first, so any applied
-/// entry of a later leader ends the wait. That is safe because such an entry follows all earlier
-/// committed entries.
+/// `read` can refer to a leader's uncommitted first entry, which a later leader may replace. An
+/// idle cluster may then never reach that entry's index. Log IDs are ordered by leader first, so
+/// applying any entry from a later leader ends the wait. This is safe because such an entry follows
+/// all previously committed entries.
 pub(crate) async fn wait_applied(
     mut applied: watch::Receiver<AppliedState>,
     read: LogId,

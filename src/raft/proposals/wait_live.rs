@@ -1,4 +1,4 @@
-//! Waits until every member serves a revision, or a version of the endpoints (`?wait=live`).
+//! Waits until every member serves a given revision or endpoints version (`?wait=live`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,13 @@ use crate::raft::peers::call;
 use crate::raft::shared::Shared;
 use crate::raft::status::MemberLive;
 
-/// The time that a member waits in each request. It is short, so that the responses show that the
-/// member is alive.
+/// How long a member may wait before responding to each request. The wait is short so that regular
+/// responses show that the member is alive.
 const WAIT_PER_REQUEST: Duration = Duration::from_millis(500);
-/// The time without a response after which a member is no longer waited for.
+/// How long to keep waiting for a member that does not respond.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
-/// The timeout of the single request to a member that was already unresponsive when the wait began.
+/// The timeout for the single request sent to a member that was already unresponsive when the wait
+/// began.
 const LAST_TRY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay between requests to a member that refuses connections.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -50,7 +51,7 @@ impl Shared {
         while let Some(waited) = waits.join_next().await {
             match waited {
                 Ok(member) => members.push(member),
-                Err(error) => tracing::error!(%error, "wait for a member failed"),
+                Err(error) => tracing::error!(%error, "failed to wait for a member"),
             }
         }
         members.sort_by_key(|member| member.id);
@@ -74,7 +75,7 @@ impl Shared {
     }
 
     /// Waits until this node's table reaches `awaited` or the deadline passes, and returns the
-    /// version that it then serves.
+    /// version being served at that point.
     pub(crate) async fn await_published(&self, awaited: Awaited, deadline: Instant) -> Published {
         let mut published = self.published.clone();
         // The wait also ends at the deadline or if the publisher is dropped. Either way, return the

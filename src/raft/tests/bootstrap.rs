@@ -1,4 +1,4 @@
-//! Tests of forming a cluster, and of nodes that must be kept out of it.
+//! Tests for cluster formation, including nodes that must not be allowed to join.
 
 use super::*;
 
@@ -98,7 +98,7 @@ async fn a_wiped_node_cannot_rejoin_while_the_others_start() {
 }
 
 /// Even if a wiped node obtains the cluster ID, it cannot count towards a majority, because
-/// messages are addressed to its lost data directory.
+/// messages are addressed to the incarnation of its old data directory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_different_data_directory_under_a_members_id_does_not_count() {
     let mut cluster = Cluster::start(3).await;

@@ -1,4 +1,5 @@
-//! Tests that corrupt one node's state, and check which nodes detect it and which keep serving.
+//! Tests that corrupt one node's state, and check which nodes detect the corruption and which keep
+//! serving.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -64,7 +65,7 @@ impl WriteStream {
     }
 }
 
-/// Waits until every running node knows that `victim` has diverged, for at most [`FOUND_WITHIN`].
+/// Waits up to [`FOUND_WITHIN`] for every running node to learn that `victim` has diverged.
 async fn found_everywhere(cluster: &Cluster, victim: NodeId) {
     let started = Instant::now();
     eventually("every node has found it", || {
@@ -169,7 +170,7 @@ async fn a_diverged_follower_is_detected_and_starts_no_election() {
         healthy.read(Instant::now() + SOON).await.unwrap();
     }
     // Only the victim's log is long enough to win an election, so there is no leader until the old
-    // one returns.
+    // leader returns.
     let leader = cluster.leader().await;
     let third = (1..=3).find(|&id| id != leader && id != victim).unwrap();
     cluster.stop_node(third).await;
@@ -200,7 +201,8 @@ async fn a_diverged_follower_is_detected_and_starts_no_election() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_diverges_hands_leadership_over() {
     let (cluster, victim) = diverge(|leader| leader).await;
-    // The victim never gets leadership back: other leaders skip it, and it would refuse.
+    // The victim never regains leadership, because other leaders skip it and it would refuse a
+    // transfer anyway.
     for _ in 0..4 {
         let leader = cluster.leader().await;
         assert_ne!(leader, victim);
@@ -238,7 +240,7 @@ async fn without_a_majority_all_nodes_raise_the_alarm_and_keep_serving() {
     cluster.stop().await;
 }
 
-/// Writes a snapshot of the stopped node's state with a change that no command made.
+/// Writes a snapshot of the stopped node's state, including a change that no command made.
 async fn tamper_on_disk(cluster: &Cluster, id: NodeId) {
     let options = StoreOptions {
         dir: cluster.data_dir(id),
@@ -345,8 +347,8 @@ async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
             >= 1,
         "caught up by a snapshot"
     );
-    // Wait until every node has compared its newest log ID with all others, then check that all
-    // agree.
+    // Wait until every node has compared its state at the newest log ID with all other nodes, then
+    // check that they all agree.
     let compared = |running: &Running| {
         let status = running.node.status();
         status.members.iter().all(|member| {

@@ -1,4 +1,4 @@
-//! Tests of disk failures and of a Raft core that exits.
+//! Tests for disk failures and unexpected exits of the Raft core.
 
 use super::*;
 
@@ -7,8 +7,7 @@ async fn a_node_whose_disk_fails_leaves_raft_and_the_others_continue() {
     let mut cluster = Cluster::start(3).await;
     let revision = put_at(&cluster.node(1), "orders", "before").await;
     cluster.all_at(revision).await;
-    // Wait for the cluster's own first command, so that it is not the one that hits the broken
-    // disk.
+    // Wait for the cluster's own first command, so that this command does not hit the broken disk.
     eventually("the first feature level", || {
         cluster.node(1).state().feature_level() > 0
     })

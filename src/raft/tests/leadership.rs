@@ -51,8 +51,8 @@ async fn leadership_is_handed_over_without_a_gap() {
     cluster.stop().await;
 }
 
-/// The next leader gets the entire log despite continuous writes. Each transfer is one election,
-/// which the target wins.
+/// The next leader receives the entire log despite continuous writes. Each transfer causes exactly
+/// one election, which the target wins.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_is_handed_over_under_writes() {
     let cluster = Cluster::start(3).await;
@@ -196,8 +196,8 @@ async fn an_idle_follower_learns_of_a_commit_before_the_next_heartbeat() {
             let applied = states.wait_for(|state| state.revision() >= revision);
             tokio::time::timeout(SOON, applied).await.unwrap().unwrap();
         }
-        // The writes are back to back. If followers learned of commits only from heartbeats, each
-        // would take almost a full interval.
+        // The writes are sent back to back. If followers learned of commits only from heartbeats,
+        // each write would take almost a full heartbeat interval.
         heartbeats_awaited += usize::from(committed.elapsed() > heartbeat / 2);
     }
     assert!(

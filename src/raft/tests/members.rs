@@ -43,8 +43,8 @@ impl Cluster {
 
     /// Makes a change and retries after an unknown outcome, as a client would.
     ///
-    /// The cluster has no spare members, so a busy machine can cause it to lose its leader during
-    /// the change.
+    /// The cluster has no spare members, so on a busy machine it can lose its leader during the
+    /// change.
     async fn change_with_retries(
         &self,
         label: u64,
@@ -185,16 +185,11 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
         .await
         .unwrap_err();
     assert!(
-        refused.message().contains("its id is never used again"),
+        refused.message().contains("its id cannot be reused"),
         "another data directory does not help: {refused}"
     );
     cluster.join(5, Some(4), Some(1)).await;
-    assert!(
-        cluster
-            .refuses(5)
-            .await
-            .contains("IDs are never used again")
-    );
+    assert!(cluster.refuses(5).await.contains("IDs are never reused"));
     cluster.join(6, None, Some(1)).await;
     eventually("another node joins", || cluster.node(6).node_id() == 5).await;
     cluster.stop().await;
@@ -285,7 +280,7 @@ async fn a_node_with_a_lost_disk_is_refused_and_replaced_as_its_error_advises() 
     cluster.start_node(lost).await;
     let reason = cluster.refuses(lost).await;
     assert!(
-        reason.contains("under a new id") && reason.contains("remove it first"),
+        reason.contains("and a new ID") && reason.contains("remove it first"),
         "{reason}"
     );
     cluster.stop_node(lost).await;
@@ -330,7 +325,7 @@ async fn a_change_that_would_leave_no_majority_is_refused() {
             .into_iter()
             .collect::<Vec<_>>()
     );
-    // The leader can be removed too. It transfers leadership first.
+    // The leader can also be removed, but it transfers leadership first.
     assert_eq!(
         cluster.change(leader, MemberChange::Remove(leader)).await,
         Ok(())
@@ -414,7 +409,7 @@ async fn an_invalid_join_request_is_refused() {
         cluster
             .refuses(2)
             .await
-            .contains("its cluster.name is \"other\", but this cluster's is \"test\"")
+            .contains("cluster.name is \"other\", but this cluster's is \"test\"")
     );
     cluster.name = "test";
     // A candidate claims the first node's address.
@@ -444,7 +439,7 @@ async fn an_invalid_join_request_is_refused() {
     );
     let silent = text(client.join(request.clone()).await.unwrap().into_inner());
     assert!(
-        silent.contains("Later") && silent.contains("no response from the node"),
+        silent.contains("Later") && silent.contains("no response from the joining node"),
         "{silent}"
     );
     let short = pb::JoinRequest {

@@ -59,8 +59,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Builds a header for node 1 that claims to come from `sender`, with an incarnation that no
-    /// node has.
+    /// Builds a header for node 1 that claims to come from `sender` but has an unknown incarnation.
     fn strange_header(&self, sender: u64) -> pb::Header {
         let cluster_id = uuid::Uuid::parse_str(&self.node(1).cluster_id().unwrap()).unwrap();
         pb::Header {
@@ -118,8 +117,8 @@ impl Cluster {
             .await;
     }
 
-    /// Starts a node that the test refers to as `label`. Its node ID may differ or be assigned
-    /// later.
+    /// Starts a node that the test refers to as `label`. The node ID may differ from the label or
+    /// be assigned later.
     async fn start_as(
         &mut self,
         label: u64,
@@ -216,8 +215,8 @@ impl Cluster {
                 .collect::<BTreeSet<_>>()
         };
         let mut digests = Vec::new();
-        // Compare the states at one log index, because some entries, such as a feature level,
-        // change the state without a new revision.
+        // Compare the states at the same log index, because some entries, such as a feature-level
+        // change, modify the state without creating a revision.
         eventually("all nodes caught up", || {
             let before = indexes();
             let states: Vec<_> = self

@@ -1,4 +1,4 @@
-//! Tests of receiving complete, truncated, damaged and stale snapshots.
+//! Tests for receiving complete, truncated, corrupt and stale snapshots.
 
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
@@ -250,7 +250,9 @@ async fn a_snapshot_whose_sender_dies_gives_way_to_the_next_one() {
             .await
             .unwrap_err();
         assert!(
-            error.message().contains("another snapshot is arriving"),
+            error
+                .message()
+                .contains("another snapshot is already being received"),
             "{error}"
         );
         call.abort();

@@ -47,8 +47,8 @@ impl Database {
         Ok(value.map(|value| decode_log_id(key, &value)).transpose()?)
     }
 
-    /// Iterates over the entries in `indexes` with their sizes. Skips missing entries, and yields
-    /// an error with the index for a damaged one.
+    /// Iterates over the entries in `indexes` together with their sizes. Missing entries are
+    /// skipped, and a damaged entry yields an error that includes its index.
     pub(crate) fn entries(&self, indexes: RangeInclusive<u64>) -> Entries {
         Entries {
             parts: self.file.pairs(part_keys(indexes), false),

@@ -10,9 +10,9 @@
 //! is split into parts of at most [`PART_BYTES_MAX`]. Each part starts with the total number of
 //! parts, so that missing trailing parts are detected.
 //!
-//! Parts are small because sled keeps up to 17 items in a page, and moves a page over 128 KiB to a
-//! blob file, *which sled never syncs*. Seventeen full parts take 70 KiB, so no page reaches that
-//! size. A test checks that no blob files exist.
+//! Parts are small because sled keeps up to 17 items in a page, and moves any page larger than 128
+//! KiB to a blob file, *which sled never syncs*. Seventeen full parts occupy 70 KiB, so no page
+//! reaches that threshold. A test checks that no blob files exist.
 
 use std::ops::RangeInclusive;
 

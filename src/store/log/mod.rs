@@ -1,10 +1,10 @@
-//! The Raft log, as openraft's log storage.
+//! The Raft log, which implements openraft's log storage.
 //!
 //! [`LogStore`] applies each change to the in-memory [`tail`] immediately and adds it to a
-//! [`queue`]. A single [`writer`] thread stores it in sled ([`sled_file`], behind [`database`]),
-//! using the layout in [`keys`]. `append` returns once the entries are in memory, and its callback
-//! runs once they are durable. [`LogReader`] reads recent entries from memory and older ones from
-//! disk.
+//! [`queue`]. A single [`writer`] thread stores the change in sled ([`sled_file`], behind
+//! [`database`]), using the layout in [`keys`]. `append` returns once the entries are in memory,
+//! and its callback runs once they are durable. [`LogReader`] reads recent entries from memory and
+//! older ones from disk.
 
 pub(crate) mod database;
 mod file;

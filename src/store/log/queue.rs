@@ -64,8 +64,8 @@ impl Job {
     }
 }
 
-/// The queue from the log store to the writer, its only consumer. The permits of append jobs bound
-/// its size.
+/// The queue from the log store to the writer, which is the only consumer. The queue's size is
+/// bounded by the permits that append jobs hold.
 #[derive(Default)]
 pub(crate) struct Queue {
     state: Mutex<State>,

@@ -12,7 +12,8 @@ use super::LogShared;
 use super::database::{Database, damaged};
 use crate::store::types::{Entry, TypeConfig, Vote};
 
-/// The size limit of one read for replication. The first entry is returned even if it is larger.
+/// The size limit for a single replication read. The first entry is returned even if it exceeds the
+/// limit.
 const READ_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A reader of the log. Cloning is cheap.
@@ -32,10 +33,11 @@ impl LogReader {
         LogReader { shared }
     }
 
-    /// Returns the log's entries in `range`, up to `bytes_max` but always including the first.
+    /// Returns the log entries in `range`, up to a total size of `bytes_max`. The first entry is
+    /// always included.
     ///
-    /// The disk is read without a lock. If the log is truncated or purged meanwhile, the result
-    /// could mix old and new entries, so the read is repeated.
+    /// The disk is read without a lock. If the log is truncated or purged in the meantime, the
+    /// result could mix old and new entries, so the read is retried.
     async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         loop {
             let plan = self.shared.tail().plan(range.clone());

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use crate::store::types::{Entry, LogId, Vote};
 
-/// The maximum size of durable entries cached for readers.
+/// The maximum total size of the durable entries that are cached for readers.
 const CACHED_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The log's bounds and most recent entries.
@@ -23,7 +23,8 @@ pub(crate) struct Tail {
     purged: Option<LogId>,
     committed: Option<LogId>,
     vote: Option<Vote>,
-    /// A counter of truncations and purges. A reader repeats a disk read if it changed meanwhile.
+    /// A counter of truncations and purges. A reader retries a disk read if this counter changed
+    /// during the read.
     generation: u64,
 }
 
@@ -169,7 +170,7 @@ impl Tail {
     }
 
     /// Returns the committed log ID, capped at the last entry. The stored ID can be higher if a
-    /// crash lost entries just after it was written.
+    /// crash lost entries just after the ID was written.
     pub(crate) fn committed(&self) -> Option<LogId> {
         self.committed.min(self.last)
     }

@@ -32,7 +32,8 @@ use crate::store::types::{Entry, LogId, Vote};
 
 /// The size at which a batch is committed even if more jobs are queued.
 const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The maximum time that a committed log ID waits to share a sync with an append.
+/// The maximum time that writing a committed log ID is delayed so that it can share a sync with an
+/// append.
 const COMMITTED_DELAY: Duration = Duration::from_millis(50);
 /// The maximum time between writing the mark and syncing it.
 const MARK_DELAY: Duration = Duration::from_millis(100);
@@ -57,7 +58,7 @@ pub(crate) struct Writer {
     trigger: SnapshotTrigger,
     /// Jobs that were taken from the queue but not yet started.
     jobs: VecDeque<Job>,
-    /// Waiters of jobs that were started but are not yet durable.
+    /// The waiters for jobs that have started but are not yet durable.
     waiters: Vec<Waiter>,
     batch: Batch,
     batch_bytes: usize,
@@ -140,7 +141,7 @@ impl Writer {
     async fn fail(&mut self, reason: &str) {
         error!(
             reason,
-            "log failed: the Raft part of this process has stopped permanently"
+            "the log failed, so Raft has stopped permanently in this process"
         );
         self.shared.fail(reason);
         self.shared.queue.close();
@@ -338,11 +339,11 @@ impl Writer {
         self.remove(self.database.keys(0..=last, REMOVED_KEYS, false)?)
     }
 
-    /// Removes as many whole entries from the end as fit into one step, but at least one, and none
-    /// before `first`. Returns false if none are left.
+    /// Removes as many whole entries from the end as fit into one step, and always at least one.
+    /// Entries before `first` are never removed. Returns false if there is nothing left to remove.
     ///
-    /// A crash must not leave a partial entry at the end of the log, because the next start would
-    /// treat it as damage.
+    /// A crash must not leave a partial entry at the end of the log, because it would be treated as
+    /// damage on the next startup.
     fn remove_from_end(&self, first: u64) -> io::Result<bool> {
         let mut keys = self.database.keys(first..=u64::MAX, REMOVED_KEYS, true)?;
         let newest = keys.first().and_then(|key| index_of(key));

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 pub use identity::{Identity, IdentityFile};
 pub(crate) use slots::Slots;
 
-/// The maximum time to wait for the lock of an exited process to be released.
+/// The maximum time to wait for the lock to be released after its previous holder has exited.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -1,8 +1,8 @@
 //! A file that stores one small value and is overwritten in place.
 //!
-//! The file has two slots on separate pages, which are written alternately with a sequence number
-//! and a checksum. After a torn write, the other slot still has the previous value. That is safe,
-//! because the torn write was never acknowledged.
+//! The file has two slots on separate pages. Writes alternate between the slots and include a
+//! sequence number and a checksum. After a torn write, the other slot still has the previous value.
+//! Falling back to that value is safe, because the torn write was never acknowledged.
 
 use std::fs::{self, File};
 use std::io;
@@ -87,10 +87,10 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
         Ok(())
     }
 
-    /// Writes and syncs `value` to both slots in turn. Blocks.
+    /// Writes and syncs `value` to both slots in turn. Blocks on disk I/O.
     ///
-    /// Use this for values that must never revert, because later damage to one slot leaves the same
-    /// value in the other.
+    /// Use this for values that must never revert. If one slot is later damaged, the other still
+    /// contains the same value.
     pub(crate) fn write_twice(&mut self, value: &T) -> io::Result<()> {
         self.write(value)?;
         self.sync()?;
@@ -189,8 +189,8 @@ mod tests {
             slots.write(&value).unwrap();
         }
         slots.sync().unwrap();
-        // The seventh write went to the second page. Corrupt it after the header, then from the
-        // start.
+        // The seventh write went to the second page. Corrupt that page, first after the header and
+        // then from its start.
         for torn_from in [7, 0] {
             slots
                 .file

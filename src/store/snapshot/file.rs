@@ -32,7 +32,7 @@ const MAGIC: [u8; 8] = *b"RGSNAP\0\x01";
 /// The size at which a chunk is finished.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The file size from which loading uses two threads.
+/// The minimum file size for loading with two threads.
 const PARALLEL_BYTES_MIN: u64 = 4 * CHUNK_BYTES as u64;
 /// The maximum number of decoded chunks queued between the two loading threads.
 const CHUNKS_AHEAD: usize = 8;
@@ -55,7 +55,8 @@ pub struct SnapshotFile {
     _temporary: Option<Arc<Temporary>>,
 }
 
-/// A path that is deleted on drop. Installing a snapshot renames the file, which preserves it.
+/// A path that is deleted on drop. Installing a snapshot renames the file, so an installed snapshot
+/// is not deleted.
 #[derive(Debug)]
 struct Temporary(PathBuf);
 
@@ -87,7 +88,8 @@ impl SnapshotFile {
         })
     }
 
-    /// Opens a temporary file, which is deleted with the last clone unless it is installed. Blocks.
+    /// Opens a temporary file. Unless it is installed, the file is deleted when the last clone is
+    /// dropped. Blocks on disk I/O.
     pub(super) fn open_temporary(path: &Path) -> io::Result<SnapshotFile> {
         let file = SnapshotFile::open(path)?;
         Ok(SnapshotFile {

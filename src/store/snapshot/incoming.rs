@@ -25,7 +25,7 @@ pub enum ReceiveError {
     /// The size or checksum differs from the sender's.
     #[error(
         "received {found_bytes} bytes with crc32c {found_crc:08x}, but the sender reported \
-         {expected_bytes} bytes with {expected_crc:08x}"
+         {expected_bytes} bytes with crc32c {expected_crc:08x}"
     )]
     Differs {
         /// The number of bytes received.
@@ -58,7 +58,7 @@ impl IncomingSnapshot {
         self.byte_count
     }
 
-    /// Adds the next chunk. Blocks on the disk.
+    /// Adds the next chunk. Blocks on disk I/O.
     pub fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
         self.file.write_all(chunk)?;
         self.byte_count += chunk.len() as u64;
@@ -66,10 +66,10 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Compares the size and checksum with the sender's, syncs the file and verifies every chunk,
-    /// because the sender's own file may be damaged. Blocks.
+    /// Compares the size and checksum with the sender's values, and syncs the file. Also verifies
+    /// every chunk, because the sender's own file may be damaged. Blocks on disk I/O.
     ///
-    /// The file is deleted with the last clone of the result, unless it is installed.
+    /// Unless it is installed, the file is deleted when the last clone of the result is dropped.
     pub fn finish(
         mut self,
         expected_bytes: u64,

@@ -41,7 +41,7 @@ struct Shared {
     path: PathBuf,
     /// The valid snapshots, oldest first, at most [`KEPT`].
     kept: Mutex<Vec<SnapshotFile>>,
-    /// The counter that names temporary files.
+    /// The counter used to name temporary files.
     next_temporary: AtomicU64,
 }
 
@@ -122,11 +122,11 @@ impl SnapshotDirectory {
         self.keep(&temporary, meta)
     }
 
-    /// Verifies a received snapshot, stores it as the newest and returns its state. Blocks until it
-    /// is durable.
+    /// Verifies a received snapshot, stores it as the newest and returns its state. Blocks until
+    /// the snapshot is durable.
     ///
-    /// A snapshot that is already stored is only read, because openraft reinstalls the newest
-    /// snapshot at every start.
+    /// openraft reinstalls the newest snapshot on every startup, so a snapshot that is already
+    /// stored is read but not stored again.
     pub(crate) fn install(
         &self,
         meta: &SnapshotMeta,
@@ -191,8 +191,8 @@ impl SnapshotDirectory {
     }
 }
 
-/// Loads the last valid snapshot in `paths`. The one before it is kept if its header is readable,
-/// and is fully verified only when needed.
+/// Loads the last valid snapshot in `paths`. The preceding snapshot is kept if its header is
+/// readable, but is fully verified only when needed.
 fn load_newest(directory: &Path, paths: &[PathBuf]) -> Result<Loaded, AllDamaged> {
     let mut reasons = Vec::new();
     let mut newest: Option<(SnapshotFile, State)> = None;
@@ -210,7 +210,7 @@ fn load_newest(directory: &Path, paths: &[PathBuf]) -> Result<Loaded, AllDamaged
         match loaded {
             Ok(file) => kept.insert(0, file),
             Err(error) => {
-                warn!(path = %path.display(), %error, "snapshot damaged, trying the one before it");
+                warn!(path = %path.display(), %error, "snapshot is damaged; trying the previous one");
                 reasons.push(format!("{}: {error}", path.display()));
             }
         }

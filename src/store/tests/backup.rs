@@ -82,7 +82,7 @@ async fn a_backup_starts_a_new_cluster_in_an_empty_directory() {
         Err(BackupError::NotEmpty { .. })
     ));
     assert_eq!(names(&other), ["notes"]);
-    // The leftovers of a killed restore are replaced.
+    // Leftovers from a restore that was killed are replaced.
     let again = parent.path().join("again");
     fs::create_dir_all(again.join("snapshots")).unwrap();
     fs::write(again.join("snapshots/0.tmp"), "half").unwrap();
@@ -127,7 +127,7 @@ fn a_restore_that_fails_leaves_the_directory_as_it_was() {
     let parent = TempDir::new().unwrap();
     let file = parent.path().join("b");
     write_backup(&state(), fs::File::create(&file).unwrap()).unwrap();
-    // Put a link at the snapshots path whose target no user can create or write to.
+    // Make the snapshots path a symbolic link to a target that no user can create or write to.
     let dir = parent.path().join("data");
     let missing = parent.path().join("none");
     fs::create_dir(&dir).unwrap();

@@ -1,4 +1,4 @@
-//! Tests the whole store, with openraft's test suite and with changes to the directory between
+//! Tests the whole store, both with openraft's test suite and by modifying the directory between
 //! restarts.
 
 mod backup;
@@ -94,8 +94,8 @@ async fn entries(opened: &mut Opened) -> Vec<Entry> {
         .unwrap()
 }
 
-/// Creates and closes a store with a vote of term 1 and commands `0..count`. Takes a snapshot at
-/// each index in `snapshots`.
+/// Creates and closes a store that contains a vote for term 1 and commands `0..count`. Takes a
+/// snapshot at each index in `snapshots`.
 async fn closed_store(dir: &Path, count: u64, snapshots: &[u64]) {
     let mut opened = open(options(dir)).unwrap();
     opened.log.save_vote(&vote(1)).await.unwrap();
@@ -386,7 +386,7 @@ async fn a_log_that_lost_entries_is_rejected() {
     });
     let error = open(options(directory.path())).unwrap_err().to_string();
     assert!(
-        error.contains("ends at T1-N1.28") && error.contains("held T1-N1.29"),
+        error.contains("ends at T1-N1.28") && error.contains("reached T1-N1.29"),
         "{error}"
     );
     assert!(error.contains("under a new id"), "{error}");
@@ -498,7 +498,7 @@ async fn a_command_that_cannot_be_decoded_stops_the_node() {
     };
     assert!(apply(&mut opened.state_machine, [unknown]).await.is_err());
     let reason = opened.failed.borrow().clone().unwrap();
-    assert!(reason.contains("version 99 is not known"), "{reason}");
+    assert!(reason.contains("version 99 is unknown"), "{reason}");
     close(opened).await;
 }
 
@@ -543,7 +543,8 @@ async fn truncation_removes_whole_entries_of_any_size() {
     let directory = TempDir::new().unwrap();
     let mut opened = open(options(directory.path())).unwrap();
     opened.log.save_vote(&vote(1)).await.unwrap();
-    // The entries have 2, 5 and 800 parts, both fewer and more than one removal step handles.
+    // The entries have 2, 5 and 800 parts, so some are smaller and some larger than one removal
+    // step.
     let written = [5_000, 20_000, 3_200_000, 3_200_000, 20_000, 5_000]
         .into_iter()
         .enumerate();

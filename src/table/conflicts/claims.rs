@@ -57,7 +57,7 @@ impl Attachment {
     }
 }
 
-/// One hostname of an active route. The route has at least one rule.
+/// One hostname claimed by an active route. The route always has at least one rule.
 #[derive(Debug, Clone)]
 pub(super) struct Claim {
     pub(super) route: Arc<CompiledRoute>,

@@ -1,26 +1,28 @@
 //! Conflicts between HTTP routes and gRPC routes.
 //!
 //! If the hostnames of a `Route` and a `GRPCRoute` overlap on a listener, only one of the two is
-//! active there (Gateway API, `GRPCRoute.spec.hostnames`): the older one, or the first by name if
-//! they are equally old. The other is inactive on that listener, with all its hostnames, until
-//! nothing blocks it any more. It stays active on its other listeners. Routes of the same kind
+//! active there (Gateway API, `GRPCRoute.spec.hostnames`). The older route wins, and ties are
+//! broken by name. The losing route is inactive on that listener for all its hostnames until
+//! nothing blocks it any more, but it stays active on its other listeners. Routes of the same kind
 //! never conflict.
 //!
-//! A route without `listeners` is attached to all of them as a unit, because only the nodes know
-//! which listeners exist.
+//! A route without `listeners` is attached to all listeners as a unit, because only the individual
+//! nodes know which listeners exist.
 //!
 //! # Algorithm
 //!
-//! The unit of decision is an [`Attachment`]: a route on a listener. It is active unless an active
-//! attachment of the other kind blocks it. Attachments are decided from the oldest to the newest,
-//! so a change can affect only newer ones, and the result does not depend on the order of changes.
+//! Conflicts are resolved per [`Attachment`], which is a route on a listener. An attachment is
+//! active unless an active attachment of the other kind blocks it. Attachments are evaluated from
+//! oldest to newest, so a change can affect only newer attachments, and the result does not depend
+//! on the order of changes.
 //!
 //! # Cost
 //!
-//! The hostnames of active routes ([`claims`]) are in one ordered set per kind and listener, sorted
-//! by reversed hostname, so that all hosts below `*.example.com` are adjacent. A change costs a few
-//! lookups per hostname and listener, plus the routes it affects. Nothing is tracked until the
-//! first `GRPCRoute` is added, which costs one pass over all routes.
+//! The hostnames of active routes ([`claims`]) are stored in one ordered set per kind and listener.
+//! Each set is sorted by reversed hostname, so that all hosts below `*.example.com` are adjacent. A
+//! change costs a few lookups per hostname and listener, plus the work for each route that it
+//! affects. Nothing is tracked until the first `GRPCRoute` is added, which requires one pass over
+//! all routes.
 
 mod claims;
 
@@ -59,7 +61,7 @@ pub(super) enum Verdict {
     Ceases(Arc<CompiledRoute>),
 }
 
-/// The share of its listeners on which a route is active.
+/// Whether a route is active on all, some or none of its listeners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
     /// The route is not in the table.
@@ -257,8 +259,8 @@ impl RouteConflicts {
         (!reasons.is_empty()).then(|| format!("{}: {reason}{suffix}", reasons.join(", and ")))
     }
 
-    /// Decides the `undecided` attachments, and all attachments that they affect, from oldest to
-    /// newest.
+    /// Re-evaluates the `undecided` attachments, and all attachments that they affect, from oldest
+    /// to newest.
     fn settle(
         &mut self,
         mut undecided: BTreeMap<Attachment, Arc<CompiledRoute>>,
@@ -444,8 +446,8 @@ impl RouteConflicts {
         }
     }
 
-    /// Removes and returns the attachments that `blocker` blocked. The caller must decide them
-    /// again.
+    /// Removes and returns the attachments that `blocker` blocked. The caller must re-evaluate
+    /// them.
     fn release(
         &mut self,
         blocker: &Attachment,
@@ -465,7 +467,7 @@ impl RouteConflicts {
         released
     }
 
-    /// Returns each pair of a route and a listener on which the route is inactive.
+    /// Returns each (route, listener) pair for which the route is inactive.
     #[cfg(test)]
     pub(super) fn waiting_attachments(&self) -> impl Iterator<Item = (ResourceKey, String)> {
         self.waiting.iter().map(|(attachment, waiting)| {

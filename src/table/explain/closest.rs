@@ -28,8 +28,8 @@ pub(crate) struct Closest {
 }
 
 impl Snapshot {
-    /// Returns the candidates under `patterns` whose paths are closest to `path`, which none of
-    /// them matches. Scans at most [`CLOSEST_SCANNED_MAX`] routes.
+    /// Returns the candidates under `patterns` whose paths are closest to `path`, for use when none
+    /// of them matches it. Scans at most [`CLOSEST_SCANNED_MAX`] routes.
     pub(crate) fn closest(&self, patterns: &[HostPattern<'_>], path: &str) -> Closest {
         if patterns.is_empty() {
             return Closest {

@@ -105,8 +105,8 @@ impl Snapshot {
         self.conflicts.reason(self.routes.get(key)?)
     }
 
-    /// Adds `written` to the conflict state of the remaining routes and returns the newly inactive
-    /// routes.
+    /// Adds `written` to the conflict state of the remaining routes, and returns the routes that
+    /// become inactive.
     fn judged(
         &self,
         mut conflicts: RouteConflicts,
@@ -166,7 +166,7 @@ impl Snapshot {
         )
     }
 
-    /// Compiles a route as if the next revision wrote it.
+    /// Compiles a route as if it had been written in the next revision.
     pub(super) fn as_written(
         &self,
         key: &ResourceKey,

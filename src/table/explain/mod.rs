@@ -37,7 +37,7 @@ pub struct Explanation {
     /// The reason why no rule matches, if none does. It names the closest candidate and its first
     /// failing condition.
     pub unmatched: Option<String>,
-    /// The host patterns with rules that match the request's host, best first. `*` represents
+    /// The host patterns that have rules and match the request's host, best first. `*` represents
     /// routes without hostnames.
     pub host_levels: Vec<String>,
 }
@@ -66,7 +66,8 @@ pub struct CandidateReport {
     pub host: String,
     /// The match type and path, such as `Exact /orders` or `PathPrefix /`.
     pub path: String,
-    /// The reason why this node responds with 500 for the rule, if it does.
+    /// The reason why this node responds with 500 to requests for this rule, or null if it can
+    /// serve the rule.
     pub unservable: Option<String>,
     /// The reason why the candidate was skipped. Null for the candidate that handles the request.
     pub passed_over: Option<PassedOver>,
@@ -191,7 +192,9 @@ pub(super) fn failure_text(failure: Failure<'_>, request: &RequestView<'_>) -> S
         Failure::NotGrpc => {
             "requires a gRPC request: POST with content-type application/grpc".to_owned()
         }
-        Failure::Method(method) => format!("requires {method}, the request has {}", request.method),
+        Failure::Method(method) => {
+            format!("requires {method}, but the request has {}", request.method)
+        }
         Failure::Header(header) => format!("requires header {}: {}", header.name, header.value),
         Failure::Query(query) => format!("requires query parameter {}={}", query.name, query.value),
     }

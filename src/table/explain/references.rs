@@ -1,7 +1,7 @@
-//! Finds the resources that refer to a resource that is about to be deleted, by scanning the table.
+//! Scans the table for references to a resource that is about to be deleted.
 //!
-//! There is no reverse index. It would cost memory for every route and time for every route change,
-//! and only deletes would benefit.
+//! There is no reverse index, because it would cost memory for every route and time for every route
+//! change, and only deletes would benefit.
 
 use std::collections::{BTreeMap, BTreeSet};
 

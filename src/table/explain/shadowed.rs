@@ -14,8 +14,8 @@ use crate::table::snapshot::Snapshot;
 const COMPARED_MAX: usize = 256;
 
 impl Snapshot {
-    /// Returns the routes in `written` whose matches are all shadowed, each with the routes that
-    /// shadow it.
+    /// Returns the routes in `written` whose matches are all shadowed. Each route is paired with
+    /// the routes that shadow it.
     pub fn shadowed_after(
         &self,
         written: Vec<(ResourceKey, RouteSpec)>,

@@ -11,8 +11,8 @@ use super::hosts::HostId;
 use super::rule::Candidate;
 use super::trie::Counted;
 
-/// The maximum number of candidates in a plain list. Larger buckets use a persistent set, which a
-/// change does not have to copy.
+/// The maximum number of candidates in a plain list. Larger buckets use a persistent set, which
+/// does not have to be copied on every change.
 const FEW_MAX: usize = 16;
 
 /// A candidate as stored in the index.

@@ -99,7 +99,8 @@ impl Failure<'_> {
     }
 }
 
-/// Returns the first failing condition, in the order listener, gRPC, method, headers, query.
+/// Returns the first failing condition. Conditions are checked in this order: listener, gRPC,
+/// method, headers, query.
 ///
 /// This allocates only to match a regular expression against a repeated header or a percent-encoded
 /// parameter.

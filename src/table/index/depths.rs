@@ -36,8 +36,8 @@ impl Default for KindDepth {
 
 /// The number of occurrences of each key.
 ///
-/// There are few keys, because a path has at most 1,024 characters. Usually there is only one. It
-/// is stored inline, which saves a lookup one pointer dereference.
+/// There are few keys, because a path has at most 1,024 characters. Usually there is only one key,
+/// which is stored inline to save a pointer dereference on each lookup.
 ///
 /// Invariant: `others` is sorted, has no zero counts, and contains only keys less than `greatest`.
 /// A zero count in `greatest` means that the collection is empty.
@@ -134,7 +134,8 @@ impl KindCounts {
     }
 }
 
-/// Converts a depth to `u16`. The paths and hosts of routes are far shorter than 65,536 bytes.
+/// Converts a depth to `u16`. Depths always fit, because route paths and hostnames are far shorter
+/// than 65,536 bytes.
 pub(crate) fn narrow(depth: usize) -> u16 {
     u16::try_from(depth).unwrap_or(u16::MAX)
 }

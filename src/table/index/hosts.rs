@@ -69,7 +69,7 @@ pub(crate) struct Level<'t, 'r> {
     pub(crate) host: &'t Host,
 }
 
-/// All host patterns of an index. Cloning takes O(1) time and a change O(log n).
+/// All host patterns in an index. Cloning takes O(1) time, and a change takes O(log n).
 ///
 /// Invariant: `wildcard_labels` and the counts of every host agree with the candidates in the
 /// index. Hosts without candidates are removed.

@@ -8,13 +8,13 @@ use imbl::shared_ptr::DefaultSharedPtr;
 /// The host pattern of a route without hostnames.
 pub(crate) const ANY_HOST: &str = "*";
 
-/// The hasher, with the same seed on every node and in every run.
+/// The hasher, which uses the same seed on every node and in every run.
 ///
-/// A fixed seed is safe because only accepted documents add keys. A request with a colliding hash
-/// merely fails the comparison, and the search continues.
+/// A fixed seed is safe because keys come only from accepted documents. A request with a colliding
+/// hash merely fails the comparison, and the search continues.
 const HASH: FixedState = FixedState::with_seed(0x7261_6674_6761_7465);
 
-/// The number of prefix hashes stored inline. Deeper paths allocate.
+/// The number of prefix hashes stored inline. Deeper paths require an allocation.
 const INLINE_DEPTHS: usize = 8;
 
 /// A persistent hash map that uses the fixed seed.
@@ -110,8 +110,8 @@ pub(crate) fn prefix_hash(prefix: &str) -> u64 {
 
 /// The positions of the slashes in a path.
 ///
-/// The first 64 bytes are scanned eight at a time, without data-dependent branches. One such branch
-/// per element used to be the main cost of hashing a path.
+/// The first 64 bytes are scanned eight at a time, without data-dependent branches. Previously, one
+/// such branch per path element was the main cost of hashing a path.
 struct Slashes<'p> {
     path: &'p [u8],
     /// One bit for each of the first 64 bytes, set if that byte is a slash.

@@ -72,7 +72,7 @@ fn leading_elements(pattern: &Pattern) -> &str {
     }
 }
 
-/// Candidates by host pattern and path. Cloning takes O(1) time and a change O(log n).
+/// Candidates by host pattern and path. Cloning takes O(1) time, and a change takes O(log n).
 ///
 /// Invariants: the counts in `hosts` and `depths` agree with the candidates in the tries, and zero
 /// counts are removed. Each key occurs once per trie. Patterns with colliding hashes share an

@@ -7,7 +7,7 @@ use super::rule::CompiledRoute;
 use super::trie::HashTrie;
 use crate::model::{Kind, ResourceKey};
 
-/// Routes by their unique key. Cloning takes O(1) time and a change O(log n).
+/// Routes by their unique key. Cloning takes O(1) time, and a change takes O(log n).
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Routes(HashTrie<Arc<CompiledRoute>>);
 

@@ -12,8 +12,8 @@ use crate::observe::RequestMetrics;
 
 /// One compiled rule of a route.
 ///
-/// The field order is fixed. A lookup reads the rule's first match, which comes first and so lies
-/// within one pair of cache lines.
+/// The field order is fixed. A lookup reads the rule's first match, so that match is placed at the
+/// start of the struct, where it lies within one pair of cache lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[repr(C)]
 pub struct CompiledRule {
@@ -37,8 +37,8 @@ pub struct CompiledRule {
     /// Whether the rule or its route names any policies.
     pub(crate) has_policies: bool,
     pub(crate) scope: Arc<Scope>,
-    /// The cached request metrics for the rule's most common case. Looking them up among ten
-    /// thousand rules would cost three more cache misses.
+    /// The cached request metrics for the rule's most common case. Without the cache, looking up
+    /// the metrics in a table with ten thousand rules would cost three more cache misses.
     pub usual_counter: UsualCounter,
 }
 
@@ -136,8 +136,8 @@ impl CompiledRoute {
         }
     }
 
-    /// Reuses the scope of `old`, which must have the same claims. This keeps an updated route from
-    /// leaving freed allocations behind.
+    /// Reuses the scope of `old`, which must have the same claims. This prevents a route update
+    /// from leaving freed allocations behind in the heap.
     pub(crate) fn share_scope(&mut self, old: &CompiledRoute) {
         let Some(scope) = old.rules.first().map(|rule| &rule.scope) else {
             return;
@@ -173,8 +173,8 @@ impl CompiledRoute {
     }
 }
 
-/// The identity of a service. A service that is deleted and created again gets a new identity, so
-/// it never inherits runtime state.
+/// The identity of a service. A service that is deleted and recreated gets a new identity, so it
+/// never inherits runtime state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ServiceId {
     /// The service's name.
@@ -219,8 +219,9 @@ impl Service {
 /// One match of one rule under one of its route's hostnames.
 ///
 /// Candidates with the same pattern (host, path type and path) are ordered by precedence, and the
-/// least one wins. The order is that of Gateway API (HTTPRouteRule `matches`). A route's age is its
-/// creation revision, and the position within the route breaks remaining ties.
+/// one that sorts first wins. The order follows Gateway API (HTTPRouteRule `matches`). A route's
+/// age is determined by its creation revision, and the position within the route breaks any
+/// remaining ties.
 #[derive(Debug, Clone)]
 pub(crate) struct Candidate {
     pub(crate) rule: Arc<CompiledRule>,
@@ -280,9 +281,9 @@ impl Candidate {
     fn rank(&self) -> impl Ord + '_ {
         let conditions = self.route_match();
         (
-            // Different expressions are ranked together: the longer one first, and for gRPC the one
-            // with the longer service. For all other path types, only candidates with the same
-            // pattern are compared.
+            // Different expressions are ranked against each other. The longer expression comes
+            // first, and for gRPC, the one with the longer service name. For all other path types,
+            // only candidates with the same pattern are compared.
             Reverse(
                 conditions
                     .path

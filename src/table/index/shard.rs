@@ -1,18 +1,19 @@
-//! Templates that share a literal prefix. Usually there is only one; several are stored in a trie
-//! of their remaining elements.
+//! Templates that share a literal prefix. Usually there is only one. If there are several, they are
+//! stored in a trie of their remaining elements.
 //!
 //! A single template is compared with the path element by element. A trie is searched depth first,
 //! trying the literal, then the parameter, then the rest parameter at each element. This yields all
 //! matching templates in order of precedence. The search backtracks at a dead end, and visits only
-//! nodes that agree with the path.
+//! nodes that match the path.
 //!
-//! Templates are read from their normalised text, as `model::template::Template` displays them. An
+//! Templates are read from their normalised text, as displayed by `model::template::Template`. An
 //! element is a literal, `{name}` or `{*name}`, and braces occur nowhere else.
 //!
-//! A test uses `matchit` to check the results, but serving does not. With a single template,
-//! `matchit` is slower than the comparison (21 ns against 7 ns for `/{id}`, 32 against 21 for
-//! `/{id}/orders/{order}`). It also rejects sets that are legal here (`/{a}` and `/{b}` for
-//! different methods), returns only the best match, and must be rebuilt after each change.
+//! `matchit` is used in a test to check the results, but not for serving requests. With a single
+//! template, `matchit` is slower than a direct comparison (21 ns versus 7 ns for `/{id}`, and 32 ns
+//! versus 21 ns for `/{id}/orders/{order}`). It also rejects sets that are legal here (`/{a}` and
+//! `/{b}` for different methods), returns only the best match, and must be rebuilt after each
+//! change.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -32,8 +33,8 @@ pub(crate) fn literal_prefix(template: &str) -> &str {
 
 /// Returns the rest of `template` if its literal prefix is exactly `literal`.
 fn tail_under<'c>(template: &'c str, literal: &str) -> Option<&'c str> {
-    // This is faster than searching for the first parameter, which is needed only if the request
-    // path contains a brace.
+    // This is faster than searching for the first parameter. That search is needed only if the
+    // request path contains a brace.
     let tail = template
         .strip_prefix(literal)
         .filter(|tail| tail.is_empty() || tail.starts_with("/{"))?;
@@ -316,8 +317,8 @@ impl Node {
         visit: &mut impl FnMut(&'t Placed) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let Some((element, next)) = split(tail) else {
-            // Only the path `*` has a non-empty tail without a leading slash. No template matches
-            // it.
+            // Only the path `*` has a non-empty tail without a leading slash, and no template
+            // matches that path.
             return if tail.is_empty() {
                 visit_all(self.end.as_ref(), visit)
             } else {

@@ -2,12 +2,13 @@
 //! in the CPU cache.
 //!
 //! Leaves store their slots contiguously. Each branch has 16 children and consumes four bits of the
-//! hash, starting with the highest. With a million keys, a lookup passes four branches, whose upper
-//! levels stay cached, and has a cache miss at the leaf. A change copies one leaf and the branches
-//! above it.
+//! hash, starting with the most significant bits. With a million keys, a lookup traverses four
+//! branches and incurs a cache miss at the leaf, while the upper levels stay cached. A change
+//! copies one leaf and the branches above it.
 //!
-//! Leaves have no spare capacity, so the overhead is about 6 bytes per slot. An `imbl` hash map
-//! reserves 32 entries per node, and used 230 bytes per route and map with a million routes.
+//! Leaves have no spare capacity, so the overhead is about 6 bytes per slot. By comparison, an
+//! `imbl` hash map reserves 32 entries per node, and with a million routes each such map used 230
+//! bytes per route.
 //!
 //! Several slots may have the same hash. The caller passes a predicate to choose among them.
 
@@ -19,15 +20,16 @@ const DIGIT_BITS: u32 = 4;
 const FAN: usize = 1 << DIGIT_BITS;
 /// The depth at which all hash digits are used up. A leaf at this depth is never split.
 const DEPTH_MAX: u32 = u64::BITS / DIGIT_BITS;
-/// The maximum number of slots in a leaf. With a lower limit, the sixteen leaves of a split would
-/// be mostly overhead. With a higher one, each change would copy more slots.
+/// The maximum number of slots in a leaf. With a lower limit, the sixteen leaves produced by a
+/// split would be mostly overhead. With a higher limit, each change would copy more slots.
 const LEAF_MAX: usize = 24;
 
 /// A value whose reference count is in a separate allocation.
 ///
 /// Copying a node increments the reference count of everything in it. With a million keys, each
-/// increment is a cache miss, and atomic increments do not overlap. Plain reads do, so all counts
-/// are read before the copy, which fetches them in parallel.
+/// increment causes a cache miss, and the CPU cannot overlap the misses of atomic increments. It
+/// can overlap those of plain reads, so all counts are read before the copy to fetch them in
+/// parallel.
 pub(crate) trait Counted: Clone {
     /// Returns the reference count that a clone would increment.
     fn count(&self) -> usize;
@@ -56,7 +58,7 @@ enum Node<V> {
     Branch(Arc<[Node<V>; FAN]>),
 }
 
-/// A map from hashes to values. Cloning takes O(1) time and a change O(log n).
+/// A map from hashes to values. Cloning takes O(1) time, and a change takes O(log n).
 ///
 /// Invariants: no leaf above [`DEPTH_MAX`] has more than [`LEAF_MAX`] slots, each leaf is sorted by
 /// hash, and `len` is the total number of slots.
@@ -77,9 +79,9 @@ impl<V> Default for HashTrie<V> {
 
 /// Returns the index of the first slot in a leaf whose hash is at least `hash`.
 ///
-/// `rest` is the hash with the digits that led to this leaf rotated to the end. Hashes are evenly
-/// distributed, so `rest` predicts the index to within a few slots, and most of the leaf is never
-/// read.
+/// `rest` is the hash, rotated so that the digits that led to this leaf come last. Hashes are
+/// evenly distributed, so `rest` predicts the index to within a few slots, and most of the leaf is
+/// never read.
 fn first_of<V>(slots: &[Slot<V>], hash: u64, rest: u64) -> usize {
     let guess = ((rest >> u32::BITS) * slots.len() as u64) >> u32::BITS;
     let (before, after) = slots.split_at(guess as usize);

@@ -125,7 +125,7 @@ impl Index {
     }
 }
 
-/// Visits the candidates in a bucket that have this host level and path, skipping hash collisions.
+/// Visits a bucket's candidates that have this host level and path, skipping hash collisions.
 fn visit_matching<'t, B>(
     bucket: &'t Bucket,
     level: &Level<'_, '_>,

@@ -30,8 +30,8 @@ use crate::model::spec::RouteSpec;
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 use crate::secrets::Keyring;
 
-/// The minimum number of changes for a full rebuild. Rebuilding is faster if this many changes also
-/// affect at least half of the resources.
+/// The minimum number of changes that triggers a full rebuild. The changes must also affect at
+/// least half of the resources, or an incremental update is faster.
 const REBUILD_MIN: usize = 1_000;
 
 /// The rules and services of one revision. A snapshot is immutable once shared, and cloning takes
@@ -67,7 +67,7 @@ pub struct Snapshot {
     pub(super) certificates: Certificates,
     pub(super) policies: Policies,
     consumers: Consumers,
-    /// The keys that decrypt secrets during compilation.
+    /// The encryption keys used to decrypt secrets during compilation.
     pub(super) keyring: Arc<Keyring>,
     not_compiled: OrdMap<ResourceKey, Arc<str>>,
     /// The routes that are bound to specific listeners, by listener name.
@@ -93,14 +93,13 @@ pub struct Counts {
 }
 
 impl Snapshot {
-    /// Returns the empty table of revision 0, in which every request gets a 404. Tables derived
-    /// from it cannot decrypt secrets.
+    /// Returns the empty revision 0 table, in which every request gets a 404. Tables derived from
+    /// it cannot decrypt secrets.
     pub fn empty() -> Snapshot {
         Snapshot::with_keyring(Arc::default())
     }
 
-    /// Returns the empty table of revision 0. Tables derived from it decrypt secrets with
-    /// `keyring`.
+    /// Returns the empty revision 0 table. Tables derived from it decrypt secrets with `keyring`.
     pub fn with_keyring(keyring: Arc<Keyring>) -> Snapshot {
         Snapshot {
             revision: Revision::ZERO,
@@ -128,12 +127,12 @@ impl Snapshot {
         }
     }
 
-    /// Compiles `state` from scratch, without keys.
+    /// Compiles `state` from scratch, without encryption keys.
     pub fn build(state: &State) -> Snapshot {
         Snapshot::empty().rebuilt(state)
     }
 
-    /// Compiles `state` from scratch, with the keys of `self`.
+    /// Compiles `state` from scratch, using this snapshot's encryption keys.
     pub fn rebuilt(&self, state: &State) -> Snapshot {
         let mut snapshot = Snapshot::with_keyring(Arc::clone(&self.keyring));
         let resources: Vec<&Resource> = state.resources().map(AsRef::as_ref).collect();
@@ -293,8 +292,7 @@ impl Snapshot {
         self.certificates.get(name).map(Some).ok_or(name)
     }
 
-    /// Returns the sorted, distinct names of the services that `spec` refers to but that do not
-    /// exist.
+    /// Returns the names of the missing services that `spec` refers to, sorted and deduplicated.
     pub fn dangling(&self, spec: &RouteSpec) -> Vec<Name> {
         let missing = spec
             .references()
@@ -314,8 +312,8 @@ impl Snapshot {
             .map(|(key, reason)| (key, reason.as_ref()))
     }
 
-    /// Returns the routes that a conflict makes inactive on at least one listener, each with the
-    /// reason. They become active when the conflict ends.
+    /// Returns the routes that are inactive on at least one listener because of a conflict, each
+    /// with the reason. They become active when the conflict is resolved.
     pub fn waiting(&self) -> impl Iterator<Item = (ResourceKey, String)> {
         self.conflicts
             .waiting()
@@ -402,7 +400,7 @@ impl Snapshot {
         found.break_value()
     }
 
-    /// Returns the first condition other than host and path that `candidate` fails. Lookups and
+    /// Returns the first condition that `candidate` fails, ignoring host and path. Lookups and
     /// explanations share this function, so they always agree.
     pub(super) fn failure<'t>(
         &self,

@@ -44,7 +44,8 @@ impl Snapshot {
         }
     }
 
-    /// Stores a compiled resource. Returns a route instead, for the caller to index.
+    /// Stores a compiled resource. A route is not stored but returned, so that the caller can index
+    /// it.
     pub(super) fn insert_compiled(
         &mut self,
         resource: &Resource,

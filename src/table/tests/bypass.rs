@@ -1,4 +1,4 @@
-//! Other spellings of guarded paths.
+//! Tests that alternative spellings of a guarded path cannot bypass its guard.
 
 use std::sync::Arc;
 
@@ -12,10 +12,10 @@ use crate::model::path::{EscapedSlashes, normalize};
 use crate::model::{Kind, Name, Operation, ResourceKey, State};
 use crate::table::{Matched, RequestView, Snapshot};
 
-/// Builds a rule from a text such as `+=/admin`.
+/// Builds a rule from a string such as `+=/admin`.
 ///
-/// A leading `+` adds the guard. `=` makes the path exact, `~` a regular expression, and braces a
-/// template.
+/// A leading `+` adds the guard. `=` marks an exact path, `~` marks a regular expression, and
+/// braces mark a template.
 fn rule(text: &str) -> Value {
     let path = text.trim_start_matches('+');
     let match_type = match path.as_bytes()[0] {
@@ -113,8 +113,8 @@ fn other_spellings_of_a_guarded_path_are_refused() {
             "//admin/PUBLIC",
             "//admin/public /admin/public/X",
         ),
-        // A rule that names a spelling explicitly keeps its requests, except for paths under a more
-        // specific guard.
+        // A rule that names a spelling explicitly still handles requests with that spelling, except
+        // for paths under a more specific guard.
         (
             "/ +/admin /ADMIN /admin;v=1 +/admin/keys",
             "/Admin /ADMIN/keys /admin;v=2",

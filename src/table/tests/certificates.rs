@@ -18,7 +18,7 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// A certificate chain and its private key in PEM.
+/// A certificate chain and its private key in PEM format.
 struct PemPair {
     chain: String,
     key: String,
@@ -173,11 +173,11 @@ fn an_invalid_certificate_is_reported_and_not_served() {
     for (document, reason) in [
         (
             with("certificate", json!(other.chain)),
-            "/privateKey: it is not the key of the certificate".to_owned(),
+            "/privateKey: it does not match the certificate".to_owned(),
         ),
         (
             with("certificate", json!("x")),
-            "/certificate: it contains no certificate".to_owned(),
+            "/certificate: it contains no PEM certificate".to_owned(),
         ),
         (
             with("privateKey", json!(good.key)),
@@ -190,7 +190,7 @@ fn an_invalid_certificate_is_reported_and_not_served() {
         (with("later", json!(1)), "/later: unknown field".to_owned()),
         (
             swapped,
-            "/privateKey: it is not the key of the certificate".to_owned(),
+            "/privateKey: it does not match the certificate".to_owned(),
         ),
         (
             foreign,
@@ -234,10 +234,10 @@ fn parse_errors_name_the_field() {
         leaf.chain, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
     );
     for (pem, words) in [
-        (String::new(), "no certificate"),
-        (leaf.key.clone(), "no certificate"),
-        (broken, "not PEM"),
-        (foreign, "certificate 2 of the chain is not X.509"),
+        (String::new(), "no PEM certificate"),
+        (leaf.key.clone(), "no PEM certificate"),
+        (broken, "not valid PEM"),
+        (foreign, "certificate 2 in the chain is not valid X.509"),
         (leaf.chain.repeat(11), "more than 10"),
     ] {
         let error = Chain::read(&pem).unwrap_err();
@@ -279,17 +279,17 @@ fn parse_errors_name_the_field() {
     );
     let p521 = "-----BEGIN PRIVATE KEY-----\nMC4CAQAwBQYDK2VuBCIEIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA\n-----END PRIVATE KEY-----\n";
     for (key, words, field) in [
-        ("", "no private key", "privateKey"),
-        (leaf.chain.as_str(), "no private key", "privateKey"),
+        ("", "no PEM private key", "privateKey"),
+        (leaf.chain.as_str(), "no PEM private key", "privateKey"),
         (p521, "cannot be used", "privateKey"),
         (
             self_signed_pair(&[]).key.as_str(),
-            "not the key of the certificate",
+            "does not match the certificate",
             "privateKey",
         ),
         (
             other.key.as_str(),
-            "certificate 2 of the chain: the leaf must come first",
+            "certificate 2 in the chain, but the leaf must come first",
             "certificate",
         ),
     ] {
@@ -327,17 +327,17 @@ fn a_concatenated_chain_is_parsed_with_any_separator() {
         ),
         (
             second.replace("CERTIFICATE", "TRUSTED CERTIFICATE"),
-            "`openssl x509 -in FILE` writes it",
+            "`openssl x509 -in FILE` to convert it",
         ),
     ] {
         let error = Chain::admit(&chain).unwrap_err().to_string();
         assert!(
-            error.contains("it is not PEM: line ") && error.contains(words),
+            error.contains("it is not valid PEM: line ") && error.contains(words),
             "{error}"
         );
     }
 
-    // An earlier version read only the leaf of these chains. They must keep working.
+    // An earlier version read only the leaf certificate of these chains, so they must keep working.
     let (ring, empty) = with_keys(&[1]);
     for chain in [
         format!("{first}{}", &second[..200]),
@@ -528,7 +528,7 @@ fn the_check_detects_a_certificate_that_differs_from_its_resource() {
         damaged
             .check(&state, None, 10)
             .unwrap_err()
-            .contains("a host of the certificate is not in the index")
+            .contains("one of the certificate's hosts is not in the index")
     );
     // A document from a later version passes the check, although it does not compile.
     let unread = put_certificate("a", &json!({"later": 1}));

@@ -399,7 +399,7 @@ fn a_conflicting_route_is_reported_and_activates_when_the_conflict_ends() {
         ("web/0/0".to_owned(), 1)
     );
     assert_eq!(matched_rule(&narrower, &get("x.a.com", "/")), "404");
-    // The gRPC route also stays inactive if it is changed itself.
+    // The gRPC route also stays inactive when it is the route that changes.
     of_host["rules"][0]["matches"][0]["method"]["method"] = json!("D");
     assert_eq!(
         change(put(Kind::GrpcRoute, "calls", &of_host))

@@ -1,4 +1,4 @@
-//! Tests that the predicted conflicts of a write equal the actual ones.
+//! Tests that the conflicts predicted for a write match the actual conflicts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

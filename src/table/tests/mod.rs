@@ -1,4 +1,5 @@
-//! Tests of matching: scripted cases, and random tables compared with a reference implementation.
+//! Route-matching tests: scripted cases, and random tables that are checked against a reference
+//! implementation.
 
 mod bypass;
 mod certificates;

@@ -419,8 +419,9 @@ fn many_candidates_of_one_pattern_keep_their_order() {
     assert!(snapshot.index.is_empty());
 }
 
-/// Compares templates with `matchit`. It rejects many sets that are legal here and returns only the
-/// winner, so only the templates that it accepts are used.
+/// Compares template matching with `matchit`. That crate returns only the winning template and
+/// rejects many template sets that are legal here, so the test uses only the templates that it
+/// accepts.
 #[test]
 fn the_first_template_is_the_one_that_matchit_finds() {
     let mut compared = 0;

@@ -80,8 +80,8 @@ type Attachment<'a> = (&'a TestRoute, &'a str);
 
 /// Returns the active and the inactive attachments.
 ///
-/// Routes are processed oldest first. Each is active on a listener unless it shares a hostname with
-/// a route of the other kind that is already active there.
+/// Routes are processed oldest first. A route is active on a listener unless it shares a hostname
+/// with a route of the other kind that is already active there.
 pub(super) fn resolve_conflicts(
     routes: &[TestRoute],
 ) -> (Vec<Attachment<'_>>, Vec<Attachment<'_>>) {
@@ -210,7 +210,7 @@ fn call_lengths(value: &str) -> (usize, usize) {
     cut.map_or((0, 0), |cut| (of(&value[1..cut]), of(&value[cut + 1..])))
 }
 
-/// Ranks each template element: 0 for a literal, 1 for a parameter and 2 for a rest parameter.
+/// Ranks each template element: 0 for a literal, 1 for a parameter and 2 for a catch-all parameter.
 /// Returns `None` if the path does not match.
 fn template_rank(template: &[&str], path: &[&str]) -> Option<Vec<u8>> {
     let mut rank = Vec::new();

@@ -1,7 +1,7 @@
-//! The seeds of the table's random tests.
+//! Seeds for the randomized table tests.
 //!
-//! `RAFTGATE_TABLE_SEEDS=17..18 cargo test --lib table::tests` repeats a failed seed. `.ci/long`
-//! runs hundreds of seeds.
+//! To reproduce a failure, run its seed with `RAFTGATE_TABLE_SEEDS=17..18 cargo test --lib
+//! table::tests`. `.ci/long` runs hundreds of seeds.
 
 use std::ops::Range;
 

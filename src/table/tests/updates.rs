@@ -91,7 +91,7 @@ fn a_route_that_only_changes_its_backend_is_replaced_in_place() {
             .into_iter()
             .chain(several)
             .map(|(path_type, path)| to(backend, path_type, path));
-        // Two routes under one pattern are stored in a list, and forty in a set.
+        // Two routes with the same pattern are stored in a list, whereas forty are stored in a set.
         let few = (0..2).map(|index| variant(backend, "PathTemplate", index));
         let many = (0..40).map(|index| variant(backend, "Exact", index));
         alone
@@ -123,8 +123,8 @@ fn a_route_that_only_changes_its_backend_is_replaced_in_place() {
     }
 }
 
-/// Uses enough routes that compilation runs on all cores and changing half of them rebuilds the
-/// table.
+/// Uses so many routes that compilation runs on all cores, and that changing half of the routes
+/// triggers a full rebuild.
 #[test]
 fn a_table_is_rebuilt_if_most_routes_change() {
     let document = |backend: &str, index: usize| to(backend, "PathPrefix", &format!("/r{index}"));

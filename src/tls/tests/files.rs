@@ -83,17 +83,17 @@ fn a_file_that_cannot_be_used_is_named_with_its_key_and_the_fix() {
                 ..good.clone()
             },
             "key",
-            "is not the key of the certificate in",
+            "does not match the certificate in",
         ),
         (
             pki.caller("alice"),
             "cert",
-            "names no node: it lacks the URI raftgate://test/node/N",
+            "does not identify a node: its subject alternative names must include the URI raftgate://test/node/N",
         ),
         (
             pki.node("blue", 2, &["127.0.0.1"]),
             "cert",
-            "is for raftgate://blue/node/2, and cluster.name requires raftgate://test/",
+            "is for raftgate://blue/node/2, but cluster.name requires raftgate://test/",
         ),
     ];
     for (files, key, expected) in script {
@@ -183,7 +183,7 @@ fn changed_files_take_effect_once_they_match() {
         peer.renew()
             .unwrap_err()
             .to_string()
-            .contains("is not the key of the certificate")
+            .contains("does not match the certificate")
     );
     assert_eq!(peer.validity(), before);
     assert!(
@@ -202,7 +202,7 @@ fn changed_files_take_effect_once_they_match() {
         peer.renew()
             .unwrap_err()
             .to_string()
-            .contains("is for node 2, and this is node 1")
+            .contains("is for node 2, but this is node 1")
     );
     assert_eq!(peer.node_id(), 1);
 }
@@ -271,9 +271,9 @@ fn names_are_read_from_the_subject_and_alternative_names() {
         ),
         (
             &["raftgate://test/node/1", "raftgate://test/node/2"],
-            Err("is for several nodes"),
+            Err("is for more than one node"),
         ),
-        (&["spiffe://test/node/1"], Err("names no node")),
+        (&["spiffe://test/node/1"], Err("does not identify a node")),
     ] {
         match (node_of(&named(None, names), "test"), expected) {
             (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{names:?}"),
@@ -295,11 +295,11 @@ fn a_certificate_gets_a_warning_before_it_expires() {
     assert_eq!(concern(year, at(350 * day)), "");
     assert!(concern(year, at(352 * day)).contains("expires at 1971-01-01T00:00:00Z: renew it"));
     assert!(concern(year, at(365 * day)).contains("expired at"));
-    // A one-day certificate does not get a warning for its whole lifetime.
+    // A one-day certificate must not trigger an expiry warning throughout its lifetime.
     let short = Validity {
         begins_at: 1000,
         ends_at: 1000 + day,
     };
     assert_eq!(concern(short, at(1000 + day / 2)), "");
-    assert!(concern(short, at(999)).contains("is the clock right?"));
+    assert!(concern(short, at(999)).contains("check the system clock"));
 }

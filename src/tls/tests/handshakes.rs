@@ -13,8 +13,8 @@ use crate::tls::{HandshakeError, PeerTls};
 /// A timeout that no handshake reaches.
 const LONG: Duration = Duration::from_secs(30);
 
-/// Runs a handshake and returns the results of both sides. The server sends the first bytes after
-/// it.
+/// Runs a handshake and returns the results of both sides. After the handshake, the server is the
+/// first to send data.
 async fn handshake(
     server: Arc<PeerTls>,
     client: &PeerTls,
@@ -64,7 +64,7 @@ async fn peers_verify_the_ca_host_and_node_id() {
         connected
             .unwrap_err()
             .to_string()
-            .contains("is for node 1, and node 3 was expected")
+            .contains("is for node 1, but node 3 was expected")
     );
 
     // The certificate does not name the host. Brackets around an IPv6 address are ignored.
@@ -109,7 +109,7 @@ async fn peers_verify_the_ca_host_and_node_id() {
         "{connected:?}"
     );
 
-    // A node of another cluster under the same CA.
+    // A node that belongs to another cluster but uses the same CA.
     let blue = PeerTls::load(pki.node("blue", 2, &["127.0.0.1"]), "blue").unwrap();
     let (accepted, connected) = handshake(one, &blue, "127.0.0.1", Some(1)).await;
     assert!(
@@ -138,7 +138,10 @@ async fn an_admin_client_is_not_accepted_as_a_peer() {
     });
     let (stream, _) = listener.accept().await.unwrap();
     let refused = one.accept(stream, LONG).await.unwrap_err();
-    assert!(refused.to_string().contains("names no node"), "{refused}");
+    assert!(
+        refused.to_string().contains("does not identify a node"),
+        "{refused}"
+    );
     assert!(client.await.unwrap().is_err());
 }
 

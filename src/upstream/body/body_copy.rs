@@ -1,8 +1,8 @@
-//! Copies a request body while it is forwarded, for a mirrored request.
+//! Copies a request body for a mirrored request while the original is being forwarded.
 //!
 //! The original never waits for the copy. Unread bytes are buffered up to a limit, and a copy that
-//! falls further behind is abandoned. The bytes are copied, so that the buffer uses no more memory
-//! than its limit.
+//! falls further behind is abandoned. The bytes are copied rather than shared, so that the buffer
+//! uses no more memory than its limit.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 
 use super::{BodyError, BodyProgress, BodyState};
 
-/// The maximum number of bytes that a copy may lag behind. It covers the bytes that a client sends
-/// while the mirror's connection is being opened.
+/// The maximum number of bytes by which a copy may lag behind. This leaves room for the data that a
+/// client sends while the mirror's connection is being opened.
 const BUFFER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The state shared by the writer and the reader of a copy.

@@ -34,14 +34,14 @@ pub enum ClientBodyError {
     #[error(transparent)]
     Http1(hyper::Error),
     /// The HTTP/2 stream failed, or the body is malformed.
-    #[error("the stream broke off")]
+    #[error("the stream was interrupted")]
     Http2(#[source] h2::Error),
 }
 
 /// The request body of an HTTP/2 stream.
 pub struct StreamBody {
     source: Rc<Source>,
-    /// Present if the client waits for `100 Continue`.
+    /// Present if the client is waiting for `100 Continue`.
     go_ahead: Option<GoAhead>,
     /// Checks whether the received trailers are malformed in a way that h2 does not report.
     are_malformed: Box<dyn Fn() -> bool>,

@@ -89,7 +89,8 @@ impl BodyProgress {
         self.has_moved.replace(false)
     }
 
-    /// Returns the time at which the client's last byte was passed on, if it was.
+    /// Returns the time when the client's last byte was forwarded, or `None` if the body is
+    /// incomplete.
     pub fn completed_at(&self) -> Option<Instant> {
         self.completed_at.get()
     }
@@ -104,16 +105,16 @@ impl BodyProgress {
 #[derive(Debug, Error)]
 pub enum BodyError {
     /// The client disconnected or sent a malformed body.
-    #[error("the request's body broke off")]
+    #[error("the request body was interrupted")]
     Broken(#[source] ClientBodyError),
     /// The body exceeds the limit of the rule or the listener.
-    #[error("the request's body is over {0} bytes")]
+    #[error("the request body exceeds {0} bytes")]
     TooLarge(u64),
     /// The body is a copy, and its original ended prematurely.
-    #[error("the original of the copied body broke off")]
+    #[error("the original of the mirrored body was interrupted")]
     CutOff,
     /// The body is a copy that could not keep up with its original.
-    #[error("the copied body lagged behind")]
+    #[error("the mirrored body fell too far behind the original")]
     Lagged,
 }
 
@@ -141,7 +142,7 @@ pub struct Stream {
     allowed: Option<(u64, u64)>,
     /// The copies that are filled while this body is read.
     taps: Vec<Tap>,
-    /// Present while the body waits for `100 Continue`.
+    /// Present while the body is waiting for `100 Continue`.
     hold: Option<ContinueTimeout>,
 }
 
@@ -169,7 +170,7 @@ impl RequestBody {
     }
 
     /// Delays the body until [`go_ahead`](RequestBody::go_ahead) is called or one second passes.
-    /// Returns false if the body is empty, a replay or a copy, which are not delayed.
+    /// Empty bodies, replays and copies are not delayed, so this returns false for them.
     pub fn hold(&mut self) -> bool {
         match self {
             RequestBody::Stream(stream) => {
@@ -180,8 +181,8 @@ impl RequestBody {
         }
     }
 
-    /// Restarts the wait for `100 Continue`, if the body is still waiting, before another backend
-    /// is tried.
+    /// Restarts the `100 Continue` timer before another backend is tried. Has no effect unless the
+    /// body is still waiting.
     pub fn hold_anew(&mut self) {
         match self {
             RequestBody::Stream(stream) => stream.hold_anew(),
@@ -190,7 +191,7 @@ impl RequestBody {
         }
     }
 
-    /// Returns true if the body waits for `100 Continue`.
+    /// Returns true if the body is waiting for `100 Continue`.
     pub(super) fn is_held(&self) -> bool {
         match self {
             RequestBody::Stream(stream) => stream.is_held(),
@@ -208,7 +209,7 @@ impl RequestBody {
         }
     }
 
-    /// Records that the response has started, so the buffer for retries is no longer needed.
+    /// Records that the response has started, so the retry buffer is no longer needed.
     pub(super) fn note_response_started(&mut self) {
         if let RequestBody::Replay(replay) = self {
             replay.note_response_started();
@@ -224,8 +225,8 @@ impl RequestBody {
         }
     }
 
-    /// Returns the same body from its first byte, for a retry, or `None` if the beginning is no
-    /// longer available. Only the newest body of a request may be read.
+    /// Returns the same body, rewound to its first byte for a retry, or `None` if the beginning is
+    /// no longer available. Only the most recently returned body may be read.
     pub fn again(&self) -> Option<RequestBody> {
         match self {
             RequestBody::Empty => Some(RequestBody::Empty),
@@ -265,7 +266,8 @@ impl RequestBody {
     }
 
     /// Returns a copy that is filled while this body is read, and a watch that reports if the copy
-    /// lags. Returns `None` for a copy or a replay, whose beginning may already have been read.
+    /// lags. Returns `None` if this body is itself a copy or a replay, because its beginning may
+    /// already have been read.
     pub fn tap(&mut self) -> Option<(RequestBody, CopyWatch)> {
         match self {
             RequestBody::Empty => Some((RequestBody::Empty, CopyWatch::idle())),

@@ -18,8 +18,8 @@ const LONG_BYTES_MAX: usize = 1024 * 1024;
 /// exhaust memory. Bodies that do not fit are sent only once.
 const KEPT_BYTES_PER_WORKER_MAX: usize = 64 * 1024 * 1024;
 
-/// The amount of a body that is buffered for retries. If a body exceeds it, the buffer is freed and
-/// the body is sent only once.
+/// How much of a body is buffered for retries. If a body exceeds this limit, the buffer is freed
+/// and the body is sent only once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
     /// Up to 64 KiB.
@@ -27,7 +27,7 @@ pub enum Keep {
     /// Up to 1 MiB.
     Long,
     /// Up to 1 MiB, even if the body is known to be longer. This suits backends that report
-    /// unprocessed requests, because they do so before much more has been sent.
+    /// unprocessed requests, because the report arrives before much of the body has been sent.
     Beginning,
 }
 
@@ -35,7 +35,7 @@ thread_local! {
     static KEPT_BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The buffered beginning of a body, and the limit of the buffer.
+/// The buffered beginning of a body, and the buffer's size limit.
 #[derive(Debug)]
 struct Kept {
     bytes: Vec<u8>,
@@ -92,8 +92,8 @@ struct Source {
     /// The bytes received so far.
     kept: Kept,
     trailers: Option<HeaderMap>,
-    /// True if the declared length exceeds the limit. Nothing is buffered then, so the body can be
-    /// sent again only until it is first read.
+    /// True if the declared length exceeds the limit. In that case nothing is buffered, so the body
+    /// can be sent again only if reading has not started.
     is_too_long: bool,
     /// True if more bytes were received than are buffered.
     is_cut: bool,
@@ -139,8 +139,8 @@ impl Replay {
         }
     }
 
-    /// Returns true if the body may exceed its own limit or the worker's budget, which includes any
-    /// body of unknown length.
+    /// Returns true if the body may exceed its own limit or the worker's budget. This is always
+    /// true for a body of unknown length.
     pub(crate) fn may_outgrow(&self) -> bool {
         let source = self.source.borrow();
         let upper = source

@@ -124,8 +124,8 @@ impl Endpoint {
         }
     }
 
-    /// Connects to `address`. If the process is close to its limit of open files, an idle
-    /// connection is closed first.
+    /// Connects to `address`. If the process is close to its open-file limit, an idle connection is
+    /// closed first.
     async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let socket = if address.is_ipv4() {
             TcpSocket::new_v4()?
@@ -136,8 +136,8 @@ impl Endpoint {
             return Err(io::ErrorKind::QuotaExceeded.into());
         }
         let stream = socket.connect(address).await?;
-        // A connection to an unused local port may get that port as its source, and so connect to
-        // itself (RFC 9293 3.5).
+        // A connection to an unused local port may be assigned the same port as its source port,
+        // and so connect to itself (RFC 9293 3.5).
         if stream.local_addr()? == address {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }

@@ -23,7 +23,7 @@ pub(crate) enum Channel {
     Http2(Slot),
 }
 
-/// A connection to an endpoint, or one stream of an HTTP/2 connection. Dropping it closes it.
+/// A connection to an endpoint, or one stream of an HTTP/2 connection. It is closed on drop.
 #[derive(Debug)]
 pub struct Connection(pub(crate) Channel);
 
@@ -89,10 +89,10 @@ async fn http2_response(
 /// Sends the request that was started on `connection` and waits for the response headers.
 ///
 /// A request without a body yields once before it is sent, so that the worker first reads the other
-/// requests that are ready and then sends them all in a batch. Sending each request between two
-/// reads lets a backend on the same machine go to sleep, and waking it costs a microsecond or two.
-/// A request with a body is sent immediately, because waiting bodies are evicted from the CPU
-/// cache, which costs more.
+/// requests that are ready and then sends them all in a batch. Alternating between reads and sends
+/// would let a backend on the same machine go to sleep, and waking it costs a microsecond or two. A
+/// request with a body is sent immediately, because the body would drop out of the CPU cache while
+/// it waited, which costs more than the wake-up.
 async fn http1_response(
     mut connection: Box<Http1>,
     endpoint: Rc<Endpoint>,

@@ -20,8 +20,8 @@ pub(crate) struct IdleBudget {
     /// The current number of idle connections in all pools.
     count: Cell<usize>,
     endpoints: RefCell<Vec<Weak<Endpoint>>>,
-    /// The time of the last sweep. This coarse clock is precise enough for an idle timeout of one
-    /// minute.
+    /// The time of the last sweep. This coarse clock is precise enough for a one-minute idle
+    /// timeout.
     now: Cell<Option<Instant>>,
 }
 
@@ -63,7 +63,8 @@ impl IdleBudget {
         count >= self.per_endpoint
     }
 
-    /// Counts a new idle connection. Closes the worker's oldest one first if the limit is reached.
+    /// Counts a new idle connection. If the limit is reached, first closes the worker's oldest idle
+    /// connection.
     pub(crate) fn add(&self) {
         if self.count.get() >= IDLE_PER_WORKER_MAX {
             self.close_oldest();

@@ -49,9 +49,9 @@ use crate::observe::Counter;
 /// The maximum time that a connection stays idle.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// How long connections are not reused after an endpoint sent bytes beyond the end of a response.
-/// Such bytes could arrive just after the next request took the connection, and be mistaken for its
-/// response.
+/// How long connection reuse is suspended after an endpoint sends bytes beyond the end of a
+/// response. Such bytes could arrive just after the next request has taken the connection, and be
+/// mistaken for the response to that request.
 const NO_REUSE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Selects the pooled connections that a request may use. An endpoint may close an idle connection
@@ -146,8 +146,8 @@ impl Endpoint {
         self.protocol
     }
 
-    /// Returns true if the endpoint uses the TLS settings of `client`, or uses plain text and
-    /// `client` is `None`.
+    /// Returns true if the endpoint uses the TLS settings of `client`, or if it does not use TLS
+    /// and `client` is `None`.
     pub(super) fn is_secured_by(&self, client: Option<&Arc<TlsClient>>) -> bool {
         match (&self.tls, client) {
             (Some(tls), Some(client)) => tls.is_of(client),
@@ -170,7 +170,8 @@ impl Endpoint {
         self.load.is_some()
     }
 
-    /// Returns true if a wait for a connection may be due to `maxConnections`, not to the endpoint.
+    /// Returns true if a delay in getting a connection may be caused by `maxConnections` rather
+    /// than by the endpoint.
     pub fn may_queue(&self) -> bool {
         self.is_limited() && !self.is_excluded()
     }
@@ -306,9 +307,10 @@ impl Endpoint {
         }))
     }
 
-    /// Returns a connection that becomes free or a new one, whichever is ready first. In a burst, a
-    /// backend that accepts slowly drops some connection attempts, and the kernel retries them only
-    /// after a second. Requests should not wait for that while other connections work.
+    /// Returns a connection that becomes free or a new one, whichever is ready first. During a
+    /// burst, a backend that is slow to accept drops some connection attempts, and the kernel
+    /// retries them only after a second. Requests should not wait for that retry while other
+    /// connections are usable.
     async fn wait(self: &Rc<Self>, connect_timeout: Duration) -> Result<Box<Http1>, SendFailure> {
         let mut waiter = self.waiting.wait();
         let mut opening = self
@@ -386,11 +388,11 @@ impl Endpoint {
         match self.counted(&opened) {
             Ok(_) => {
                 if self.health.note_opened(Instant::now()) {
-                    tracing::info!(service = %self.connects.service, endpoint = %self.label, "the endpoint accepts connections again");
+                    tracing::info!(service = %self.connects.service, endpoint = %self.label, "the endpoint is accepting connections again");
                 }
             }
             Err(failure) => {
-                // Reaching the process's limit of open files is not the endpoint's fault.
+                // Reaching the process's open-file limit is not the endpoint's fault.
                 let is_of_endpoint = !matches!(failure, SendFailure::TooMany { .. });
                 if is_of_endpoint && self.health.note_failed(begun, Instant::now(), failure) {
                     let error = failure as &dyn std::error::Error;
@@ -442,8 +444,8 @@ impl Endpoint {
             self.budget.remove(1);
             match connection.listen() {
                 IdleInput::Nothing => return Some(connection),
-                // Only bytes right after a response are suspicious. Some backends send 408 before
-                // they close an idle connection.
+                // Extra bytes are suspicious only if they arrive right after a response, because
+                // some backends send a 408 before they close an idle connection.
                 IdleInput::Bytes if since == self.budget.now() => self.distrust(),
                 IdleInput::Bytes | IdleInput::End => {}
             }
@@ -486,7 +488,8 @@ impl Endpoint {
     /// Stops reusing connections to this endpoint for [`NO_REUSE_PERIOD`].
     fn distrust(&self) {
         if !self.is_distrusted() {
-            tracing::warn!(service = %self.connects.service, endpoint = %self.label, "received bytes after the end of a response; connections are not reused for a minute");
+            tracing::warn!(service = %self.connects.service, endpoint = %self.label, "received bytes after the end of a response; suspending connection reuse for \
+                 one minute");
         }
         self.distrusted_since.set(Some(self.budget.now()));
         let idle = std::mem::take(&mut *self.idle.borrow_mut());
@@ -515,7 +518,7 @@ impl Endpoint {
             .push_back((self.budget.now(), connection));
     }
 
-    /// Returns the time since which the oldest idle connection has been idle.
+    /// Returns the time when the oldest idle connection became idle.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.idle.borrow().front().map(|(since, _)| *since)
     }
@@ -523,15 +526,15 @@ impl Endpoint {
     /// Closes the oldest idle connection.
     pub(super) fn close_oldest(&self) {
         if let Some((_, connection)) = self.idle.borrow_mut().pop_front() {
-            // If every request opens a connection, just as many are closed here, so avoid
-            // `TIME_WAIT`.
+            // If every request opens a new connection, one connection per request is also closed
+            // here, so avoid leaving sockets in `TIME_WAIT`.
             connection.spare_port();
             self.budget.remove(1);
         }
     }
 
-    /// Builds the error for a failed exchange. `is_unsent` is true if no byte of the request can
-    /// have been sent.
+    /// Builds the error for a failed exchange. `is_unsent` is true if it is certain that no part of
+    /// the request was sent.
     pub(super) fn failed(
         &self,
         source: ExchangeError,
@@ -554,7 +557,8 @@ impl Endpoint {
     }
 
     /// Builds the failure for a connection that ended. In TLS 1.3 the client finishes its handshake
-    /// before the server verifies it (RFC 8446 4.4), so a rejection arrives instead of a response.
+    /// before the server verifies the client's certificate (RFC 8446 4.4), so a rejection arrives
+    /// in place of the response.
     pub(super) fn terminated(&self, source: ExchangeError) -> SendFailure {
         match TlsProblem::behind(&source) {
             Some(problem) => self.not_secured(problem, Some(io::Error::other(source))),

@@ -2,7 +2,7 @@
 //!
 //! A request may get another connection before its own is open. The attempt then continues, and for
 //! a short time the next request may take it over, so that a burst of requests does not open
-//! unneeded connections. No request waits for an older attempt, which may hang.
+//! unneeded connections. Older attempts are never taken over, because they may be stuck.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -15,8 +15,8 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::upstream::error::SendFailure;
 use crate::upstream::http1::Http1;
 
-/// The maximum age of an attempt that another request may take over. It is capped at a quarter of
-/// the connect timeout.
+/// The maximum age at which an attempt can be taken over by another request. The age is also capped
+/// at a quarter of the connect timeout.
 const TAKEOVER_AGE_MAX: Duration = Duration::from_millis(100);
 /// The maximum number of attempts per endpoint that continue without a request.
 const SPARE_MAX: usize = 64;

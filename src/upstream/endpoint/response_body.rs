@@ -1,4 +1,5 @@
-//! The body of a backend's response, which owns the connection until it returns it to the pool.
+//! The body of a backend's response. The body owns the connection and returns it to the pool when
+//! done.
 
 use std::pin::Pin;
 use std::rc::Rc;
@@ -12,10 +13,10 @@ use crate::upstream::error::ExchangeError;
 use crate::upstream::http1::{Http1, Switched};
 use crate::upstream::http2::ResponseStream;
 
-/// The body of a backend's response, which owns its connection until the body ends.
+/// The body of a backend's response. It owns the connection until the last byte has been read.
 ///
-/// An HTTP/1.1 connection then returns to its pool if the request body is also complete, and is
-/// closed otherwise. Dropping the body early closes the connection or resets the stream.
+/// At that point, an HTTP/1.1 connection returns to its pool if the request body is also complete,
+/// and is closed otherwise. Dropping the body early closes the connection or resets the stream.
 #[derive(Debug)]
 pub struct UpstreamBody(Source);
 
@@ -69,8 +70,8 @@ impl UpstreamBody {
         UpstreamBody(rest.map_or(Source::Done, |rest| Source::Http2(Box::new(rest))))
     }
 
-    /// Returns the connection of a 101 response, which now speaks another protocol. Returns `self`
-    /// as the error if the body does not own a connection.
+    /// Returns the connection after a 101 response has switched it to another protocol. Returns
+    /// `self` as the error if the body does not own a connection.
     pub fn into_switched(self) -> Result<Switched, UpstreamBody> {
         match self.0 {
             Source::Http1 { connection, .. } => Ok(connection.into_switched()),

@@ -1,4 +1,4 @@
-//! Requests that wait for a connection, first come, first served.
+//! A first-come, first-served queue of requests that are waiting for a connection.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use tokio::sync::oneshot;
 
-/// A queue of requests that wait for a `T`.
+/// A queue of requests that are waiting for a `T`.
 #[derive(Debug)]
 pub(crate) struct WaitQueue<T> {
     places: RefCell<BTreeMap<u64, oneshot::Sender<T>>>,
@@ -22,7 +22,7 @@ impl<T> Default for WaitQueue<T> {
     }
 }
 
-/// A place in the queue. Dropping it leaves the queue.
+/// A place in the queue, which is released on drop.
 #[derive(Debug)]
 pub(crate) struct Waiter<T> {
     waiting: Rc<WaitQueue<T>>,
@@ -76,7 +76,7 @@ mod tests {
             (waiting.hand_over('a'), second.handed.try_recv()),
             (None, Ok('a'))
         );
-        // The third waiter is still queued but no longer receives.
+        // The third waiter is still queued but has closed its receiver.
         third.handed.close();
         assert_eq!(
             (waiting.hand_over('b'), fourth.handed.try_recv()),

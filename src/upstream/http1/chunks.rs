@@ -96,7 +96,7 @@ impl Chunks {
 
     fn trailer(&mut self, byte: u8) -> Result<ParserState, &'static str> {
         if self.trailers.len() == TRAILER_BYTES_MAX {
-            return Err("the response's trailers are over 16 KiB");
+            return Err("the response trailers exceed 16 KiB");
         }
         if (byte == b'\n') != (self.trailers.last() == Some(&b'\r')) {
             return Err("a trailer line ends with a bare CR or LF");
@@ -121,7 +121,7 @@ impl Chunks {
         let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
         let httparse::Status::Complete((_, fields)) = httparse::parse_headers(&text, &mut fields)?
         else {
-            return Err(Http1Error::Flaw("the response's trailers do not end"));
+            return Err(Http1Error::Flaw("the response trailers are incomplete"));
         };
         let mut trailers = HeaderMap::with_capacity(fields.len());
         for field in fields {
@@ -140,7 +140,7 @@ fn describe_flaw(found: ChunkFlaw) -> &'static str {
         ChunkFlaw::Size => "a chunk's size is not a hexadecimal number of at most 16 digits",
         ChunkFlaw::BareLf | ChunkFlaw::BareCr => "a chunk size line ends with a bare CR or LF",
         ChunkFlaw::Extension => "a chunk extension contains a control character",
-        ChunkFlaw::Extensions => "the extensions of the chunks are over 4 KiB",
-        ChunkFlaw::End => "a chunk of the response is longer than its size",
+        ChunkFlaw::Extensions => "the chunk extensions exceed 4 KiB",
+        ChunkFlaw::End => "a response chunk is longer than its declared size",
     }
 }

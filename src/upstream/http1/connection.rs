@@ -19,8 +19,9 @@ use crate::upstream::overload::Slot;
 
 /// An HTTP/1.1 connection to a backend.
 ///
-/// Dropping it during an exchange resets it, so that the backend cannot mistake a partial request
-/// for a complete one. Otherwise it closes gracefully, with a TLS `close_notify` if needed.
+/// If it is dropped during an exchange, the connection is reset, so that the backend cannot mistake
+/// a partial request for a complete one. Otherwise it closes gracefully, with a TLS `close_notify`
+/// if needed.
 #[derive(Debug)]
 pub(crate) struct Http1 {
     wire: Wire,
@@ -162,7 +163,7 @@ impl Http1 {
         }
     }
 
-    /// Returns true if no byte of the request can have been sent.
+    /// Returns true if it is certain that no part of the request was sent.
     pub(in crate::upstream) fn is_unsent(&self) -> bool {
         self.outgoing.is_unsent()
     }
@@ -243,8 +244,8 @@ impl Http1 {
         self.is_reused
     }
 
-    /// Checks for input since the last exchange. The connection can be reused only if there is
-    /// none.
+    /// Checks whether any input has arrived since the last exchange. If so, the connection cannot
+    /// be reused.
     pub(in crate::upstream) fn listen(&mut self) -> IdleInput {
         self.wire.listen()
     }

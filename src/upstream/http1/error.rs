@@ -13,13 +13,13 @@ pub enum Http1Error {
     #[error("the connection failed")]
     Io(#[from] io::Error),
     /// The connection closed before any response arrived.
-    #[error("the connection closed before the response")]
+    #[error("the connection closed before a response arrived")]
     Ended,
     /// The connection closed in the middle of the response headers.
-    #[error("the connection closed within the response headers")]
+    #[error("the connection closed in the middle of the response headers")]
     HeadTruncated,
     /// The connection closed in the middle of the response body.
-    #[error("the connection closed within the response body")]
+    #[error("the connection closed in the middle of the response body")]
     Truncated,
     /// The response headers cannot be parsed.
     #[error("the response headers are malformed")]
@@ -31,10 +31,10 @@ pub enum Http1Error {
     #[error("{0}")]
     Flaw(&'static str),
     /// Reading the request body failed.
-    #[error("the request's body cannot be sent")]
+    #[error("the request body could not be sent")]
     Body(#[from] BodyError),
     /// The request body is longer or shorter than its declared length.
-    #[error("the request body does not have its declared length")]
+    #[error("the request body does not match its declared length")]
     BodyLength,
 }
 

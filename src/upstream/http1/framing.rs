@@ -8,7 +8,8 @@ use http_body::SizeHint;
 use super::chunks::{Chunks, Part};
 use super::error::Http1Error;
 
-/// The maximum `Content-Length`. It exceeds any real body and fits a signed 64-bit integer.
+/// The maximum `Content-Length`. It exceeds the length of any real body and fits in a signed 64-bit
+/// integer.
 const LENGTH_MAX: u64 = i64::MAX as u64;
 
 /// The headers of a response that affect its framing, collected in one pass.
@@ -54,7 +55,11 @@ impl FramingHeaders {
             match self.length.replace(length) {
                 None => {}
                 Some(before) if before == length => self.is_length_repeated = true,
-                Some(_) => return Err(Http1Error::Flaw("the response has several lengths")),
+                Some(_) => {
+                    return Err(Http1Error::Flaw(
+                        "the response has conflicting Content-Length values",
+                    ));
+                }
             }
         }
         Ok(())
@@ -96,11 +101,11 @@ impl FramingHeaders {
             length if has_coding => {
                 if version != Version::HTTP_11 || self.codings > 1 || !self.is_chunked {
                     return Err(Http1Error::Flaw(
-                        "the response's Transfer-Encoding is not a single chunked",
+                        "the response's Transfer-Encoding must be a single `chunked` coding",
                     ));
                 }
-                // A response that also has a length may be a smuggling attempt, so the connection
-                // is not reused.
+                // A chunked response that also has a `Content-Length` may be a smuggling attempt,
+                // so the connection is not reused.
                 Ok((
                     Content::Chunks(Box::new(Chunks::new())),
                     is_kept && length.is_none(),
@@ -140,7 +145,7 @@ pub(super) fn number(digits: &[u8]) -> Option<u64> {
 pub(super) enum Content {
     /// The body is complete.
     Done,
-    /// This many bytes remain.
+    /// The number of bytes that remain.
     Length(u64),
     /// A chunked body. It is boxed because most responses have a length.
     Chunks(Box<Chunks>),

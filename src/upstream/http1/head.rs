@@ -14,11 +14,10 @@ use super::outgoing::Form;
 
 /// The maximum size of a response's status line and headers.
 pub(super) const HEAD_BYTES_MAX: usize = 80 * 1024;
-/// The maximum number of headers in a response, and also of trailers.
+/// The maximum number of headers in a response. The same limit applies to trailers.
 pub(super) const FIELDS_MAX: usize = 100;
 /// The error for response headers larger than [`HEAD_BYTES_MAX`].
-pub(super) const TOO_LARGE: Http1Error =
-    Http1Error::HeadSize("the response headers are over 80 KiB");
+pub(super) const TOO_LARGE: Http1Error = Http1Error::HeadSize("the response headers exceed 80 KiB");
 /// The estimated average size of a request header.
 const FIELD_BYTES: usize = 48;
 
@@ -140,7 +139,7 @@ pub(super) fn parse(
     } else {
         Version::HTTP_10
     };
-    // `room` consumes the request, which must be kept until the final response.
+    // `room` consumes the request, which must be kept until the final response arrives.
     let mut headers = if is_interim(status) {
         HeaderMap::new()
     } else {

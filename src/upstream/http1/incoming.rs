@@ -2,9 +2,9 @@
 //!
 //! An idle connection has no buffer. The read size adapts to earlier reads: a small response uses a
 //! small buffer, and a large one is read and forwarded in pieces of up to [`READ_BYTES_MAX`] bytes.
-//! Once the client has received a piece, its buffer is reused. Until then reads are smaller, so
-//! that slow clients do not each cost a large buffer. The size of the first read of a body depends
-//! on earlier responses and not on its length, so clients that read nothing are cheap too.
+//! Once the client has received a piece, the buffer is reused. Until then reads are smaller, so
+//! that slow clients do not each tie up a large buffer. The size of a body's first read depends on
+//! earlier responses rather than on the body's length, so clients that never read are also cheap.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -21,13 +21,13 @@ use crate::wire::Interim;
 /// The initial and minimum read size.
 const READ_BYTES_MIN: usize = 8 * 1024;
 /// The maximum read size. It matches the write buffer of hyper's server. With a smaller size, hyper
-/// would poll for the next piece before sending the current one, and every second read would be
-/// treated as one for a slow client.
+/// would poll for the next piece before sending the current one, so the client would appear slow on
+/// every second read.
 const READ_BYTES_MAX: usize = 80 * 1024;
 /// The read size while the client has not yet received the previous piece.
 const SLOW_READ_BYTES: usize = 16 * 1024;
-/// Extra bytes to read beyond a known length. A short read saves another system call, and reveals
-/// bytes that follow the response.
+/// The number of extra bytes to request beyond a known length. The resulting short read saves
+/// another system call, and any bytes that follow the response are detected.
 const BEYOND_BYTES: u64 = 64;
 
 /// The read side of a connection.
@@ -109,7 +109,7 @@ impl Incoming {
     }
 
     /// Returns true if parsing is worth trying: on the first call, and then after an empty line.
-    /// This avoids parsing headers again for every byte that arrives.
+    /// This avoids reparsing the headers for every byte that arrives.
     fn may_hold_head(&mut self) -> bool {
         let is_first = self.searched == 0;
         let unsearched = &self.buffer[self.searched.saturating_sub(2)..];
@@ -174,7 +174,8 @@ impl Incoming {
     fn make_room(&mut self, room: usize) {
         let least = room.min(SLOW_READ_BYTES);
         if self.is_lent && self.buffer.capacity() >= least {
-            // The remaining capacity is free, because the allocation is still in use anyway.
+            // Using the remaining capacity costs nothing, because the allocation is still in use
+            // anyway.
             return;
         }
         let is_held = self.is_lent && !self.buffer.try_reclaim(least);

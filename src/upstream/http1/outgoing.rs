@@ -2,9 +2,10 @@
 //! piece.
 //!
 //! If the first piece of the body is ready, it is sent with the headers in one system call. If not,
-//! the task yields once, because the server reads a client's body only after it is polled and
-//! usually has it by then. Small pieces are copied into one buffer. A large piece is sent without
-//! copying, and the next one is not polled until it has been written.
+//! the task yields once, because the server starts reading a client's body only when the body is
+//! polled, and the first piece is usually available after the yield. Small pieces are copied into
+//! one buffer. A large piece is sent without copying, and must be fully written before the next
+//! piece is polled.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -21,12 +22,11 @@ use super::head;
 use super::wire::Wire;
 use crate::wire::announced;
 
-/// The maximum size up to which pieces are copied into one buffer, which is cheaper than a vectored
-/// write.
+/// Pieces up to this size are copied into one buffer, which is cheaper than a vectored write.
 const GATHERED_BYTES_MAX: usize = 2 * 1024;
 
-/// The maximum buffer capacity that a connection keeps between requests, to avoid an allocation for
-/// each.
+/// The maximum buffer capacity that a connection keeps between requests, to avoid a per-request
+/// allocation.
 const KEPT_BYTES_MAX: usize = 1024;
 
 /// The framing of a request body.
@@ -127,7 +127,7 @@ impl Outgoing {
         self.stage == Stage::Done
     }
 
-    /// Returns true if no byte of the request can have been sent.
+    /// Returns true if it is certain that no part of the request was sent.
     pub(super) fn is_unsent(&self) -> bool {
         !self.is_exposed
     }

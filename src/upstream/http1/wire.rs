@@ -13,8 +13,8 @@ use tokio_rustls::client::TlsStream;
 use crate::wire::RateThreshold;
 
 thread_local! {
-    /// Limits a worker's graceful closes, so that they occupy at most a seventh of the ephemeral
-    /// ports during their minute in `TIME_WAIT`.
+    /// Limits the rate of graceful closes on a worker, so that sockets waiting out their minute in
+    /// `TIME_WAIT` occupy at most a seventh of the ephemeral ports.
     static CLOSED: RateThreshold = const { RateThreshold::new(64) };
 }
 
@@ -28,8 +28,8 @@ pub(in crate::upstream) enum IdleInput {
     End,
 }
 
-/// A socket. An enum avoids dynamic dispatch, and unlike a generic type lets one pool hold both
-/// kinds.
+/// A socket. Using an enum avoids dynamic dispatch and, unlike a generic type, lets one pool hold
+/// both kinds of socket.
 #[derive(Debug)]
 pub(in crate::upstream) enum Wire {
     /// Plain TCP.
@@ -49,7 +49,8 @@ impl Wire {
     pub(super) fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Wire::Clear(socket) => socket.poll_read_ready(cx),
-            // TLS may have decrypted data buffered, which the socket's readiness does not reflect.
+            // TLS may have buffered some decrypted data, which the socket's readiness does not
+            // reflect.
             Wire::Secured(_) => Poll::Ready(Ok(())),
         }
     }
@@ -82,7 +83,8 @@ impl Wire {
     ///
     /// Each graceful close occupies a port for a minute (RFC 9293 3.6.1), so clients that cancel
     /// their requests could exhaust the ports. A few closes stay graceful so that the backend can
-    /// read the request, because some clients send without waiting for a response.
+    /// still read the request, because some clients send a request and disconnect without waiting
+    /// for the response.
     pub(super) fn spare_port(&self) {
         let socket = match self {
             Wire::Clear(socket) => socket,
@@ -91,7 +93,7 @@ impl Wire {
         if CLOSED.with(RateThreshold::is_over)
             && let Err(error) = SockRef::from(socket).set_linger(Some(Duration::ZERO))
         {
-            tracing::debug!(%error, "cannot set a connection to be reset on close");
+            tracing::debug!(%error, "cannot configure the connection to be reset on close");
         }
     }
 

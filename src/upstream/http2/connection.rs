@@ -20,27 +20,27 @@ use crate::wire::Http2Io;
 
 /// The flow-control window of one response.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-/// The flow-control window of a connection. It covers all streams, so that clients that do not read
-/// cannot block the responses of others.
+/// The flow-control window of a connection. It is large enough for all streams, so that a stalled
+/// client cannot block other clients' responses.
 const CONNECTION_WINDOW_BYTES: u32 = STREAM_WINDOW_BYTES * STREAMS_MAX;
-/// The budget for small DATA frames that wait for their clients. Each costs 256 bytes minus its
-/// length, which allows about 270,000 frames (40 MiB). Above this, h2 closes the connection and all
-/// its streams.
+/// The budget for small DATA frames that clients have not read yet. Each frame costs 256 bytes
+/// minus its length, so the budget allows about 270,000 frames (40 MiB). If it is exceeded, h2
+/// closes the connection and all its streams.
 const SMALL_FRAMES_MAX: usize = 64 * 1024 * 1024;
-/// The maximum number of buffered bytes of one request body.
+/// The maximum number of bytes buffered per request body.
 const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of a response's headers.
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
 /// The number of recently reset streams that are remembered, so that frames still in flight to them
 /// are ignored.
 const RESET_STREAMS_MAX: usize = STREAMS_MAX as usize;
-/// How long a connection may be silent after a request before it is pinged, and the timeout of that
-/// ping.
+/// How long a connection may be silent after a request before it is pinged. This is also the ping
+/// timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// How long an endpoint that stops reading still gets new requests.
+/// How long an endpoint that has stopped reading continues to get new requests.
 const BACKED_UP_MAX: Duration = Duration::from_secs(1);
 /// The minimum interval between pings on a connection without other traffic. gRPC servers close a
-/// connection that pings more often than every five minutes.
+/// connection that is pinged more than once every five minutes.
 const IDLE_PING_INTERVAL: Duration = Duration::from_secs(6 * 60);
 /// The placeholder for the stream limit until the endpoint's settings arrive. No real limit has
 /// this value.
@@ -59,12 +59,12 @@ pub(crate) struct Begun {
 struct State {
     /// The number of exchanges in flight.
     streams: Cell<usize>,
-    /// True if an exchange started since the endpoint last sent anything, even if it has been
-    /// cancelled since.
+    /// True if an exchange has started since the endpoint last sent anything, even if that exchange
+    /// was later cancelled.
     is_response_due: Cell<bool>,
-    /// The endpoint's limit of concurrent streams, once it is known.
+    /// The endpoint's concurrent-stream limit, once it is known.
     streams_max: Cell<usize>,
-    /// The time since which the endpoint has not accepted all pending output.
+    /// The time when pending output started to back up because the endpoint was not accepting it.
     backed_up_since: Cell<Option<Instant>>,
 }
 
@@ -89,8 +89,8 @@ impl Begun {
         left
     }
 
-    /// Returns true if the endpoint reads its input. If it does not, cancelled requests accumulate
-    /// in h2, so the connection gets no new ones.
+    /// Returns true if the endpoint is reading its input. If it has stalled, cancelled requests
+    /// accumulate in h2, so the connection gets no new requests.
     pub(super) fn is_read(&self) -> bool {
         self.state
             .backed_up_since
@@ -98,12 +98,12 @@ impl Begun {
             .is_none_or(|since| since.elapsed() < BACKED_UP_MAX)
     }
 
-    /// Returns true if the connection accepts another request.
+    /// Returns true if the connection can accept another request.
     pub(super) fn is_open(&self) -> bool {
         self.check().is_ok()
     }
 
-    /// Returns a sender for one request, or an error if the connection accepts no more.
+    /// Returns a sender for one request, or an error if the connection no longer accepts requests.
     pub(super) fn sender(&self) -> Result<SendRequest<Bytes>, h2::Error> {
         self.check()?;
         Ok(self.sender.borrow().clone())
@@ -116,7 +116,7 @@ impl Begun {
             .poll_ready(&mut Context::from_waker(Waker::noop()))
         {
             Poll::Ready(checked) => checked,
-            // This sender never sends a request itself, so it has none to wait for.
+            // This sender never sends a request itself, so it has no pending request to wait for.
             Poll::Pending => Ok(()),
         }
     }
@@ -163,8 +163,8 @@ where
         .max_send_buffer_size(SEND_BUFFER_BYTES_MAX)
         .max_header_list_size(HEADER_BYTES_MAX)
         .initial_max_send_streams(UNKNOWN);
-    // Frames for a forgotten stream cause a reset that counts towards no limit. Otherwise clients
-    // that disconnect could close a connection that others share.
+    // Frames for a stream that h2 has forgotten cause a reset. Such resets must not count towards
+    // any limit, or clients that disconnect could close a connection that other clients share.
     builder
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .max_local_error_reset_streams(None);
@@ -187,11 +187,12 @@ where
     let watched = (outbox.clone(), Rc::clone(&state));
     tokio::task::spawn_local(async move {
         let (outbox, state) = watched;
-        // Biased, so that a known cause of the end is logged instead of a ping timeout.
+        // Biased, so that if the connection ended for a known reason, that reason is logged instead
+        // of a ping timeout.
         tokio::select! {
             biased;
             () = driver => {}
-            () = silence(pings, &outbox, &state, silence_max) => tracing::debug!("an endpoint does not respond to keepalive PINGs"),
+            () = silence(pings, &outbox, &state, silence_max) => tracing::debug!("an endpoint is not responding to keepalive PINGs"),
         }
     });
     match settings_receiver.await {
@@ -248,7 +249,8 @@ impl<I: AsyncRead + AsyncWrite + Unpin> Future for Driver<I> {
     }
 }
 
-/// Returns when an endpoint that owes a response is silent and does not acknowledge a ping either.
+/// Returns when an endpoint with an outstanding request has gone silent and also fails to
+/// acknowledge a ping.
 async fn silence<I: AsyncWrite + Unpin>(
     mut pings: Option<PingPong>,
     outbox: &Http2Io<I>,

@@ -29,7 +29,7 @@ const MALFORMED_FIELD: ExchangeError = ExchangeError::Malformed(
 #[derive(Debug)]
 pub(crate) struct Exchange {
     response: ResponseFuture,
-    /// The part of the request body that is not yet sent.
+    /// The part of the request body that has not been sent yet.
     upload: Option<Sending<RequestBody>>,
     interim: Interim,
     slot: Slot,
@@ -95,7 +95,9 @@ impl Exchange {
             return Err(MALFORMED_FIELD);
         }
         if !normalize_length(&mut head.headers) {
-            return Err(ExchangeError::Malformed("Content-Length is not one number"));
+            return Err(ExchangeError::Malformed(
+                "Content-Length is not a single number",
+            ));
         }
         let received = Received::new(receiving, &head.headers);
         let mut rest = (!received.is_end_stream())
@@ -118,8 +120,8 @@ impl Exchange {
         loop {
             let sent = self.upload.as_mut().map(|upload| Pin::new(upload).poll(cx));
             if let Some(Poll::Ready(sent)) = sent {
-                // Only log an upload error. The response may have arrived anyway, and otherwise
-                // reports the cause.
+                // An upload error is only logged. The response may still have arrived, and if not,
+                // waiting for it reports the cause.
                 log_end(sent);
                 self.upload = None;
             }
@@ -146,7 +148,9 @@ impl Exchange {
         match interim.status() {
             // HTTP/2 does not support 101 (RFC 9113 8.6).
             StatusCode::SWITCHING_PROTOCOLS => {
-                return Err(ExchangeError::Malformed("101 over HTTP/2"));
+                return Err(ExchangeError::Malformed(
+                    "status 101 is not allowed in HTTP/2",
+                ));
             }
             StatusCode::CONTINUE => self
                 .upload
@@ -193,7 +197,7 @@ impl ResponseStream {
         while let Some(frame) = poll_fn(|cx| self.poll_frame(cx)).await {
             if frame?.data_ref().is_some_and(|data| !data.is_empty()) {
                 return Err(ExchangeError::Malformed(
-                    "content follows a status that has none",
+                    "the response has a body, but its status does not allow one",
                 ));
             }
         }
@@ -210,7 +214,8 @@ impl ResponseStream {
                 Some(Err(MALFORMED_FIELD))
             }
             // After a complete response, this reset only declines the rest of the request (RFC 9113
-            // 8.1). An incomplete response has a different reason by now.
+            // 8.1). If the response were incomplete, the reset reason would already have been
+            // rewritten.
             Some(Err(error)) if error.is_reset() && error.reason() == Some(Reason::NO_ERROR) => {
                 None
             }
@@ -253,8 +258,8 @@ fn log_end(sent: Result<(), h2::Error>) {
     }
 }
 
-/// Returns the reset reason for a request body that failed. The request is cancelled whatever the
-/// cause.
+/// Returns the reset reason for a request body that failed. The request is cancelled regardless of
+/// the cause.
 fn reason_of(_: &BodyError) -> Reason {
     Reason::CANCEL
 }

@@ -1,13 +1,14 @@
 //! The pool of HTTP/2 connections to one endpoint. A few connections carry many exchanges.
 //!
-//! It uses h2 directly, because hyper does not expose interim responses. [`connection`] is one
-//! connection and its task, and [`exchange`] is a request and its response on one stream.
+//! The pool uses h2 directly, because hyper does not expose interim responses. [`connection`] is
+//! one connection and its task, and [`exchange`] is a request and its response on one stream.
 //!
-//! A request takes a *slot*, which is one stream of a connection. h2 queues streams beyond the
-//! peer's limit without a bound, so the pool counts them itself and opens another connection if all
-//! are full. One of the requests without a slot opens the connection, and the others wait for it or
-//! for a free slot. A request that needs an unused connection opens its own concurrently, and has
-//! it to itself until it finishes, unless the pool is full.
+//! A request acquires a *slot*, which is one stream of a connection. h2 queues an unbounded number
+//! of streams beyond the peer's limit, so the pool counts streams itself and opens another
+//! connection if all existing connections are full. One of the requests without a slot opens the
+//! connection, while the others wait for that connection or for a free slot. A request that needs
+//! an unused connection opens its own concurrently. Unless the pool is full, that connection is
+//! reserved for the request until the request finishes.
 
 mod connection;
 mod exchange;
@@ -43,8 +44,8 @@ pub(super) struct Http2Pool {
 struct Http2 {
     begun: Begun,
     idle_since: Cell<Instant>,
-    /// True while the connection is reserved for one request, whose response may have caused its
-    /// previous connection to fail.
+    /// True while the connection is reserved for one request, because the response to that request
+    /// may have caused the previous connection to fail.
     is_reserved: Cell<bool>,
 }
 
@@ -118,7 +119,7 @@ impl Http2Pool {
         self.freed.notify_waiters();
     }
 
-    /// Releases all connections. Exchanges in flight still finish on theirs.
+    /// Releases all connections. In-flight exchanges still run to completion.
     pub(super) fn release_all(&self) {
         self.connections.borrow_mut().clear();
         self.freed.notify_waiters();

@@ -21,7 +21,7 @@ use crate::upstream::endpoint::Endpoint;
 
 /// The maximum size of the response to a gRPC check.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// The size of the prefix of a gRPC message: a compression flag and the length.
+/// The size of a gRPC message prefix, which consists of a compression flag and the length.
 const PREFIX_BYTES: usize = 5;
 
 /// Checks `endpoint` once. The error is a human-readable reason.
@@ -158,7 +158,7 @@ async fn send(
     endpoint.counted(&opened);
     let stream = TokioIo::new(opened.map_err(|failure| describe(&failure))?);
     let to_text = |error: hyper::Error| describe(&error);
-    // Connection errors can be ignored, because the response reports them too.
+    // Connection errors can be ignored, because they also surface as response errors.
     if endpoint.speaks_http2() {
         let (mut sender, connection) = http2::handshake(LocalExecutor, stream)
             .await

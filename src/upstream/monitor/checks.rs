@@ -1,5 +1,5 @@
-//! Schedules health checks. Each endpoint is checked at its interval with some jitter, up to
-//! [`CHECKS_PER_SECOND`] in total.
+//! Schedules health checks. Each endpoint is checked at its configured interval, with some jitter.
+//! The total rate is limited to [`CHECKS_PER_SECOND`].
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -16,7 +16,8 @@ use crate::upstream::endpoint::Endpoint;
 
 /// The maximum rate of checks. With more endpoints than this allows, the intervals get longer.
 const CHECKS_PER_SECOND: u32 = 2_000;
-/// A check that is delayed this long causes a warning, at most once per [`WARNING_INTERVAL`].
+/// A check that is delayed by this amount triggers a warning, at most once per
+/// [`WARNING_INTERVAL`].
 const LATE: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A timeout that fires this late means that the process was stalled, so the result is ignored.
@@ -52,10 +53,11 @@ impl Pace {
     }
 }
 
-/// Excludes the endpoints of one service that fail their first check, once another has passed.
+/// Excludes a service's endpoints that fail their first check, once another endpoint has passed.
 ///
-/// Without it a restarted node would use them until `unhealthyAfter` checks have failed. If none
-/// passes, the checks themselves may be wrong, so the threshold applies.
+/// Otherwise a restarted node would use those endpoints until `unhealthyAfter` checks have failed.
+/// If no endpoint passes, the checks themselves may be misconfigured, so the normal threshold
+/// applies.
 #[derive(Debug, Default)]
 pub(super) struct FirstResults {
     has_passed: Cell<bool>,
@@ -82,7 +84,8 @@ impl FirstResults {
     }
 }
 
-/// The running checks of one endpoint. Dropping it stops them but keeps their verdict.
+/// The running checks of one endpoint. Dropping this value stops the checks but keeps their
+/// verdict.
 #[derive(Debug)]
 pub(super) struct EndpointChecks {
     pub(super) health: Arc<EndpointHealth>,
@@ -159,7 +162,7 @@ fn note(
             tracing::info!(service = %endpoint.service(), endpoint = %endpoint.label, "the endpoint is healthy")
         }
         Some(false) => {
-            tracing::warn!(service = %endpoint.service(), endpoint = %endpoint.label, reason, "the endpoint is unhealthy: it gets no requests")
+            tracing::warn!(service = %endpoint.service(), endpoint = %endpoint.label, reason, "the endpoint is unhealthy and will not get requests")
         }
         None => {}
     }

@@ -1,9 +1,9 @@
 //! Keeps the addresses of one host name up to date.
 //!
-//! The name is looked up again when its TTL expires, with or without traffic. After an error the
-//! last addresses stay in use. If a server reports that the name has none, they stay for [`HOLD`].
-//! The operating system may know names that DNS does not, but is queried only every
-//! [`SYSTEM_INTERVAL`], because its lookups block a thread.
+//! The name is re-resolved when its TTL expires, whether or not there is traffic. After an error,
+//! the last known addresses stay in use. If a server reports that the name has no addresses, the
+//! last known ones are kept for [`HOLD`]. The operating system may know names that DNS does not,
+//! but it is queried at most once per [`SYSTEM_INTERVAL`], because its lookups block a thread.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -17,17 +17,17 @@ use crate::dns::{self, Answer, LookupError, Resolver};
 
 const TTL_MIN: Duration = Duration::from_secs(1);
 const TTL_MAX: Duration = Duration::from_secs(60);
-/// The TTL used for records with a TTL of zero. They forbid caching, but a lookup per request would
-/// be too expensive.
+/// The TTL used for records with a TTL of zero. Such records forbid caching, but a lookup per
+/// request would be too expensive.
 const ZERO_TTL_FALLBACK: Duration = Duration::from_secs(5);
 /// The maximum delay after a failed lookup. The delay starts at one second.
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// How long the last addresses stay in use after a server reports that there are none.
 const HOLD: Duration = Duration::from_secs(60);
-/// The minimum interval between two operating system lookups of one name.
+/// The minimum interval between operating system lookups of the same name.
 const SYSTEM_INTERVAL: Duration = Duration::from_secs(30);
-/// The maximum number of concurrent lookups. Each opens sockets, and the process needs its file
-/// descriptors for other work too.
+/// The maximum number of concurrent lookups. Each lookup opens sockets, and the process also needs
+/// file descriptors for other work.
 const LOOKUPS_MAX: usize = 128;
 /// A separate limit for names whose last lookup got no response. Such lookups are slow and must not
 /// delay the others.
@@ -57,9 +57,7 @@ impl Resolvers {
         if !self.current.borrow().is_outdated() {
             return;
         }
-        tracing::info!(
-            "/etc/resolv.conf or /etc/hosts changed: host names of endpoints are looked up again"
-        );
+        tracing::info!("/etc/resolv.conf or /etc/hosts changed; re-resolving endpoint hostnames");
         self.current.replace(Rc::new(Resolver::from_system()));
         self.replaced.send_replace(());
     }
@@ -122,18 +120,18 @@ fn log_change(host: &str, resolution: &Resolution) {
             tracing::info!(host, ?addresses, "the addresses of a host name changed")
         }
         Resolution::Failed(error) => {
-            tracing::warn!(host, %error, "a host name of an endpoint has no address")
+            tracing::warn!(host, %error, "an endpoint's host name has no addresses")
         }
         Resolution::Pending => {}
     }
 }
 
-/// The state of the lookups of one name.
+/// The lookup state of one name.
 #[derive(Debug, Default)]
 struct Progress {
     /// The number of consecutive failed lookups.
     failures: u32,
-    /// The time since which servers report that there are no addresses.
+    /// The time when servers started reporting that the name has no addresses.
     missing_since: Option<Instant>,
     /// True if no server responded to the last lookup.
     has_lookup_failed: bool,

@@ -1,8 +1,8 @@
-//! The host names of endpoints, and their current addresses.
+//! Endpoint host names and their current addresses.
 //!
-//! Callers get a name from [`HostNames`], and the monitor keeps it up to date while it is in use
-//! ([`super::follow()`]). Workers read the addresses, and detect a change of any name through a
-//! single counter.
+//! Callers get a name from [`HostNames`], and the monitor keeps the name's addresses up to date
+//! while it is in use ([`super::follow()`]). Workers read the addresses, and use a single counter
+//! to detect changes to any name.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,7 +18,7 @@ use crate::dns::LookupError;
 pub(in crate::upstream) enum Resolution {
     /// The first lookup has not finished.
     Pending,
-    /// The sorted addresses, at least one.
+    /// A sorted, non-empty list of addresses.
     Addresses(Arc<[IpAddr]>),
     /// The name has no addresses.
     Failed(LookupError),

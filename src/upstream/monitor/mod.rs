@@ -46,9 +46,9 @@ use crate::table::{Certificate, Live, MonitoredServices, Service};
 const SYSTEM_LOOKUPS_MAX: usize = 128;
 /// The interval at which `/etc/resolv.conf` and `/etc/hosts` are checked for changes.
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum interval between processing two changes of the table or of host names.
+/// The minimum interval between processing successive changes to the table or to host names.
 const CHANGES_INTERVAL: Duration = Duration::from_millis(20);
-/// The longest time that readiness waits for the first round of checks.
+/// The maximum time for which the first round of checks may delay readiness.
 const FIRST_ROUND_MAX: Duration = Duration::from_secs(1);
 
 /// The running monitor. Dropping it ends its thread.
@@ -79,7 +79,7 @@ impl EndpointMonitor {
             .unwrap_or_else(PoisonError::into_inner)
             .take();
         let new_names =
-            new_names.ok_or_else(|| io::Error::other("the registry has a monitor already"))?;
+            new_names.ok_or_else(|| io::Error::other("the registry already has a monitor"))?;
         let resolver = Resolver::from_system();
         if has_checks(live.load().monitored_services()) {
             registry.set_first_round(Some(Instant::now() + FIRST_ROUND_MAX));
@@ -188,7 +188,7 @@ impl Monitor {
                     tokio::time::sleep(CHANGES_INTERVAL).await;
                 }
                 () = tokio::time::sleep(CHANGES_INTERVAL), if self.registry.awaits_first_checks() => {
-                    // New addresses of a name start further checks.
+                    // When a name resolves to new addresses, further checks are started.
                     if self.has_all_results() && matches!(name_changes.has_changed(), Ok(false)) {
                         self.registry.set_first_round(None);
                     }
@@ -198,7 +198,7 @@ impl Monitor {
         }
     }
 
-    /// Returns true if every endpoint with checks has had one.
+    /// Returns true if every health-checked endpoint has been checked at least once.
     fn has_all_results(&self) -> bool {
         self.services
             .values()
@@ -219,7 +219,7 @@ impl Monitor {
                 None => self.forget(name),
             }
         }
-        // A client certificate may change although the services that use it do not.
+        // A client certificate may change even if the services that use it do not.
         let with_certificate = self
             .services
             .values()
@@ -240,7 +240,7 @@ impl Monitor {
         }
     }
 
-    /// Applies new addresses of host names.
+    /// Applies changes to the addresses of host names.
     fn follow_names(&mut self) {
         let with_names = self
             .services

@@ -43,7 +43,8 @@ pub struct EndpointRegistry {
     services: Mutex<HashMap<ServiceId, Endpoints>>,
     excluded: Arc<ExcludedEndpoints>,
     loads: Mutex<HashMap<ServiceId, Weak<ServiceLoad>>>,
-    /// Held while an endpoint is ejected, so that two workers do not eject the last two of a service.
+    /// Held while an endpoint is being ejected, so that two workers cannot concurrently eject a
+    /// service's last two endpoints.
     pub(in crate::upstream) ejecting: Mutex<()>,
     /// The deadline of the first round of checks, while that round is in progress.
     first_round: Mutex<Option<Instant>>,
@@ -66,7 +67,7 @@ impl EndpointRegistry {
         }
     }
 
-    /// Returns true while a node that has just started waits for its first health checks.
+    /// Returns true while a newly started node is waiting for its first health checks.
     pub fn awaits_first_checks(&self) -> bool {
         self.first_round
             .lock()
@@ -183,7 +184,8 @@ impl EndpointRegistry {
             .collect()
     }
 
-    /// Returns the excluded endpoints that have a weight in `table`, sorted by service and address.
+    /// Returns the excluded endpoints that have a nonzero weight in `table`, sorted by service and
+    /// address.
     pub fn excluded(&self, table: &Snapshot) -> Vec<(Name, EndpointId, ExclusionReport)> {
         let now = Instant::now();
         let mut weighted_by_service: HashMap<ServiceId, HashSet<&str>> = HashMap::new();

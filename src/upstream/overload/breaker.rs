@@ -29,7 +29,7 @@ enum State {
         /// The probes whose response has begun.
         streaming: u32,
         succeeded: u32,
-        /// The time at which unfinished probes give up their places.
+        /// The time at which unfinished probes release their slots.
         renew_at: Instant,
     },
 }
@@ -40,7 +40,7 @@ impl Default for State {
     }
 }
 
-/// The numbers of finished and failed requests in each bucket of the window.
+/// The counts of finished and failed requests in each bucket of the window.
 #[derive(Debug, Default)]
 struct Outcomes {
     parts: [(u32, u32); PARTS],
@@ -49,7 +49,7 @@ struct Outcomes {
 }
 
 impl Outcomes {
-    /// Counts an outcome. Returns the numbers of all and of failed requests in the window.
+    /// Counts an outcome. Returns the total and failed request counts for the window.
     fn add(&mut self, is_failure: bool, window: Duration, now: Instant) -> (u64, u64) {
         let part = window / PARTS as u32;
         let began = *self.began.get_or_insert(now);
@@ -83,7 +83,8 @@ impl Breaker {
                 renew_at: now + policy.open_for,
             };
         }
-        // A client decides how long its upload or stream lasts, and must not keep others out.
+        // A client controls how long its upload or stream lasts, so it must not be able to block
+        // other probes.
         if let State::HalfOpen {
             in_progress,
             streaming,

@@ -40,7 +40,7 @@ pub struct ServiceLoad {
 pub enum Refused {
     /// `maxRequests` is reached, and the queue is full or the wait timed out.
     Requests,
-    /// The circuit breaker is open, and stays open for this long.
+    /// The circuit breaker is open. The value is the remaining time for which it stays open.
     Breaker(Duration),
 }
 
@@ -129,8 +129,8 @@ impl ServiceLoad {
 }
 
 impl Admission {
-    /// Reports the outcome of the request to the breaker. If this opens the breaker, returns for
-    /// how long.
+    /// Reports the outcome of the request to the breaker. If this opens the breaker, returns how
+    /// long it will stay open.
     pub fn note_outcome(&mut self, is_failure: bool) -> Option<Duration> {
         let policy = self
             .policy
@@ -151,7 +151,8 @@ impl Admission {
             .map(|until| until - now)
     }
 
-    /// Ends the request without an outcome, because it says nothing about the service.
+    /// Ends the request without reporting an outcome, for results that say nothing about the
+    /// service's health.
     pub fn excuse(&mut self) {
         if std::mem::take(&mut self.owes_outcome) {
             self.load
@@ -162,7 +163,7 @@ impl Admission {
         }
     }
 
-    /// Notes that a response has begun whose outcome follows at its end.
+    /// Notes that a response has begun, although its outcome will not be known until it ends.
     pub fn note_headers(&self) {
         if self.owes_outcome {
             self.load
@@ -173,7 +174,7 @@ impl Admission {
         }
     }
 
-    /// Returns true, and counts the retry, if the retry budget allows it.
+    /// Returns true and counts the retry if the retry budget allows one.
     pub fn may_retry(&self) -> bool {
         match self.policy.limits.retry_budget_percent {
             None => true,

@@ -28,7 +28,7 @@ impl RetryBudget {
         self.current.requests = self.current.requests.saturating_add(1);
     }
 
-    /// Returns true, and counts the retry, if it keeps retries within `percent` of the requests.
+    /// Returns true and counts the retry if retries would stay within `percent` of the requests.
     pub(super) fn take_retry(&mut self, percent: u32, now: Instant) -> bool {
         let passed = self.advance(now).as_secs_f64() / WINDOW.as_secs_f64();
         // Include the part of the previous window that falls within the last ten seconds.

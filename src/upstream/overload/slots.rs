@@ -1,4 +1,4 @@
-//! A counting semaphore with a bounded queue, whose limit may change at any time.
+//! A counting semaphore with a bounded queue. The semaphore's limit may change at any time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -68,7 +68,7 @@ impl Drop for Slot {
     }
 }
 
-/// Counts a caller as waiting until it is dropped.
+/// A guard that counts a caller as waiting until the guard is dropped.
 struct Waiting<'a>(&'a Slots);
 
 impl Waiting<'_> {

@@ -53,8 +53,8 @@ impl Connector {
         &self.servers.addresses[self.current.load(Ordering::Relaxed) % self.servers.addresses.len()]
     }
 
-    /// Returns a connector that stays with the current server, for exchanges of several steps.
-    /// Its failures do not affect `self`.
+    /// Returns a connector that stays with the current server, for multi-step exchanges. Its
+    /// failures do not affect `self`.
     pub(crate) fn pinned(&self) -> Connector {
         let mut servers = RegistryServers::clone(&self.servers);
         servers.addresses = vec![self.server().clone()];
@@ -114,7 +114,7 @@ impl Connector {
         let connected =
             tokio::time::timeout(CONNECT_TIMEOUT, self.open(server, port_offset, protocol)).await;
         let hint = if server.is_tls {
-            ", or no TLS at this port"
+            ", or this port does not use TLS"
         } else {
             ""
         };
@@ -148,7 +148,7 @@ impl Connector {
             Some(name) => {
                 let missing = || {
                     io::Error::other(format!(
-                        "the certificate {:?} of /tls/clientCertificate is not there",
+                        "the certificate {:?} named by /tls/clientCertificate is not available",
                         name.as_str()
                     ))
                 };

@@ -18,7 +18,7 @@ const RESPONSE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The `User-Agent`. Firewalls in front of some servers refuse requests without one.
 const PRODUCT: HeaderValue =
     HeaderValue::from_static(concat!("raftgate/", env!("CARGO_PKG_VERSION")));
-/// The maximum number of characters of an error response that are shown to users.
+/// The maximum number of characters from an error response that are shown to users.
 const DETAIL_CHARS_MAX: usize = 200;
 
 /// Sends requests in sequence, reusing one connection while it stays open.

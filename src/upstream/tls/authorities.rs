@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use rustls::RootCertStore;
 use rustls_native_certs::CertificateResult;
 
-/// The system's CA certificates, loaded once when a service first needs them. Certificates
-/// installed later require a restart.
+/// The system's CA certificates, loaded once when a service first needs them. A restart is required
+/// to pick up certificates that are installed later.
 #[derive(Clone)]
 pub(super) struct SystemAuthorities {
     load: fn() -> CertificateResult,
@@ -23,8 +23,8 @@ impl SystemAuthorities {
         }
     }
 
-    /// Returns the usable certificates, or `None` if there are none. The files are read off the
-    /// worker's thread.
+    /// Returns the usable certificates, or `None` if there are none. The files are read on a
+    /// blocking thread so that the worker is not stalled.
     pub(super) async fn get(&self) -> Option<Arc<RootCertStore>> {
         let loaded = match self.loaded.get() {
             Some(loaded) => Arc::clone(loaded),

@@ -39,7 +39,7 @@ pub(in crate::upstream) struct TlsClient {
     pub(super) identity: Identity,
     provider: Arc<CryptoProvider>,
     system: SystemAuthorities,
-    /// The protocol offered through ALPN.
+    /// The protocol offered via ALPN.
     pub(super) alpn: &'static [u8],
     config: OnceCell<Arc<ClientConfig>>,
 }
@@ -160,8 +160,8 @@ impl Secured {
         Arc::ptr_eq(&self.client, client)
     }
 
-    /// Performs the TLS handshake on `stream`. If the service uses HTTP/2, this fails unless ALPN
-    /// selects it.
+    /// Performs the TLS handshake on `stream`. If the service uses HTTP/2, the handshake fails
+    /// unless HTTP/2 is negotiated via ALPN.
     pub(in crate::upstream) async fn handshake(
         &self,
         stream: TcpStream,

@@ -1,4 +1,4 @@
-//! Classifies TLS failures in the terms of RFC 9209.
+//! Classifies TLS failures according to the error types of RFC 9209.
 
 use std::error::Error as StdError;
 use std::io;
@@ -8,8 +8,8 @@ use thiserror::Error as ThisError;
 
 use super::verifier::is_of_authority;
 
-/// The reason why TLS with an endpoint failed. The text contains no address or certificate data, so
-/// clients may see it.
+/// The reason why a TLS connection to an endpoint failed. The text contains no address or
+/// certificate data, so it is safe to show to clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ThisError)]
 pub enum TlsProblem {
     /// The endpoint's certificate was rejected (`tls_certificate_error`).
@@ -30,10 +30,12 @@ pub enum TlsProblem {
 /// Returns an explanation of a common alert, to append to the message.
 fn hint(alert: AlertDescription) -> &'static str {
     match alert {
-        AlertDescription::CertificateRequired => ": it demands a client certificate",
+        AlertDescription::CertificateRequired => ": it requires a client certificate",
         AlertDescription::NoApplicationProtocol => ": it does not support the configured protocol",
         AlertDescription::ProtocolVersion => ": it does not support the configured TLS versions",
-        AlertDescription::UnrecognisedName => ": it does not know the host name (tls.hostname)",
+        AlertDescription::UnrecognisedName => {
+            ": it does not recognize the host name (tls.hostname)"
+        }
         _ => "",
     }
 }
@@ -41,7 +43,8 @@ fn hint(alert: AlertDescription) -> &'static str {
 impl TlsProblem {
     /// ALPN did not select HTTP/2.
     pub(in crate::upstream) const NO_HTTP2: TlsProblem = TlsProblem::Protocol(
-        "the endpoint did not agree on HTTP/2 (ALPN h2), which the configured protocol demands",
+        "the endpoint did not negotiate HTTP/2 (ALPN h2), which the configured protocol \
+         requires",
     );
     /// The endpoint's host is not a valid server name.
     pub(super) const NO_NAME: TlsProblem =
@@ -80,7 +83,7 @@ impl TlsProblem {
                 "the endpoint and the gateway have no TLS version, cipher suite or extension in \
                  common",
             ),
-            _ => TlsProblem::Protocol("the endpoint broke the rules of TLS"),
+            _ => TlsProblem::Protocol("the endpoint violated the TLS protocol"),
         }
     }
 }
@@ -127,13 +130,16 @@ mod tests {
             ),
             (
                 Error::AlertReceived(AlertDescription::CertificateRequired),
-                "the endpoint sent TLS alert 116 (CertificateRequired): it demands a client certificate",
+                "the endpoint sent TLS alert 116 (CertificateRequired): it requires a client certificate",
             ),
             (
                 Error::InvalidMessage(InvalidMessage::InvalidContentType),
                 "the endpoint does not use TLS",
             ),
-            (Error::DecryptError, "the endpoint broke the rules of TLS"),
+            (
+                Error::DecryptError,
+                "the endpoint violated the TLS protocol",
+            ),
         ];
         for (error, expected) in table {
             let problem = TlsProblem::behind(&within(error)).expect("a problem");

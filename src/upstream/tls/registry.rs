@@ -11,7 +11,7 @@ use super::client::{Identity, TlsClient};
 use crate::model::spec::ServiceTls;
 use crate::table::{Certificate, Service, ServiceId};
 
-/// The minimum number of services at which unused entries are swept.
+/// The minimum number of cached services required before unused entries are swept.
 const SERVICES_MIN: usize = 16;
 
 /// A cache with one [`TlsClient`] for each combination of service, settings and certificate that a
@@ -103,7 +103,8 @@ impl Default for TlsClients {
 }
 
 impl Known {
-    /// Removes services without clients, once their number has doubled since the last sweep.
+    /// Removes services that have no clients, once the number of services has doubled since the
+    /// last sweep.
     fn sweep(&mut self) {
         if self.by_service.len() >= SERVICES_MIN.max(2 * self.swept_at) {
             self.by_service

@@ -58,7 +58,7 @@ fn a_client_is_shared_if_the_settings_are_equal() {
         spec
     };
     let first = client(&clients, &service("s", 1, https(json!({}))));
-    // The service as another worker sees it, in a revision with other endpoints.
+    // The service as another worker sees it, in a revision with different endpoints.
     let same = client(
         &clients,
         &service(

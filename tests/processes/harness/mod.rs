@@ -27,7 +27,7 @@ pub(crate) use self::traffic::{Traffic, expect_body, wait_for_responses};
 pub(crate) use self::turn::{Load, Turn};
 use crate::certificates::builder;
 
-/// The time that a test waits for a condition before it fails.
+/// How long a test waits for a condition before failing.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 static CLUSTERS: AtomicUsize = AtomicUsize::new(0);
@@ -84,7 +84,8 @@ fn claim_subnet() -> (String, TcpListener) {
 impl Cluster {
     /// Writes the configuration of three nodes, without starting them.
     pub(crate) fn prepare() -> Cluster {
-        // Install the crypto provider for TLS clients. This fails if another test already did.
+        // Install the crypto provider for TLS clients. This fails harmlessly if another test has
+        // already installed it.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let turn = Turn::take(Load::Cluster);
         let (subnet, claim) = claim_subnet();
@@ -143,8 +144,8 @@ impl Cluster {
         fs::write(node.config_file(), config).unwrap();
     }
 
-    /// Starts an empty node without an ID that joins through the node at `index`. Returns the new
-    /// node's index.
+    /// Starts an empty node that has no ID, and has it join via the node at `index`. Returns the
+    /// new node's index.
     pub(crate) fn join(&mut self, index: usize) -> usize {
         let number = self.nodes.len() + 1;
         let host = self.host(number);
@@ -164,7 +165,7 @@ impl Cluster {
         number - 1
     }
 
-    /// Runs the command line against a node, and returns its exit code and combined output.
+    /// Runs a CLI command against a node, and returns its exit code and combined output.
     pub(crate) async fn command(&self, index: usize, arguments: &str) -> (Option<i32>, String) {
         let server = self.nodes[index].admin("");
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_raftgate"));
@@ -310,8 +311,8 @@ impl Cluster {
     }
 }
 
-/// Builds a transaction that is large but cheap to validate: `routes` routes to `backend`, of 62 kB
-/// each. A different `variant` changes every route.
+/// Builds a transaction that is large but cheap to validate. It contains `routes` 62 kB routes to
+/// `backend`. A different `variant` changes every route.
 pub(crate) fn large_transaction(routes: usize, variant: usize) -> Value {
     let path = |route: usize, n: usize| format!("/{variant}/{route}/{n}/{}", "x".repeat(1000));
     let rule = |route: usize, first: usize| {

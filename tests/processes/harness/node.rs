@@ -19,7 +19,7 @@ pub(crate) struct Node {
     pub(crate) program: PathBuf,
     /// The environment variables for the process.
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
-    /// A command that wraps the executable, such as `unshare`. Empty for none.
+    /// A command that wraps the executable, such as `unshare`. Empty if there is no wrapper.
     pub(crate) wrapper: Vec<String>,
     /// The URL scheme of the admin API.
     pub(crate) scheme: &'static str,
@@ -73,7 +73,7 @@ impl Node {
         self.process = Some(child);
     }
 
-    /// Runs a node that is expected to fail at startup, and returns its exit code and error output.
+    /// Runs a node that is expected to fail at startup, and returns its exit code and stderr.
     pub(crate) fn start_and_fail(config: &Path) -> (Option<i32>, String) {
         let mut child = serve(Path::new(env!("CARGO_BIN_EXE_raftgate")), &[], config)
             .stdout(Stdio::null())

@@ -69,7 +69,7 @@ impl Traffic {
         Traffic { stop, good, task }
     }
 
-    /// Stops the traffic, and returns the number of good responses and the failures.
+    /// Stops the traffic, and returns the number of good responses and a list of the failures.
     pub(crate) async fn finish(self) -> (u64, Vec<String>) {
         self.stop.store(true, Ordering::Relaxed);
         let failures = self.task.await.unwrap();

@@ -188,7 +188,7 @@ async fn another_datacenter_is_reached_at_the_address_that_consul_returns() {
     scenario.finish().await;
 }
 
-/// In Consul, any catalog change ends the blocking query of a service without instances.
+/// In Consul, any catalog change wakes the blocking query for a service that has no instances.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs consul"]
 async fn changes_of_other_services_cause_at_most_one_query_per_second() {

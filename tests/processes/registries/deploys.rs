@@ -13,7 +13,7 @@ use super::scenario::Scenario;
 use super::server::Kind;
 use crate::harness::{Backend, Load, Turn, eventually, route};
 
-/// The time for which an instance still serves after it has deregistered.
+/// How long an instance keeps serving after it has deregistered.
 const GRACE: Duration = Duration::from_secs(3);
 
 /// A backend that responds with 503 once its grace period is over.
@@ -49,7 +49,8 @@ impl Instance {
     }
 }
 
-/// A service whose instances are in a registry or, without one, register with the cluster.
+/// A service whose instances are listed in a registry or, if there is no registry, register
+/// directly with the cluster.
 struct Deployment {
     scenario: Scenario,
     has_registry: bool,
@@ -136,7 +137,8 @@ impl Deployment {
         }
     }
 
-    /// Lets traffic run until all old instances have failed for a while, and checks the responses.
+    /// Lets traffic run until all old instances have been failing for a while, then checks the
+    /// responses.
     async fn settle(&mut self) {
         let is_over =
             |instance: &Instance| instance.deregistered_at.get().unwrap().elapsed() > GRACE;

@@ -17,7 +17,7 @@ async fn the_records_of_bind_are_followed() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow, needs unbound and root"]
 async fn the_records_of_unbound_are_followed() {
-    // This record delegates to a server that unbound may not query.
+    // This record delegates to a server that unbound is not allowed to query.
     records_are_followed("unbound", "app NS ns\n").await;
 }
 

@@ -74,7 +74,7 @@ async fn logins_follow_changes_of_authentication_silently() {
             &format!("etcdctl --user root:secret put services/s{number}/1 127.0.0.1:1 && {change}"),
         )
         .await;
-        // A new service starts with the login from before the change.
+        // A new service initially uses the login from before the change.
         scenario
             .cluster
             .put(
@@ -233,7 +233,7 @@ async fn logins_that_expire_and_tls() {
     scenario.start_traffic().await;
     let errors = error_count(&scenario).await;
     pause(5).await;
-    // A new service starts with the expired token.
+    // A new service initially uses the expired token.
     scenario
         .cluster
         .put(

@@ -143,8 +143,8 @@ async fn each_change_reaches_all_nodes(kind: Kind) {
     scenario.finish().await;
 }
 
-/// A firewall rule that cuts one node off from its peers until dropped. All nodes connect from the
-/// same address, so the rule identifies the sender by its group ID.
+/// A firewall rule that cuts one node off from its peers until this value is dropped. All nodes
+/// connect from the same address, so the rule identifies the sender by its group ID.
 struct Partition(String);
 
 impl Partition {
@@ -252,7 +252,7 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
             pause(5).await;
             scenario.registry.start().await;
             if kind == Kind::Nacos {
-                // r-nacos can list a removed instance again after its restart.
+                // After a restart, r-nacos may list a removed instance again.
                 pause(3).await;
             }
         }
@@ -261,7 +261,7 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
         for old in backends.iter().chain([&flapping]) {
             scenario.registry.remove(old).await;
         }
-        // A registry that restarts may list nothing for a moment.
+        // A registry may briefly return an empty list after it restarts.
         let (time, held) = scenario.wait_for_all_but_held(&new).await;
         eprintln!(
             "{kind:?}, leader {fault:?}: the others have the registry's set after {time:.1?}, and {held} held endpoints"
@@ -280,7 +280,7 @@ async fn faults_of_the_leader_lose_nothing(kind: Kind) {
             }
             Fault::CutOff | Fault::Transferred => drop(partition),
         }
-        // The former leader must not restore an outdated set.
+        // The former leader must not restore an outdated set of endpoints.
         scenario.stays(3).await;
         scenario.take_back(leader).await;
         scenario.wait_for([&new]).await;
@@ -316,7 +316,7 @@ async fn an_outage_of_the_registry_fails_no_request(kind: Kind) {
 async fn any_member_of_the_registry_may_fail(kind: Kind) {
     let (mut scenario, mut present) =
         Scenario::start(kind, 3, json!({"guard": {"hold": "0s"}})).await;
-    // Freeze the member that is followed first. It still accepts connections.
+    // Freeze the member that the nodes follow initially. A frozen member still accepts connections.
     scenario.registry.running[&0].signal(Signal::STOP);
     present = replace(&mut scenario, &present).await;
     scenario.registry.running[&0].signal(Signal::CONT);

@@ -1,4 +1,4 @@
-//! Checks that the command line reports the cause if a `Discovery` or a service is misconfigured.
+//! Checks that the CLI reports the cause if a `Discovery` or a service is misconfigured.
 
 use axum::Router;
 use axum::response::Html;
@@ -64,12 +64,12 @@ async fn a_wrong_address_is_reported_with_the_service_and_leaves_no_metrics() {
         (
             at("Etcd", 2000),
             "orders",
-            ":2000 does not respond with gRPC: name the client port",
+            ":2000 does not respond with gRPC: use etcd's client port",
         ),
         (
             at("Nacos", 1000),
             "orders",
-            ":1000 does not respond with gRPC: name the HTTP port",
+            ":1000 does not respond with gRPC: use the Nacos HTTP port",
         ),
         (
             dns.clone(),
@@ -84,7 +84,7 @@ async fn a_wrong_address_is_reported_with_the_service_and_leaves_no_metrics() {
         .expect(
             "raftgate endpoint delete ordrs a",
             1,
-            &["did you mean", "!create it"],
+            &["did you mean", "!create the service"],
         )
         .await;
 

@@ -37,7 +37,8 @@ fn change(service: &Process, fields: &Value) {
     writeln!(service.0.stdin.as_ref().unwrap(), "{fields}").unwrap();
 }
 
-/// Puts a relay between the nodes and Nacos. The returned receiver has the time of the last push.
+/// Puts a relay between the nodes and Nacos. The returned receiver reports the time of the last
+/// push.
 pub(super) async fn watch_pushes(scenario: &Scenario) -> watch::Receiver<Instant> {
     let host = scenario.cluster.host(30);
     let nacos = format!("{}:9848", scenario.registry.hosts[0]);
@@ -67,7 +68,8 @@ pub(super) async fn watch_pushes(scenario: &Scenario) -> watch::Receiver<Instant
     pushes
 }
 
-/// Starts HAProxy to add TLS, which r-nacos lacks. Its ports are 10,000 above those of Nacos.
+/// Starts HAProxy to add TLS, which r-nacos lacks. HAProxy's port numbers are those of Nacos plus
+/// 10,000.
 fn start_tls_proxy(scenario: &Scenario) -> Process {
     let host = &scenario.registry.hosts[0];
     let listen = |port, alpn| {
@@ -147,7 +149,7 @@ async fn services_that_register_through_the_sdk_are_followed() {
     let _proxy = start_tls_proxy(&scenario);
     scenario.wait_for([&first, &second]).await;
 
-    // r-nacos omits unhealthy instances, but lists all instances if none is healthy.
+    // r-nacos normally omits unhealthy instances, but lists all instances if none is healthy.
     change(&service, &json!({"healthy": false}));
     scenario.wait_for([&first]).await;
     change(&staying, &json!({"healthy": false}));

@@ -9,7 +9,8 @@ use super::scenario::Scenario;
 use super::server::Kind;
 use crate::harness::{Backend, Cluster, eventually, route};
 
-/// Starts a backend that closes every connection, so that dropping it makes it unreachable.
+/// Starts a backend that closes every connection, so that it becomes unreachable as soon as it is
+/// dropped.
 async fn backend(address: &str, name: &'static str) -> Backend {
     Backend::serve(
         address,

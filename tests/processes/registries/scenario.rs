@@ -228,7 +228,7 @@ impl Scenario {
             .await
     }
 
-    /// Waits until `backend` is the only endpoint on all nodes, apart from held ones, which
+    /// Waits until `backend` is the only endpoint on all nodes, apart from held endpoints, which
     /// `get discovery` must report. Returns the elapsed time and the number of held endpoints.
     pub(super) async fn wait_for_all_but_held(&self, backend: &Backend) -> (Duration, usize) {
         let start = Instant::now();
@@ -294,7 +294,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the value of the first node's first series that starts with `name`.
+    /// Returns the value of the first metric series on the first node whose name starts with
+    /// `name`.
     pub(super) async fn metric(&self, name: &str) -> f64 {
         let text = self
             .cluster

@@ -63,7 +63,7 @@ impl Drop for Process {
 pub(super) struct Registry {
     pub(super) kind: Kind,
     pub(super) hosts: Vec<String>,
-    /// The running members, by host index. The test's calls go to the last one.
+    /// The running members, by host index. The test sends its API calls to the last member.
     pub(super) running: BTreeMap<usize, Process>,
     /// Extra arguments for the program.
     pub(super) arguments: Vec<String>,

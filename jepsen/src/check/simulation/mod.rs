@@ -1,8 +1,9 @@
 //! Tests the checkers with random executions of a small model of the cluster.
 //!
-//! A correct execution must pass, however its operations overlap and whichever outcomes are
-//! unknown. The same history with one mutation must fail the right invariant. The model reads its
-//! decisions from a tape of numbers, so a failing execution can be shrunk by shortening the tape.
+//! A correct execution must pass, regardless of how its operations overlap and which outcomes are
+//! unknown. After one mutation, the same history must violate the expected invariant. The model
+//! reads its decisions from a tape of numbers, so a failing execution can be shrunk by shortening
+//! the tape.
 
 mod model;
 mod mutation;

@@ -11,7 +11,8 @@ use crate::history::{
 
 const NODES: u32 = 3;
 const CLIENTS: usize = 6;
-/// The number of routes. Routes 0 and 1 are written individually, 2 and 3 always together.
+/// The number of routes. Routes 0 and 1 are written individually, while routes 2 and 3 are always
+/// written together.
 const KEYS: u32 = 4;
 
 type Table = BTreeMap<Key, (u64, Value)>;
@@ -22,7 +23,7 @@ struct Client {
     now: Option<(Op, State)>,
     /// A write with an unknown outcome, which the client will retry.
     retry: Option<Op>,
-    /// The last revision seen of each route, used as the precondition of conditional writes.
+    /// The last observed revision of each route, used as the precondition for conditional writes.
     known: BTreeMap<Key, u64>,
 }
 

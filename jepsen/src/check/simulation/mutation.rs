@@ -12,21 +12,21 @@ type Mutation = fn(&mut [Event], usize) -> bool;
 /// All mutations, each with the invariants that it is certain to violate.
 pub(super) const ALL: &[(&str, &[&str], Mutation)] = &[
     (
-        "a read is answered from before an acknowledged write",
+        "a read returns a state from before an acknowledged write",
         &["I2"],
         stale_read,
     ),
-    (
-        "an acknowledged write is nowhere",
-        &["I1", "I2"],
-        lost_write,
-    ),
+    ("an acknowledged write is lost", &["I1", "I2"], lost_write),
     ("a write that failed was seen", &["I2"], failed_write),
     ("two writes make one revision", &["I2"], repeated_revision),
     ("a read sees half of a transaction", &["I2"], half),
-    ("a read sees what nobody wrote", &["I2"], invented),
     (
-        "a route has another revision than its write",
+        "a read sees a value that was never written",
+        &["I2"],
+        invented,
+    ),
+    (
+        "a route has a different revision from its write",
         &["I2"],
         wrong_revision,
     ),
@@ -35,19 +35,19 @@ pub(super) const ALL: &[(&str, &[&str], Mutation)] = &[
     ("a node has another digest", &["I4"], other_digest),
     ("a node goes back", &["I3"], back),
     (
-        "a request is answered with the value of another revision",
+        "a request returns the value of another revision",
         &["I5"],
         old_value,
     ),
     (
-        "a request is answered by the backend of another value",
+        "a request is handled by the backend for another value",
         &["I5"],
         other_backend,
     ),
     ("a retry takes effect again", &["I9"], twice),
     ("a request fails at a node that is up", &["I6"], no_response),
     (
-        "no node answers a read after the last fault",
+        "no node serves a read after the last fault",
         &["I8"],
         no_recovery,
     ),

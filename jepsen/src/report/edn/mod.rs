@@ -252,11 +252,11 @@ mod tests {
             ("[1 2]", ":index is missing"),
             (
                 "{:index -1, :time 0, :process 0, :type :ok, :f :poll, :value nil}",
-                ":index: not a number of its range",
+                ":index: expected a number within the valid range",
             ),
             (
                 "{:index 1, :time 0, :process :me, :type :ok, :f :poll, :value nil}",
-                ":process: neither a number nor :nemesis",
+                ":process: expected a number or :nemesis",
             ),
             (
                 "{:index 1, :time 0, :process 0, :type :done, :f :poll, :value nil}",
@@ -276,7 +276,7 @@ mod tests {
             ),
             (
                 "{:index 1, :time 0, :process 0, :type :ok, :f :txn, :value [[:r 1 nil] [:w 1 2]]}",
-                ":value: reads and writes in one transaction",
+                ":value: a transaction must not mix reads and writes",
             ),
         ] {
             let refused = event(&edn::parse(line).unwrap()).unwrap_err();

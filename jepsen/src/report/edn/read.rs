@@ -1,5 +1,5 @@
-//! Converts EDN to events and tests. The files may have been edited, so invalid input returns an
-//! error.
+//! Converts EDN to events and tests. The files may have been edited, so invalid input must result
+//! in an error rather than a panic.
 
 use crate::edn::Edn;
 use crate::history::{
@@ -26,7 +26,7 @@ pub(crate) fn event(line: &Edn) -> Result<Event, Error> {
     let (process, kind) = match required(line, "process")? {
         Edn::Keyword(name) if name == "nemesis" => (Process::Nemesis, "phase"),
         Edn::Int(number) => (Process::Client(to_number("process", *number)?), "type"),
-        _ => return Err(Error::Wrong("process", "neither a number nor :nemesis")),
+        _ => return Err(Error::Wrong("process", "expected a number or :nemesis")),
     };
     let kind = match keyword(line, kind)? {
         "invoke" => Kind::Invoke,
@@ -225,7 +225,10 @@ fn transaction(line: &Edn) -> Result<Op, Error> {
         (false, true) => read(line, reads),
         (true, false) => write(line, writes),
         (true, true) => Err(Error::Wrong("value", "the transaction is empty")),
-        (false, false) => Err(Error::Wrong("value", "reads and writes in one transaction")),
+        (false, false) => Err(Error::Wrong(
+            "value",
+            "a transaction must not mix reads and writes",
+        )),
     }
 }
 
@@ -267,7 +270,7 @@ fn write(line: &Edn, writes: Vec<(Key, Value)>) -> Result<Op, Error> {
                 )),
                 _ => Err(Error::Wrong(
                     "preconditions",
-                    "not pairs of key and revision",
+                    "expected [key revision] pairs",
                 )),
             },
         );
@@ -279,7 +282,7 @@ fn write(line: &Edn, writes: Vec<(Key, Value)>) -> Result<Op, Error> {
                 revision,
                 changed: *changed,
             }),
-            _ => return Err(Error::Wrong("changed", "neither true nor false")),
+            _ => return Err(Error::Wrong("changed", "expected true or false")),
         },
     };
     Ok(Op::Write {
@@ -340,7 +343,7 @@ fn end(line: &Edn) -> Result<Op, Error> {
             _ => {
                 return Err(Error::Wrong(
                     "valid?",
-                    "not true, false, :unknown or :not-tested",
+                    "expected true, false, :unknown or :not-tested",
                 ));
             }
         };
@@ -357,7 +360,7 @@ fn end(line: &Edn) -> Result<Op, Error> {
                 begin: to_int("stalls", begin)?,
                 length: to_int("stalls", length)?,
             }),
-            _ => Err(Error::Wrong("stalls", "not pairs of begin and length")),
+            _ => Err(Error::Wrong("stalls", "expected [begin length] pairs")),
         });
     let seal = match (optional(value, "events")?, optional(value, "crc32c")?) {
         (Some(events), Some(crc32c)) => Some(Seal { events, crc32c }),
@@ -407,7 +410,7 @@ fn to_int<T: TryFrom<i128>>(name: &'static str, value: &Edn) -> Result<T, Error>
 }
 
 fn to_number<T: TryFrom<i128>>(name: &'static str, number: i128) -> Result<T, Error> {
-    T::try_from(number).map_err(|_| Error::Wrong(name, "not a number of its range"))
+    T::try_from(number).map_err(|_| Error::Wrong(name, "expected a number within the valid range"))
 }
 
 fn vector<'a>(name: &'static str, value: &'a Edn) -> Result<&'a [Edn], Error> {
@@ -421,6 +424,6 @@ fn key_and_value(line: &Edn) -> Result<(Key, Option<Value>), Error> {
     match vector("value", required(line, "value")?)? {
         [key, Edn::Nil] => Ok((to_int("value", key)?, None)),
         [key, value] => Ok((to_int("value", key)?, Some(to_int("value", value)?))),
-        _ => Err(Error::Wrong("value", "not a pair of key and value")),
+        _ => Err(Error::Wrong("value", "expected a [key value] pair")),
     }
 }

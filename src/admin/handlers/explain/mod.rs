@@ -1,9 +1,9 @@
-//! `POST /v1/explain`: reports which rule of the live table, or of an earlier one, matches a
-//! request, and why the others do not.
+//! `POST /v1/explain`: reports which rule matches a request, and why the other rules do not. The
+//! request is evaluated against the live table or the table of an earlier revision.
 //!
-//! Checks that the proxy makes before matching apply here too. An invalid request target is a
-//! validation error. A method that the proxy does not forward is reported in `refused`, with the
-//! status and the reason, and matches no rule.
+//! The checks that the proxy performs before matching also apply here. An invalid request target is
+//! a validation error. If the proxy does not forward the request's method, no rule matches, and the
+//! status and reason are reported in `refused`.
 
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
@@ -99,7 +99,7 @@ async fn snapshot_at(
     let state = shared.admin.cluster.state();
     if revision > live.revision {
         let detail = format!(
-            "revision {revision} is not live on this node, which is at {}",
+            "revision {revision} is not live on this node yet (the live revision is {})",
             live.revision
         );
         return Err(Problem::not_found(detail).at(live.revision));
@@ -124,7 +124,8 @@ fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
     let references = matched.rule.rule.backend_refs.iter().map(|reference| {
         let mut backend = service(shared, snapshot, &reference.name);
         backend["weight"] = json!(reference.weight);
-        // With a redirect filter, the gateway responds itself and the service receives no request.
+        // With a redirect filter, the gateway handles the request itself, so the service never
+        // receives it.
         backend["redirects"] = json!(
             reference
                 .filters
@@ -162,7 +163,7 @@ fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
 }
 
 /// Evaluates the applicable policies step by step. If the rule has several backends, only the first
-/// one's policies are included.
+/// backend's policies are included.
 async fn policies(
     shared: &Shared,
     snapshot: &Snapshot,
@@ -202,8 +203,8 @@ async fn policies(
     steps.collect()
 }
 
-/// Describes a service that a rule refers to, including this node's view of its endpoints if it
-/// exists.
+/// Describes a service that a rule refers to. If the service exists, the description includes this
+/// node's view of its endpoints.
 fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> Value {
     let service = snapshot.service(name);
     let endpoints = service.map(|service| {
@@ -319,7 +320,7 @@ impl Question {
             MethodRefusal::of(&self.method).map(|refusal| (refusal.status(), refusal.detail()));
         refusal.or((!self.is_accepted).then_some((
             StatusCode::NOT_FOUND,
-            "no listener of this address accepts the host",
+            "no listener on this address accepts the host",
         )))
     }
 
@@ -387,7 +388,8 @@ fn set_forwarding_headers(
     Ok(())
 }
 
-/// Returns the named listener, or else the listener on the URL's port, or else the first one.
+/// Returns the listener named in the request. Falls back to the listener on the URL's port, and
+/// then to the first listener.
 fn listener<'a>(
     fields: &Fields<'_>,
     uri: &Uri,
@@ -415,15 +417,15 @@ fn listener<'a>(
         at(
             "/listener",
             format!(
-                "this node has no such listener; it has {}",
+                "this node has no such listener; available listeners: {}",
                 known.join(", ")
             ),
         )
     })
 }
 
-/// Returns the listener with the most specific hostname that accepts `host`, among the listeners on
-/// the same address as `named`.
+/// Among the listeners on the same address as `named`, returns the one with the most specific
+/// hostname that accepts `host`.
 fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Option<&'a Listener> {
     let shares = |other: &Listener| {
         other.name == named.name || (other.address == named.address && named.address.port() != 0)
@@ -435,8 +437,9 @@ fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Opt
     )
 }
 
-/// Returns the host of the URL or else of the `Host` header, normalized as in the proxy: lowercase,
-/// without port or trailing dot. Stores the original authority in `Host`.
+/// Returns the host from the URL, falling back to the `Host` header. The host is normalized in the
+/// same way as in the proxy: it is lowercased, and any port or trailing dot is removed. Stores the
+/// original authority in `Host`.
 fn host(uri: &Uri, headers: &mut HeaderMap) -> Result<String, FieldError> {
     if let Some(authority) = uri.authority() {
         let field = HeaderValue::from_str(authority.as_str())
@@ -455,14 +458,14 @@ fn host(uri: &Uri, headers: &mut HeaderMap) -> Result<String, FieldError> {
     if given.next().is_some() {
         return Err(at(
             path,
-            "duplicate Host header: the proxy responds with 400",
+            "duplicate Host header; the proxy would respond with 400",
         ));
     }
     let host = field.to_str().ok().and_then(hostname::host_of);
     let host = host.ok_or_else(|| {
         at(
             path,
-            format!("{field:?} is not a host and port: the proxy responds with 400"),
+            format!("{field:?} is not a valid host and port; the proxy would respond with 400"),
         )
     })?;
     Ok(hostname::without_dot(host).to_ascii_lowercase())

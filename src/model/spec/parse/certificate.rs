@@ -7,11 +7,11 @@ use super::report::Report;
 use crate::model::spec::certificate::CertificateSpec;
 use crate::model::spec::secret::{SealedSecret, Secret};
 
-/// The maximum size of a PEM chain. It fits ten typical certificates, or more names than a public
-/// CA puts in one.
+/// The maximum size of a PEM chain. This is enough for ten typical certificates, or for more names
+/// than a public CA allows in one certificate.
 const CHAIN_BYTES_MAX: usize = 64 * 1024;
 
-/// The maximum size of a plain-text secret. An 8,192-bit RSA key takes 6.5 KiB.
+/// The maximum size of a plain-text secret. An 8,192-bit RSA key uses 6.5 KiB.
 const SECRET_BYTES_MAX: usize = 16 * 1024;
 
 /// The maximum size of a sealed secret, with room for the nonce, the tag and base64 encoding.
@@ -38,7 +38,7 @@ pub(super) fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<Ce
     })
 }
 
-/// Parses a secret in any of its three forms. Error messages never quote it.
+/// Parses a secret in any of its three forms. Error messages never quote the secret.
 pub(super) fn secret(cursor: &Cursor<'_>, report: &mut Report) -> Option<Secret> {
     if cursor.is_string() {
         let text = cursor.string(1..=SECRET_BYTES_MAX, report)?;

@@ -92,7 +92,7 @@ fn entries<T>(
             field.fail(
                 report,
                 format!(
-                    "another entry of the list is also named {:?}",
+                    "another entry in the list is already named {:?}",
                     name_of(&entry)
                 ),
             );
@@ -124,13 +124,14 @@ fn key(text: &str) -> Result<HashedSecret, String> {
     }
     if length < *KEY_BYTES.start() {
         return Err(format!(
-            "has {length} characters, which can be guessed: use {} or more, chosen at random",
+            "is only {length} characters long and could be guessed: use {} or more random \
+             characters",
             KEY_BYTES.start()
         ));
     }
     if length > *KEY_BYTES.end() {
         return Err(format!(
-            "has {length} characters; the maximum is {}",
+            "is {length} characters long, but the maximum is {}",
             KEY_BYTES.end()
         ));
     }
@@ -158,7 +159,7 @@ fn password(cursor: &Cursor<'_>, report: &mut Report) -> Option<Password> {
         (None, None) => {
             cursor.fail(
                 report,
-                "needs `password`, or `hash` as `htpasswd -nB` prints it",
+                "needs either `password` or a `hash` as printed by `htpasswd -nB`",
             );
             None
         }
@@ -171,7 +172,7 @@ fn password(cursor: &Cursor<'_>, report: &mut Report) -> Option<Password> {
 
 fn plain(text: &str) -> Result<HashedSecret, &'static str> {
     if text.len() == 60 && text.starts_with("$2") {
-        return Err("is a bcrypt hash: write it as `hash`");
+        return Err("is a bcrypt hash, so it must be given as `hash`");
     }
     match text.contains('\0') {
         false => Ok(HashedSecret::Plain(Zeroizing::new(text.to_owned()))),
@@ -179,8 +180,8 @@ fn plain(text: &str) -> Result<HashedSecret, &'static str> {
     }
 }
 
-/// Validates a user name. A colon is not allowed because it ends the name in a request (RFC 7617
-/// 2).
+/// Validates a user name. A colon is not allowed because it separates the name from the password in
+/// a request (RFC 7617 2).
 fn username(text: &str) -> Result<Box<str>, &'static str> {
     match text.contains(|character: char| character == ':' || character.is_control()) {
         false => Ok(text.into()),
@@ -191,12 +192,14 @@ fn username(text: &str) -> Result<Box<str>, &'static str> {
 /// Parses the output of `htpasswd -B`, with or without the leading user name.
 fn bcrypt_hash(text: &str) -> Result<HashedSecret, String> {
     let hash = text.trim().rsplit(':').next().unwrap_or_default();
-    let fix = "make a new one with `htpasswd -nB USER`";
+    let fix = "generate a new hash with `htpasswd -nB USER`";
     if hash.starts_with("$apr1$") || hash.starts_with("$1$") {
-        return Err(format!("is MD5, which is not safe: {fix}"));
+        return Err(format!("is an MD5 hash, which is insecure: {fix}"));
     }
     if hash.starts_with("{SHA}") {
-        return Err(format!("is SHA-1 without salt, which is not safe: {fix}"));
+        return Err(format!(
+            "is an unsalted SHA-1 hash, which is insecure: {fix}"
+        ));
     }
     let mut parts = hash.split('$').skip(1);
     let version = parts.next();
@@ -217,7 +220,7 @@ fn bcrypt_hash(text: &str) -> Result<HashedSecret, String> {
         Some(cost) if is_bcrypt && rest.is_some_and(is_base64) => match COSTS.contains(&cost) {
             true => Ok(HashedSecret::Given(hash.to_owned())),
             false => Err(format!(
-                "has cost {cost}; the cost must be from {} to {}",
+                "has cost {cost}, but the cost must be from {} to {}",
                 COSTS.start(),
                 COSTS.end()
             )),
@@ -226,7 +229,7 @@ fn bcrypt_hash(text: &str) -> Result<HashedSecret, String> {
     }
 }
 
-/// Parses a secret in the form that a read returns, or in its stored form.
+/// Parses a secret, either in the form returned by a read or in its stored form.
 fn stored(cursor: &Cursor<'_>, report: &mut Report) -> Option<HashedSecret> {
     if !cursor.is_object() {
         return cursor.wrong_type("a string: put it in quotes", report);
@@ -297,6 +300,10 @@ fn fingerprint(text: &str) -> Result<CertificateName, String> {
         .collect();
     match digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         true => Ok(CertificateName::Sha256(digits.to_ascii_lowercase().into())),
-        false => Err("must be the SHA-256 of the certificate, as `openssl x509 -fingerprint -sha256` prints it".to_owned()),
+        false => Err(
+            "must be the SHA-256 of the certificate, as printed by `openssl x509 -fingerprint \
+             -sha256`"
+                .to_owned(),
+        ),
     }
 }

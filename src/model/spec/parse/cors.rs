@@ -48,7 +48,7 @@ pub(super) fn cors(cursor: &Cursor<'_>, report: &mut Report) -> Option<Cors> {
     if matches!(&allow_origins, Some(Origins::Of(patterns)) if patterns.is_empty()) {
         report.warn(
             cursor.path(),
-            "no origin is allowed: list some in `allowOrigins`, or \"*\"",
+            "no origin is allowed: add origins or \"*\" to `allowOrigins`",
         );
     }
     let allow_credentials = object
@@ -109,7 +109,8 @@ fn warn_without_options(matches: &[RouteMatch], rule: Pointer, report: &mut Repo
             .iter()
             .any(|other| accepts_options(other) && other.path == found.path)
         {
-            let message = "the CORS filter gets no preflight for this match: add a match of the same path for OPTIONS";
+            let message = "the CORS filter gets no preflight requests for this match: add an OPTIONS \
+                 match for the same path";
             report.warn(format!("{rule}/matches/{index}/method"), message);
         }
     }
@@ -154,7 +155,7 @@ fn entries<T: PartialEq>(
         match field.string(1..=ENTRY_BYTES_MAX, report) {
             Some("*") if fields.len() > 1 => field.fail(
                 report,
-                "\"*\" must be the only entry: it includes all others",
+                "\"*\" must be the only entry, because it includes all others",
             ),
             Some("*") => has_all = true,
             Some(text) => match field.check(report, read(text)) {
@@ -201,10 +202,10 @@ fn method(text: &str) -> Result<Method, String> {
 }
 
 /// Parses an origin pattern (Gateway API's `CORSOrigin`, except a bare `*`). The host is
-/// lower-cased, as browsers send it.
+/// lower-cased, because browsers send it in lower case.
 fn origin(text: &str) -> Result<OriginPattern, String> {
-    let expected_format = "an origin is http:// or https://, then a host, `*.` and a host, or `*`, with an \
-         optional port and no path";
+    let expected_format = "an origin must be http:// or https:// followed by a host, `*.` plus a host, or `*`, \
+         with an optional port and no path";
     let lower = text.to_ascii_lowercase();
     let Origin {
         is_https,

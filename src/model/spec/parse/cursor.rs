@@ -12,7 +12,7 @@ use crate::model::spec::document::{Document, Fields};
 use crate::model::spec::size::parse_size;
 use crate::model::spelling::suggestion;
 
-/// The maximum depth of a pointer. The deepest in a spec,
+/// The maximum depth of a pointer. The deepest pointer in a spec,
 /// `/rules/0/filters/0/requestHeaderModifier/set/0/name`, has 8 steps.
 const STEPS_MAX: usize = 12;
 
@@ -169,7 +169,7 @@ impl<'a> Cursor<'a> {
         if values.len() > max {
             self.fail(
                 report,
-                format!("at most {max} elements, found {}", values.len()),
+                format!("must have at most {max} elements, found {}", values.len()),
             );
         }
         let at = |(index, value)| Cursor {
@@ -179,8 +179,8 @@ impl<'a> Cursor<'a> {
         Some(values.iter().take(max).enumerate().map(at).collect())
     }
 
-    /// Returns the 1 to `max` members of an object with user-defined keys. Errors in a member are
-    /// reported at the object.
+    /// Returns the members of an object with user-defined keys, which must have 1 to `max` members.
+    /// Errors in a member are reported at the object's position.
     pub(super) fn members(
         &self,
         max: usize,
@@ -208,7 +208,7 @@ impl<'a> Cursor<'a> {
         Some(members)
     }
 
-    /// Reads an object of at most `max` strings, each of at most `bytes_max` bytes.
+    /// Reads an object that contains at most `max` strings, each at most `bytes_max` bytes long.
     pub(super) fn texts(
         &self,
         max: usize,
@@ -260,7 +260,11 @@ impl<'a> Cursor<'a> {
         if text.len() > *range.end() {
             self.fail(
                 report,
-                format!("at most {} bytes, found {}", range.end(), text.len()),
+                format!(
+                    "must be at most {} bytes, found {}",
+                    range.end(),
+                    text.len()
+                ),
             );
             return None;
         }
@@ -309,7 +313,8 @@ impl<'a> Cursor<'a> {
         };
         if bytes.is_none() {
             let message = format!(
-                "must be a number of bytes, or one with KiB, MiB or GiB such as \"64KiB\", found {}",
+                "must be a number of bytes, or a size in KiB, MiB or GiB such as \"64KiB\", \
+                 found {}",
                 self.value
             );
             self.fail(report, message);

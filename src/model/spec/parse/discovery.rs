@@ -50,7 +50,7 @@ const TYPES: [(&str, Type); 4] = [
     ("DNS", Type::Dns),
 ];
 
-/// The type-specific fields, each with the registry types that have it.
+/// The type-specific fields, each with the registry types that support it.
 const TYPE_SPECIFIC_FIELDS: [(&str, &[Type]); 18] = [
     ("routes", &[Type::Consul, Type::Etcd, Type::Nacos]),
     ("addresses", &[Type::Consul, Type::Etcd, Type::Nacos]),
@@ -119,7 +119,7 @@ pub(super) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
     {
         object.get("routes")?.fail(
             report,
-            "needs a `prefix`: without one every key would be a service",
+            "needs a `prefix`, because otherwise every key would be treated as a service",
         );
         return None;
     }
@@ -228,7 +228,7 @@ fn dns(object: &Object<'_>, report: &mut Report) -> Option<Dns> {
     {
         field.fail(
             report,
-            "needs `servers`: list the DNS servers that it applies to",
+            "needs `servers`: list the DNS servers that this setting applies to",
         );
         return None;
     }
@@ -264,7 +264,7 @@ fn dns_key(object: &Object<'_>, report: &mut Report) -> Option<DnsKey> {
     {
         field.fail(
             report,
-            "must be in base64: the text between the quotes of `secret` in the server's key file",
+            "must be in base64: use the quoted value of `secret` from the server's key file",
         );
         return None;
     }
@@ -341,7 +341,8 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
     if !path.contains(SERVICE) && !hostnames.iter().any(|hostname| hostname.contains(SERVICE)) {
         cursor.fail(
             report,
-            "needs {service} in `path` or `hostnames`, otherwise all routes would be the same",
+            "needs {service} in `path` or `hostnames`, because otherwise all routes would be \
+             the same",
         );
     }
     // Validate the path with a harmless example name.
@@ -464,7 +465,7 @@ fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String
     })
 }
 
-/// Parses `username` and `password`, which must be both present or both absent.
+/// Parses `username` and `password`, which must either both be present or both be absent.
 fn login(object: &Object<'_>, report: &mut Report) -> Option<Option<(String, Secret)>> {
     let username = optional(object, "username", |field| text(field, report));
     let password = optional(object, "password", |field| secret(field, report));

@@ -18,7 +18,7 @@ const ENTRIES_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 256;
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// The allowed statuses of a redirect.
+/// The allowed redirect statuses.
 const REDIRECTS: [StatusCode; 5] = [
     StatusCode::MOVED_PERMANENTLY,
     StatusCode::FOUND,
@@ -73,8 +73,8 @@ const TYPES: [(&str, FilterType, &str); 7] = [
     ("Policy", FilterType::Policy, "policy"),
 ];
 
-/// The filter types allowed on a backend: they change its request or response, or respond in its
-/// place. The other types apply to the whole rule.
+/// The filter types allowed on a backend. These change the backend's request or response, or
+/// respond in its place. The other types apply to the whole rule.
 const BACKEND_FILTER_TYPES: [FilterType; 4] = [
     FilterType::RequestHeaderModifier,
     FilterType::ResponseHeaderModifier,
@@ -116,7 +116,7 @@ fn filters(
         if allowed.is_some_and(|allowed| !allowed.contains(&filter_type)) {
             cursor.fail(
                 report,
-                "this filter type concerns the whole rule: move it to the rule's `filters`",
+                "this filter type applies to the whole rule: move it to the rule's `filters`",
             );
             continue;
         }
@@ -160,7 +160,8 @@ fn conflict(one: FilterType, other: FilterType) -> Option<&'static str> {
             Some("RequestRedirect and URLRewrite cannot be combined")
         }
         (RequestRedirect, RequestMirror) | (RequestMirror, RequestRedirect) => Some(
-            "RequestRedirect and RequestMirror cannot be combined: a redirected request is not mirrored",
+            "RequestRedirect and RequestMirror cannot be combined, because a redirected request \
+             is not mirrored",
         ),
         (one, other) => (one == other).then_some("this filter type may occur only once in a list"),
     }
@@ -224,7 +225,7 @@ pub(super) fn header_value(
     if text.trim_matches([' ', '\t']) != text {
         field.fail(
             report,
-            "must not start or end with white space (RFC 9110 5.5)",
+            "must not start or end with whitespace (RFC 9110 5.5)",
         );
         return None;
     }
@@ -266,7 +267,7 @@ fn modified_name(
     if name == http::header::HOST && !host {
         cursor.fail(
             report,
-            "a request has exactly one `host`: use set, or URLRewrite with a hostname",
+            "a request must have exactly one `host`: use set, or URLRewrite with a hostname",
         );
         return None;
     }
@@ -318,7 +319,7 @@ fn redirect(
     {
         report.warn(
             cursor.path(),
-            "the redirect changes nothing: clients are sent back to the same URL",
+            "the redirect changes nothing, so clients are sent back to the same URL",
         );
     }
     Some(RequestRedirect {
@@ -386,7 +387,7 @@ fn path_modifier(
     if let Some(stray) = object.get(other) {
         stray.fail(
             report,
-            format!("does not belong to this type, which takes {own:?}"),
+            format!("does not belong to this type, which uses {own:?}"),
         );
     }
     let field = object.require(own, report)?;

@@ -2,8 +2,8 @@
 //!
 //! A gRPC call is a request for `/service/method` (gRPC over HTTP/2, "Path"), so each method match
 //! becomes a path match. Path precedence then gives the order that the standard requires: matches
-//! on both service and method (`Exact`), then on the service (a template), then on the method, then
-//! regular expressions, and finally matches on neither.
+//! on both service and method (`Exact`), then matches on only the service (a template), then
+//! matches on only the method, then regular expressions, and finally matches that specify neither.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
     if backends.is_empty() {
         report.warn(
             cursor.path(),
-            "the rule has no backendRefs: it responds with UNAVAILABLE",
+            "the rule has no backendRefs, so it responds with UNAVAILABLE",
         );
     }
     let backend_refs = backend_refs(cursor, &backends, "UNAVAILABLE", filters_of_backend, report);
@@ -183,8 +183,8 @@ fn service_name(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err(
-        "a service name consists of identifiers (letters, digits and `_`, not starting with a \
-         digit) joined by `.`, as in \"shop.v1.Orders\""
+        "a service name must consist of identifiers (letters, digits and `_`, not starting with \
+         a digit) joined by `.`, as in \"shop.v1.Orders\""
             .to_owned(),
     )
 }
@@ -193,7 +193,10 @@ fn method_name(text: &str) -> Result<String, String> {
     if is_identifier(text) {
         return Ok(text.to_owned());
     }
-    Err("a method is an identifier: letters, digits and `_`, not starting with a digit".to_owned())
+    Err(
+        "a method must be an identifier: letters, digits and `_`, not starting with a digit"
+            .to_owned(),
+    )
 }
 
 fn is_identifier(text: &str) -> bool {
@@ -299,12 +302,12 @@ mod tests {
         ));
         assert_eq!(
             parsed.warnings,
-            ["/rules/0: every backendRef has weight 0: the rule responds with UNAVAILABLE"]
+            ["/rules/0: every backendRef has weight 0, so the rule responds with UNAVAILABLE"]
         );
         let bare = parse_grpc_route(&json!({"rules": [{}]})).unwrap();
         assert_eq!(
             bare.warnings,
-            ["/rules/0: the rule has no backendRefs: it responds with UNAVAILABLE"]
+            ["/rules/0: the rule has no backendRefs, so it responds with UNAVAILABLE"]
         );
         assert_eq!(bare.spec.rules[0].matches.len(), 1);
     }
@@ -390,7 +393,7 @@ mod tests {
                 json!({"rules": [{"backendRefs": [{"name": "s", "filters": [
                     {"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "s"}}}]}]}]}),
                 "/rules/0/backendRefs/0/filters/0",
-                "concerns the whole rule",
+                "applies to the whole rule",
             ),
             (
                 with_filter(json!({"type": "ExtensionRef", "extensionRef": {}})),

@@ -52,7 +52,8 @@ pub(super) fn health_check(
     {
         field.fail(
             report,
-            "has no effect without `active`: without checks no endpoint is unhealthy",
+            "has no effect without `active`, because only active checks mark endpoints as \
+             unhealthy",
         );
     }
     Some(HealthCheck {
@@ -106,7 +107,7 @@ fn error_statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Box<[Range
     if statuses.iter().any(|range| *range.start() < 400) {
         cursor.fail(
             report,
-            "must be from 400 to 599: other statuses are not errors",
+            "must be from 400 to 599, because other statuses are not errors",
         );
         return None;
     }
@@ -127,7 +128,7 @@ const TYPES: [(&str, CheckType); 3] = [
     ("TCP", CheckType::Tcp),
 ];
 
-/// The fields that only one check type has.
+/// The fields that apply to only one check type.
 const TYPE_SPECIFIC_FIELDS: [(&str, CheckType); 4] = [
     ("path", CheckType::Http),
     ("host", CheckType::Http),
@@ -196,7 +197,7 @@ fn headers(
         let problem = match request? {
             CheckRequest::Tcp => "applies only to types HTTP and GRPC, not to TCP",
             CheckRequest::Http { host: Some(_), .. } if header.name == HOST => {
-                "`host` is set too: remove one of them"
+                "`host` is already set: remove one of them"
             }
             CheckRequest::Grpc { .. } if header.name == CONTENT_TYPE => {
                 "a GRPC check sets `content-type` itself: remove it"
@@ -248,7 +249,7 @@ fn request(
                 field.fail(
                     report,
                     format!(
-                        "GRPC needs `protocol` h2c or h2; this service uses {}",
+                        "GRPC needs `protocol` h2c or h2, but this service uses {}",
                         protocol.as_str()
                     ),
                 );
@@ -278,7 +279,7 @@ fn http(object: &Object<'_>, report: &mut Report) -> Option<CheckRequest> {
         None => Some(vec![200..=299]),
         Some(field) => statuses(&field, report).and_then(|statuses| {
             let checked = if statuses.is_empty() {
-                Err("must not be empty: no endpoint would be healthy")
+                Err("must not be empty, because no endpoint would be healthy")
             } else {
                 Ok(statuses)
             };

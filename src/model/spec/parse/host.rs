@@ -38,17 +38,21 @@ fn well_formed(text: &str) -> Result<(), String> {
         return Err("must be a host name without a port, not an IP address".to_owned());
     }
     if text.contains('*') {
-        return Err("a wildcard is not allowed here, or only as the whole first label, as in \"*.example.com\"".to_owned());
+        return Err(
+            "a wildcard is either not allowed here or must be the whole first label, as in \
+             \"*.example.com\""
+                .to_owned(),
+        );
     }
     if text.is_empty() || text.len() > HOSTNAME_BYTES_MAX {
         return Err(format!(
-            "a host name has 1 to {HOSTNAME_BYTES_MAX} characters"
+            "a host name must have 1 to {HOSTNAME_BYTES_MAX} characters"
         ));
     }
     if !text.split('.').all(is_label) {
         return Err(format!(
-            "a host name consists of labels of 1 to {LABEL_BYTES_MAX} letters, digits and inner \
-             `-`, separated by dots (RFC 1123)"
+            "a host name must consist of dot-separated labels of 1 to {LABEL_BYTES_MAX} \
+             letters, digits and hyphens, with no hyphen at either end (RFC 1123)"
         ));
     }
     if text
@@ -63,7 +67,7 @@ fn well_formed(text: &str) -> Result<(), String> {
 
 /// Parses `host:port`, `ip:port` or `[ip6]:port` and returns its canonical spelling.
 pub(super) fn address(text: &str) -> Result<String, String> {
-    let shape = || "an address is host:port, ip:port or [ip6]:port".to_owned();
+    let shape = || "an address must be host:port, ip:port or [ip6]:port".to_owned();
     if let Some((scheme, _)) = text.split_once("://") {
         return Err(format!(
             "{}, without the scheme {}",

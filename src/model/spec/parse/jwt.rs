@@ -93,11 +93,11 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
     if let Some(field) = object.get("audiences").filter(is_empty_list) {
         field.fail(
             report,
-            "must not be empty: list the `aud` values that tokens for these services have",
+            "must not be empty: list the `aud` values used in tokens for these services",
         );
     }
     if object.get("audiences").is_none() {
-        let message = "there are no `audiences`: tokens that were issued for other services are also \
+        let message = "there are no `audiences`, so tokens that were issued for other services are also \
              accepted (RFC 8725 3.9)";
         report.warn(cursor.path(), message);
     }
@@ -176,7 +176,10 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
             let set = field.object(&["keys"], &[], report)?;
             let keys = set.require("keys", report)?;
             if keys.list(ENTRIES_MAX, report)?.is_empty() {
-                keys.fail(report, "must not be empty: no token could be verified");
+                keys.fail(
+                    report,
+                    "must not be empty, because no token could be verified",
+                );
             }
             let text = field.text();
             if text.len() > KEYS_BYTES_MAX {
@@ -187,7 +190,10 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
         (None, None) => {
             let field = object.require("issuer", report)?;
             let url = safe_url(issuer).map_err(|error| {
-                format!("{error}; or set `jwksUrl` or `keys` to provide the issuer's keys")
+                format!(
+                    "{error}; alternatively, set `jwksUrl` or `keys` to provide the issuer's \
+                     keys"
+                )
             });
             field
                 .check(report, url)
@@ -196,7 +202,7 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
     }
 }
 
-/// Reads `tls` and attaches it to the source of the keys.
+/// Reads `tls` and attaches it to the key source.
 fn with_tls(
     cursor: &Cursor<'_>,
     source: Option<KeySource>,
@@ -204,8 +210,8 @@ fn with_tls(
 ) -> Option<KeySource> {
     let settings = Arc::new(tls(cursor, report)?);
     let text = cursor.text();
-    // Services accept damaged bundles because earlier versions stored some. This field is newer, so
-    // it can be strict.
+    // Services accept damaged bundles because earlier versions may have stored such bundles. This
+    // field is newer, so it can be validated strictly.
     let document: Value = serde_json::from_str(&text).unwrap_or_default();
     if let Some(Err(message)) = document["caCertificates"].as_str().map(check_bundle) {
         report.error(format!("{}/caCertificates", cursor.path()), message);
@@ -225,7 +231,8 @@ fn with_tls(
     ))
 }
 
-/// Warns if no key of an inline JWKS can verify a token, and names the first key's problem.
+/// Warns if no key in an inline JWKS can verify a token, and reports the problem with the first
+/// key.
 fn warn_of_unusable_keys(
     cursor: &Cursor<'_>,
     jwks: &str,
@@ -242,7 +249,7 @@ fn warn_of_unusable_keys(
         {
             None
         }
-        Ok(_) => Some("`algorithms` must include one for this type of key"),
+        Ok(_) => Some("`algorithms` must include an algorithm for this type of key"),
         Err(problem) => Some(problem),
     };
     let document: Value = serde_json::from_str(jwks).unwrap_or_default();
@@ -274,7 +281,7 @@ fn safe_url(text: &str) -> Result<String, String> {
         Some("https") => Ok(text.to_owned()),
         Some("http") if is_loopback => Ok(text.to_owned()),
         _ => Err(format!(
-            "{shape}: otherwise an attacker could substitute their own keys"
+            "{shape}, because otherwise an attacker could substitute their own keys"
         )),
     }
 }

@@ -1,11 +1,12 @@
 //! Warnings for match values that look like patterns but are compared literally.
 //!
-//! Such a rule matches almost nothing, so its requests go to another rule, without its policies.
+//! A rule with such a value matches almost nothing, so the requests meant for it go to another rule
+//! and bypass its policies.
 
 use crate::model::spec::route::PathMatchType;
 use crate::model::template::parameter_name;
 
-/// Returns a warning with the match to write instead, if the syntax of `path` does not suit its
+/// Returns a warning that suggests a replacement match if the syntax of `path` does not suit its
 /// match type.
 pub(super) fn path_warning(match_type: PathMatchType, path: &str) -> Option<String> {
     if !path.contains(['*', ':', '{', '<', '[', '|', '\\', '^', '$', '+']) {
@@ -41,7 +42,7 @@ pub(super) fn path_warning(match_type: PathMatchType, path: &str) -> Option<Stri
         let instead = replacement(match_type, path);
         format!(
             "{path:?} looks like a pattern that type {match_type:?} does not support, so it \
-             does not match the paths that it seems to; write {instead}"
+             will not match the intended paths; write {instead}"
         )
     })
 }

@@ -32,7 +32,7 @@ const PATH_TYPES: [(&str, PathMatchType); 4] = [
     ("RegularExpression", PathMatchType::RegularExpression),
 ];
 
-/// The methods that a route can name.
+/// The methods that can be specified in a route.
 pub(super) const METHODS: [(&str, &Method); 9] = [
     ("GET", &Method::GET),
     ("HEAD", &Method::HEAD),
@@ -93,8 +93,8 @@ pub(super) fn headers(route_match: &Object<'_>, report: &mut Report) -> Option<B
     )
 }
 
-/// Returns a key that is equal for matches that accept the same requests. It ignores parameter
-/// names and the order of conditions.
+/// Returns a key that is the same for all matches that accept the same requests. The key ignores
+/// parameter names and the order of conditions.
 pub(super) fn identity(route_match: &RouteMatch) -> String {
     let path = match route_match.path.match_type {
         PathMatchType::PathTemplate => Template::parse(&route_match.path.value)
@@ -189,7 +189,8 @@ fn path_pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pattern>>
     {
         report.warn(
             field.path(),
-            "matches nothing: it must match the whole path, which starts with `/`",
+            "matches nothing, because the expression must match the whole path, which starts \
+             with `/`",
         );
     } else if let Some(warning) = path_warning(PathMatchType::RegularExpression, pattern.text()) {
         report.warn(field.path(), &warning);
@@ -202,7 +203,7 @@ pub(super) fn pattern(field: &Cursor<'_>, report: &mut Report) -> Option<Arc<Pat
     if !report.count_pattern() {
         field.fail(
             report,
-            format!("a route has at most {PATTERNS_MAX} regular expressions in all"),
+            format!("a route may have at most {PATTERNS_MAX} regular expressions in total"),
         );
         return None;
     }
@@ -238,8 +239,8 @@ fn path_value(match_type: PathMatchType, text: &str) -> Result<String, String> {
     })
 }
 
-/// Parses a list of named conditions. If a name is repeated, only the first counts (Gateway API),
-/// and a warning is reported.
+/// Parses a list of named conditions. If a name is repeated, only its first occurrence is used
+/// (Gateway API), and a warning is reported.
 fn conditions<T, N: PartialEq>(
     fields: Vec<Cursor<'_>>,
     read: impl Fn(&Cursor<'_>, &mut Report) -> Option<T>,
@@ -254,7 +255,7 @@ fn conditions<T, N: PartialEq>(
             Some(condition) if known.iter().any(|other| name(other) == name(&condition)) => {
                 report.warn(
                     field.path(),
-                    "this name is repeated in the match; only the first counts",
+                    "this name is repeated in the match, so only the first occurrence is used",
                 );
             }
             Some(condition) => known.push(condition),
@@ -277,7 +278,7 @@ fn query_match(cursor: &Cursor<'_>, report: &mut Report) -> Option<QueryMatch> {
     })
 }
 
-/// Parses a header or query condition into the cursor of its name and its value.
+/// Parses a header or query condition, and returns a cursor for its name along with its value.
 fn condition<'a>(
     cursor: &Cursor<'a>,
     value_bytes_max: usize,
@@ -311,6 +312,7 @@ fn condition<'a>(
 /// Parses a header name and converts it to lower case (RFC 9110 5.1).
 pub(super) fn header_name(text: &str) -> Result<HeaderName, String> {
     HeaderName::from_bytes(text.as_bytes()).map_err(|_| {
-        "a header name consists of letters, digits and !#$%&'*+-.^_`|~ (RFC 9110 5.6.2)".to_owned()
+        "a header name must consist of letters, digits and !#$%&'*+-.^_`|~ (RFC 9110 5.6.2)"
+            .to_owned()
     })
 }

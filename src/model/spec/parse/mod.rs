@@ -78,8 +78,8 @@ pub fn read_route(document: &Document<'_>) -> Result<Parsed<RouteSpec>, Vec<Fiel
     report.finish(spec)
 }
 
-/// Parses a `GRPCRoute` spec, or returns up to 64 errors. Service and method become a path, so that
-/// both route kinds can share one index.
+/// Parses a `GRPCRoute` spec, or returns up to 64 errors. The service and method are converted to a
+/// path, so that both route kinds can share one index.
 pub fn parse_grpc_route(document: &Value) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
     read_grpc_route(&document.into())
 }

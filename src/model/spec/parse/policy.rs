@@ -149,12 +149,12 @@ fn address_rules(cursor: &Cursor<'_>, report: &mut Report) -> Option<AddressRule
     let allow = networks(&object, "allow", report);
     let deny = networks(&object, "deny", report);
     if let Some(field) = object.get("allow").filter(is_empty_list) {
-        field.fail(report, "must not be empty: leave it out to allow all");
+        field.fail(report, "must not be empty: omit it to allow all clients");
     }
     if allow.is_empty() && deny.is_empty() {
         report.warn(
             cursor.path(),
-            "neither `allow` nor `deny` has a network, so all clients are allowed",
+            "neither `allow` nor `deny` lists a network, so all clients are allowed",
         );
     }
     Some(AddressRules {
@@ -212,7 +212,7 @@ fn fixed_response(cursor: &Cursor<'_>, report: &mut Report) -> Option<FixedRespo
         object.get("body")?.fail(
             report,
             format!(
-                "a response with status {} has no body (RFC 9110 15)",
+                "a response with status {} must not have a body (RFC 9110 15)",
                 status_code.as_u16()
             ),
         );
@@ -267,8 +267,11 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
             .is_some_and(|method| is_bearer(&method.header))
     }) && jwt.iter().any(|method| is_bearer(&method.header))
     {
-        cursor
-            .fail(report, "`apiKey` and `jwt` both look for a bearer token in `Authorization`: give one of them another header");
+        cursor.fail(
+            report,
+            "`apiKey` and `jwt` both look for a bearer token in `Authorization`: use a \
+                 different header for one of them",
+        );
     }
     if ["apiKey", "basic", "jwt", "certificate"]
         .iter()
@@ -414,7 +417,10 @@ fn access(cursor: &Cursor<'_>, report: &mut Report) -> Option<Box<[AccessRule]>>
     let field = object.require("allow", report)?;
     let fields = field.list(ENTRIES_MAX, report)?;
     if fields.is_empty() {
-        field.fail(report, "must not be empty: every request would be refused");
+        field.fail(
+            report,
+            "must not be empty, because every request would be refused",
+        );
     }
     fields
         .iter()
@@ -454,10 +460,7 @@ fn access_rule(cursor: &Cursor<'_>, report: &mut Report) -> Option<AccessRule> {
         );
     }
     for list in lists.iter().flatten().filter(|list| is_empty_list(list)) {
-        list.fail(
-            report,
-            "must not be empty: leave it out if it does not matter",
-        );
+        list.fail(report, "must not be empty: omit it to match any value");
     }
     Some(rule)
 }
@@ -491,7 +494,7 @@ pub(super) fn group(text: &str) -> Result<Box<str>, String> {
     match is_group(text) {
         true => Ok(text.into()),
         false => Err(
-            "a group name must consist of visible ASCII characters, without spaces and commas"
+            "a group name must consist of visible ASCII characters, without spaces or commas"
                 .to_owned(),
         ),
     }
@@ -526,7 +529,7 @@ fn compression(cursor: &Cursor<'_>, report: &mut Report) -> Option<Compression> 
         Some(field) => {
             let fields = field.list(CODINGS.len(), report)?;
             if fields.is_empty() {
-                field.fail(report, "must not be empty: leave it out for zstd and gzip");
+                field.fail(report, "must not be empty: omit it to use zstd and gzip");
             }
             fields
                 .iter()

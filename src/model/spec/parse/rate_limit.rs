@@ -35,7 +35,7 @@ pub(super) fn rate_limit(cursor: &Cursor<'_>, report: &mut Report) -> Option<Rat
     if let Some(field) = object.get("per")
         && per.is_some_and(|per| per.subsec_nanos() != 0)
     {
-        field.fail(report, "must be whole seconds");
+        field.fail(report, "must be a whole number of seconds");
     }
     let quota = quota(&object, per, report);
     let by = match object.get("by") {

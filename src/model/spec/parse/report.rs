@@ -4,7 +4,8 @@ use std::fmt::Display;
 
 use super::{FieldError, Parsed};
 
-/// The maximum number of errors in one response. A 1 MiB document could contain thousands.
+/// The maximum number of errors in one response. Without a limit, a 1 MiB document could produce
+/// thousands of errors.
 pub(super) const ERRORS_MAX: usize = 64;
 
 /// The maximum number of warnings that are listed for one document.
@@ -53,7 +54,7 @@ impl Report {
     }
 
     /// Runs `read` for the member `name` of the object at `path`, and inserts that name into the
-    /// pointers of its errors.
+    /// pointers of any errors that `read` reports.
     pub(super) fn in_member<T>(
         &mut self,
         path: impl Display,
@@ -88,10 +89,8 @@ impl Report {
     /// Returns `spec` with the warnings, or the errors if there were any.
     pub(super) fn finish<T>(mut self, spec: Option<T>) -> Result<Parsed<T>, Vec<FieldError>> {
         if self.omitted > 0 {
-            self.warnings.push(format!(
-                "warnings of the document that are not listed: {}",
-                self.omitted
-            ));
+            self.warnings
+                .push(format!("additional warnings not shown: {}", self.omitted));
         }
         match spec {
             Some(spec) if self.errors.is_empty() => Ok(Parsed {
@@ -119,10 +118,7 @@ mod tests {
     fn warnings_that_are_not_listed_are_counted() {
         for (count, last) in [
             (WARNINGS_MAX, "/63: m"),
-            (
-                WARNINGS_MAX + 3,
-                "warnings of the document that are not listed: 3",
-            ),
+            (WARNINGS_MAX + 3, "additional warnings not shown: 3"),
         ] {
             let mut report = Report::default();
             (0..count).for_each(|place| report.warn(format!("/{place}"), "m"));

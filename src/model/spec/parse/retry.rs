@@ -10,7 +10,7 @@ use super::route::duration;
 use crate::model::spec::duration::format_duration;
 use crate::model::spec::route::Retry;
 
-/// The maximum number of statuses to retry on: each of 400 to 599 once.
+/// The maximum number of statuses to retry on, enough to list every status from 400 to 599.
 const CODES_MAX: usize = 200;
 
 /// The maximum number of retries for one request.
@@ -44,7 +44,7 @@ pub(super) fn retry(cursor: &Cursor<'_>, report: &mut Report) -> Option<Retry> {
     })
 }
 
-/// Parses the statuses. Returns `None` if any is invalid.
+/// Parses the statuses. Returns `None` if any status is invalid.
 fn codes(fields: &[Cursor<'_>], report: &mut Report) -> Option<Vec<StatusCode>> {
     let mut codes = Vec::with_capacity(fields.len());
     let mut all_valid = true;

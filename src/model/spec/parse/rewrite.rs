@@ -4,8 +4,8 @@ use crate::model::path::{self, EscapedSlashes};
 use crate::model::spec::route::{PathMatchType, RouteMatch};
 use crate::model::template::{Template, parameter_name};
 
-/// Normalises a `replaceFullPath` value. `{name}` inserts a captured parameter, so every match of
-/// the rule must define it.
+/// Normalises a `replaceFullPath` value. `{name}` inserts a captured parameter, so every match in
+/// the rule must define that parameter.
 pub(super) fn full_path(text: &str, matches: Option<&[RouteMatch]>) -> Result<String, String> {
     let Some(rest) = text.strip_prefix('/') else {
         return Err("must start with `/`".to_owned());
@@ -19,7 +19,8 @@ pub(super) fn full_path(text: &str, matches: Option<&[RouteMatch]>) -> Result<St
     for route_match in matches.unwrap_or_default() {
         if let Some(missing) = names.iter().find(|name| !has_parameter(route_match, name)) {
             return Err(format!(
-                "`{{{missing}}}` is not a parameter of every match of the rule (path type PathTemplate)"
+                "`{{{missing}}}` must be a parameter of every match in the rule (path type \
+                 PathTemplate)"
             ));
         }
     }
@@ -49,8 +50,9 @@ pub(super) fn has_one_prefix(matches: &[RouteMatch]) -> Result<(), String> {
 }
 
 fn full_path_element(element: &str, names: &mut Vec<String>) -> Result<String, String> {
-    let unpaired =
-        || "`{` and `}` enclose a parameter name; elsewhere write `%7B` and `%7D`".to_owned();
+    let unpaired = || {
+        "`{` and `}` may only enclose a parameter name; elsewhere write `%7B` and `%7D`".to_owned()
+    };
     let mut normal = String::new();
     let mut rest = element;
     while let Some(start) = rest.find(['{', '}']) {
@@ -72,8 +74,8 @@ fn full_path_element(element: &str, names: &mut Vec<String>) -> Result<String, S
     Ok(normal)
 }
 
-/// Normalises the literal part of an element. It is padded with a letter first, because a `.` next
-/// to a parameter is not a dot segment.
+/// Normalises the literal part of an element. The text is first padded with a letter, because a `.`
+/// next to a parameter is not a dot segment.
 fn text_of_element(text: &str) -> Result<String, String> {
     let padded = format!("/x{text}");
     let normal =

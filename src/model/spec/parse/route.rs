@@ -23,7 +23,7 @@ pub(super) const BACKEND_REFS_MAX: usize = 16;
 /// The maximum weight of a backend or endpoint.
 pub(super) const WEIGHT_MAX: u32 = 1_000_000;
 
-/// The matches and rule names of a route so far, for detecting duplicates.
+/// The matches and rule names seen so far in a route, used to detect duplicates.
 #[derive(Default)]
 pub(super) struct SeenInRoute {
     /// Whether the route has only one rule.
@@ -40,8 +40,8 @@ pub(super) fn route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSpe
     spec_of(cursor, Some(&rules_default), rule, report)
 }
 
-/// Parses a route spec, using `rule` for each rule. If `rules` is absent, `rules_default` is used
-/// if given.
+/// Parses a route spec, using `rule` to parse each rule. If `rules` is absent, falls back to
+/// `rules_default`, if provided.
 pub(super) fn spec_of<'a>(
     cursor: &Cursor<'a>,
     rules_default: Option<&'a Document<'a>>,
@@ -88,7 +88,7 @@ pub(super) fn spec_of<'a>(
         field.fail(
             report,
             format!(
-                "at most {ROUTE_MATCHES_MAX} matches in all rules together, found {}",
+                "must have at most {ROUTE_MATCHES_MAX} matches across all rules, found {}",
                 seen.match_count
             ),
         );
@@ -152,7 +152,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
     if backends.is_empty() && !is_redirect && !has_policy {
         report.warn(
             cursor.path(),
-            "the rule has neither backendRefs nor a redirect: it responds with 500",
+            "the rule has neither backendRefs nor a redirect, so it responds with 500",
         );
     }
     let backend_filters = |backend: &Object<'_>, report: &mut Report| {
@@ -193,8 +193,8 @@ fn limits(cursor: &Cursor<'_>, report: &mut Report) -> Option<RuleLimits> {
     Some(RuleLimits { max_request_body })
 }
 
-/// Parses the backends of the rule at `cursor`, using `filters` for each backend's filters.
-/// `status` names the rule's response in the warning that all weights are zero.
+/// Parses the backends of the rule at `cursor`, using `filters` to parse each backend's filters.
+/// `status` is the response status to mention in the warning if all weights are zero.
 pub(super) fn backend_refs(
     cursor: &Cursor<'_>,
     fields: &[Cursor<'_>],
@@ -209,7 +209,7 @@ pub(super) fn backend_refs(
     if !backends.is_empty() && backends.iter().all(|backend| backend.weight == 0) {
         report.warn(
             cursor.path(),
-            &format!("every backendRef has weight 0: the rule responds with {status}"),
+            &format!("every backendRef has weight 0, so the rule responds with {status}"),
         );
     }
     backends.into()
@@ -224,7 +224,7 @@ pub(super) fn rule_name(
     if let Some(other) = seen.names.get(&name) {
         cursor.fail(
             report,
-            format!("rule names must be unique within a route; {other} has this name"),
+            format!("rule names must be unique within a route, but {other} already has this name"),
         );
         return None;
     }
@@ -232,7 +232,7 @@ pub(super) fn rule_name(
     Some(Box::new(name))
 }
 
-/// Parses the matches of a rule. Returns `None` if any is invalid.
+/// Parses the matches of a rule. Returns `None` if any match is invalid.
 pub(super) fn rule_matches(
     rule: &Object<'_>,
     read: fn(&Cursor<'_>, &mut Report) -> Option<RouteMatch>,
@@ -267,8 +267,8 @@ pub(super) fn rule_matches(
     (all.len() == fields.len()).then_some(all)
 }
 
-/// Warns about a match that equals an earlier one. The first always wins (Gateway API, `matches` of
-/// a rule), so the second is a mistake.
+/// Warns about a match that duplicates an earlier one. The earlier match always wins (Gateway API,
+/// a rule's `matches`), so the duplicate must be a mistake.
 fn warn_of_duplicate(
     found: &RouteMatch,
     path: Pointer,
@@ -279,7 +279,7 @@ fn warn_of_duplicate(
     match seen.matches.get(&identity) {
         Some(other) => report.warn(
             path,
-            &format!("matches exactly what {other} matches, and is never used"),
+            &format!("matches exactly the same requests as {other}, so it is never used"),
         ),
         None => {
             seen.matches.insert(identity, path);
@@ -322,7 +322,7 @@ fn timeouts(cursor: &Cursor<'_>, report: &mut Report) -> Option<Timeouts> {
     {
         field.fail(
             report,
-            "must not be longer than `request`, unless that is \"0s\"",
+            "must not be longer than `request`, unless `request` is \"0s\"",
         );
     }
     Some(Timeouts {

@@ -109,8 +109,8 @@ fn tls_of(
         field.fail(
             report,
             format!(
-                "applies only to `protocol` https or h2; this service uses {protocol_name}, which is \
-                 unencrypted"
+                "applies only to `protocol` https or h2, but this service uses {protocol_name}, \
+                 which is unencrypted"
             ),
         );
         return None;
@@ -143,7 +143,10 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
         if let Some(other) = seen.get(&address) {
             field.fail(
                 report,
-                format!("addresses must be unique within a service; {other} has this one"),
+                format!(
+                    "addresses must be unique within a service, but {other} already has this \
+                     address"
+                ),
             );
             continue;
         }
@@ -157,8 +160,8 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
     endpoints
 }
 
-/// Parses `connectTimeout`. It cannot be disabled, because connecting would then wait for the
-/// kernel's much longer timeout.
+/// Parses `connectTimeout`. This timeout cannot be disabled, because a connection attempt would
+/// then wait for the kernel's much longer timeout.
 fn connect_timeout(cursor: &Cursor<'_>, report: &mut Report) -> Option<Duration> {
     let limit = duration(cursor, report)?;
     if limit.is_zero() || limit > CONNECT_TIMEOUT_MAX {

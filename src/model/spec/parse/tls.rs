@@ -62,7 +62,8 @@ pub(super) fn check_names(
         && tls.authorities != Authorities::Unverified
         && endpoints.iter().any(is_ip)
     {
-        let message = "there is no `hostname`: the certificate of an endpoint that is given by IP address must carry that address";
+        let message = "there is no `hostname`, so an endpoint that is specified by IP address must have a \
+             certificate for that address";
         report.warn(cursor.path(), message);
     }
 }
@@ -93,19 +94,20 @@ fn authorities(tls: &Object<'_>, report: &mut Report) -> Option<Authorities> {
         (Some(field), Some(_)) => {
             field.fail(
                 report,
-                "has no effect with `insecureSkipVerify`: remove one",
+                "has no effect with `insecureSkipVerify`: remove one of them",
             );
             None
         }
         (None, Some(field)) => {
-            let message = "certificates of endpoints are not verified: anyone on the network path can read and change the traffic";
+            let message = "endpoint certificates are not verified, so anyone on the network path can read \
+                 and modify the traffic";
             report.warn(field.path(), message);
             Some(Authorities::Unverified)
         }
     }
 }
 
-/// Reads the CAs of a bundle. Falls back to the line-based reader of earlier versions, so that
+/// Reads the CAs in a bundle. Falls back to the line-based reader used by earlier versions, so that
 /// stored bundles stay valid.
 fn bundle_of(pem: &str) -> Result<RootCertStore, String> {
     read_bundle(pem).or_else(|error| read_bundle_by_lines(pem).ok_or(error))

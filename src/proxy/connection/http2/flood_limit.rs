@@ -1,34 +1,34 @@
 //! Flood protection for HTTP/2 client connections.
 //!
-//! h2 processes frames without payload (SETTINGS, PING, PRIORITY, WINDOW_UPDATE, RST_STREAM,
-//! acknowledgements, unknown types, empty DATA) without a limit, and delays other connections while
-//! it does (CVE-2019-9512, CVE-2019-9515). Each connection therefore has a budget for them. It
-//! refills over time and with each frame with payload in either direction, so that gRPC's bandwidth
-//! probes, small window updates and keepalive PINGs never use it up.
+//! h2 processes an unlimited number of frames without a payload (SETTINGS, PING, PRIORITY,
+//! WINDOW_UPDATE, RST_STREAM, acknowledgements, unknown types, empty DATA), which delays other
+//! connections (CVE-2019-9512, CVE-2019-9515). Each connection therefore has a budget for these
+//! frames. The budget refills over time and whenever a frame with a payload is sent or received, so
+//! gRPC's bandwidth probes, small window updates and keepalive PINGs never exhaust it.
 //!
-//! Requests that the client cancels right away have their own budget, because each costs a backend
-//! work and possibly a connection (CVE-2023-44487, "rapid reset").
+//! Requests that the client cancels immediately have a separate budget, because each one creates
+//! work for a backend and may use up a connection (CVE-2023-44487, "rapid reset").
 
 use std::time::Instant;
 
-/// The initial and maximum budget of frames without payload.
+/// The initial and maximum budget for frames without a payload.
 const BUDGET_MAX: u64 = 10_000;
-/// The budget added for each frame with payload, and for each second. Envoy allows the same number
-/// of WINDOW_UPDATE frames per DATA frame.
+/// The amount added to the budget every second and for each frame with a payload. Envoy allows the
+/// same number of WINDOW_UPDATE frames per DATA frame.
 const REFILL: u64 = 10;
-/// The number of response bytes that add one frame to the budget, because a client may return its
-/// window in small increments.
+/// The number of response bytes that add one frame to the budget. This allows for clients that
+/// replenish their flow-control window in small increments.
 const BYTES_PER_FRAME: usize = 512;
 
-/// The initial and maximum budget of rapid resets, the same as in Envoy. Each response frame adds
-/// one, and each second adds [`REFILL`].
+/// The initial and maximum budget for rapid resets, the same as in Envoy. The budget grows by one
+/// per response frame and by [`REFILL`] per second.
 const RAPID_RESETS_MAX: u64 = 500;
 
 /// The remaining budgets of one connection.
 #[derive(Debug)]
 pub(super) struct FloodLimit {
     left: u64,
-    /// The remaining number of rapid resets.
+    /// The number of rapid resets that are still allowed.
     requests_left: u64,
     /// The time of the last periodic refill.
     refilled_at: Instant,
@@ -43,7 +43,7 @@ impl FloodLimit {
         }
     }
 
-    /// Refills the budgets for the time that has passed.
+    /// Refills the budgets according to the elapsed time.
     pub(super) fn count_time(&mut self, now: Instant) {
         let seconds = now.saturating_duration_since(self.refilled_at).as_secs();
         if seconds > 0 {
@@ -53,28 +53,28 @@ impl FloodLimit {
         }
     }
 
-    /// Refills the frame budget for a received frame with payload.
+    /// Refills the frame budget after a frame with a payload is received.
     pub(super) fn note_received(&mut self) {
         self.earn(REFILL);
     }
 
-    /// Refills the budgets for the response frames and bytes that were sent.
+    /// Refills the budgets according to the number of response frames and bytes sent.
     pub(super) fn note_sent(&mut self, frames: usize, bytes: usize) {
         self.earn(frames as u64 * REFILL + (bytes / BYTES_PER_FRAME) as u64);
         self.earn_requests(frames as u64);
     }
 
-    /// Charges for a received frame without payload.
+    /// Charges the budget for a received frame without a payload.
     pub(super) fn spend(&mut self) {
         self.left = self.left.saturating_sub(1);
     }
 
-    /// Charges for requests that the client reset right after sending them.
+    /// Charges the rapid-reset budget for requests that the client reset right after sending them.
     pub(super) fn note_cancelled(&mut self, requests: u64) {
         self.requests_left = self.requests_left.saturating_sub(requests);
     }
 
-    /// Returns true if a budget is used up. It is never refilled after that.
+    /// Returns true if either budget is exhausted. An exhausted budget is never refilled.
     pub(super) fn is_exhausted(&self) -> bool {
         self.left == 0 || self.requests_left == 0
     }

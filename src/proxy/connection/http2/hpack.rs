@@ -1,9 +1,10 @@
-//! A partial HPACK decoder (RFC 7541) that finds the size of each field and whether it is a
-//! pseudo-header.
+//! A partial HPACK decoder (RFC 7541) that determines the size of each field and whether the field
+//! is a pseudo-header.
 //!
-//! h2 decodes header blocks but does not report all problems (see `blocks`). To find them, this
-//! module tracks the dynamic table without storing its strings, and reads Huffman-coded strings
-//! only to count their symbols. The exception is a `:path` that needs escaping (`raw_target`).
+//! h2 decodes header blocks but does not report all problems (see `blocks`). To detect the
+//! unreported ones, this module tracks the dynamic table without storing its strings, and reads
+//! Huffman-coded strings only to count their symbols. The only string that is kept is a `:path`
+//! that needs escaping (see `raw_target`).
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -15,11 +16,12 @@ use super::raw_target::{self, Patch};
 
 /// The default size limit of the dynamic table in bytes (RFC 9113 6.5.2).
 const TABLE_BYTES_MAX: usize = 4096;
-/// The bytes counted for a field in addition to its name and value (RFC 7541 4.1).
+/// The per-field overhead in bytes, which is added to the length of the name and value (RFC 7541
+/// 4.1).
 const FIELD_OVERHEAD: usize = 32;
 /// The maximum number of continuation bytes in an integer, the same as in h2.
 const NUMBER_BYTES_MAX: u32 = 4;
-/// The length of the name `:path`, which is unique among pseudo-headers.
+/// The length of the name `:path`. No other pseudo-header name has this length.
 const PATH_BYTES: usize = 5;
 
 /// The static table (RFC 7541 appendix A).
@@ -156,15 +158,16 @@ impl Default for Reader {
 }
 
 impl Reader {
-    /// Summarises the next block. Returns `None` if it is invalid, after which later blocks cannot
-    /// be decoded.
+    /// Summarises the next block. Returns `None` if the block is invalid, in which case later
+    /// blocks cannot be decoded either.
     pub(super) fn read(&mut self, block: &[u8]) -> Option<Outline> {
         let mut outline = Outline::default();
         self.read_into(block, &mut outline)?;
         Some(outline)
     }
 
-    /// Returns the patch for the first fragment of the next block, which may end within a field.
+    /// Returns the patch for the first fragment of the next block. The fragment may end in the
+    /// middle of a field.
     pub(super) fn patch_for(&self, fragment: &[u8]) -> Option<Box<Patch>> {
         let mut outline = Outline::default();
         self.clone().read_into(fragment, &mut outline);
@@ -206,8 +209,8 @@ impl Reader {
         let name = match number(block, prefix)? {
             0 => {
                 let name = Text::take(block)?;
-                // h2 may skip a field with an empty name, and its table would then differ from this
-                // one.
+                // h2 may skip a field with an empty name, so its dynamic table could diverge from
+                // ours.
                 let bytes = name.scan(|_| {}).filter(|bytes| *bytes > 0)?;
                 Name {
                     bytes,
@@ -264,8 +267,8 @@ impl Reader {
         })
     }
 
-    /// Adds a field and evicts the oldest entries to make room. A field that is larger than the
-    /// table empties it (RFC 7541 4.4).
+    /// Adds a field and evicts the oldest entries to make room. Adding a field that is larger than
+    /// the table empties the table (RFC 7541 4.4).
     fn insert(&mut self, field: Field) {
         let size = field.size();
         self.shrink(self.table_bytes_max.saturating_sub(size));
@@ -307,8 +310,8 @@ impl<'a> Text<'a> {
         }
     }
 
-    /// Returns the decoded length. Calls `visit` for at least those characters that have a
-    /// [long](huffman::Symbol::is_long) code.
+    /// Returns the decoded length. Calls `visit` for every character that has a
+    /// [long](huffman::Symbol::is_long) code, and possibly for other characters.
     fn scan(self, mut visit: impl FnMut(u8)) -> Option<usize> {
         if !self.is_coded {
             self.bytes.iter().copied().for_each(visit);
@@ -355,7 +358,7 @@ mod tests {
             .collect()
     }
 
-    /// Uses the three requests of RFC 7541 C.3 (plain) and C.4 (Huffman-coded).
+    /// Uses the three example requests from RFC 7541 C.3 (plain) and C.4 (Huffman-coded).
     #[test]
     fn sizes_match_the_rfc_examples() {
         let plain = [
@@ -370,7 +373,8 @@ mod tests {
         ];
         for blocks in [plain, coded] {
             let mut reader = Reader::default();
-            // The table sizes are from the RFC. The list sizes are computed from its fields.
+            // The table sizes are from the RFC. The header-list sizes are computed from the example
+            // fields.
             for (block, fields, list, table) in [
                 (blocks[0], 4, 180, 57),
                 (blocks[1], 5, 233, 110),
@@ -385,7 +389,7 @@ mod tests {
         }
     }
 
-    /// Uses the examples of RFC 7541 C.6.1 to C.6.3, with a table of 256 bytes.
+    /// Uses the examples from RFC 7541 C.6.1 to C.6.3, with a 256-byte table.
     #[test]
     fn old_entries_are_evicted_from_a_full_table() {
         let mut reader = Reader::default();

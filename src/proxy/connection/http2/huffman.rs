@@ -1,4 +1,4 @@
-//! Strings in the Huffman code of HPACK (RFC 7541 5.2).
+//! Huffman-coded HPACK strings (RFC 7541 5.2).
 
 /// The number of symbols for each code length in bits (RFC 7541 appendix B). The code is canonical,
 /// so shorter codes have smaller values.
@@ -108,11 +108,11 @@ pub(super) fn starts_with_colon(bytes: &[u8]) -> bool {
         .is_some_and(|first| first >> (u8::BITS - COLON.1) == COLON.0)
 }
 
-/// Calls `visit` with each symbol and returns their number, or `None` if the string is invalid.
+/// Calls `visit` with each symbol. Returns the symbol count, or `None` if the string is invalid.
 pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize> {
     let mut count = 0;
     let mut rest = bytes.iter();
-    // The buffered bits, left-aligned, and their number.
+    // The buffered bits (left-aligned) and the bit count.
     let mut bits = 0_u64;
     let mut held = 0;
     loop {

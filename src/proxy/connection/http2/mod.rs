@@ -1,17 +1,18 @@
 //! HTTP/2 client connections (RFC 9113).
 //!
-//! Each stream has its own task (`stream`) and its own [`ClientConnection`] for its deadlines. The
-//! frames of all streams are written together: see [`Http2Io`]. `tunnel_stream` carries the bytes
-//! of a stream that became a tunnel.
+//! Each stream has its own task (`stream`) and its own [`ClientConnection`], which tracks the
+//! stream's deadlines. The frames of all streams are written together (see [`Http2Io`]).
+//! `tunnel_stream` carries the data of a stream that has become a tunnel.
 //!
-//! h2 does not report everything that the gateway needs to know, so frames are also inspected here
-//! to find the streams that h2 resets (`sent`), malformed header blocks that it accepts (`blocks`,
-//! with `hpack`), floods of frames without payload (`flood_limit`), and empty DATA frames on
-//! streams that were never opened. `raw_target` makes h2 accept targets with unescaped characters.
+//! h2 does not report everything that the gateway needs to know, so this module also inspects
+//! frames. It detects streams that h2 resets (`sent`), malformed header blocks that h2 accepts
+//! (`blocks` and `hpack`), floods of frames without a payload (`flood_limit`), and empty DATA
+//! frames on streams that were never opened. `raw_target` makes h2 accept targets with unescaped
+//! characters.
 //!
-//! This module uses h2 directly instead of hyper's server. hyper sends no 1xx responses, so clients
-//! would never get 100 (Continue), and it closes the whole connection for one CONNECT with
-//! `Content-Length`.
+//! This module uses h2 directly because hyper's server has two problems. It sends no 1xx responses,
+//! so clients would never get 100 (Continue). It also closes the whole connection if a single
+//! CONNECT request has a `Content-Length` header.
 
 mod blocks;
 mod flood_limit;
@@ -46,28 +47,28 @@ use crate::wire::Http2Io;
 
 /// The maximum number of concurrent streams per connection.
 const STREAMS_MAX: u32 = 128;
-/// The flow-control window of one request, which limits its bytes in flight to the backend.
+/// The per-request flow-control window, which limits the bytes in flight to the backend.
 const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
-/// The flow-control window shared by all requests of a connection.
+/// The flow-control window shared by all requests on a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 1024 * 1024;
-/// The maximum number of bytes of one response that are buffered for the client.
+/// The maximum number of bytes buffered for the client per response.
 const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
-/// The budget for small DATA frames that wait for their backends. Each costs 256 bytes minus its
-/// length, so about 17,000 frames fit, more than one stream's window holds. h2 closes the
-/// connection if the budget is exceeded.
+/// The budget for small DATA frames that are waiting to be forwarded to a backend. Each frame costs
+/// 256 bytes minus its length, so the budget covers about 17,000 frames, which is more than fit in
+/// one stream's window. h2 closes the connection if the budget is exceeded.
 const SMALL_FRAMES_MAX: usize = 4 * 1024 * 1024;
 /// The maximum number of streams that the client may reset before they are accepted
-/// (CVE-2023-44487). More close the connection.
+/// (CVE-2023-44487). Exceeding this limit closes the connection.
 const RESET_BEFORE_ACCEPT_MAX: usize = 20;
-/// The maximum number of streams reset because of client errors (CVE-2025-8671). More close the
-/// connection.
+/// The maximum number of streams that may be reset because of client errors (CVE-2025-8671).
+/// Exceeding this limit closes the connection.
 const RESET_FOR_ERRORS_MAX: usize = 128;
-/// The maximum number of remembered streams whose response ended before the request body. Many
-/// clients end a body with a separate empty frame, which then arrives late and would count as a
-/// client error on a forgotten stream.
+/// The maximum number of streams that are remembered because their response ended before the
+/// request body did. Many clients end a body with a separate empty frame. That frame arrives late
+/// and would count as a client error if the stream had been forgotten.
 const EARLY_RESPONSE_STREAMS_MAX: usize = 16_384;
-/// The time for which streams with an early response are remembered. It exceeds the round-trip time
-/// of a slow network path.
+/// How long streams with an early response are remembered. This exceeds the round-trip time of a
+/// slow network path.
 const EARLY_RESPONSE_RETENTION: Duration = Duration::from_secs(5);
 
 /// A GOAWAY frame with no error and the highest stream ID, which tells the client to open no more
@@ -93,8 +94,8 @@ where
     connection.protocol.set(Protocol::Http2);
     connection.enter(Phase::Idle);
     let header_bytes_max = connection.listener().options.header_bytes_max;
-    // h2 gets twice the limit, so that the gateway rejects most oversized headers itself and can
-    // state the reason.
+    // h2's limit is twice the gateway's, so that the gateway rejects most oversized headers itself
+    // and can report the reason.
     let refused_bytes = header_bytes_max.saturating_mul(2);
     let findings = Rc::new(Findings::default());
     let blocks = Blocks::new(
@@ -192,11 +193,11 @@ pub(super) fn reason_name(reason: Reason) -> &'static str {
     }
 }
 
-/// Starts a task for each incoming request, and stops accepting requests a while after sending
-/// GOAWAY.
+/// Starts a task for each incoming request, and stops accepting requests after a grace period
+/// following GOAWAY.
 ///
-/// h2 alone would only wait for the acknowledgement of a PING, which some clients (nghttp2) send
-/// before their queued requests.
+/// By itself, h2 would wait only for a PING acknowledgement, which some clients (such as nghttp2)
+/// send ahead of their queued requests.
 async fn accept<I>(
     connection: &Rc<ClientConnection>,
     handshake: Handshake<Http2Io<I>, Bytes>,
@@ -284,7 +285,7 @@ fn begin(
 }
 
 /// The writer for the output of all streams. It delays each write by one scheduler turn, so that
-/// responses that are ready together share one system call.
+/// responses that are ready at the same time share one system call.
 struct Writes<I> {
     outbox: Http2Io<I>,
     is_deferred: bool,

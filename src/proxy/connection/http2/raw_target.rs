@@ -1,9 +1,11 @@
-//! Supports request targets with unescaped `"`, `<`, `>` or a backtick, as `curl -g` sends them.
+//! Supports request targets that contain an unescaped `"`, `<`, `>` or backtick, as sent by
+//! `curl -g`.
 //!
-//! h2 resets the stream of such a request. These characters are therefore replaced in the HEADERS
-//! frame before h2 reads it, and the request gets the escaped target after h2 has accepted it. Each
-//! substitute has a Huffman code of the same length, so neither the frame nor the dynamic table
-//! changes size. A `:path` that extends into a CONTINUATION frame is left to h2.
+//! h2 would reset the stream for such a request. These characters are therefore replaced in the
+//! HEADERS frame before h2 reads it, and the escaped target is set on the request after h2 has
+//! accepted it. Each substitute has a Huffman code of the same length as the original character, so
+//! neither the frame nor the dynamic table changes size. A `:path` that extends into a CONTINUATION
+//! frame is passed to h2 unchanged.
 //!
 //! Non-ASCII characters are escaped in the same way, but need no substitute.
 
@@ -15,7 +17,7 @@ use tokio::io::ReadBuf;
 use super::huffman;
 use crate::model::path;
 
-/// Returns the character that h2 reads in place of a character it may reject.
+/// Returns the substitute for a character that h2 may reject.
 pub(super) fn substitute(character: u8) -> Option<u8> {
     match character {
         b'"' => Some(b'!'),
@@ -25,8 +27,8 @@ pub(super) fn substitute(character: u8) -> Option<u8> {
     }
 }
 
-/// Returns the escaped target for a `:path` literal, and the literal with substitutes. Returns
-/// `None` if the literal is also invalid for another reason.
+/// Returns the escaped target for a `:path` literal, together with a copy of the literal that
+/// contains the substitutes. Returns `None` if the literal is also invalid for another reason.
 #[cold]
 pub(super) fn rewrite(literal: &[u8], is_coded: bool) -> Option<(PathAndQuery, Vec<u8>)> {
     let mut text = if is_coded {
@@ -65,7 +67,7 @@ pub(super) fn restore(uri: &Uri, escaped: &PathAndQuery) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// A replacement of equal length for part of a frame's payload.
+/// A same-length replacement for part of a frame's payload.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Patch {
     pub(super) bytes: Vec<u8>,
@@ -74,10 +76,10 @@ pub(super) struct Patch {
 }
 
 /// The state for patching received bytes. The payload of a HEADERS frame is withheld until it is
-/// complete, which h2 would wait for anyway.
+/// complete, since h2 would wait for the whole payload anyway.
 #[derive(Debug, Default)]
 pub(super) struct Patcher {
-    /// The pending patches, each with the offset in the last read at which its frame ends.
+    /// The pending patches, each paired with the end offset of its frame within the last read.
     patches: Vec<(usize, Box<Patch>)>,
     withheld: BytesMut,
     /// Patched bytes that did not fit into h2's buffer.

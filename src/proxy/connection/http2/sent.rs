@@ -16,7 +16,7 @@ pub(in super::super) struct Sent {
 
 impl Sent {
     /// Inspects the next bytes and calls `note` for each reset. Returns the number of non-empty
-    /// DATA frames that started and the number of body bytes.
+    /// DATA frames that start in these bytes, and the number of body bytes.
     pub(in super::super) fn follow(
         &mut self,
         bytes: &[u8],

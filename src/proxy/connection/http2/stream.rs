@@ -26,28 +26,28 @@ use crate::proxy::exchange::body::{BodyError, ResponseBody};
 use crate::upstream::{ClientBody, GoAhead, Remainder, StreamBody};
 use crate::wire::{RateThreshold, Sending, keep_out_of_tables, remove_of_connections};
 
-/// The number of streams reset before their response after which a connection's new streams first
-/// yield, so that an immediate reset is seen before any work starts.
+/// Once this many streams on a connection have been reset before their response, new streams yield
+/// first, so that an immediate reset is detected before any work starts.
 const ABANDONED_MIN: u32 = 4;
 
-/// The time for which a request keeps running if its client cancels it before the response starts,
-/// so that the backend has accepted it by then.
+/// How long a request keeps running if the client cancels it before the response starts. The delay
+/// gives the backend time to accept the request.
 ///
-/// Immediate resets on a shared backend connection affect all of its clients (h2 closes the
-/// connection after 20).
+/// Immediate resets on a shared backend connection affect every client that uses it (h2 closes the
+/// connection after 20 such resets).
 const CANCEL_DELAY: Duration = Duration::from_millis(10);
-/// The longer delay that applies while cancellations are frequent. Envoy closes a connection for
-/// too many resets within a second of the request, and raftgate for resets within a tenth of a
-/// second.
+/// The longer delay that applies while cancellations are frequent. Envoy closes a connection if too
+/// many requests are reset within a second of being sent. raftgate does the same, but with a
+/// threshold of a tenth of a second.
 const CANCEL_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// The time for which a client may keep sending a request after the response, before it gets
-/// RST_STREAM without an error. Some clients discard a response that they have not read when the
-/// reset arrives (libcurl until 8, httpx).
+/// How long a client may keep sending a request after the response before the gateway sends
+/// RST_STREAM with no error. Some clients (libcurl until version 8, httpx) discard a response that
+/// is still unread when the reset arrives.
 const RESET_AFTER: Duration = Duration::from_secs(2);
 
-/// The maximum number of cancelled requests that keep running in a worker, at about 10 kB each.
-/// Further ones are aborted immediately.
+/// The maximum number of cancelled requests that keep running per worker. Each uses about 10 kB.
+/// Any further cancelled requests are aborted immediately.
 const LINGERING_MAX: usize = 1024;
 
 thread_local! {
@@ -145,15 +145,16 @@ pub(super) async fn serve(
     }
     if let Some(mut remainder) = remainder.filter(|remainder| !remainder.is_empty()) {
         stream.enter(Phase::Ending);
-        // Boxed because this path is rare. Dropping the remainder resets the stream unless the
+        // Boxed because this path is rare. Dropping `remainder` resets the stream unless the
         // request has ended.
         let _ = Box::pin(timeout(RESET_AFTER, remainder.discard())).await;
     }
     None
 }
 
-/// Sends a response body, and meanwhile discards the rest of the request once the exchange stops
-/// reading it. Some clients read the response only after sending the whole request.
+/// Sends a response body while discarding any part of the request that the exchange no longer
+/// reads. This is needed because some clients read the response only after sending the whole
+/// request.
 async fn send_while_draining(
     mut sending: Sending<ResponseBody>,
     remainder: &mut Remainder,
@@ -167,9 +168,10 @@ async fn send_while_draining(
 
 /// Runs the exchange for one request.
 ///
-/// A request and an immediate reset, whether sent or provoked by the client, arrive together.
-/// Routing it and connecting to a backend would slow down other clients, so on a connection with
-/// many resets this yields first, which lets the caller see the reset.
+/// If a client sends or provokes an immediate reset, the reset arrives together with the request.
+/// Routing such a request and connecting to a backend would slow down other clients. On a
+/// connection with many resets, this function therefore yields first so that the caller can detect
+/// the reset.
 async fn run_exchange(
     stream: Rc<ClientConnection>,
     request: Request<ClientBody>,
@@ -200,8 +202,8 @@ fn note_cancelled(stream: &ClientConnection, begun: Instant, findings: &Findings
     }
 }
 
-/// Returns the body of a request. If the client expects 100 (Continue), that is sent when the body
-/// is first read.
+/// Returns the body of a request. If the client expects a 100 (Continue) response, it is sent when
+/// the body is first read.
 fn body_of(
     head: &request::Parts,
     receiving: RecvStream,
@@ -253,7 +255,7 @@ fn date() -> HeaderValue {
     })
 }
 
-/// The sending side of a stream, until the response headers are sent.
+/// The sending side of a stream, used until the response headers are sent.
 #[derive(Debug)]
 struct Reply {
     sender: RefCell<SendResponse<Bytes>>,
@@ -313,8 +315,8 @@ impl Reply {
     }
 }
 
-/// Returns the reset code for a truncated body: the backend's HTTP/2 error code if there is one.
-/// `NO_ERROR` is not passed on, because it would make the body look complete.
+/// Returns the reset code for a truncated body, preferring the backend's HTTP/2 error code if there
+/// is one. `NO_ERROR` is not forwarded, because it would make the body look complete.
 fn reason_of(error: &BodyError) -> Reason {
     let mut cause = error.source();
     while let Some(error) = cause {

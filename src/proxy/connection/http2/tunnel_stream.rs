@@ -1,4 +1,5 @@
-//! An HTTP/2 stream as one end of a tunnel: DATA frames in both directions (RFC 8441 5).
+//! An HTTP/2 stream that acts as one end of a tunnel and carries DATA frames in both directions
+//! (RFC 8441 5).
 
 use std::io;
 use std::pin::Pin;
@@ -10,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::wire::poll_room;
 
-/// Both directions of a stream, after the request and response headers.
+/// Both directions of a stream whose request and response headers have been exchanged.
 #[derive(Debug)]
 pub(super) struct TunnelStream {
     sending: SendStream<Bytes>,
@@ -52,7 +53,7 @@ impl AsyncRead for TunnelStream {
         let count = this.received.len().min(buffer.remaining());
         buffer.put_slice(&this.received[..count]);
         this.received.advance(count);
-        // This fails only if the stream has ended, and then its window no longer matters.
+        // This fails only if the stream has ended, in which case its window no longer matters.
         let _ = this.receiving.flow_control().release_capacity(count);
         Poll::Ready(Ok(()))
     }
@@ -68,8 +69,8 @@ impl AsyncWrite for TunnelStream {
             return Poll::Ready(Ok(0));
         }
         let broken = |error| io::Error::new(io::ErrorKind::BrokenPipe, error);
-        // As for a response body, h2 buffers the whole chunk once there is room for any of it, and
-        // accepts no other chunk until that is sent.
+        // As with a response body, h2 buffers the whole chunk once there is room for any part of
+        // it, and accepts no more data until that chunk has been sent.
         self.sending.reserve_capacity(1);
         ready!(poll_room(&mut self.sending, cx)).map_err(broken)?;
         self.sending

@@ -305,8 +305,8 @@ fn a_malformed_response_is_rejected() {
             expected,
             "{code} {value:?} {content:?}: {response}"
         );
-        // A line feed makes h2 close the connection without naming the stream, so the request is
-        // retried.
+        // A line feed makes h2 close the connection without identifying the stream, so the request
+        // is retried.
         let tries = if value.contains('\n') { 2 } else { 1 };
         assert_eq!(request_count.load(Ordering::SeqCst), tries, "{value:?}");
         let begin = "raftgate; error=http_protocol_error; details=\"service s: ";
@@ -344,7 +344,7 @@ fn one_malformed_response_does_not_fail_other_requests() {
     const REQUESTS: usize = 100;
     let request_count = Arc::new(AtomicUsize::new(0));
     // The response to the last request makes h2 close the connection. The backend then responds
-    // only after all requests were retried.
+    // only after all requests have been retried.
     let backend = Backend::raw(move |stream| {
         let mut wire = begin(stream).unwrap();
         let mut waiting = Vec::new();
@@ -546,8 +546,8 @@ fn rapid_resets_of_one_client_do_not_close_a_shared_backend_connection() {
             }
         }
     });
-    // This gateway's server closes a connection on which 20 requests were reset before it processed
-    // them.
+    // This gateway's server closes a connection once 20 requests on it have been reset before being
+    // processed.
     let behind = Gateway::to(&slow);
     let gateway = gateway_to(h2c(&[behind.address]));
     let mut others: Vec<_> = (0..5).map(|_| gateway.connect()).collect();
@@ -563,8 +563,8 @@ fn rapid_resets_of_one_client_do_not_close_a_shared_backend_connection() {
         .iter()
         .flat_map(|stream| frame(RST_STREAM, 0, *stream, &[0, 0, 0, 8]))
         .collect();
-    // Send 1,000 in total. Beyond 1,024 cancellations per second, resets are forwarded without
-    // delay.
+    // Send only 1,000 requests in total, because beyond 1,024 cancellations per second, resets are
+    // forwarded without delay.
     for pause in 1..=10 {
         let mut wire = Wire::open(gateway.address);
         wire.send(&requests);

@@ -16,7 +16,7 @@ use super::gateway::{Backend, Gateway, OK, wait_for};
 use crate::proxy::ListenerOptions;
 use Outcome::{GoAway, Nothing, Reset, Status};
 
-/// The maximum number of runs of a case whose GOAWAY is lost.
+/// The maximum number of times a case is run if its GOAWAY is lost.
 const GOAWAY_TRIES: u32 = 5;
 const PROTOCOL_ERROR: u32 = 1;
 const FLOW_CONTROL_ERROR: u32 = 3;
@@ -25,7 +25,7 @@ const FRAME_SIZE_ERROR: u32 = 6;
 const COMPRESSION_ERROR: u32 = 9;
 const ENHANCE_YOUR_CALM: u32 = 11;
 
-/// The stream of the input under test. Streams 1 and 1001 carry the unrelated requests.
+/// The stream that carries the input under test. Streams 1 and 1001 carry the unrelated requests.
 const STREAM: u32 = 3;
 
 type Fields<'a> = Vec<(&'a str, &'a str)>;
@@ -337,9 +337,9 @@ fn run(case: &Case) -> Option<Failure> {
     })
 }
 
-/// Runs a case, and repeats it if only the GOAWAY is missing, because its delivery is best effort
-/// (RFC 9113 5.4.1). Closing a socket with unread input causes a TCP reset, which may overtake the
-/// frame. A GOAWAY that is never sent still fails every run.
+/// Runs a case, and repeats it if only the GOAWAY is missing, because GOAWAY delivery is best
+/// effort (RFC 9113 5.4.1). Closing a socket with unread input causes a TCP reset, which may
+/// overtake the frame. If the gateway never sends the GOAWAY, every run still fails.
 fn run_with_retries(case: &Case) -> Option<String> {
     let mut wrong = run(case)?;
     for _ in 1..GOAWAY_TRIES {

@@ -186,7 +186,7 @@ fn a_connection_ends_with_close_notify() {
         }
         assert_eq!(client.stream.read(&mut [0; 1]).unwrap(), 0);
     }
-    // A resting connection sends `close_notify` too.
+    // A resting connection also sends `close_notify`.
     let resting = super::gateway(
         ListenerOptions {
             idle_timeout: Duration::from_millis(1500),

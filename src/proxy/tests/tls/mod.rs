@@ -525,7 +525,7 @@ fn a_configuration_error_names_its_key() {
                 ..all()
             },
             "client_ca",
-            "contains no certificate",
+            "contains no PEM-encoded certificate",
         ),
         (
             ListenerTlsConfig {
@@ -536,7 +536,7 @@ fn a_configuration_error_names_its_key() {
                 ..all()
             },
             "client_ca",
-            "contains a certificate that cannot be a CA",
+            "contains a certificate that cannot be used as a CA",
         ),
     ];
     for (config, key, message) in table {

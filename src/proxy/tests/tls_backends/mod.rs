@@ -1,5 +1,5 @@
-//! Tests services over TLS: which endpoints are trusted, the errors for the others, and how changed
-//! settings affect connections.
+//! Tests services that use TLS: which endpoints are trusted, the errors for untrusted endpoints,
+//! and how changed settings affect connections.
 
 mod verification;
 
@@ -242,7 +242,7 @@ fn changing_the_ca_drains_the_old_connections() {
         front.noted.open.load(Ordering::SeqCst) == 1
     });
 
-    // With only a CA that did not sign the certificate, no old connection may be reused.
+    // If the only trusted CA did not sign the certificate, old connections must not be reused.
     gateway.put(&[(Service, "s", front.service("https", &new))]);
     assert_eq!(error(&gateway.get("/")).0, "tls_certificate_error");
     wait_for("the end of all connections", || {
@@ -305,7 +305,7 @@ fn no_request_fails_while_settings_change() {
         count
     });
     for round in 1..=20 {
-        // Use a different CA bundle each time, and plain text in every third round.
+        // Use a different CA bundle each time, and plaintext in every third round.
         let spec = match round % 3 {
             0 => service(&[backend.address]),
             _ => front.service_with(

@@ -1,4 +1,5 @@
-//! Tests the verification of an endpoint's certificate, and the errors of failed handshakes.
+//! Tests the verification of an endpoint's certificate, and the errors reported for failed
+//! handshakes.
 
 use super::*;
 
@@ -112,7 +113,7 @@ fn an_untrusted_endpoint_gets_no_request() {
             ..Refusal::of(
                 "no word of HTTP/2",
                 "tls_protocol_error",
-                "did not agree on HTTP/2 (ALPN h2)",
+                "did not negotiate HTTP/2 (ALPN h2)",
             )
         },
     ];
@@ -145,8 +146,8 @@ fn an_untrusted_endpoint_gets_no_request() {
     assert_eq!(backend.seen(), []);
 }
 
-/// `openssl req -x509` creates a CA certificate, which a server presents and the service trusts
-/// directly.
+/// `openssl req -x509` creates a CA certificate. Here the server presents such a certificate and
+/// the service trusts it directly.
 #[test]
 fn an_endpoint_may_show_a_certificate_that_is_trusted_itself() {
     type Change = fn(&mut CertificateParams);
@@ -321,7 +322,7 @@ fn the_server_name_defaults_to_the_endpoints_host() {
         &Terms::new(&authority.issue_as("127.0.0.1", |_| ()), HTTP1),
     );
     let tls = || json!({"caCertificates": authority.pem()});
-    // An IP address sends no SNI (RFC 6066 3), and the certificate must contain the address.
+    // No SNI is sent for an IP address (RFC 6066 3), and the certificate must contain the address.
     assert_eq!(
         status(&gateway(by_ip.service_with("https", tls())).get("/")),
         200
@@ -348,7 +349,7 @@ fn a_service_without_its_own_cas_trusts_those_of_the_system() {
         &Terms::new(&authority.issue_as(NAME, |_| ()), HTTP1),
     );
     let response = gateway(front.service_with("https", json!({"hostname": NAME}))).get("/");
-    // The system has either other CAs than the test's, or none.
+    // The system's trust store is either empty or contains only CAs other than the test CA.
     let expected = [
         (502, "tls_certificate_error"),
         (500, "proxy_configuration_error"),

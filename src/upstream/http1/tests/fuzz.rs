@@ -1,7 +1,7 @@
-//! Fuzz target: this client never parses a response differently from hyper's client, which it
-//! replaced. It may reject responses that hyper accepts.
+//! Fuzz target that checks that this client never parses a response differently from hyper's
+//! client, which it replaced. However, this client may reject responses that hyper accepts.
 //!
-//! `cargo test` runs it with random input for one second. For a longer run, use
+//! `cargo test` runs the target with random input for one second. For a longer run, use
 //! `RAFTGATE_FUZZ_SECONDS=600 cargo test --lib http1::tests::fuzz`. For libFuzzer, use `cargo
 //! bolero test upstream::http1::tests::fuzz::answers`.
 

@@ -66,13 +66,10 @@ fn header_limits_apply_however_the_input_is_split() {
             Some("the response headers are malformed"),
         ),
         (long(80 * 1024 - 30), None),
-        (
-            long(80 * 1024),
-            Some("the response headers are over 80 KiB"),
-        ),
+        (long(80 * 1024), Some("the response headers exceed 80 KiB")),
         (
             format!("HTTP/1.1 200 OK\r\nX: {}", "a".repeat(90 * 1024)),
-            Some("the response headers are over 80 KiB"),
+            Some("the response headers exceed 80 KiB"),
         ),
     ];
     for (bytes, expected) in table {

@@ -2,17 +2,17 @@
 //!
 //! An endpoint is excluded from load balancing for one of four reasons ([`Exclusion`]):
 //!
-//! - *unreachable*: no connection could be opened. After a second, one worker probes it in the
-//!   background, so that no request waits for a dead host. After each failed probe the interval
-//!   doubles, up to [`PROBE_INTERVAL_MAX`].
-//! - *ejected*: several consecutive requests failed. The ejection expires by itself, and the next
-//!   failure ejects the endpoint again.
-//! - *unhealthy*: it fails its active checks.
-//! - *unchecked*: it is new or has failed a check, and has not passed one although another endpoint
-//!   has.
+//! - *unreachable*: no connection could be opened. After a second, one worker probes the endpoint
+//!   in the background, so that no request waits for a dead host. After each failed probe the
+//!   interval doubles, up to [`PROBE_INTERVAL_MAX`].
+//! - *ejected*: several consecutive requests failed. The ejection expires automatically, but the
+//!   next failure ejects the endpoint again.
+//! - *unhealthy*: the endpoint is failing its active checks.
+//! - *unchecked*: the endpoint is new or has failed a check, and has not passed one yet, although
+//!   another endpoint has.
 //!
-//! A request normally reads a single atomic. The lock is taken only for changes, and by requests
-//! for which the balancer picked an excluded endpoint.
+//! A request normally reads a single atomic. The lock is taken only for changes, and when the
+//! balancer picks an excluded endpoint for a request.
 
 #[cfg(test)]
 mod tests;
@@ -30,13 +30,14 @@ use crate::upstream::addresses::EndpointId;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum interval between two probes.
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// The limit up to which repeated ejections get longer.
+/// The maximum duration to which repeated ejections can grow.
 const EJECTION_MAX: Duration = Duration::from_secs(300);
-/// An ejection that starts within this time after the previous one ended lasts longer than it.
+/// If an ejection starts within this period after the previous one ended, it lasts longer than the
+/// previous one.
 const EJECTIONS_REMEMBERED: Duration = Duration::from_secs(300);
 
-/// The origin of timestamps. They are stored as milliseconds since then plus one, so zero means
-/// "never".
+/// The reference point for timestamps. A timestamp is stored as the number of milliseconds since
+/// this point plus one, so that zero can mean "never".
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 fn stamp(time: Instant) -> u64 {
@@ -53,7 +54,7 @@ pub enum Exclusion {
     Ejected,
     /// No connection can be opened.
     Unreachable,
-    /// The endpoint fails its active checks.
+    /// The endpoint is failing its active checks.
     Unhealthy,
 }
 
@@ -89,11 +90,11 @@ pub struct ExclusionReport {
     pub since: SystemTime,
     /// The failure that caused the exclusion.
     pub reason: String,
-    /// The time at which the exclusion expires, if it does.
+    /// The time at which the exclusion expires, or `None` if it has no expiry.
     pub until: Option<SystemTime>,
 }
 
-/// An index of the excluded endpoints, so that listing them needs no scan of all endpoints.
+/// An index of the excluded endpoints, so that they can be listed without scanning all endpoints.
 #[derive(Debug, Default)]
 pub(super) struct ExcludedEndpoints(Mutex<HashMap<usize, Weak<EndpointHealth>>>);
 
@@ -110,7 +111,8 @@ impl ExcludedEndpoints {
     }
 }
 
-/// The endpoint to which a health record belongs, and the index that lists it while it is excluded.
+/// The endpoint that a health record belongs to, and the index that lists the endpoint while it is
+/// excluded.
 #[derive(Debug)]
 pub(super) struct Owner {
     pub(super) service: ServiceId,
@@ -171,7 +173,8 @@ struct CheckState {
 
 #[derive(Debug)]
 enum Verdict {
-    /// No check has succeeded yet. The endpoint still gets requests if there is no other.
+    /// No check has succeeded yet. The endpoint still gets requests if no other endpoint is
+    /// available.
     Unchecked(SystemTime),
     Healthy,
     Unhealthy(SystemTime, String),
@@ -260,7 +263,7 @@ impl EndpointHealth {
             .find(|exclusion| exclusions & exclusion.bit() != 0)
     }
 
-    /// Returns the time at which the endpoint became unreachable, which identifies the endpoint
+    /// Returns the time at which the endpoint became unreachable. This is used to find the endpoint
     /// that worked most recently.
     pub(in crate::upstream) fn unreachable_since(&self) -> Option<Instant> {
         self.lock()
@@ -281,11 +284,11 @@ impl EndpointHealth {
         was_unreachable
     }
 
-    /// Records that a connection attempt that started at `begun` failed at `now`. Returns true if
+    /// Records a connection attempt that started at `begun` and failed at `now`. Returns true if
     /// this makes the endpoint unreachable.
     ///
-    /// The failure is ignored if another connection was opened since `begun`, because a backend
-    /// drops some connections in a burst.
+    /// The failure is ignored if another connection has been opened since `begun`, because a
+    /// working backend may drop some connections during a burst.
     pub(in crate::upstream) fn note_failed(
         &self,
         begun: Instant,

@@ -159,7 +159,7 @@ async fn refusals_of_a_newer_consul_remove_no_endpoint() {
                 streamed: listing(30, &[]),
                 direct: filtered,
             },
-            "may not read all instances",
+            "not allowed to read all instances",
         ),
         (limited.into(), "429 Too Many"),
     ];

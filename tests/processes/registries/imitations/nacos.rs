@@ -33,7 +33,7 @@ struct Nacos {
     pushes: Option<mpsc::UnboundedSender<Result<Bytes, Infallible>>>,
     /// The messages that the client has sent on its stream.
     replies: String,
-    /// The number in the only valid token. Changing it invalidates the old token.
+    /// The number embedded in the only valid token. Changing it invalidates the old token.
     key: u32,
     /// The error codes to return, by service name. The empty name means the list of services.
     refusals: BTreeMap<&'static str, u16>,
@@ -164,7 +164,7 @@ async fn start(scenario: &Scenario, member: usize) -> Arc<Mutex<Nacos>> {
     nacos
 }
 
-/// A password whose characters all need escaping in a form.
+/// A password in which every character must be escaped in form data.
 const PASSWORD: &str = "@&+%$";
 
 async fn add_service(scenario: &Scenario, name: &str) {

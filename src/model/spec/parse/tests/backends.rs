@@ -106,7 +106,7 @@ fn invalid_backend_filters_are_reported() {
                 json!({"type": "ReplaceFullPath", "replaceFullPath": "/{id}"})
             )]),
             "/0/urlRewrite/path/replaceFullPath".to_owned(),
-            "`{id}` is not a parameter",
+            "`{id}` must be a parameter",
         ),
         (
             json!({}),

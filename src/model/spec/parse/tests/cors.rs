@@ -268,7 +268,8 @@ fn a_match_that_excludes_options_gets_a_warning() {
     ]));
     assert_eq!(found.len(), 1, "{found:?}");
     assert!(
-        found[0].starts_with("/rules/0/matches/1/method: ") && found[0].contains("for OPTIONS"),
+        found[0].starts_with("/rules/0/matches/1/method: ")
+            && found[0].contains("an OPTIONS match"),
         "{found:?}"
     );
     assert!(warnings(json!([at("/a", "GET"), {"path": {"value": "/a"}}])).is_empty());

@@ -118,7 +118,7 @@ fn invalid_header_modifiers_are_reported() {
         (set("", "c"), "/set/0/name", "must not be empty"),
         (set("a", "x\r\ny: z"), "/set/0/value", "control characters"),
         (set("a", "\u{0}"), "/set/0/value", "control characters"),
-        (set("a", " b"), "/set/0/value", "white space"),
+        (set("a", " b"), "/set/0/value", "whitespace"),
         (set("a", ""), "/set/0/value", "must not be empty"),
         (
             json!({"set": [{"name": "a"}]}),
@@ -226,7 +226,7 @@ fn invalid_redirects_and_rewrites_are_reported() {
     let at = "/rules/0/filters/0/urlRewrite/path";
     let full = |path: &str| json!({"type": "ReplaceFullPath", "replaceFullPath": path});
     let table = [
-        ("/a/{id}", "/{other}", "`{other}` is not a parameter"),
+        ("/a/{id}", "/{other}", "`{other}` must be a parameter"),
         ("/a/{id}", "/{id", "%7B"),
         ("/a/{id}", "/id}", "%7B"),
         ("/a/{id}", "/{*id}", "letters, digits"),

@@ -83,7 +83,7 @@ fn errors_name_the_field_and_the_fix() {
         (
             json!({"active": {"type": "GRPC"}}),
             "/active/type",
-            "GRPC needs `protocol` h2c or h2; this service uses http1",
+            "GRPC needs `protocol` h2c or h2, but this service uses http1",
         ),
         (
             json!({"active": {"type": "http"}}),

@@ -184,10 +184,7 @@ fn matches_are_counted_over_all_rules() {
     good_route(&rules(&[64, 64]));
     assert_bad_route(
         &rules(&[64, 64, 1]),
-        &[(
-            "/rules",
-            "at most 128 matches in all rules together, found 129",
-        )],
+        &[("/rules", "at most 128 matches across all rules, found 129")],
     );
     assert_bad_route(
         &rules(&[65]),

@@ -145,7 +145,7 @@ fn invalid_route_structure_is_reported() {
         ),
         (
             json!({"rules": [{"name": "x"}, {"name": "x", "matches": [{"method": "GET"}]}]}),
-            vec![("/rules/1/name", "/rules/0/name has this name")],
+            vec![("/rules/1/name", "/rules/0/name already has this name")],
         ),
         (
             json!({"rules": [{}], "hostnames": "a"}),
@@ -238,7 +238,7 @@ fn duplicates_are_ignored_with_a_warning() {
     let expected = [
         "/hostnames/2: \"a.b\" occurs twice in the list",
         "/listeners/2: \"a\" occurs twice in the list",
-        "/rules/0/matches/1: matches exactly what /rules/0/matches/0 matches, and is never used",
+        "/rules/0/matches/1: matches exactly the same requests as /rules/0/matches/0, so it is never used",
         "/rules/0/retry/codes/2: 503 occurs twice in the list",
     ];
     assert_eq!(parsed.warnings, expected);
@@ -247,7 +247,7 @@ fn duplicates_are_ignored_with_a_warning() {
     );
     assert_eq!(
         parsed.warnings,
-        ["/rules/1: matches exactly what /rules/0 matches, and is never used"]
+        ["/rules/1: matches exactly the same requests as /rules/0, so it is never used"]
     );
     // Parameter names and the order of headers do not make matches different.
     let matches = [("{a}", ["X", "y"]), ("{b}", ["Y", "x"])].map(|(name, [first, second])| {
@@ -259,7 +259,9 @@ fn duplicates_are_ignored_with_a_warning() {
     ));
     assert_eq!(
         parsed.warnings,
-        ["/rules/0/matches/1: matches exactly what /rules/0/matches/0 matches, and is never used"]
+        [
+            "/rules/0/matches/1: matches exactly the same requests as /rules/0/matches/0, so it is never used"
+        ]
     );
 }
 

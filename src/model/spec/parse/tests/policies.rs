@@ -1,4 +1,4 @@
-//! Tests that mistakes in policies and consumers are reported with their fix.
+//! Tests that errors in policies and consumers are reported along with a suggested fix.
 
 use serde_json::{Value, json};
 
@@ -48,7 +48,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"rateLimit": {"requests": 1, "per": "1500ms"}}),
             "/rateLimit/per",
-            "whole seconds",
+            "whole number of seconds",
         ),
         (
             json!({"rateLimit": {"requests": 1, "per": "24h", "burst": 400}}),
@@ -78,7 +78,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"addresses": {"allow": ["10.0.0.1/8"]}}),
             "/addresses/allow/0",
-            "write 10.0.0.0/8",
+            "use 10.0.0.0/8",
         ),
         (
             json!({"respond": {"statusCode": 100}}),
@@ -88,7 +88,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"respond": {"statusCode": 204, "body": "a"}}),
             "/respond/body",
-            "has no body",
+            "must not have a body",
         ),
         (
             json!({"respond": {"contentType": "html"}}),
@@ -123,7 +123,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"access": {"allow": [{"groups": ["a,b"]}]}}),
             "/access/allow/0/groups/0",
-            "without spaces and commas",
+            "without spaces or commas",
         ),
         (
             json!({"securityHeaders": {"strictTransportSecurity": "1y"}}),
@@ -164,7 +164,7 @@ fn invalid_consumers_are_reported() {
         (
             key("short"),
             "/apiKeys/0/key",
-            "has 5 characters, which can be guessed",
+            "is only 5 characters long and could be guessed",
         ),
         (
             key("has spaces in it, which no header"),
@@ -184,7 +184,7 @@ fn invalid_consumers_are_reported() {
         (
             json!({"passwords": [{"username": "a", "password": bcrypt}]}),
             "/passwords/0/password",
-            "write it as `hash`",
+            "given as `hash`",
         ),
         (
             json!({"passwords": [{"username": "a", "password": 123456}]}),
@@ -194,7 +194,7 @@ fn invalid_consumers_are_reported() {
         (
             json!({"passwords": [{"username": "a"}]}),
             "/passwords/0",
-            "needs `password`",
+            "needs either `password`",
         ),
         (
             json!({"passwords": [{"username": "a", "password": "x", "hash": bcrypt}]}),
@@ -204,12 +204,12 @@ fn invalid_consumers_are_reported() {
         (
             hash("$apr1$r31.....$HqJZimcKQFAMYayBlzkrA/"),
             "/passwords/0/hash",
-            "is MD5",
+            "is an MD5 hash",
         ),
         (
             hash("{SHA}VBPuJHI7uixaa6LQGWx4s+5GKNE="),
             "/passwords/0/hash",
-            "is SHA-1",
+            "is an unsalted SHA-1 hash",
         ),
         (hash("secret"), "/passwords/0/hash", "is not a bcrypt hash"),
         (

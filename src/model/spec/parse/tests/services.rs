@@ -61,7 +61,7 @@ fn invalid_services_are_reported() {
         (
             json!({"endpoints": [{"address": "A:1"}, {"address": "a:01"}]}),
             "/endpoints/1/address",
-            "/endpoints/0/address has this one",
+            "/endpoints/0/address already has this address",
         ),
         (endpoint(""), "/endpoints/0/address", "must not be empty"),
         (endpoint("a"), "/endpoints/0/address", "host:port"),

@@ -40,7 +40,7 @@ fn invalid_tls_settings_are_reported() {
         (
             json!({"hostname": "*.internal"}),
             "/tls/hostname",
-            "a wildcard is not allowed",
+            "a wildcard is either not allowed",
         ),
         (
             json!({"hostname": "A.internal"}),
@@ -179,8 +179,8 @@ fn bundles_are_read_completely_and_stored_ones_stay_valid() {
             "{bundle}"
         );
     }
-    // Earlier versions only found blocks at the start of a line, and read each of these bundles as
-    // one certificate.
+    // Earlier versions only recognised blocks at the start of a line, so they read each of these
+    // bundles as a single certificate.
     for bundle in [
         format!("{one}{}", other.replace("MII", "MIA")),
         format!("{one}{}", &other[..200]),
@@ -206,7 +206,7 @@ fn questionable_settings_get_a_warning() {
     );
     let unnamed = warnings("10.0.0.1:443", json!({}));
     assert!(
-        matches!(&unnamed[..], [warning] if warning.contains("must carry that address")),
+        matches!(&unnamed[..], [warning] if warning.contains("must have a certificate for that address")),
         "{unnamed:?}"
     );
     assert_eq!(

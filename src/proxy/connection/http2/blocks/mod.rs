@@ -28,8 +28,8 @@ use crate::wire::frames::{FrameHead, Frames, Part, stream_of};
 const PRIORITY_BYTES: usize = 5;
 /// The maximum number of unclaimed notes. A note is never claimed if h2 refuses its stream.
 const NOTES_MAX: usize = 256;
-/// The maximum size of a block, as a multiple of the header limit. h2 fails at four times the
-/// limit, and Huffman coding can use four bytes for one.
+/// The maximum size of a block, as a multiple of the header limit. h2 fails once the decoded
+/// headers reach four times the limit, and Huffman coding can expand one byte to four.
 const BLOCK_SIZE_FACTOR_MAX: usize = 16;
 
 /// The problems in a connection's frames that h2 does not report: malformed header blocks (RFC 9113
@@ -70,8 +70,8 @@ impl Findings {
         })
     }
 
-    /// Returns the escaped target of `stream` if h2 read a substitute. Discards the targets of
-    /// earlier streams, which h2 has refused.
+    /// Returns the escaped target of `stream` if h2 was given a substitute target. Discards the
+    /// targets of earlier streams, because h2 has refused those streams.
     pub(super) fn take_target(&self, stream: u32) -> Option<Rc<PathAndQuery>> {
         let mut targets = self.targets.borrow_mut();
         let mut up_to = std::iter::from_fn(|| targets.pop_front_if(|(other, _)| *other <= stream));
@@ -152,7 +152,7 @@ struct Assembler {
     last_stream: u32,
     /// The payload of an incomplete HEADERS frame.
     payload: Vec<u8>,
-    /// The fragments received so far of an incomplete block.
+    /// The fragments of an incomplete block that have been received so far.
     block: Vec<u8>,
     /// Whether a block has started and is not complete yet.
     is_open: bool,
@@ -195,8 +195,8 @@ impl Blocks {
         }
     }
 
-    /// Returns true if further frames cannot be checked. h2 must not get any more bytes then. It
-    /// closes the connection after processing the bytes it has.
+    /// Returns true if further frames cannot be checked. In that case h2 must not receive any more
+    /// bytes, and it closes the connection after processing the bytes it already has.
     pub(in super::super) fn are_lost(&self) -> bool {
         self.assembler.findings.is_exhausted()
     }
@@ -211,8 +211,9 @@ impl Blocks {
         std::mem::take(&mut self.assembler.has_ended)
     }
 
-    /// Inspects the bytes of `buffer` from `start` on, and leaves only those that h2 may read now.
-    /// None may be left, and more may be waiting for [`flush`](Blocks::flush).
+    /// Inspects the bytes in `buffer` from `start` onwards, and keeps only those that h2 may read
+    /// now. This may leave no bytes in the buffer, and more may be waiting for
+    /// [`flush`](Blocks::flush).
     pub(in super::super) fn filter(
         &mut self,
         buffer: &mut ReadBuf<'_>,

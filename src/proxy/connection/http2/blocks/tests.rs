@@ -11,7 +11,7 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the malformed streams, the reasons for size rejections, and whether the inspector lost
-/// track. Asserts that the result does not depend on how the input is split.
+/// sync with the input. Asserts that the result does not depend on how the input is split.
 fn inspect(frames: &[Vec<u8>]) -> (Vec<u32>, Vec<&'static str>, bool) {
     let input = [PREFACE, &frames.concat()[..]].concat();
     let now = Instant::now();
@@ -163,7 +163,7 @@ fn patches_of_damaged_input_do_not_depend_on_how_it_is_split() {
 
 #[test]
 fn oversized_blocks_are_found() {
-    // This field takes 32 + 1 + 900 bytes in the dynamic table.
+    // This field occupies 32 + 1 + 900 bytes in the dynamic table.
     let large = [&[0x40, 1, b'x', 0x7f, 0x85, 6][..], &[b'y'; 900]].concat();
     let found = inspect(&[
         frame(HEADERS, END_HEADERS, 1, &[BASE, &large].concat()),
@@ -267,7 +267,7 @@ fn a_block_is_open_until_its_end() {
         after(&frame(CONTINUATION, END_HEADERS, 1, &[])),
         (false, true)
     );
-    // One read ends a frame and starts a new block.
+    // A single read completes one frame and starts a new header block.
     assert_eq!(
         after(&[frame(0, 0, 1, b"x"), frame(HEADERS, 0, 3, BASE)].concat()),
         (true, true)

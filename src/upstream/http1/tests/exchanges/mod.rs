@@ -1,5 +1,5 @@
-//! Tests unusual and malformed responses from a raw backend: the result that the caller sees, and
-//! whether the connection is reused.
+//! Tests unusual and malformed responses from a raw backend. Each test checks the result that the
+//! caller sees and whether the connection is reused.
 
 mod responses;
 
@@ -65,8 +65,8 @@ impl Backend {
     }
 }
 
-/// Serves one connection. It only looks for blank lines, which no request body in these tests
-/// contains.
+/// Serves one connection. Requests are detected only by their blank line, which works because no
+/// request body in these tests contains one.
 fn serve(mut stream: TcpStream, mut script: Option<Script>) {
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.set_nodelay(true).unwrap();
@@ -102,7 +102,7 @@ fn serve(mut stream: TcpStream, mut script: Option<Script>) {
 }
 
 /// Builds a request. `body` is the declared length and the bytes received so far. The body is
-/// complete if they match.
+/// complete if the number of bytes equals the declared length.
 fn request(
     method: &Method,
     body: Option<(Option<u64>, &str)>,
@@ -127,8 +127,8 @@ fn request(
     (request, tap)
 }
 
-/// Runs one exchange and returns `STATUS BODY`, followed by `!` if the body failed, or the kind of
-/// failure.
+/// Runs one exchange and returns `STATUS BODY`, followed by `!` if the body failed. If there is no
+/// response, returns the kind of failure instead.
 async fn exchange(
     endpoint: &Rc<Endpoint>,
     method: &Method,
@@ -201,7 +201,7 @@ fn run(method: &Method, body: Option<(Option<u64>, &str)>, script: Script) -> (S
     })
 }
 
-/// The connection is expected to serve the next request too.
+/// The connection is expected to be reused for the next request.
 const REUSED: bool = true;
 const NOT_REUSED: bool = false;
 
@@ -284,7 +284,7 @@ fn an_idle_connection_that_received_input_is_not_reused() {
             assert_eq!(exchange(&endpoint, &Method::GET, None).await, "200 ok");
             assert_eq!(endpoint.idle_count(), 1);
             go.send(()).unwrap();
-            // The periodic sweep detects this too.
+            // The periodic sweep also detects this.
             while endpoint.idle_count() > 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 endpoint.sweep(std::time::Instant::now());

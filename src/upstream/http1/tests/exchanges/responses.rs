@@ -528,8 +528,8 @@ fn responses_are_parsed_and_only_clean_connections_are_reused() {
             if is_byte_by_byte && response.len() > 1000 {
                 continue;
             }
-            // When sent byte by byte, extra bytes may arrive after the next request was sent, and
-            // then cannot be detected.
+            // When the response is sent byte by byte, extra bytes may arrive after the next request
+            // has been sent, in which case they cannot be detected.
             let is_detectable = !is_byte_by_byte
                 || is_reused == REUSED
                 || !response.contains("HTTP/1.1 200 OK\r\n")
