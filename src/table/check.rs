@@ -174,7 +174,7 @@ mod tests {
         let mut batches = 1;
         while let Some(next) = snapshot.check(state, after.as_ref(), count)? {
             after = Some(next);
-            batches = batches + 1;
+            batches += 1;
         }
         Ok(batches)
     }

@@ -538,7 +538,10 @@ async fn a_watch_that_falls_behind_the_history_is_notified() {
     for (from, status) in [(0, 410), (4, 410)] {
         let response = api.get(&format!("/v1/watch?fromRevision={from}")).await;
         assert_eq!(
-            (response.status, response.text.contains("from 6 on")),
+            (
+                response.status,
+                response.text.contains("starts at revision 6")
+            ),
             (status, true),
             "{response:?}"
         );

@@ -433,11 +433,9 @@ fn a_toggled_policy_applies_to_whole_requests() {
     let mut gateway = gateway(options, &backend, &[("door", policy(true))]);
     let first = gateway.state.revision().0;
     let address = gateway.address;
-    let is_over = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
-    let over = std::sync::Arc::clone(&is_over);
     let clients = std::thread::spawn(move || {
         let mut seen = [0; 2];
-        while !over.load(std::sync::atomic::Ordering::Relaxed) {
+        while seen.iter().any(|&count| count < 500) {
             let mut client = super::gateway::connect(address);
             for _ in 0..50 {
                 client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
@@ -459,15 +457,13 @@ fn a_toggled_policy_applies_to_whole_requests() {
                 seen[usize::from(is_on)] += 1;
             }
         }
-        seen
     });
-    for change in 1..=100 {
+    for change in (1..=10_000).take_while(|_| !clients.is_finished()) {
         gateway.put(&[(Policy, "door", policy(change % 2 == 0))]);
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
-    is_over.store(true, std::sync::atomic::Ordering::Relaxed);
-    let seen = clients.join().unwrap();
-    assert!(seen[0] > 50 && seen[1] > 50, "{seen:?}");
+    assert!(clients.is_finished(), "the client did not see both states");
+    clients.join().unwrap();
 }
 
 #[test]

@@ -174,7 +174,7 @@ fn invalid_consumers_are_reported() {
         (
             json!({"apiKeys": [{"name": "a", "key": "x".repeat(20)}, {"name": "a", "key": "y".repeat(20)}]}),
             "/apiKeys/1",
-            "too",
+            "already named",
         ),
         (
             json!({"passwords": [{"username": "a:b", "password": "x"}]}),

@@ -461,7 +461,7 @@ fn reads_are_smaller_while_earlier_pieces_are_still_held() {
         while let Some(frame) = body.frame().await {
             let length = frame.unwrap().into_data().unwrap().len();
             assert!(length <= 80 * 1024, "{length}");
-            bytes = bytes + length;
+            bytes += length;
             largest = largest.max(length);
         }
         assert!(
