@@ -317,7 +317,7 @@ fn parse_url(url: &str) -> Result<Uri, String> {
     url.parse().map_err(|_| format!("{url} is not a URL"))
 }
 
-/// Resolves a `Location` against the requested URL (RFC 3986 5.2). Dot segments are kept.
+/// Resolves a `Location` against the requested URL (RFC 3986 §5.2). Dot segments are kept.
 fn resolve(base: &Uri, location: &str) -> Option<Uri> {
     let scheme = base.scheme_str()?;
     let authority = base.authority()?;

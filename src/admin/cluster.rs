@@ -65,7 +65,7 @@ pub trait Cluster: Send + Sync + 'static {
     fn status(&self) -> ClusterStatus;
     /// Waits until every reachable member has published `revision`.
     fn wait_live(&self, revision: Revision, deadline: Instant) -> BoxFuture<'_, Vec<MemberLive>>;
-    /// Waits until every responsive member serves endpoints version `version` or later.
+    /// Waits until every responsive member is serving at least `version` of the endpoints.
     fn wait_endpoints_live(
         &self,
         version: u64,

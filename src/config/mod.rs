@@ -102,8 +102,8 @@ impl NodeConfig {
             } == Overrides::default()
     }
 
-    /// Returns the settings for a single-node cluster on loopback, which are used when the node
-    /// starts without a configuration.
+    /// Returns the settings used when no configuration is given: a single-node cluster on
+    /// loopback.
     ///
     /// # Errors
     ///
@@ -272,7 +272,7 @@ pub struct ListenerConfig {
     /// section overrides those defaults. Default `false` (cleartext).
     pub tls: Option<ListenerTlsConfig>,
     /// Whether HTTP/2 is offered in addition to HTTP/1.1. It is selected via ALPN on TLS
-    /// connections and via prior knowledge on cleartext connections (RFC 9113 3.3). Default true.
+    /// connections and via prior knowledge on cleartext connections (RFC 9113 §3.3). Default true.
     pub http2: bool,
     /// Whether every connection must start with a PROXY protocol header (version 1 or 2), which
     /// supplies the client's address. Enable this only if nothing but load balancers can reach the
@@ -339,8 +339,8 @@ pub struct ListenerTlsConfig {
     /// case, any certificate that the client presents must be valid. Requires `client_ca`. Default
     /// `"require"`.
     pub client_auth: ClientAuth,
-    /// Whether clients may resume sessions (RFC 8446 2.2, RFC 5077). Each process generates its own
-    /// ticket key and rotates it every six hours. Default true.
+    /// Whether clients may resume sessions (RFC 8446 §2.2, RFC 5077). Each process generates its
+    /// own ticket key and rotates it every six hours. Default true.
     pub session_tickets: bool,
 }
 

@@ -219,7 +219,10 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
     let peer_address = address("cluster.peer_address", file.peer_address)?;
     let is_advertised = file.advertise.is_some() || !initial_members.is_empty();
     if peer_address.ip().is_unspecified() && !is_advertised {
-        let message = format!("is missing; peers cannot reach this node at {peer_address}");
+        let message = format!(
+            "is missing; peers cannot reach this node at {peer_address}, so set it to the \
+             HOST:PORT that they should use"
+        );
         return Err(ConfigError::key("cluster.advertise", message));
     }
     let advertise = file.advertise;

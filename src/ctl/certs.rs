@@ -151,7 +151,7 @@ fn for_node(id: u64, cluster: &str, dir: &Path, pair: &Pair) -> String {
     let cert = &pair.certificate;
     let key = &pair.key;
     format!(
-        "Configure the node as follows. It needs these two files and {}:\n\nnode_id = \
+        "Copy the certificate, the key and {} to the node, and configure it:\n\nnode_id = \
          {id}\n[cluster]\nname = {cluster:?}\ntls = {{ ca = {ca:?}, cert = {cert:?}, key = \
          {key:?} }}\n[admin]\ntls = {{ cert = {cert:?}, key = {key:?}, client_ca = {ca:?} \
          }}\n\nTo renew the certificate, repeat this command with --force; a running node \

@@ -351,8 +351,8 @@ impl Instances {
             .collect();
         (!flapping.is_empty()).then(|| {
             format!(
-                "endpoints that change more than {CHANGES_MAX} times a minute receive no \
-                 requests: {}",
+                "endpoints that change more than {CHANGES_MAX} times a minute are only used \
+                 as a last resort: {}",
                 named(&flapping)
             )
         })

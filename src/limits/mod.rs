@@ -120,7 +120,7 @@ impl Limits {
         self.seed.get_or_init(|| (high, low));
     }
 
-    /// Sets the number of members, and the number that this node can reach, including itself.
+    /// Sets the total member count and the number of reachable members (including this node).
     pub fn set_members(&self, members: u32, heard: u32) {
         self.members
             .store(pack(members.max(1), heard.max(1)), Relaxed);

@@ -63,7 +63,7 @@ fn has_prefix(network: u128, peer: u128, bits: u32, prefix: u8) -> bool {
 ///
 /// `X-Forwarded-Client-Cert` is excluded because [`set_client_certificate`] handles it.
 /// Underscores, dots and similar characters count as hyphens, because CGI-style backends map all
-/// these spellings to the same variable (RFC 3875 4.1.18).
+/// these spellings to the same variable (RFC 3875 §4.1.18).
 pub fn is_claim(name: &str) -> bool {
     let is_unusual = |character: char| !character.is_ascii_alphanumeric() && character != '-';
     if name.contains(is_unusual) {
@@ -74,7 +74,7 @@ pub fn is_claim(name: &str) -> bool {
 }
 
 /// Returns true if a backend might confuse the two header names. CGI-style backends treat all
-/// non-alphanumeric characters as equivalent (RFC 3875 4.1.18).
+/// non-alphanumeric characters as equivalent (RFC 3875 §4.1.18).
 pub fn is_spelled_like(name: &HeaderName, other: &HeaderName) -> bool {
     let plain = |name: &HeaderName| {
         let bytes = name.as_str().as_bytes().to_vec();
@@ -192,7 +192,7 @@ fn set_from_forwarded(headers: &mut HeaderMap) {
 }
 
 /// Returns a parameter from the first `Forwarded` element, which is the one that describes the
-/// client (RFC 7239 4).
+/// client (RFC 7239 §4).
 fn forwarded_parameter(headers: &HeaderMap, name: &str) -> Option<HeaderValue> {
     let mut rest = headers.get(FORWARDED)?.to_str().ok()?;
     loop {

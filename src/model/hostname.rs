@@ -13,7 +13,7 @@ pub fn to_ascii(host: &str) -> Cow<'_, str> {
 }
 
 /// Returns the host part of `host` or `host:port`. The host must be a registered name, an IPv4
-/// address or a bracketed IPv6 address (RFC 3986 3.2.2). User information is not allowed.
+/// address or a bracketed IPv6 address (RFC 3986 §3.2.2). User information is not allowed.
 pub fn host_of(text: &str) -> Option<&str> {
     let host = match text.strip_prefix('[') {
         Some(rest) => {

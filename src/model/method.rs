@@ -7,7 +7,7 @@
 
 use http::{Method, StatusCode};
 
-/// Registered methods (IANA, RFC 9110 16.1) that cannot be specified in a route: WebDAV with its
+/// Registered methods (IANA, RFC 9110 §16.1) that cannot be specified in a route: WebDAV with its
 /// calendar and versioning extensions, and QUERY. They match only rules that specify no method.
 const OTHERS: [&str; 30] = [
     "ACL",
@@ -45,7 +45,7 @@ const OTHERS: [&str; 30] = [
 /// The maximum length of a forwarded method. The longest registered method has 17 characters.
 const METHOD_CHARS_MAX: usize = 32;
 
-/// The method reserved for the HTTP/2 preface (RFC 9113 11.6). A request that uses it could be
+/// The method reserved for the HTTP/2 preface (RFC 9113 §11.6). A request that uses it could be
 /// mistaken for a preface.
 const PREFACE: &str = "PRI";
 
@@ -71,7 +71,7 @@ pub enum MethodRefusal {
     /// The method is CONNECT, but the gateway is not a forward proxy.
     Connect,
     /// The method is too long or has characters other than capital letters, digits and `-`. This
-    /// includes `get`, because methods are case-sensitive (RFC 9110 9.1).
+    /// includes `get`, because methods are case-sensitive (RFC 9110 §9.1).
     Unknown,
     /// The method is `PRI`, which is reserved for the HTTP/2 preface.
     Preface,

@@ -2,7 +2,7 @@
 //!
 //! Requests, route values and rewrites all pass through [`normalize`], so that no alternative
 //! spelling of a path bypasses a route, and the backend receives the path that was matched. The
-//! steps follow RFC 3986 6.2.2: escapes of unreserved characters are decoded, the hexadecimal
+//! steps follow RFC 3986 §6.2.2: escapes of unreserved characters are decoded, the hexadecimal
 //! digits of other escapes are upper-cased, and characters that a path must not contain literally
 //! (`{`, `|`, `[` and so on) are escaped. Dot segments are resolved last, so that `%2e%2e` counts
 //! as `..`. Empty elements (`//`) are kept, because some backends depend on them and merging them
@@ -57,7 +57,7 @@ pub fn is_escaped_for_clients(byte: u8, is_query: bool) -> bool {
     }
 }
 
-/// Percent-encodes `byte` (RFC 3986 2.1).
+/// Percent-encodes `byte` (RFC 3986 §2.1).
 pub fn escape(byte: u8) -> [u8; 3] {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     [
@@ -84,7 +84,8 @@ pub fn escaped_for_clients(url: &str) -> Cow<'_, str> {
     Cow::Owned(escaped)
 }
 
-/// Returns true for `OPTIONS *`, which targets the whole server instead of a path (RFC 9110 9.3.7).
+/// Returns true for `OPTIONS *`, which targets the whole server instead of a path (RFC 9110
+/// §9.3.7).
 pub fn is_whole_server(method: &Method, path: &str) -> bool {
     path == "*" && *method == Method::OPTIONS
 }
@@ -186,12 +187,12 @@ const ALLOWED_UNESCAPED: [bool; 256] = {
     table
 };
 
-/// Returns true for an unreserved character (RFC 3986 2.3).
+/// Returns true for an unreserved character (RFC 3986 §2.3).
 const fn is_unreserved(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~')
 }
 
-/// Returns true if `byte` may appear unescaped in a path element (`pchar` in RFC 3986 3.3).
+/// Returns true if `byte` may appear unescaped in a path element (`pchar` in RFC 3986 §3.3).
 const fn is_plain(byte: u8) -> bool {
     is_unreserved(byte)
         || matches!(

@@ -32,7 +32,7 @@ pub enum StateRecord {
     Resource(Resource),
     /// A history entry. Entries are ordered oldest first.
     History(HistoryEntry),
-    /// A remembered request.
+    /// The stored result of a request, kept to deduplicate retries.
     Remembered(Remembered),
     /// The last record, with the digests that the restored state must have.
     Footer {

@@ -101,9 +101,9 @@ families! {
     /// of GOAWAY: enhance_your_calm (flood), compression_error, flow_control_error,
     /// frame_size_error, protocol_error, stream_closed, internal_error, other.
     connections_ended: CounterVec = "raftgate_connections_ended_total" ["reason"];
-    /// HTTP/2 client streams reset by the gateway, by error code (RFC 9113 7): refused_stream (more
-    /// than 128 at a time), protocol_error (malformed), internal_error (response aborted), cancel,
-    /// no_error, stream_closed, flow_control_error, frame_size_error, enhance_your_calm,
+    /// HTTP/2 client streams reset by the gateway, by error code (RFC 9113 §7): refused_stream
+    /// (more than 128 at a time), protocol_error (malformed), internal_error (response aborted),
+    /// cancel, no_error, stream_closed, flow_control_error, frame_size_error, enhance_your_calm,
     /// compression_error, other.
     streams_reset: CounterVec = "raftgate_streams_reset_total" ["reason"];
     /// Completed TLS handshakes with clients. `kind` is full or resumed.

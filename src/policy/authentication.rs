@@ -170,7 +170,7 @@ fn reason(methods: &Authentication, error: CredentialError) -> Reason {
             challenges: challenges(methods, "Bearer"),
             detail,
         },
-        // This tells the client to get a new token (RFC 6750 3.1).
+        // This tells the client to get a new token (RFC 6750 §3.1).
         CredentialError::InvalidToken(detail) => Reason::Unauthenticated {
             challenges: challenges(methods, "Bearer error=\"invalid_token\""),
             detail,
@@ -190,7 +190,7 @@ fn challenges(methods: &Authentication, bearer: &str) -> Vec<HeaderValue> {
         .api_key
         .as_ref()
         .map(|method| format!("Key header=\"{}\"", method.header));
-    // Announce UTF-8 credentials (RFC 7617 2.1).
+    // Announce UTF-8 credentials (RFC 7617 §2.1).
     let basic =
         |method: &BasicMethod| format!("Basic realm=\"{}\", charset=\"UTF-8\"", method.realm);
     let texts = methods.basic.as_ref().map(basic).into_iter().chain(key);

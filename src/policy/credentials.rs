@@ -35,7 +35,7 @@ pub(super) fn in_header<'a>(headers: &'a HeaderMap, name: &HeaderName, scheme: &
     Ok(Some(String::from_utf8_lossy(credential.trim_ascii())))
 }
 
-/// Returns the value of a cookie, without its quotes (RFC 6265 4.1.1).
+/// Returns the value of a cookie, without its quotes (RFC 6265 §4.1.1).
 pub(super) fn in_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Lookup<'a> {
     let cookies = headers
         .get_all(COOKIE)

@@ -50,7 +50,7 @@ pub(super) struct IssuerKey {
 }
 
 impl KeySet {
-    /// Parses a JWKS (RFC 7517 5). Unsupported keys are skipped, as the standard recommends.
+    /// Parses a JWKS (RFC 7517 §5). Unsupported keys are skipped, as the standard recommends.
     ///
     /// # Errors
     ///

@@ -141,7 +141,8 @@ pub struct Question<'a> {
 /// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// The consumer, or `None` if a valid certificate or token belongs to no consumer.
+    /// The consumer, or `None` if the certificate or token is valid but does not belong to a
+    /// consumer.
     pub consumer: Option<Arc<Consumer>>,
     /// A description of the credential used, such as a key name or user name. Never a secret.
     pub credential: Box<str>,

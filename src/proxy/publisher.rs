@@ -215,8 +215,7 @@ impl PublisherTask {
 
     fn prepare(&mut self) {
         let state = self.states.borrow_and_update().clone();
-        // A staged upload may be about to replace most of the state, so compiling a table now could
-        // be wasted work.
+        // Don't compile a table yet if a staged upload is likely to replace most of the state.
         if state.is_empty() || state.staged_operation_count() > state.len() / 2 {
             return;
         }

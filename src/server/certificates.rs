@@ -188,7 +188,7 @@ fn warn_if_world_readable(section: &'static str, key: &Path) {
     let mode = key.metadata().map(|found| found.permissions().mode());
     if mode.is_ok_and(|mode| mode & 0o004 != 0) {
         warn!(
-            "configuration key `{section}.key`: every user of this host can read {}; restrict \
+            "configuration key `{section}.key`: {} is world-readable; restrict \
              it with chmod 600",
             key.display()
         );

@@ -43,7 +43,7 @@ impl fmt::Display for Recovery {
                 let kept = kept.display();
                 writeln!(
                     f,
-                    "finished an interrupted recovery: cluster {cluster_id}; the old data is \
+                    "completed the interrupted recovery of cluster {cluster_id}; the old data is \
                      kept as {kept}"
                 )?;
             }

@@ -246,7 +246,7 @@ fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {
         .map(|(_, certificate)| certificate)
 }
 
-/// Returns the distinct hostnames in the leaf's subjectAltName (RFC 6125 6.4). The common name is
+/// Returns the distinct hostnames in the leaf's subjectAltName (RFC 6125 §6.4). The common name is
 /// ignored, because modern clients also ignore it.
 fn hosts(leaf: &X509Certificate<'_>) -> Vec<String> {
     let names = leaf

@@ -1,6 +1,6 @@
-//! Selects a certificate by the server name that the client sends (SNI, RFC 6066 3).
+//! Selects a certificate by the server name that the client sends (SNI, RFC 6066 §3).
 //!
-//! An exact name is preferred, then a single-label wildcard (RFC 6125 6.4.3), then the default.
+//! An exact name is preferred, then a single-label wildcard (RFC 6125 §6.4.3), then the default.
 //! Ties go to the oldest certificate, then to the first by name. As with routes, a later write
 //! therefore cannot take over a host.
 //!

@@ -23,7 +23,7 @@ use crate::model::{EndpointSource, Kind, Name, Resource, ResourceKey, Revision, 
 /// The creation revision of generated resources, which makes them newer than all others.
 const CREATED: Revision = Revision(u64::MAX);
 
-/// The characters to percent-encode in a path: all except the unreserved ones (RFC 3986 2.3).
+/// The characters to percent-encode in a path: all except the unreserved ones (RFC 3986 §2.3).
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'.')

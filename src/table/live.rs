@@ -17,8 +17,8 @@ pub const PUBLICATIONS_MAX: usize = 4_096;
 /// The time at which a revision went live.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Publication {
-    /// The published revision. Any revisions since the previous publication went live at the same
-    /// time.
+    /// The published revision. It includes any intermediate revisions that were not published
+    /// separately.
     pub revision: Revision,
     /// The `CLOCK_MONOTONIC` time in nanoseconds, which is comparable between processes on one
     /// machine.

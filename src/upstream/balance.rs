@@ -6,9 +6,8 @@ use std::collections::BinaryHeap;
 /// The maximum number of endpoints for which a pick uses a linear scan if their weights differ.
 const SCANNED_MAX: usize = 64;
 
-/// A sequence of 64-bit points, based on multiples of the golden ratio, that covers the range
-/// evenly from any starting point. Picks follow the weights more closely than with random points,
-/// even if several callers share one sequence.
+/// A golden-ratio sequence of 64-bit values that covers the range evenly from any start. It tracks
+/// the weights more closely than random selection, even when shared by several callers.
 #[derive(Debug, Clone)]
 pub struct Points(u64);
 

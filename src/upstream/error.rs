@@ -149,7 +149,7 @@ impl SendFailure {
             },
             SendFailure::Terminated { .. } => Delivery::Closed,
             // h2 closes a connection because of an error on one stream, without identifying the
-            // stream (RFC 9113 5.4.1).
+            // stream (RFC 9113 §5.4.1).
             SendFailure::Protocol {
                 source: ExchangeError::Http2(error),
                 ..
@@ -162,10 +162,11 @@ impl SendFailure {
 /// The fate of a failed request that may have been sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
-    /// The endpoint is shutting the connection down and did not process the request (RFC 9113 6.8).
+    /// The endpoint is shutting the connection down and did not process the request (RFC 9113
+    /// §6.8).
     NotProcessed,
     /// The endpoint refused the stream or closed the connection with an error, and did not process
-    /// the request (RFC 9113 8.7).
+    /// the request (RFC 9113 §8.7).
     Rejected,
     /// The connection ended before a response.
     Closed,
@@ -185,7 +186,7 @@ pub enum ExchangeError {
     /// An HTTP/2 error after the response headers.
     #[error("the stream or its connection failed")]
     Http2Rest(#[source] h2::Error),
-    /// The endpoint sent a malformed HTTP/2 message that h2 did not reject (RFC 9113 8.1.1).
+    /// The endpoint sent a malformed HTTP/2 message that h2 did not reject (RFC 9113 §8.1.1).
     #[error("{0}")]
     Malformed(&'static str),
 }

@@ -1,5 +1,5 @@
-//! A byte-wise parser for chunked framing (RFC 9112 7.1): sizes, extensions and line endings, up to
-//! the trailers.
+//! A byte-wise parser for chunked framing (RFC 9112 §7.1): sizes, extensions and line endings, up
+//! to the trailers.
 //!
 //! Requests and responses share this parser, because disagreement about where a body ends enables
 //! request smuggling.

@@ -19,8 +19,8 @@ const BINARY_NAME: &str = "-bin";
 
 /// Returns true if HTTP/2 headers are malformed in a way that h2 does not check.
 ///
-/// A value must not start or end with white space (RFC 9113 8.2.1). A name must not contain `"`,
-/// which the `http` crate accepts although it is not a token character (RFC 9110 5.6.2).
+/// A value must not start or end with white space (RFC 9113 §8.2.1). A name must not contain `"`,
+/// which the `http` crate accepts although it is not a token character (RFC 9110 §5.6.2).
 pub fn is_malformed(fields: &HeaderMap) -> bool {
     let is_space = |byte: Option<&u8>| matches!(byte, Some(b' ' | b'\t'));
     let has_outer_space = |value: &[u8]| is_space(value.first()) || is_space(value.last());
@@ -38,11 +38,11 @@ pub fn is_malformed(fields: &HeaderMap) -> bool {
 pub fn keep_out_of_tables(fields: &mut HeaderMap) {
     let is_read = |name: &str| name.starts_with(GRPC_NAME) || name.ends_with(BINARY_NAME);
     let read = fields.iter_mut().filter(|(name, _)| is_read(name.as_str()));
-    // A sensitive value is sent as a never-indexed literal (RFC 7541 6.2.3).
+    // A sensitive value is sent as a never-indexed literal (RFC 7541 §6.2.3).
     read.for_each(|(_, value)| value.set_sensitive(true));
 }
 
-/// Removes the connection-specific headers that HTTP/2 forbids (RFC 9113 8.2.2), even if a filter
+/// Removes the connection-specific headers that HTTP/2 forbids (RFC 9113 §8.2.2), even if a filter
 /// set them. `TE: trailers` is kept, because it is allowed in requests.
 pub fn remove_of_connections(fields: &mut HeaderMap) {
     const NAMES: [HeaderName; 5] = [
@@ -117,7 +117,7 @@ impl Trailers {
     }
 }
 
-/// Returns the names in `Trailer` that are valid as trailers (RFC 9110 6.5.1).
+/// Returns the names in `Trailer` that are valid as trailers (RFC 9110 §6.5.1).
 pub(crate) fn announced(headers: &HeaderMap) -> Vec<HeaderName> {
     let values = headers
         .get_all(TRAILER)
@@ -131,8 +131,8 @@ pub(crate) fn announced(headers: &HeaderMap) -> Vec<HeaderName> {
 
 /// Returns true if `name` is valid as a trailer.
 ///
-/// This excludes headers for framing, routing, authentication and content format (RFC 9110 6.5.1),
-/// hop-by-hop headers (RFC 9110 7.6.1), and headers that the gateway sets.
+/// This excludes headers for framing, routing, authentication and content format (RFC 9110 §6.5.1),
+/// hop-by-hop headers (RFC 9110 §7.6.1), and headers that the gateway sets.
 fn may_be_trailer(name: &HeaderName) -> bool {
     let text = name.as_str();
     let is_of_connection = matches!(text, "keep-alive" | "proxy-connection" | "http2-settings");

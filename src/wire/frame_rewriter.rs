@@ -1,10 +1,10 @@
 //! Rewrites received HTTP/2 frames that h2 would mishandle.
 //!
 //! - RST_STREAM with NO_ERROR in the middle of a message becomes INTERNAL_ERROR. h2 treats the
-//!   original frame as the end of a complete message (RFC 9113 8.1), so a truncated body would be
+//!   original frame as the end of a complete message (RFC 9113 §8.1), so a truncated body would be
 //!   forwarded as complete.
 //! - An empty DATA frame that does not end its stream becomes a frame of an unknown type, which is
-//!   ignored (RFC 9113 5.5). Otherwise h2 would close the connection after a hundred such frames.
+//!   ignored (RFC 9113 §5.5). Otherwise h2 would close the connection after a hundred such frames.
 //!   Hundreds of them in a row count as a flood, and are left for h2 to reject.
 
 use std::collections::VecDeque;

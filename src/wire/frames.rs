@@ -1,18 +1,18 @@
-//! An incremental parser for HTTP/2 frames (RFC 9113 4.1). The input may be split anywhere.
+//! An incremental parser for HTTP/2 frames (RFC 9113 §4.1). The input may be split anywhere.
 
 /// Frame types.
 pub mod kind {
-    /// Part of a body (RFC 9113 6.1).
+    /// Part of a body (RFC 9113 §6.1).
     pub const DATA: u8 = 0;
-    /// The start of a header block (RFC 9113 6.2).
+    /// The start of a header block (RFC 9113 §6.2).
     pub const HEADERS: u8 = 1;
-    /// The early termination of a stream (RFC 9113 6.4).
+    /// The early termination of a stream (RFC 9113 §6.4).
     pub const RST_STREAM: u8 = 3;
-    /// The continuation of a header block (RFC 9113 6.10).
+    /// The continuation of a header block (RFC 9113 §6.10).
     pub const CONTINUATION: u8 = 9;
 }
 
-/// Flags of DATA and HEADERS (RFC 9113 6.1, 6.2).
+/// Flags of DATA and HEADERS (RFC 9113 §6.1, 6.2).
 pub mod flag {
     /// The frame ends the message.
     pub const END_STREAM: u8 = 1;

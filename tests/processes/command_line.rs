@@ -20,7 +20,7 @@ async fn members_that_are_down_or_removed() {
         .expect(
             "echo no | on_terminal raftgate cluster remove 3",
             1,
-            &["node 1, node 2: if one more", "nothing was changed"],
+            &["node 1, node 2; if one more", "nothing was changed"],
         )
         .await;
     cluster.nodes[2].start();

@@ -37,7 +37,7 @@ fn start_as(cluster: &mut Cluster, index: usize, program: &Path) {
 
 /// Waits until all nodes have the same state digest at the same log index.
 async fn wait_for_same_state(cluster: &Cluster) {
-    eventually("one State digest", || async {
+    eventually("one state digest", || async {
         let mut digests = Vec::new();
         for index in 0..3 {
             let status = cluster.get(index, "/v1/cluster").await?;

@@ -44,7 +44,7 @@ const PENDING_TIMEOUT_NANOS: u64 = 10_000_000_000;
 pub(crate) struct Availability {
     pub(super) findings: [Finding; 2],
     pub(crate) requests: u64,
-    /// The number of failed requests, including excused failures.
+    /// The number of failed requests, including expected failures.
     pub(crate) failed: u64,
     pub(crate) excused: u64,
 }

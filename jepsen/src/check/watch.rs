@@ -130,8 +130,8 @@ fn may_be_gone(
     had_huge_change || newest.saturating_sub(last) > KEPT_REVISIONS_MIN
 }
 
-/// Counts the streams that resumed a client's previous stream. Returns the total and the number
-/// that resumed across a fault.
+/// Returns the number of times clients resumed a stream, and how many of those resumptions spanned
+/// a fault.
 fn count_resumptions(operations: &[Operation<'_>], faults: &Faults<'_>) -> (u64, u64) {
     // The start time and last revision of each client's previous stream.
     let mut previous: HashMap<Process, (u64, u64)> = HashMap::new();

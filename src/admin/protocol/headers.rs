@@ -153,7 +153,7 @@ fn entity_tag(tag: &str) -> Result<Revision, Problem> {
         Revision::ZERO => Err(bad(
             &header::IF_MATCH,
             tag,
-            "a revision of at least 1 (use If-None-Match: * to create only)",
+            "a revision of at least 1 (use If-None-Match: * to only create the resource)",
         )),
         revision => Ok(revision),
     }
@@ -179,7 +179,7 @@ fn revision_of_tag(tag: &str) -> Result<Revision, Problem> {
 }
 
 /// Returns true if `If-None-Match` lists this entity tag, which means that the client's copy is
-/// current (RFC 9110 13.1.2).
+/// current (RFC 9110 §13.1.2).
 pub(crate) fn already_has(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     let Ok(tag) = tag.to_str() else { return false };
     let given = headers

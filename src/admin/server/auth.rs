@@ -215,7 +215,7 @@ fn is_local(host: &HeaderValue) -> bool {
     host.parse::<IpAddr>().is_ok() || host.eq_ignore_ascii_case("localhost")
 }
 
-/// Returns the token of a `Bearer` credential. The scheme is case-insensitive (RFC 9110 11.1).
+/// Returns the token of a `Bearer` credential. The scheme is case-insensitive (RFC 9110 §11.1).
 fn bearer(credentials: &str) -> Option<&str> {
     let (scheme, token) = credentials.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())

@@ -180,7 +180,7 @@ pub(crate) fn name_at(text: &str, path: &str) -> Result<Name, FieldError> {
     Name::new(text).map_err(|error| at(path, error.to_string()))
 }
 
-/// Typed access to the fields of a JSON object, used for the envelopes around specs.
+/// Typed access to a JSON object's fields, used to parse the object that wraps a spec.
 pub(crate) struct Fields<'a> {
     object: &'a serde_json::Map<String, Value>,
     pointer: String,
@@ -285,7 +285,7 @@ pub(crate) fn type_of(value: &Value) -> &'static str {
     }
 }
 
-/// Escapes a key as a JSON pointer token (RFC 6901 3).
+/// Escapes a key as a JSON pointer token (RFC 6901 §3).
 fn escape(key: &str) -> String {
     key.replace('~', "~0").replace('/', "~1")
 }

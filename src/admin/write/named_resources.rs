@@ -41,7 +41,7 @@ impl NamedResources {
             let name = key.name.as_str();
             match key.kind {
                 Kind::Discovery => {
-                    format!("{place}: discovery {name:?} does not exist; the service gets no endpoints from it until it does")
+                    format!("{place}: discovery {name:?} does not exist; it will provide no endpoints until it is created")
                 }
                 Kind::Policy => format!("{place}: policy {name:?} does not exist; the requests get a 500 response until it does"),
                 Kind::Consumer => format!("{place}: consumer {name:?} does not exist; no client is allowed under that \

@@ -487,7 +487,9 @@ async fn a_gateway_on_several_listeners_is_a_warning() {
             super::check::serves_everywhere(&client(&[&server]), "default/internal").await;
         assert_eq!(warning.is_some(), expects_warning, "{warning:?}");
         assert!(warning.is_none_or(|text| {
-            text.contains("(public, private); --gateway default/internal=LISTENER")
+            text.contains(
+                "(public, private); restrict them with --gateway default/internal=LISTENER",
+            )
         }));
     }
 }

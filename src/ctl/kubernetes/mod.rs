@@ -351,7 +351,7 @@ impl Reading<'_> {
         if namespace != self.namespace {
             self.note(
                 &format!("{path}/namespace"),
-                &format!("{path}/namespace: ReferenceGrant is not checked here"),
+                &format!("{path}/namespace: raftgate does not enforce ReferenceGrant"),
             );
         }
         let service =

@@ -100,7 +100,7 @@ fn each_ignored_field_is_reported_once_with_its_location() {
         "/spec/rules/0/backendRefs/0/group is not used here: a backend is always a Service (and in one more place)",
         "/spec/rules/0/backendRefs/0/kind is not used here: a backend is always a Service (and in one more place)",
         "/spec/rules/0/backendRefs/0/port is not used here: each endpoint of a Service has its own port (and in 2 more places)",
-        "/spec/rules/0/backendRefs/1/namespace: ReferenceGrant is not checked here",
+        "/spec/rules/0/backendRefs/1/namespace: raftgate does not enforce ReferenceGrant",
     ];
     let expected = expected
         .map(|text| format!("f.yaml: document 1, /items/0 (HTTPRoute shop/orders): {text}"));

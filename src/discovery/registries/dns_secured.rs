@@ -28,7 +28,7 @@ const CONNECTIONS_MAX: usize = 8;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of queries for one name if the server does not follow aliases itself.
 const ALIASES_MAX: usize = 8;
-/// The permitted clock skew, in seconds (RFC 8945 10).
+/// The permitted clock skew, in seconds (RFC 8945 §10).
 const CLOCK_SKEW_MAX: u16 = 300;
 
 pub(super) struct SecuredResolver {
@@ -194,7 +194,7 @@ impl RecordSource for SecuredResolver {
     }
 }
 
-/// Sends a request and reads its response. Each message has a length prefix (RFC 1035 4.2.2).
+/// Sends a request and reads its response. Each message has a length prefix (RFC 1035 §4.2.2).
 async fn exchange(connection: &mut ServerConnection, request: &[u8]) -> io::Result<Vec<u8>> {
     let length = u16::try_from(request.len()).map_err(io::Error::other)?;
     let exchanged = tokio::time::timeout(RESPONSE_TIMEOUT, async {

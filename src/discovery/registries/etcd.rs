@@ -164,7 +164,7 @@ impl Client {
                 let error = grpc_error(
                     &session.server,
                     error,
-                    "use etcd's client port, usually 2379",
+                    "use the etcd client port, usually 2379",
                 );
                 self.replace(session).await;
                 access.report(&service, Err(error)).await;

@@ -484,7 +484,7 @@ impl Host {
 
 fn read(info: &Value) -> Result<Found, String> {
     let info = ServiceInfo::deserialize(info)
-        .map_err(|error| format!("Nacos describes the service in an unknown format: {error}"))?;
+        .map_err(|error| format!("Nacos returned the service in an unknown format: {error}"))?;
     let mut found = Found::default();
     for host in info
         .hosts

@@ -12,7 +12,7 @@ pub struct Compression {
     pub content_types: Option<Box<[Box<str>]>>,
 }
 
-/// A content coding (RFC 9110 8.4.1).
+/// A content coding (RFC 9110 §8.4.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContentCoding {
     /// Zstandard (RFC 8878).

@@ -1,4 +1,4 @@
-//! Reads the public keys of token issuers (RFC 7517, RFC 7518 6, RFC 8037).
+//! Reads the public keys of token issuers (RFC 7517, RFC 7518 §6, RFC 8037).
 //!
 //! Issuers often deviate from the standard encoding, so the parser accepts base64 padding, both
 //! base64 alphabets, and numbers with too many or too few leading zeros.

@@ -89,7 +89,7 @@ impl Hash for IssuerTls {
     }
 }
 
-/// A token signature algorithm (RFC 7518 3.1). `none` and shared-secret algorithms are not
+/// A token signature algorithm (RFC 7518 §3.1). `none` and shared-secret algorithms are not
 /// supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are those of the standard")]
@@ -144,7 +144,7 @@ impl ClaimPath {
         }
     }
 
-    /// Returns the strings of an array claim, or the words of a scope claim (RFC 8693 4.2). Any
+    /// Returns the strings of an array claim, or the words of a scope claim (RFC 8693 §4.2). Any
     /// other string is a single entry, so "Former Admins" does not match "Admins".
     pub fn entries<'c>(&self, claims: &'c Value) -> Vec<&'c str> {
         match self.of(claims) {

@@ -125,7 +125,7 @@ impl<T> Deref for MostlyOne<T> {
 pub struct RouteMatch {
     /// The condition on the normalised path.
     pub path: PathMatch,
-    /// The required method, compared case-sensitively (RFC 9110 9.1). Routes support only a fixed
+    /// The required method, compared case-sensitively (RFC 9110 §9.1). Routes support only a fixed
     /// set of methods, so a static reference is used to save space.
     pub method: Option<&'static Method>,
     /// The header conditions. If the document repeats a name, only the first is kept.
@@ -264,7 +264,7 @@ pub struct HeaderModifier {
 pub struct HeaderValue {
     /// The header's name.
     pub name: HeaderName,
-    /// A valid header value (RFC 9110 5.5).
+    /// A valid header value (RFC 9110 §5.5).
     pub value: http::HeaderValue,
 }
 

@@ -55,11 +55,11 @@ pub enum Protocol {
     /// HTTP/1.1 in clear text.
     #[default]
     Http1,
-    /// HTTP/2 in clear text, with prior knowledge (RFC 9113 3.3).
+    /// HTTP/2 in clear text, with prior knowledge (RFC 9113 §3.3).
     H2c,
     /// HTTP/1.1 over TLS.
     Https,
-    /// HTTP/2 over TLS, negotiated via ALPN (RFC 9113 3.2).
+    /// HTTP/2 over TLS, negotiated via ALPN (RFC 9113 §3.2).
     H2,
 }
 

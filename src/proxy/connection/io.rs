@@ -12,7 +12,7 @@ use super::http2::{FrameInspectors, reason_name};
 use super::{ClientConnection, Protocol};
 use crate::wire::poll_write_gathered;
 
-/// The HTTP/2 connection preface (RFC 9113 3.4). Its first line is not a valid HTTP/1.1 request.
+/// The HTTP/2 connection preface (RFC 9113 §3.4). Its first line is not a valid HTTP/1.1 request.
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// The size of the read that wakes up an idle connection.

@@ -2,7 +2,7 @@
 //! lingering close.
 //!
 //! If a socket is closed with unread bytes, the kernel resets the connection, and the client may
-//! lose a response that it has not read yet (RFC 9112 9.6). The gateway therefore closes its
+//! lose a response that it has not read yet (RFC 9112 §9.6). The gateway therefore closes its
 //! sending side first, and discards further input for a while.
 
 use std::io;
@@ -43,7 +43,7 @@ where
 }
 
 /// Closes a connection that has timed out. A client with incomplete request headers gets 408 (RFC
-/// 9110 15.5.9). An idle TLS connection gets a `close_notify` alert (RFC 8446 6.1).
+/// 9110 15.5.9). An idle TLS connection gets a `close_notify` alert (RFC 8446 §6.1).
 pub(super) async fn part<I>(connection: &ClientConnection, mut framed: FramingGuard<I>)
 where
     I: AsyncRead + AsyncWrite + Unpin,
@@ -171,7 +171,7 @@ impl ClientConnection {
     }
 }
 
-/// Serialises a response (RFC 9112 4).
+/// Serialises a response (RFC 9112 §4).
 fn serialize_response(status: StatusCode, mut headers: HeaderMap, body: &[u8]) -> Vec<u8> {
     headers.insert(CONTENT_LENGTH, HeaderValue::from(body.len()));
     if let Ok(date) = HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now())) {

@@ -87,14 +87,14 @@ fn refused(connection: &ClientConnection, error: &FramingError) -> ProxyError {
 }
 
 /// Returns true if the target is in origin form, in absolute form with the connection's scheme, or
-/// `*` with OPTIONS (RFC 9112 3.2).
+/// `*` with OPTIONS (RFC 9112 §3.2).
 ///
 /// hyper parses `GET foo` as an authority. HTTP/2 sends the parts of the target separately (RFC
 /// 9113 8.3.1).
 fn is_target(head: &request::Parts, is_secured: bool) -> bool {
     let uri = &head.uri;
     // `Uri::path` returns `/` for a target with only a query, but only the absolute form may omit
-    // the path (RFC 9112 3.2.2).
+    // the path (RFC 9112 §3.2.2).
     let is_path = match uri.scheme() {
         Some(_) if head.version != Version::HTTP_2 => uri.path().starts_with('/'),
         _ => uri

@@ -181,7 +181,7 @@ pub(crate) struct SendOptions {
     pub(crate) upgrade: Option<Upgrade>,
     /// The client's timeout, from `grpc-timeout`.
     pub(crate) timeout: Option<Duration>,
-    /// Whether the client uses HTTP/1.0 and must not get interim responses (RFC 9110 15.2).
+    /// Whether the client uses HTTP/1.0 and must not get interim responses (RFC 9110 §15.2).
     pub(crate) is_http10: bool,
 }
 
@@ -362,7 +362,7 @@ impl Attempts<'_> {
         is_awaited || self.connection.is_stalled() || body_error(progress).is_some()
     }
 
-    /// Forwards an interim response to the client (RFC 9110 15.2).
+    /// Forwards an interim response to the client (RFC 9110 §15.2).
     fn send_interim(&self, mut interim: Response<()>) {
         let status = match interim.status().as_u16() {
             102 => "102",
@@ -386,7 +386,7 @@ impl Attempts<'_> {
                 version,
                 [&self.rule.filters, self.backend.filters],
             );
-            // An interim response has no body, so it must not have a length (RFC 9110 8.6).
+            // An interim response has no body, so it must not have a length (RFC 9110 §8.6).
             headers.remove(CONTENT_LENGTH);
             self.connection.send_interim(interim);
         }

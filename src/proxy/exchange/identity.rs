@@ -18,7 +18,7 @@ const X_CONSUMER_GROUPS: HeaderName = HeaderName::from_static("x-consumer-groups
 pub(super) struct CallerHeaders {
     /// Whether `X-Consumer` and related headers are reserved for the gateway.
     reserves_consumer: bool,
-    /// The other reserved headers, whether or not this request gets a value for them.
+    /// The remaining reserved headers, including any that are not set for this request.
     reserved: Vec<HeaderName>,
     /// The values that the client sent in reserved headers.
     removed: HeaderMap,

@@ -122,7 +122,7 @@ pub(super) async fn serve(
             .insert(headers::X_REQUEST_ID, record.request_id());
     }
     match connection.protocol() {
-        // HTTP/2 forbids connection headers (RFC 9113 8.2.2). GOAWAY announces a drain instead.
+        // HTTP/2 forbids connection headers (RFC 9113 §8.2.2). GOAWAY announces a drain instead.
         Protocol::Http2 => drop(head.headers_mut().remove(CONNECTION)),
         Protocol::Http1 if content.is_last(&connection, head.status(), is_chunked, is_http10) => {
             let connection_header = if head.headers().contains_key(UPGRADE) {

@@ -169,7 +169,7 @@ fn apply_rule_filters(
     Ok(std::mem::replace(&mut head.uri, sent_on))
 }
 
-/// Returns the upgrade to forward. For an HTTP/2 backend, an optional upgrade (RFC 9110 7.8) is
+/// Returns the upgrade to forward. For an HTTP/2 backend, an optional upgrade (RFC 9110 §7.8) is
 /// dropped and a required one is an error.
 fn forwarded_upgrade(
     backend: &Backend<'_>,
@@ -198,7 +198,7 @@ fn send_options(
     } else if asks_for_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
         if !backend.speaks_http2() {
-            // `TE` applies only to this connection (RFC 9110 10.1.4).
+            // `TE` applies only to this connection (RFC 9110 §10.1.4).
             headers.insert(CONNECTION, HeaderValue::from_static("te"));
         }
     }
@@ -213,7 +213,7 @@ fn send_options(
     }
 }
 
-/// Forwards `Expect: 100-continue` (RFC 9110 10.1.1). The body is not read until the backend
+/// Forwards `Expect: 100-continue` (RFC 9110 §10.1.1). The body is not read until the backend
 /// requests it, and reading it sends 100 (Continue) to the client.
 fn wait_for_continue(
     mut head: request::Parts,

@@ -100,7 +100,7 @@ impl Content {
             Content::Whole(_) => leaves_rest || is_chunked,
             // The backend may still read the rest of the request while it sends a successful
             // response of unknown length. Over HTTP/1.0, the end of such a response can be
-            // signalled only by closing the connection (RFC 9112 6.3).
+            // signalled only by closing the connection (RFC 9112 §6.3).
             Content::Backend { body, .. } if body.size_hint().exact().is_none() => {
                 is_http10 || leaves_rest && !status.is_success()
             }
@@ -121,8 +121,8 @@ pub(super) fn respond(
     let (mut head, body) = response.into_parts();
     let present = HeaderSet::of(&head.headers);
     if head.status == StatusCode::NO_CONTENT {
-        // A 204 response must not have a `Content-Length` (RFC 9110 8.6). Over HTTP/2, that header
-        // would make the response malformed (RFC 9113 8.1.1).
+        // A 204 response must not have a `Content-Length` (RFC 9110 §8.6). Over HTTP/2, that header
+        // would make the response malformed (RFC 9113 §8.1.1).
         head.headers.remove(CONTENT_LENGTH);
     }
     // Trailers require chunked encoding or HTTP/2, and a client that accepts them.

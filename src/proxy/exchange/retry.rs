@@ -6,8 +6,8 @@
 //! | failure | methods | retries |
 //! |---|---|---|
 //! | no byte of the request was sent | all | 1 |
-//! | the connection closed before the response began | idempotent (RFC 9110 9.2.2) | 1 |
-//! | the backend rejected the request without processing it (RFC 9113 8.7) | all | 3 |
+//! | the connection closed before the response began | idempotent (RFC 9110 §9.2.2) | 1 |
+//! | the backend rejected the request without processing it (RFC 9113 §8.7) | all | 3 |
 //! | the backend closed the connection gracefully without processing the request | all | 16 |
 //!
 //! With a policy (Gateway API `HTTPRouteRetry`):

@@ -1,4 +1,4 @@
-//! Checks a chunked body (RFC 9112 7.1) up to its trailers.
+//! Checks a chunked body (RFC 9112 §7.1) up to its trailers.
 
 use crate::proxy::message::framing_error::{self, FramingError};
 use crate::wire::{ChunkFlaw, ChunkFrame, Sizes};

@@ -16,7 +16,7 @@ const FIELD_OVERHEAD: usize = 32;
 ///
 /// Rejects a request whose target is too long, that has too many headers, or whose headers exceed
 /// `bytes_max` bytes (as HTTP/2 counts them, excluding pseudo-headers). Also rejects values with
-/// leading or trailing whitespace (RFC 9113 8.2.1), and requests that frame inspection marked as
+/// leading or trailing whitespace (RFC 9113 §8.2.1), and requests that frame inspection marked as
 /// malformed.
 pub(in super::super) fn check_head(
     head: &request::Parts,
@@ -45,7 +45,7 @@ pub(in super::super) fn check_head(
         let mut length = Length::Named;
         length.read(value.as_bytes()).and_then(|()| length.end())?;
     }
-    // Split cookies count as one header (RFC 9113 8.2.3), because a browser may send a hundred
+    // Split cookies count as one header (RFC 9113 §8.2.3), because a browser may send a hundred
     // separate cookie fields.
     let is_over = headers.len() > FIELDS_MAX
         && headers.len() - headers.get_all(COOKIE).iter().skip(1).count() > FIELDS_MAX;

@@ -1,4 +1,4 @@
-//! Checks the request line and headers (RFC 9112 2 to 5), and trailers, which have the same syntax
+//! Checks the request line and headers (RFC 9112 §2 to 5), and trailers, which have the same syntax
 //! as headers.
 //!
 //! Every byte is checked on arrival, so that hyper never gets input that it would reject with its
@@ -17,7 +17,7 @@ const SCHEME: &[u8; 5] = b"https";
 /// The position of the next byte within the request line or headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum ParserState {
-    /// Before the request line, where empty lines are skipped (RFC 9112 2.2).
+    /// Before the request line, where empty lines are skipped (RFC 9112 §2.2).
     Start,
     StartLf,
     Method,
@@ -35,7 +35,7 @@ enum ParserState {
     Done,
 }
 
-/// The position within a request target (RFC 9112 3.2).
+/// The position within a request target (RFC 9112 §3.2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Target {
     First,
@@ -214,7 +214,7 @@ impl Head {
         Ok(at)
     }
 
-    /// Determines the framing of the body (RFC 9112 6.3). No other code makes this decision.
+    /// Determines the framing of the body (RFC 9112 §6.3). No other code makes this decision.
     pub(super) fn content(&self) -> Result<Content, FramingError> {
         if self.hosts > 1 {
             return Err(framing_error::HOST_TWICE);

@@ -14,7 +14,7 @@ const fn classes() -> [u8; 256] {
     while index < 256 {
         let byte = index as u8;
         let mut class = 0;
-        // RFC 9110 5.6.2.
+        // RFC 9110 §5.6.2.
         if byte.is_ascii_alphanumeric()
             || matches!(
                 byte,
@@ -36,7 +36,7 @@ const fn classes() -> [u8; 256] {
         {
             class |= TOKEN;
         }
-        // Browsers send characters that RFC 3986 3.3 and 3.4 do not allow. This set is still
+        // Browsers send characters that RFC 3986 §3.3 and 3.4 do not allow. This set is still
         // narrower than HTML allows in URLs, and never includes non-ASCII bytes, `#`, `<` or `>`.
         if matches!(byte, 0x21 | 0x24..=0x3b | b'=' | 0x40..=0x5f | 0x61..=0x7e) {
             class |= PATH | QUERY;
@@ -67,7 +67,7 @@ fn span(bytes: &[u8], class: u8) -> usize {
         .unwrap_or(bytes.len())
 }
 
-/// Returns the length of the token (RFC 9110 5.6.2) at the start of `bytes`.
+/// Returns the length of the token (RFC 9110 §5.6.2) at the start of `bytes`.
 pub(super) fn token(bytes: &[u8]) -> usize {
     span(bytes, TOKEN)
 }
@@ -82,7 +82,7 @@ pub(super) fn query(bytes: &[u8]) -> usize {
     span(bytes, QUERY)
 }
 
-/// Returns the length of the registered name (RFC 3986 3.2.2) at the start of `bytes`.
+/// Returns the length of the registered name (RFC 3986 §3.2.2) at the start of `bytes`.
 /// Percent-escapes are not accepted.
 pub(super) fn registered_name(bytes: &[u8]) -> usize {
     span(bytes, HOST)
@@ -91,8 +91,8 @@ pub(super) fn registered_name(bytes: &[u8]) -> usize {
 const LANES: u64 = 0x0101_0101_0101_0101;
 const HIGH: u64 = LANES << 7;
 
-/// Returns the length of the header value (RFC 9110 5.5) at the start of `bytes`. The value ends at
-/// the first control character other than a tab.
+/// Returns the length of the header value (RFC 9110 §5.5) at the start of `bytes`. The value ends
+/// at the first control character other than a tab.
 pub(super) fn value(bytes: &[u8]) -> usize {
     let mut at = 0;
     loop {

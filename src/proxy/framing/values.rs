@@ -12,7 +12,7 @@ fn is_space(byte: u8) -> bool {
     byte == b' ' || byte == b'\t'
 }
 
-/// The parser state for `Content-Length` (RFC 9110 8.6), which consists of digits with optional
+/// The parser state for `Content-Length` (RFC 9110 §8.6), which consists of digits with optional
 /// surrounding whitespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Length {
@@ -77,7 +77,7 @@ impl Length {
     }
 }
 
-/// A summary of `Transfer-Encoding` (RFC 9112 6.1), which only distinguishes `chunked` from other
+/// A summary of `Transfer-Encoding` (RFC 9112 §6.1), which only distinguishes `chunked` from other
 /// codings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Codings {
@@ -150,7 +150,7 @@ impl Codings {
         if self.lines > 1 || self.chunked > 1 {
             return Err(framing_error::CODING_TWICE);
         }
-        // The length of the body is unknown unless `chunked` comes last (RFC 9112 6.3, item 4).
+        // The length of the body is unknown unless `chunked` comes last (RFC 9112 §6.3, item 4).
         if !self.ends_chunked || self.has_empty {
             return Err(framing_error::CODING);
         }

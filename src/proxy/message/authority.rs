@@ -51,8 +51,8 @@ impl Authority {
 
 /// Returns the authority of a request.
 ///
-/// HTTP/1.1 (RFC 9112 3.2) requires exactly one valid `Host`, but an absolute-form target takes
-/// precedence. HTTP/2 (RFC 9113 8.3.1) uses `:authority` and falls back to `Host`. If both are
+/// HTTP/1.1 (RFC 9112 §3.2) requires exactly one valid `Host`, but an absolute-form target takes
+/// precedence. HTTP/2 (RFC 9113 §8.3.1) uses `:authority` and falls back to `Host`. If both are
 /// present, they must match.
 pub(crate) fn authority(head: &request::Parts) -> Result<Authority, ProxyError> {
     let is_http2 = head.version == Version::HTTP_2;

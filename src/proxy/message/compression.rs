@@ -1,4 +1,4 @@
-//! Decides whether a response is compressed, and adjusts its headers (RFC 9110 8.4, 12.5.3).
+//! Decides whether a response is compressed, and adjusts its headers (RFC 9110 §8.4, 12.5.3).
 
 use std::sync::Arc;
 
@@ -143,7 +143,7 @@ impl CompressionOffer {
 
 /// Restores the strong form of entity tags that compression made weak, so that the backend
 /// recognises them. Many backends compare tags byte by byte, and `If-Match` never matches a weak
-/// tag (RFC 9110 13.1.1).
+/// tag (RFC 9110 §13.1.1).
 pub(crate) fn offer_strong_tags(headers: &mut HeaderMap) {
     if let Some(tags) = headers
         .get(IF_MATCH)

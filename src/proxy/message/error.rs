@@ -153,7 +153,7 @@ impl ProxyError {
     }
 
     /// Returns 421 for a host that belongs to a listener other than the one selected during the TLS
-    /// handshake (RFC 9110 15.5.20). A client that shares a connection between hosts then retries
+    /// handshake (RFC 9110 §15.5.20). A client that shares a connection between hosts then retries
     /// on a new connection.
     pub(crate) fn misdirected() -> ProxyError {
         let detail = "this host belongs to a different listener than the TLS connection; open a new \
@@ -332,7 +332,7 @@ impl ProxyError {
         ProxyError::new(StatusCode::GATEWAY_TIMEOUT, "http_response_timeout", detail)
     }
 
-    /// Returns 408 for a request body that stalled or arrived too slowly (RFC 9110 15.5.9).
+    /// Returns 408 for a request body that stalled or arrived too slowly (RFC 9110 §15.5.9).
     pub(crate) fn request_timeout() -> ProxyError {
         let error = ProxyError::of_client(
             StatusCode::REQUEST_TIMEOUT,
@@ -475,7 +475,7 @@ impl ProxyError {
         self.status
     }
 
-    /// Returns the proxy error type (RFC 9209 2.3).
+    /// Returns the proxy error type (RFC 9209 §2.3).
     pub(crate) fn error(&self) -> &'static str {
         self.error
     }

@@ -14,7 +14,7 @@ use crate::model::client_info::{is_claim, is_consumer_claim};
 pub(crate) struct HeaderSet(u16);
 
 impl HeaderSet {
-    /// Hop-by-hop headers (RFC 9110 7.6.1) without their own flag, and headers reserved for the
+    /// Hop-by-hop headers (RFC 9110 §7.6.1) without their own flag, and headers reserved for the
     /// gateway.
     pub(crate) const OTHER_HOP_BY_HOP: HeaderSet = HeaderSet(1);
     /// Headers that describe the client or earlier proxies: `X-Forwarded-*`, `Forwarded`,

@@ -18,8 +18,8 @@ pub(crate) const RAFTGATE_REVISION: HeaderName = HeaderName::from_static("raftga
 /// The maximum size of a client's request ID. Longer IDs are replaced.
 const REQUEST_ID_BYTES_MAX: usize = 256;
 
-/// Removes hop-by-hop headers (RFC 9110 7.6.1) and the gateway's reserved headers from a request or
-/// response.
+/// Removes hop-by-hop headers (RFC 9110 §7.6.1) and the gateway's reserved headers from a request
+/// or response.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, present: HeaderSet) {
     if present.has(HeaderSet::CONNECTION) {
         remove_listed(headers);
@@ -47,7 +47,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, present: HeaderSet) {
 }
 
 /// Returns the `Upgrade` value of a backend's 426 response. A 426 response is meaningless without
-/// this header (RFC 9110 15.5.22).
+/// this header (RFC 9110 §15.5.22).
 pub(crate) fn demanded_upgrade(status: StatusCode, headers: &HeaderMap) -> Option<HeaderValue> {
     if status != StatusCode::UPGRADE_REQUIRED || !headers.contains_key(UPGRADE) {
         return None;
@@ -124,7 +124,7 @@ fn is_protected(name: &HeaderName) -> bool {
     name.as_str().starts_with("x-forwarded-") || fixed.contains(&name.as_str())
 }
 
-/// Rejects any transfer coding other than a single `chunked` (RFC 9112 6.1, 6.3), because hyper is
+/// Rejects any transfer coding other than a single `chunked` (RFC 9112 §6.1, 6.3), because hyper is
 /// more lenient.
 pub(crate) fn check_framing(headers: &HeaderMap, present: HeaderSet) -> Result<(), ProxyError> {
     if !present.has(HeaderSet::TRANSFER_ENCODING) {
@@ -147,7 +147,7 @@ pub(crate) fn check_framing(headers: &HeaderMap, present: HeaderSet) -> Result<(
     }
 }
 
-/// Rejects expectations other than `100-continue` (RFC 9110 10.1.1).
+/// Rejects expectations other than `100-continue` (RFC 9110 §10.1.1).
 pub(crate) fn check_expectation(headers: &HeaderMap, present: HeaderSet) -> Result<(), ProxyError> {
     match !present.has(HeaderSet::EXPECT)
         || headers
@@ -160,8 +160,8 @@ pub(crate) fn check_expectation(headers: &HeaderMap, present: HeaderSet) -> Resu
     }
 }
 
-/// Decrements `Max-Forwards` for OPTIONS and TRACE (RFC 9110 7.6.2). Returns false if it is already
-/// zero, in which case the gateway must handle the request itself.
+/// Decrements `Max-Forwards` for OPTIONS and TRACE (RFC 9110 §7.6.2). Returns false if it is
+/// already zero, in which case the gateway must handle the request itself.
 pub(crate) fn count_down(method: &Method, headers: &mut HeaderMap) -> bool {
     if !matches!(*method, Method::OPTIONS | Method::TRACE) {
         return true;
@@ -179,8 +179,8 @@ pub(crate) fn count_down(method: &Method, headers: &mut HeaderMap) -> bool {
     }
 }
 
-/// Returns true if the client accepts trailers (RFC 9110 6.5.1). For HTTP/1.1 this is the same test
-/// that hyper uses to decide whether to send them.
+/// Returns true if the client accepts trailers (RFC 9110 §6.5.1). For HTTP/1.1 this is the same
+/// test that hyper uses to decide whether to send them.
 pub(crate) fn takes_trailers(head: &request::Parts, present: HeaderSet) -> bool {
     match head.version {
         Version::HTTP_2 => true,
@@ -207,7 +207,7 @@ pub(crate) fn write_length_plainly(headers: &mut HeaderMap) {
     }
 }
 
-/// Joins the `Cookie` headers that HTTP/2 clients may send separately (RFC 9113 8.2.3).
+/// Joins the `Cookie` headers that HTTP/2 clients may send separately (RFC 9113 §8.2.3).
 pub(crate) fn join_cookies(headers: &mut HeaderMap, present: HeaderSet) {
     if !present.has(HeaderSet::COOKIE) {
         return;

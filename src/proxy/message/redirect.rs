@@ -96,7 +96,7 @@ pub(crate) fn location(
     if port != well_known {
         location.push_str(&format!(":{port}"));
     }
-    // The target of `OPTIONS *` has no path (RFC 9112 3.2.4).
+    // The target of `OPTIONS *` has no path (RFC 9112 §3.2.4).
     location.push_str(if path == "*" { "/" } else { path });
     if let Some(query) = query {
         location.push('?');

@@ -15,7 +15,7 @@ pub(crate) struct SecurityAdvice {
 
 impl SecurityAdvice {
     /// Builds the headers. HSTS is included only if `is_secured`, because it is forbidden over
-    /// cleartext (RFC 6797 7.2).
+    /// cleartext (RFC 6797 §7.2).
     pub(crate) fn of(advice: &SecurityHeaders, is_secured: bool) -> SecurityAdvice {
         let age = advice.strict_transport_security.as_secs();
         let scope = if advice.include_subdomains {

@@ -1,4 +1,4 @@
-//! Protocol upgrades: `Upgrade` in HTTP/1.1 (RFC 9110 7.8) and extended CONNECT in HTTP/2 (RFC
+//! Protocol upgrades: `Upgrade` in HTTP/1.1 (RFC 9110 §7.8) and extended CONNECT in HTTP/2 (RFC
 //! 8441).
 //!
 //! Both forms are matched and filtered as an HTTP/1.1 upgrade request, and are sent to the backend
@@ -22,7 +22,7 @@ use super::header_set::HeaderSet;
 const WEBSOCKET: &str = "websocket";
 const UPGRADE_TOKEN: HeaderValue = HeaderValue::from_static("upgrade");
 const VERSION_13: HeaderValue = HeaderValue::from_static("13");
-/// The GUID that is appended to a WebSocket key (RFC 6455 4.2.2).
+/// The GUID that is appended to a WebSocket key (RFC 6455 §4.2.2).
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 
 /// A client's request to switch protocols.
@@ -74,7 +74,7 @@ impl Upgrade {
             return Err(ProxyError::websocket_version());
         }
         if head.headers.contains_key(CONTENT_LENGTH) {
-            // All following data belongs to the tunnel (RFC 9110 9.3.6).
+            // All following data belongs to the tunnel (RFC 9110 §9.3.6).
             return Err(ProxyError::bad_request(
                 "CONNECT must not have a body or Content-Length",
             ));
@@ -112,7 +112,7 @@ impl Upgrade {
             || is_http2(protocol)
             || is_websocket && has_content()
         {
-            // A server may ignore an upgrade (RFC 9110 7.8). Among the cases ignored here is a
+            // A server may ignore an upgrade (RFC 9110 §7.8). Among the cases ignored here is a
             // WebSocket handshake with a body, which is invalid.
             return Ok(None);
         }
@@ -158,7 +158,7 @@ impl Upgrade {
     }
 
     /// Returns true if the client would mistake `status` for an accepted upgrade. Any 2xx status
-    /// means that a CONNECT was accepted (RFC 8441 5), but the backend was responding to an
+    /// means that a CONNECT was accepted (RFC 8441 §5), but the backend was responding to an
     /// ordinary GET.
     pub(crate) fn is_mistaken_for(&self, status: StatusCode) -> bool {
         self.is_connect && status.is_success()
@@ -167,7 +167,7 @@ impl Upgrade {
     /// Converts the backend's 101 into the client's response. Call this after removing the
     /// hop-by-hop headers.
     pub(crate) fn write_response_headers(&self, head: &mut Response<()>) {
-        // The following data is not a body, so drop any length from the backend (RFC 9110 8.6).
+        // The following data is not a body, so drop any length from the backend (RFC 9110 §8.6).
         head.headers_mut().remove(CONTENT_LENGTH);
         if self.is_connect {
             *head.status_mut() = StatusCode::OK;
@@ -211,7 +211,7 @@ fn is_http2(protocol: &HeaderValue) -> bool {
         || protocol.as_bytes().starts_with(b"HTTP/")
 }
 
-/// Validates a WebSocket handshake and returns its key (RFC 6455 4.2.1).
+/// Validates a WebSocket handshake and returns its key (RFC 6455 §4.2.1).
 fn websocket_key(head: &request::Parts) -> Result<&[u8], ProxyError> {
     if head.method != Method::GET {
         return Err(ProxyError::bad_request(

@@ -1,5 +1,5 @@
-//! Writes and reads raw HTTP/2 frames (RFC 9113 4.1), so that tests can send input that no library
-//! would produce. Headers are encoded only as HPACK literals (RFC 7541 6.2.2).
+//! Writes and reads raw HTTP/2 frames (RFC 9113 §4.1), so that tests can send input that no library
+//! would produce. Headers are encoded only as HPACK literals (RFC 7541 §6.2.2).
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -49,7 +49,7 @@ pub(super) fn block(fields: &[(&str, &str)]) -> Vec<u8> {
     bytes
 }
 
-/// Encodes a string literal without Huffman coding (RFC 7541 5.2).
+/// Encodes a string literal without Huffman coding (RFC 7541 §5.2).
 pub(super) fn string(bytes: &mut Vec<u8>, text: &str) {
     let mut rest = text.len();
     if rest < 127 {

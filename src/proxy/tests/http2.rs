@@ -68,7 +68,7 @@ pub(super) fn h2c(addresses: &[SocketAddr]) -> serde_json::Value {
     spec
 }
 
-/// A 204 response must not have a `Content-Length` (RFC 9110 8.6). An HTTP/2 client treats such a
+/// A 204 response must not have a `Content-Length` (RFC 9110 §8.6). An HTTP/2 client treats such a
 /// response as malformed.
 #[test]
 fn a_204_response_has_no_content_length() {

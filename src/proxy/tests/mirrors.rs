@@ -213,7 +213,8 @@ fn a_copy_of_a_fast_upload_is_complete() {
 
 #[test]
 pub(super) fn a_mirror_that_lags_is_dropped_and_the_request_goes_on() {
-    let length: usize = 16 * 1024 * 1024;
+    // The body must exceed the socket buffers on the way to the mirror, even with a TLS relay.
+    let length: usize = 64 * 1024 * 1024;
     let backend = Backend::raw(move |mut stream| {
         let mut chunk = vec![0; 64 * 1024];
         let mut left = length;

@@ -255,7 +255,7 @@ pub(super) fn a_tunnel_opens_only_after_the_right_101() {
     }
 }
 
-/// Encodes an extended CONNECT for a WebSocket (RFC 8441 4) with additional headers.
+/// Encodes an extended CONNECT for a WebSocket (RFC 8441 §4) with additional headers.
 fn extended_connect(stream: u32, more: &[(&str, &str)]) -> Vec<u8> {
     let own = [
         (":method", "CONNECT"),

@@ -26,9 +26,9 @@ use super::client::{certificate_of, element};
 use super::settings::ALPN_HTTP2;
 use super::{Secured, SecuredClient};
 
-/// The record type that is the first byte of every handshake (RFC 8446 5.1).
+/// The record type that is the first byte of every handshake (RFC 8446 §5.1).
 const HANDSHAKE_RECORD: u8 = 22;
-/// A fatal `unrecognized_name` alert (RFC 6066 3). rustls would send `access_denied` instead.
+/// A fatal `unrecognized_name` alert (RFC 6066 §3). rustls would send `access_denied` instead.
 const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
 /// The error for a cleartext request to a TLS port.

@@ -14,7 +14,7 @@
 //!
 //! [`Secured`] is the result that the HTTP layer needs. A request is accepted only by the listener
 //! that SNI selected (`exchange`, *admit*), because HTTP/2 clients reuse a connection for every
-//! host in its certificate (RFC 9113 9.1.1), and a host may belong to a listener with other routes
+//! host in its certificate (RFC 9113 §9.1.1), and a host may belong to a listener with other routes
 //! and client certificate requirements.
 //!
 //! Deliberately unsupported: early data (0-RTT), which can be replayed, and OCSP stapling, which is

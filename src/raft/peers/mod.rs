@@ -253,7 +253,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
-                // Read the preface and all frames up to the first DATA frame (RFC 9113 3.4, 4.1).
+                // Read the preface and all frames up to the first DATA frame (RFC 9113 §3.4, 4.1).
                 stream.read_exact(&mut [0; 24]).await.unwrap();
                 let mut frame_header = [u8::MAX; 9];
                 while frame_header[3] != 0 {

@@ -23,7 +23,7 @@ use super::rejected_peers::RejectedPeers;
 use super::transport::{CONNECT_TIMEOUT, Connection, Dialer};
 use crate::observe::Metrics;
 
-/// The possible first bytes of a TLS record (RFC 8446 5.1).
+/// The possible first bytes of a TLS record (RFC 8446 §5.1).
 const TLS_RECORDS: std::ops::RangeInclusive<u8> = 20..=23;
 
 /// Returns a TCP connector for peers, which accepts hostnames and IP addresses.

@@ -45,7 +45,7 @@ pub struct Explanation {
 /// The maximum length of [`Explanation::candidates`].
 pub const CANDIDATES_MAX: usize = 2_000;
 
-/// The maximum number of reported candidates whose path does not match.
+/// The maximum number of candidates to report among those whose path does not match.
 pub const CLOSEST_MAX: usize = 20;
 
 /// One match of one rule.

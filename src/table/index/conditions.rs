@@ -143,8 +143,8 @@ fn scope_failure<'t>(rule: &'t CompiledRule, request: &RequestView<'_>) -> Optio
     (rule.is_grpc && !request.is_grpc()).then_some(Failure::NotGrpc)
 }
 
-/// Returns true if the header matches. Repeated values are joined with commas (RFC 9110 5.3).
-/// `Cookie` values, which HTTP/2 may split, are joined with semicolons (RFC 9113 8.2.3).
+/// Returns true if the header matches. Repeated values are joined with commas (RFC 9110 §5.3).
+/// `Cookie` values, which HTTP/2 may split, are joined with semicolons (RFC 9113 §8.2.3).
 pub(crate) fn header_matches(expected: &HeaderMatch, headers: &http::HeaderMap) -> bool {
     let separator: &[u8] = if expected.name == http::header::COOKIE {
         b"; "

@@ -85,7 +85,7 @@ impl Remainder {
     }
 }
 
-/// A callback that sends `100 Continue` to the client (RFC 9110 10.1.1).
+/// A callback that sends `100 Continue` to the client (RFC 9110 §10.1.1).
 pub struct GoAhead(Box<dyn FnOnce()>);
 
 impl GoAhead {

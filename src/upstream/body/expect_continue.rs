@@ -1,4 +1,4 @@
-//! Delays a request body until the backend sends `100 Continue` (RFC 9110 10.1.1) or a timeout
+//! Delays a request body until the backend sends `100 Continue` (RFC 9110 §10.1.1) or a timeout
 //! expires.
 
 use std::future::Future;

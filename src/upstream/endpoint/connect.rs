@@ -137,7 +137,7 @@ impl Endpoint {
         }
         let stream = socket.connect(address).await?;
         // A connection to an unused local port may be assigned the same port as its source port,
-        // and so connect to itself (RFC 9293 3.5).
+        // and so connect to itself (RFC 9293 §3.5).
         if stream.local_addr()? == address {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }

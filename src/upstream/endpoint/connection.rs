@@ -36,7 +36,7 @@ impl Connection {
     }
 
     /// Sends `request` and waits for the response headers, without a timeout. `inform` receives the
-    /// interim responses (RFC 9110 15.2) except `100 Continue`, which releases the body.
+    /// interim responses (RFC 9110 §15.2) except `100 Continue`, which releases the body.
     pub fn send(
         self,
         endpoint: &Rc<Endpoint>,

@@ -12,7 +12,7 @@ const IDLE_PER_ENDPOINT_MAX: usize = 1024;
 /// The maximum number of idle connections per worker.
 const IDLE_PER_WORKER_MAX: usize = 4096;
 
-/// The limit on idle connections that all pools of a worker share.
+/// The idle-connection limit shared by all of a worker's pools.
 #[derive(Debug)]
 pub(crate) struct IdleBudget {
     /// The maximum number of idle connections per endpoint.

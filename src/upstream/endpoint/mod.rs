@@ -557,7 +557,7 @@ impl Endpoint {
     }
 
     /// Builds the failure for a connection that ended. In TLS 1.3 the client finishes its handshake
-    /// before the server verifies the client's certificate (RFC 8446 4.4), so a rejection arrives
+    /// before the server verifies the client's certificate (RFC 8446 §4.4), so a rejection arrives
     /// in place of the response.
     pub(super) fn terminated(&self, source: ExchangeError) -> SendFailure {
         match TlsProblem::behind(&source) {

@@ -1,4 +1,4 @@
-//! Decodes a chunked body (RFC 9112 7.1) and its trailers.
+//! Decodes a chunked body (RFC 9112 §7.1) and its trailers.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};

@@ -133,7 +133,7 @@ impl Http1 {
     }
 
     /// Returns the 101 response once the request body is sent, because a client cannot switch
-    /// protocols in the middle of a body (RFC 9110 7.8).
+    /// protocols in the middle of a body (RFC 9110 §7.8).
     fn poll_switching(&mut self) -> Poll<Result<Response<()>, Http1Error>> {
         if self.write_error.is_some() {
             return Poll::Ready(Err(Http1Error::Flaw(

@@ -1,4 +1,4 @@
-//! Determines how a response body is framed (RFC 9112 6.3), and extracts it from the input.
+//! Determines how a response body is framed (RFC 9112 §6.3), and extracts it from the input.
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, TRANSFER_ENCODING};
@@ -46,7 +46,7 @@ impl FramingHeaders {
         Ok(())
     }
 
-    /// Reads `Content-Length`, which may be repeated if all values are equal (RFC 9110 8.6).
+    /// Reads `Content-Length`, which may be repeated if all values are equal (RFC 9110 §8.6).
     fn read_length(&mut self, value: &HeaderValue) -> Result<(), Http1Error> {
         for digits in value.as_bytes().split(|byte| *byte == b',') {
             let length = number(digits.trim_ascii()).ok_or(Http1Error::Flaw(
@@ -91,7 +91,7 @@ impl FramingHeaders {
         }
         if status == StatusCode::NO_CONTENT {
             // A 204 response never has a body. A backend that declares one may still send it, so
-            // the connection is not reused (RFC 9110 8.6, RFC 9112 6.1).
+            // the connection is not reused (RFC 9110 §8.6, RFC 9112 §6.1).
             return Ok((
                 Content::Done,
                 is_kept && !has_coding && self.length.is_none_or(|length| length == 0),

@@ -100,7 +100,7 @@ impl Head {
     }
 }
 
-/// Returns true for any 1xx status except 101 (RFC 9110 15.2).
+/// Returns true for any 1xx status except 101 (RFC 9110 §15.2).
 fn is_interim(status: StatusCode) -> bool {
     status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS
 }
@@ -116,7 +116,7 @@ pub(super) fn parse(
     let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
     let mut parser = ParserConfig::default();
-    // A proxy must remove whitespace before the colon (RFC 9112 5.1).
+    // A proxy must remove whitespace before the colon (RFC 9112 §5.1).
     parser.allow_spaces_after_header_name_in_responses(true);
     let length = match parser
         .parse_response_with_uninit_headers(&mut parsed, &bytes, &mut fields)
@@ -170,7 +170,7 @@ pub(super) fn parse(
     }))
 }
 
-/// Converts a parser error. httparse reports a folded header (RFC 9112 5.2) as an invalid name.
+/// Converts a parser error. httparse reports a folded header (RFC 9112 §5.2) as an invalid name.
 #[cold]
 fn malformed(error: httparse::Error, bytes: &[u8]) -> Http1Error {
     let mut lines = bytes

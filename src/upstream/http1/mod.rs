@@ -6,7 +6,7 @@
 //! at a time, so a slow receiver applies backpressure to the sender.
 //!
 //! - [`head`] writes the request headers, and parses the response headers with `httparse`.
-//! - [`framing`] determines how the body is framed (RFC 9112 6.3) and extracts it. It does no I/O,
+//! - [`framing`] determines how the body is framed (RFC 9112 §6.3) and extracts it. It does no I/O,
 //!   and its result does not depend on how the input is split. [`chunks`] decodes chunked bodies.
 //! - [`wire`] is the socket, with or without TLS.
 //!

@@ -81,7 +81,7 @@ impl Wire {
     /// Prepares to close a connection that the backend would have kept open. If this happens often,
     /// the connection is reset instead.
     ///
-    /// Each graceful close occupies a port for a minute (RFC 9293 3.6.1), so clients that cancel
+    /// Each graceful close occupies a port for a minute (RFC 9293 §3.6.1), so clients that cancel
     /// their requests could exhaust the ports. A few closes stay graceful so that the backend can
     /// still read the request, because some clients send a request and disconnect without waiting
     /// for the response.
@@ -97,7 +97,8 @@ impl Wire {
         }
     }
 
-    /// Sends a TLS `close_notify` (RFC 8446 6.1) if the socket accepts it immediately. Never waits.
+    /// Sends a TLS `close_notify` (RFC 8446 §6.1) if the socket accepts it immediately. Never
+    /// waits.
     pub(super) fn send_close_notify(&mut self) {
         if let Wire::Secured(stream) = self {
             let _ = Pin::new(stream).poll_shutdown(&mut Context::from_waker(Waker::noop()));

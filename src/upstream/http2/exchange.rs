@@ -20,7 +20,7 @@ use crate::wire::{
     Interim, Received, Sending, is_malformed, keep_out_of_tables, remove_of_connections,
 };
 
-/// The error for a header that is malformed in HTTP/2 (RFC 9113 8.2.1).
+/// The error for a header that is malformed in HTTP/2 (RFC 9113 §8.2.1).
 const MALFORMED_FIELD: ExchangeError = ExchangeError::Malformed(
     "a header value starts or ends with white space, or its name contains a quotation mark",
 );
@@ -146,7 +146,7 @@ impl Exchange {
     ) -> Result<(), ExchangeError> {
         let counted = self.interim.count(&interim);
         match interim.status() {
-            // HTTP/2 does not support 101 (RFC 9113 8.6).
+            // HTTP/2 does not support 101 (RFC 9113 §8.6).
             StatusCode::SWITCHING_PROTOCOLS => {
                 return Err(ExchangeError::Malformed(
                     "status 101 is not allowed in HTTP/2",
@@ -264,7 +264,7 @@ fn reason_of(_: &BodyError) -> Reason {
     Reason::CANCEL
 }
 
-/// Converts a request to HTTP/2: moves `Host` into the URI (RFC 9113 8.3.1) and adds
+/// Converts a request to HTTP/2: moves `Host` into the URI (RFC 9113 §8.3.1) and adds
 /// `Content-Length` if it is known. A request that is returned unsent can be converted again.
 fn to_http2(mut request: Request<RequestBody>, scheme: Scheme) -> Request<RequestBody> {
     *request.version_mut() = Version::HTTP_2;

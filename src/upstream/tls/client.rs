@@ -20,7 +20,7 @@ use super::verifier::Verifier;
 use crate::model::spec::{Authorities, Protocol, ServiceTls, TlsVersion};
 use crate::table::{Certificate, ServiceId};
 
-/// The ALPN protocol IDs (RFC 7301 6).
+/// The ALPN protocol IDs (RFC 7301 §6).
 const HTTP1: &[u8] = b"http/1.1";
 const HTTP2: &[u8] = b"h2";
 

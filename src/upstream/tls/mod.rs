@@ -6,7 +6,7 @@
 //! them. The configuration is built on the first connection, because that is when the system's CA
 //! certificates are read ([`SystemAuthorities`]).
 //!
-//! Early data is never sent, because it can be replayed (RFC 8446 8). Revocation lists, and names
+//! Early data is never sent, because it can be replayed (RFC 8446 §8). Revocation lists, and names
 //! other than `hostname` (`subjectAltNames`), are not supported.
 
 mod authorities;

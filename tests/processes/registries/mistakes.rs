@@ -64,7 +64,7 @@ async fn a_wrong_address_is_reported_with_the_service_and_leaves_no_metrics() {
         (
             at("Etcd", 2000),
             "orders",
-            ":2000 does not respond with gRPC: use etcd's client port",
+            ":2000 does not respond with gRPC: use the etcd client port",
         ),
         (
             at("Nacos", 1000),
@@ -153,7 +153,7 @@ async fn settings_that_match_nothing_in_the_registry_are_reported() {
         registry.discovery(),
         "orders",
         "get discovery",
-        "service tagged: of 1 instances",
+        "service tagged: none of the 1 instances",
     )
     .await;
 }

@@ -181,7 +181,7 @@ fn plain(text: &str) -> Result<HashedSecret, &'static str> {
 }
 
 /// Validates a user name. A colon is not allowed because it separates the name from the password in
-/// a request (RFC 7617 2).
+/// a request (RFC 7617 §2).
 fn username(text: &str) -> Result<Box<str>, &'static str> {
     match text.contains(|character: char| character == ':' || character.is_control()) {
         false => Ok(text.into()),

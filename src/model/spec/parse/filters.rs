@@ -27,7 +27,7 @@ const REDIRECTS: [StatusCode; 5] = [
     StatusCode::PERMANENT_REDIRECT,
 ];
 
-/// Hop-by-hop and framing headers (RFC 9110 7.6.1, RFC 9112 6), which only the gateway may set.
+/// Hop-by-hop and framing headers (RFC 9110 §7.6.1, RFC 9112 §6), which only the gateway may set.
 const RESERVED_HEADERS: [&str; 8] = [
     "connection",
     "content-length",

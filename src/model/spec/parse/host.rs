@@ -4,10 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use super::report::shown;
 
-/// The maximum length of a host name (RFC 1123 2.1).
+/// The maximum length of a host name (RFC 1123 §2.1).
 const HOSTNAME_BYTES_MAX: usize = 253;
 
-/// The maximum length of a label (RFC 1035 2.3.4).
+/// The maximum length of a label (RFC 1035 §2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
 
 /// Validates a lower-case host name (RFC 1123, not an IP address), like Gateway API's

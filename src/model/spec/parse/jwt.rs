@@ -267,7 +267,7 @@ fn warn_of_unusable_keys(
     }
 }
 
-/// Accepts HTTPS and loopback URLs, whose responses cannot be forged.
+/// Accepts only HTTPS and loopback URLs, because other responses could be forged.
 fn safe_url(text: &str) -> Result<String, String> {
     let shape = "must be a URL that begins with https://";
     let uri: Uri = text.parse().map_err(|_| shape.to_owned())?;

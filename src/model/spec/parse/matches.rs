@@ -309,7 +309,7 @@ fn condition<'a>(
     Some((name?, value?))
 }
 
-/// Parses a header name and converts it to lower case (RFC 9110 5.1).
+/// Parses a header name and converts it to lower case (RFC 9110 §5.1).
 pub(super) fn header_name(text: &str) -> Result<HeaderName, String> {
     HeaderName::from_bytes(text.as_bytes()).map_err(|_| {
         "a header name must consist of letters, digits and !#$%&'*+-.^_`|~ (RFC 9110 5.6.2)"

@@ -14,7 +14,7 @@ use http::uri::PathAndQuery;
 use super::huffman;
 use super::raw_target::{self, Patch};
 
-/// The default size limit of the dynamic table in bytes (RFC 9113 6.5.2).
+/// The default size limit of the dynamic table in bytes (RFC 9113 §6.5.2).
 const TABLE_BYTES_MAX: usize = 4096;
 /// The per-field overhead in bytes, which is added to the length of the name and value (RFC 7541
 /// 4.1).
@@ -94,7 +94,7 @@ const STATIC: [(&str, &str); 61] = [
 pub(super) struct Outline {
     /// The number of fields.
     pub(super) fields: usize,
-    /// The total size of the fields, as defined in RFC 9113 6.5.2.
+    /// The total size of the fields, as defined in RFC 9113 §6.5.2.
     pub(super) bytes: usize,
     /// Whether the block contains a pseudo-header.
     pub(super) has_pseudo: bool,
@@ -141,7 +141,7 @@ impl Field {
 /// The decoder state for one direction of a connection.
 #[derive(Debug, Clone)]
 pub(super) struct Reader {
-    /// The dynamic table, newest entry first (RFC 7541 2.3.2).
+    /// The dynamic table, newest entry first (RFC 7541 §2.3.2).
     table: VecDeque<Field>,
     table_bytes: usize,
     table_bytes_max: usize,
@@ -176,7 +176,7 @@ impl Reader {
 
     fn read_into(&mut self, mut block: &[u8], outline: &mut Outline) -> Option<()> {
         while let Some(&first) = block.first() {
-            // RFC 7541 6.
+            // RFC 7541 §6.
             let field = match first {
                 0x80.. => self.field(number(&mut block, 7)?)?,
                 0x40.. => {
@@ -268,7 +268,7 @@ impl Reader {
     }
 
     /// Adds a field and evicts the oldest entries to make room. Adding a field that is larger than
-    /// the table empties the table (RFC 7541 4.4).
+    /// the table empties the table (RFC 7541 §4.4).
     fn insert(&mut self, field: Field) {
         let size = field.size();
         self.shrink(self.table_bytes_max.saturating_sub(size));
@@ -287,7 +287,7 @@ impl Reader {
     }
 }
 
-/// A string literal (RFC 7541 5.2).
+/// A string literal (RFC 7541 §5.2).
 #[derive(Debug, Clone, Copy)]
 struct Text<'a> {
     bytes: &'a [u8],
@@ -327,7 +327,7 @@ impl<'a> Text<'a> {
     }
 }
 
-/// Reads an integer that starts in the low `prefix` bits of the next byte (RFC 7541 5.1).
+/// Reads an integer that starts in the low `prefix` bits of the next byte (RFC 7541 §5.1).
 fn number(block: &mut &[u8], prefix: u32) -> Option<usize> {
     let (first, rest) = block.split_first()?;
     *block = rest;

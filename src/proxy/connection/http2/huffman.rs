@@ -1,4 +1,4 @@
-//! Huffman-coded HPACK strings (RFC 7541 5.2).
+//! Huffman-coded HPACK strings (RFC 7541 §5.2).
 
 /// The number of symbols for each code length in bits (RFC 7541 appendix B). The code is canonical,
 /// so shorter codes have smaller values.
@@ -38,7 +38,7 @@ const CHARACTERS: &[u8; 256] =
     \x0b\x0c\x0e\x0f\x10\x11\x12\x13\x14\x15\x17\x18\x19\x1a\x1b\x1c\x1d\x1e\x1f\x7f\xdc\xf9\x0a\x0d\x16";
 /// The Huffman code of `:` and its length in bits.
 const COLON: (u8, u32) = (0x5c, 7);
-/// The end-of-string symbol, which must not occur in a string (RFC 7541 5.2).
+/// The end-of-string symbol, which must not occur in a string (RFC 7541 §5.2).
 const END: Symbol = Symbol {
     code: 0x3fff_ffff,
     bits: 30,
@@ -122,7 +122,7 @@ pub(super) fn scan(bytes: &[u8], mut visit: impl FnMut(Symbol)) -> Option<usize>
             bits |= u64::from(*byte) << (u64::BITS - u8::BITS - held);
             held += u8::BITS;
         }
-        // The last byte is padded with ones (RFC 7541 5.2), so extend the input with ones too.
+        // The last byte is padded with ones (RFC 7541 §5.2), so extend the input with ones too.
         let next = (bits | u64::MAX.checked_shr(held).unwrap_or(0)) >> 32;
         let (length, _) = ENDS.into_iter().find(|(_, end)| next < *end)?;
         if length > held {

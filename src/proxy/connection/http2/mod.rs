@@ -72,7 +72,7 @@ const EARLY_RESPONSE_STREAMS_MAX: usize = 16_384;
 const EARLY_RESPONSE_RETENTION: Duration = Duration::from_secs(5);
 
 /// A GOAWAY frame with no error and the highest stream ID, which tells the client to open no more
-/// streams (RFC 9113 6.8).
+/// streams (RFC 9113 §6.8).
 const GRACEFUL_GOAWAY: &[u8] = &[
     0, 0, 8, 7, 0, 0, 0, 0, 0, 0x7f, 0xff, 0xff, 0xff, 0, 0, 0, 0,
 ];
@@ -176,7 +176,7 @@ fn client_error_label(error: &h2::Error) -> Option<&'static str> {
         .map(reason_name)
 }
 
-/// Returns the metric label for an error code (RFC 9113 7).
+/// Returns the metric label for an error code (RFC 9113 §7).
 pub(super) fn reason_name(reason: Reason) -> &'static str {
     match reason {
         Reason::CANCEL => "cancel",

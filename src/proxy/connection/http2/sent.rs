@@ -30,7 +30,7 @@ impl Sent {
                 bodies += usize::from(part.is_first);
                 body_bytes += part.bytes.len();
             }
-            // The payload of RST_STREAM is the error code (RFC 9113 6.4).
+            // The payload of RST_STREAM is the error code (RFC 9113 §6.4).
             if head.kind == RST_STREAM {
                 *end = part
                     .bytes

@@ -238,7 +238,7 @@ fn clear(headers: &mut HeaderMap) {
     keep_out_of_tables(headers);
 }
 
-/// Returns the current time as a `Date` value (RFC 9110 6.6.1), formatted at most once per second.
+/// Returns the current time as a `Date` value (RFC 9110 §6.6.1), formatted at most once per second.
 fn date() -> HeaderValue {
     thread_local! {
         static WRITTEN: RefCell<(Duration, HeaderValue)> = const { RefCell::new((Duration::ZERO, HeaderValue::from_static(""))) };

@@ -1,5 +1,5 @@
 //! An HTTP/2 stream that acts as one end of a tunnel and carries DATA frames in both directions
-//! (RFC 8441 5).
+//! (RFC 8441 §5).
 
 use std::io;
 use std::pin::Pin;

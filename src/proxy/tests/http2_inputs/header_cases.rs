@@ -182,7 +182,7 @@ pub(super) fn heads() -> Vec<Case> {
             Reset(PROTOCOL_ERROR),
         ),
         ("CONNECT", head(STREAM, true, &CONNECT), Status(405)),
-        // Only the stream is affected, not the connection (RFC 9113 8.1.1).
+        // Only the stream is affected, not the connection (RFC 9113 §8.1.1).
         (
             "CONNECT with a length",
             head(

@@ -306,7 +306,7 @@ fn run(case: &Case) -> Option<Failure> {
     let (mut of_victim, others): (Vec<_>, Vec<_>) = whole(&backend)
         .into_iter()
         .partition(|bytes| bytes.starts_with("GET /victim "));
-    // A peer may treat a stream error as a connection error (RFC 9113 5.4.1), and h2 does so for
+    // A peer may treat a stream error as a connection error (RFC 9113 §5.4.1), and h2 does so for
     // invalid headers. h2 also reports PROTOCOL_ERROR for most errors that have their own code.
     let is_expected = match (expected, found) {
         (Reset(PROTOCOL_ERROR), GoAway(PROTOCOL_ERROR)) | (GoAway(_), GoAway(PROTOCOL_ERROR)) => {
@@ -338,7 +338,7 @@ fn run(case: &Case) -> Option<Failure> {
 }
 
 /// Runs a case, and repeats it if only the GOAWAY is missing, because GOAWAY delivery is best
-/// effort (RFC 9113 5.4.1). Closing a socket with unread input causes a TCP reset, which may
+/// effort (RFC 9113 §5.4.1). Closing a socket with unread input causes a TCP reset, which may
 /// overtake the frame. If the gateway never sends the GOAWAY, every run still fails.
 fn run_with_retries(case: &Case) -> Option<String> {
     let mut wrong = run(case)?;

@@ -322,7 +322,7 @@ fn the_server_name_defaults_to_the_endpoints_host() {
         &Terms::new(&authority.issue_as("127.0.0.1", |_| ()), HTTP1),
     );
     let tls = || json!({"caCertificates": authority.pem()});
-    // No SNI is sent for an IP address (RFC 6066 3), and the certificate must contain the address.
+    // No SNI is sent for an IP address (RFC 6066 §3), and the certificate must contain the address.
     assert_eq!(
         status(&gateway(by_ip.service_with("https", tls())).get("/")),
         200

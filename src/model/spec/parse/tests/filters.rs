@@ -211,7 +211,7 @@ fn invalid_redirects_and_rewrites_are_reported() {
         (
             json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/{id}"}}),
             "/path/replaceFullPath",
-            "`{id}` is not",
+            "`{id}` must be a parameter",
         ),
         (
             json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/", "replaceFullPath": "/"}}),

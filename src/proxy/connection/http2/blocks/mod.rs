@@ -413,13 +413,13 @@ impl Assembler {
     }
 }
 
-/// Returns true if `stream` was never opened (RFC 9113 5.1). `last_opened` is the client's highest
+/// Returns true if `stream` was never opened (RFC 9113 §5.1). `last_opened` is the client's highest
 /// stream ID. Even IDs belong to the server, which opens no streams.
 fn is_idle(stream: u32, last_opened: u32) -> bool {
     stream > last_opened || stream != 0 && stream.is_multiple_of(2)
 }
 
-/// Returns true if a HEADERS payload makes its stream depend on itself (RFC 7540 5.3.1).
+/// Returns true if a HEADERS payload makes its stream depend on itself (RFC 7540 §5.3.1).
 fn depends_on_itself(head: FrameHead, payload: &[u8]) -> bool {
     let priority = payload
         .get(usize::from(head.flags & PADDED != 0)..)

@@ -339,7 +339,7 @@ fn responses_are_parsed_and_only_clean_connections_are_reused() {
             "protocol",
             NOT_REUSED,
         ),
-        // Whitespace before a colon is removed (RFC 9112 5.1).
+        // Whitespace before a colon is removed (RFC 9112 §5.1).
         (
             ok_response("Transfer-Encoding : chunked\r\n", "0\r\n\r\n"),
             false,
