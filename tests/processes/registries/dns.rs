@@ -40,7 +40,8 @@ async fn records_are_followed(program: &'static str, failing: &str) {
     );
     server.start();
     scenario.follow(json!({"servers": [scenario.cluster.nodes[0].host], "guard": {"maxDropPercent": 100, "hold": "20s"}})).await;
-    scenario.wait_for(&backends[..1]).await;
+    // The target with the lower priority is listed as a backup.
+    scenario.wait_for(&backends[..2]).await;
     server.set(&hosts, 2);
     let service = json!({"discovery": {"source": "registry", "service": "app.test", "port": 9000}});
     scenario
