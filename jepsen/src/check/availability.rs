@@ -377,7 +377,7 @@ mod tests {
             "clock-jump",
             "disk-full",
             "slow-link",
-            "a fault that nobody knows",
+            "an unknown fault",
         ] {
             let failed = around(fault, |history| {
                 history.run(1, NODE, Kind::Ok, refused(1, 503, Some(1)));

@@ -197,7 +197,8 @@ mod tests {
         };
         let mut tries = 0..10;
         loop {
-            let (free, other) = (free(), free());
+            let other = free();
+            let free = free();
             let owners = Arc::new(Mutex::new(BTreeMap::from([(1, std::process::id())])));
             match Links::create(
                 &[(1, other, inside_address), (2, free, inside_address)],

@@ -123,11 +123,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
         clients.spawn(drive::poll(context.clone(), context.client()?, node, polls));
     }
     for index in 0..context.nodes * CLIENTS_PER_NODE {
-        let (context, client, choice) = (
-            context.clone(),
-            context.client()?,
-            Choice::new(context.seed, index),
-        );
+        let context = context.clone();
+        let client = context.client()?;
+        let choice = Choice::new(context.seed, index);
         match context.workload {
             Workload::Register | Workload::Watch | Workload::Membership | Workload::Endpoints => {
                 clients.spawn(register::run(context, client, choice))

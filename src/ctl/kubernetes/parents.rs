@@ -31,7 +31,8 @@ impl Reading<'_> {
             .map(|name| format!("{name:?}"))
             .collect::<Vec<_>>()
             .join(", ");
-        let (mut listeners, mut uses_all_listeners): (Vec<String>, bool) = (Vec::new(), false);
+        let mut listeners: Vec<String> = Vec::new();
+        let mut uses_all_listeners = false;
         for (parent, path) in objects(parents.as_mut(), "/spec/parentRefs") {
             match self.binding(parent, &path)? {
                 Binding::Listeners(names) => names.into_iter().for_each(|name| {

@@ -248,7 +248,7 @@ impl ProxyError {
         }
     }
 
-    /// Returns the error for a request that a policy rejected. The client is told only enough to
+    /// Returns the error for a request that a policy rejected. The client learns only enough to
     /// retry, and the details go to the log.
     pub(crate) fn refused_by_policy(policy: &Name, reason: &Reason) -> ProxyError {
         let denied =

@@ -229,7 +229,7 @@ fn cancelling_many_requests_in_flight_ends_the_connection() {
     });
     assert!(
         is_confirmed,
-        "the connection ended for requests that were never under way"
+        "the connection ended for requests that were never in flight"
     );
 }
 

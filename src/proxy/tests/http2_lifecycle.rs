@@ -216,7 +216,7 @@ fn the_preface_may_come_in_pieces_and_http2_may_be_off() {
     std::io::Read::read_exact(&mut client.stream, &mut frame).unwrap();
     assert_eq!(
         frame[3], 4,
-        "the answer to a preface begins with SETTINGS: {frame:?}"
+        "the response to a preface begins with SETTINGS: {frame:?}"
     );
 
     let off = Gateway::with(

@@ -224,7 +224,7 @@ fn a_diverged_table_raises_the_alarm_and_is_rebuilt() {
         live.divergence()
             .is_some_and(|what| what.contains("the route is missing"))
     });
-    wait_for("the table to be built anew", || {
+    wait_for("the table to be rebuilt", || {
         live.load().counts().routes == 1
     });
     assert_eq!(

@@ -140,7 +140,7 @@ impl Run {
         }
         if !wrong.is_empty() {
             self.failures.push(format!(
-                "{}{wrong}\n  the answer was {response}",
+                "{}{wrong}\n  the response was {response}",
                 request.join(" | ")
             ));
         }

@@ -499,7 +499,7 @@ pub(super) fn a_101_that_precedes_the_body_is_forwarded_after_it() {
                 .unwrap();
             assert!(
                 client.stream.read(&mut [0]).is_err(),
-                "the client was told in the middle of its request"
+                "the client was notified in the middle of its request"
             );
             client.stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         }

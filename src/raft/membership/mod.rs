@@ -8,7 +8,7 @@
 //!
 //! A change is refused if a majority of the resulting voters is unreachable. A removed member's ID
 //! and incarnation stay in the state permanently. When a removed member contacts another member, it
-//! is told that it was removed ([`super::peers::identity`]) and stops its Raft core.
+//! learns that it was removed ([`super::peers::identity`]) and stops its Raft core.
 
 pub(super) mod bootstrap;
 pub(super) mod cluster_keys;

@@ -166,7 +166,7 @@ mod tests {
             assert_eq!(
                 reader.await.unwrap().unwrap().index,
                 2,
-                "shares the round after the one under way"
+                "shares the round after the one in progress"
             );
         }
         stopping.cancel();

@@ -102,7 +102,7 @@ mod tests {
         let first = slots.take(1, Some(0), second).await.unwrap();
         assert!(
             slots.take(1, Some(0), second).await.is_none(),
-            "nobody may wait"
+            "no request may wait"
         );
         assert!(
             slots.take(1, None, second).await.is_none(),

@@ -483,7 +483,7 @@ fn malformed_trailers_abort_the_response() {
             .unwrap();
         assert!(
             response.into_body().collect().await.is_err(),
-            "the answer came to its end"
+            "the response ended"
         );
     });
 }
