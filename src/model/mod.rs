@@ -36,6 +36,7 @@ mod state;
 pub mod template;
 #[cfg(test)]
 mod tests;
+pub mod units;
 
 pub use command::{Command, CommandBody, IdempotencyKey, Operation, Precondition, Transaction};
 pub use digest::{Digest, SetHash};
