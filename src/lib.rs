@@ -39,7 +39,7 @@
 //! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher; [`discovery`]: endpoints from service registries; [`issuers`]: token issuers' keys |
 //! | 2 | [`raft`]: proposals, linearizable reads, peers; [`upstream`]: endpoints, load balancing, connections; [`policy`]: access control |
 //! | 1 | [`store`]: the data directory; [`table`]: the state compiled for matching; [`limits`]: rate limit buckets |
-//! | 0 | [`model`]: resources, commands, State; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
+//! | 0 | [`model`]: resources, commands, State; `api`: the admin API's requests and responses; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
 //!
 //! `CONTRIBUTING.md` lists where to start for each kind of change.
 //!
@@ -50,6 +50,7 @@
 //! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 
 pub mod admin;
+mod api;
 pub mod config;
 pub mod ctl;
 pub mod descriptors;

@@ -25,7 +25,8 @@ use crate::admin::protocol::document::Format;
 use crate::admin::protocol::headers::{REVISION, already_has, response_format, tag_of};
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
-use crate::admin::protocol::render::{key_value, shown, shown_value};
+use crate::admin::protocol::render::{append, shown, shown_value};
+use crate::api::ConfigItem;
 use crate::model::{Kind, Resource, ResourceKey, State};
 
 /// `GET /v1/config`
@@ -91,9 +92,9 @@ struct Cursor {
 
 impl Cursor {
     /// Returns the next chunk and the advanced cursor.
-    fn next(mut self) -> Option<(Result<String, Infallible>, Cursor)> {
+    fn next(mut self) -> Option<(Result<Vec<u8>, Infallible>, Cursor)> {
         let kind = *self.kinds.front()?;
-        let mut chunk = String::new();
+        let mut chunk = Vec::new();
         let after = self.after.take();
         let state = self.state.clone();
         let mut resources = state.resources_after(kind, after.as_ref().map(|key| &key.name));
@@ -111,38 +112,38 @@ impl Cursor {
         Some((Ok(chunk), self))
     }
 
-    fn write(&mut self, resource: &Resource, chunk: &mut String) {
+    fn write(&mut self, resource: &Resource, chunk: &mut Vec<u8>) {
+        let key = &resource.key;
+        let kind = key.kind.as_str().to_owned();
+        let name = key.name.as_str().to_owned();
         match self.format {
             Format::Json => {
-                chunk.push_str(if self.has_items {
+                let separator = if self.has_items {
                     ",\n"
                 } else {
                     "{\"items\":[\n"
-                });
-                // Kinds and names never contain characters that need JSON escaping.
-                let kind = resource.key.kind;
-                let name = &resource.key.name;
-                let spec = shown(kind, &resource.spec);
-                chunk.push_str(&format!(
-                    r#"{{"kind":"{kind}","name":"{name}","spec":{spec}}}"#
-                ));
+                };
+                chunk.extend_from_slice(separator.as_bytes());
+                let spec = shown(key.kind, &resource.spec);
+                append(chunk, &ConfigItem { kind, name, spec });
             }
             Format::Yaml => {
-                let mut item = key_value(&resource.key);
-                item["spec"] = shown_value(resource.key.kind, &resource.spec);
-                chunk.push_str("---\n");
-                chunk.push_str(&serde_norway::to_string(&item).unwrap_or_default());
+                let spec = shown_value(key.kind, &resource.spec);
+                let item = serde_norway::to_string(&ConfigItem { kind, name, spec });
+                chunk.extend_from_slice(b"---\n");
+                chunk.extend_from_slice(item.unwrap_or_default().as_bytes());
             }
         }
         self.has_items = true;
     }
 
-    fn end(&self, chunk: &mut String) {
-        chunk.push_str(match (self.format, self.has_items) {
+    fn end(&self, chunk: &mut Vec<u8>) {
+        let end = match (self.format, self.has_items) {
             (Format::Json, true) => "\n]}\n",
             (Format::Json, false) => "{\"items\":[]}\n",
             (Format::Yaml, true) => "",
             (Format::Yaml, false) => "items: []\n",
-        });
+        };
+        chunk.extend_from_slice(end.as_bytes());
     }
 }

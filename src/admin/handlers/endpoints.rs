@@ -6,12 +6,13 @@ use std::sync::Arc;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::reads::only_local;
 use crate::admin::Shared;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, system_time};
+use crate::api;
 use crate::model::spec::{Endpoint, Instance, InstanceStatus};
 use crate::model::{Name, State as Resources};
 use crate::table::{Service, has_instances, instances_of, missing_instances, registrations_of};
@@ -45,39 +46,39 @@ pub(crate) async fn list(
         .map(|one| (one.address.as_str(), one.priority))
         .collect();
     let with_source = |status: &EndpointStatus| {
-        let mut value = endpoint(status);
-        let ids = ids.get(&*status.id.address);
-        value["ids"] = json!(ids);
-        value["held"] = json!(found.is_held(&status.id.address));
-        let priority = priorities
-            .get(&*status.id.address)
-            .copied()
-            .unwrap_or_default();
-        value["reserve"] = json!(priority == Endpoint::RESERVE);
-        value["priority"] = json!((priority != Endpoint::RESERVE).then_some(priority));
-        if let Some((discovery, instance)) = instances.get(&*status.id.address)
+        let address = &*status.id.address;
+        let mut health = endpoint(status);
+        let ids = ids.get(address).cloned();
+        if let Some((discovery, instance)) = instances.get(address)
             && status.is_registered
             && ids.is_none()
         {
-            value["origin"] = json!(discovery);
-            value["status"] = json!(
-                if status.weight > 0 {
-                    InstanceStatus::Ready
-                } else {
-                    *instance
-                }
-                .as_str()
-            );
+            let instance = if status.weight > 0 {
+                InstanceStatus::Ready
+            } else {
+                *instance
+            };
+            health.origin = discovery.to_string();
+            health.status = instance.as_str().to_owned();
         }
-        value
+        let priority = priorities.get(address).copied().unwrap_or_default();
+        api::Endpoint {
+            health,
+            ids,
+            held: found.is_held(address),
+            reserve: priority == Endpoint::RESERVE,
+            priority: (priority != Endpoint::RESERVE).then_some(priority),
+        }
     };
-    let endpoints: Vec<Value> = statuses.iter().map(with_source).collect();
-    let open_until = shared.admin.endpoints.open_until(found).map(system_time);
-    let node_id = shared.admin.cluster.status().node_id;
-    let body = json!({
-        "service": service, "nodeId": node_id, "endpointsVersion": table.endpoints_version,
-        "discoveryProblem": discovery_problem(&shared, found, &state), "endpoints": endpoints, "breakerOpenUntil": open_until, "panic": is_panic(found, &statuses),
-    });
+    let body = api::ServiceEndpoints {
+        service,
+        node_id: shared.admin.cluster.status().node_id,
+        endpoints_version: table.endpoints_version,
+        discovery_problem: discovery_problem(&shared, found, &state),
+        endpoints: statuses.iter().map(with_source).collect(),
+        breaker_open_until: shared.admin.endpoints.open_until(found).map(system_time),
+        panic: is_panic(found, &statuses),
+    };
     Ok(json_at(StatusCode::OK, table.revision, &body))
 }
 
@@ -179,19 +180,31 @@ fn is_panic(service: &Service, endpoints: &[EndpointStatus]) -> bool {
     weighted().filter(is_healthy).count() * 100 < weighted().count() * percent
 }
 
-/// Renders an endpoint as JSON.
-pub(crate) fn endpoint(status: &EndpointStatus) -> Value {
+/// Describes an endpoint's health.
+pub(crate) fn endpoint(status: &EndpointStatus) -> api::EndpointHealth {
     let exclusion = status.exclusion.as_ref();
-    json!({
-        "address": status.id.address,
-        "ip": status.id.ip,
-        "weight": status.weight,
-        "origin": if status.is_registered { "Registered" } else { "Spec" },
-        "status": if status.weight == 0 { "Draining" } else { "Ready" },
-        "healthy": exclusion.is_none(),
-        "exclusion": exclusion.map(|exclusion| exclusion.exclusion.as_str()),
-        "reason": exclusion.map(|exclusion| &exclusion.reason),
-        "since": exclusion.map(|exclusion| system_time(exclusion.since)),
-        "until": exclusion.and_then(|exclusion| exclusion.until).map(system_time),
-    })
+    let origin = if status.is_registered {
+        "Registered"
+    } else {
+        "Spec"
+    };
+    let readiness = if status.weight == 0 {
+        InstanceStatus::Draining
+    } else {
+        InstanceStatus::Ready
+    };
+    api::EndpointHealth {
+        address: status.id.address.to_string(),
+        ip: status.id.ip.map(|ip| ip.to_string()),
+        weight: status.weight,
+        origin: origin.to_owned(),
+        status: readiness.as_str().to_owned(),
+        healthy: exclusion.is_none(),
+        exclusion: exclusion.map(|exclusion| exclusion.exclusion.as_str().to_owned()),
+        reason: exclusion.map(|exclusion| exclusion.reason.to_string()),
+        since: exclusion.map(|exclusion| system_time(exclusion.since)),
+        until: exclusion
+            .and_then(|exclusion| exclusion.until)
+            .map(system_time),
+    }
 }

@@ -12,12 +12,12 @@ use std::time::UNIX_EPOCH;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderValue, StatusCode, header};
-use serde_json::json;
 
 use super::registries;
 use crate::admin::Shared;
 use crate::admin::cluster::{Listener, Phase};
 use crate::admin::protocol::render::json_at;
+use crate::api::Readiness;
 use crate::model::{Kind, Name};
 use crate::policy::limit_usage;
 use crate::raft::ClusterStatus;
@@ -97,7 +97,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) 
             )
         });
     add("the breaker of a service is open", breakers.collect());
-    report(&shared, &visible(reasons, may_read), &warnings)
+    report(&shared, visible(reasons, may_read), warnings)
 }
 
 fn may_read(shared: &Shared, request: &Request) -> bool {
@@ -132,10 +132,14 @@ pub(crate) async fn readyz_control(
         Phase::Starting => reasons.push("lagging: no committed table is served yet".to_owned()),
         Phase::Draining => reasons.push("draining: this node is stopping".to_owned()),
     }
-    report(&shared, &visible(reasons, may_read(&shared, &request)), &[])
+    report(
+        &shared,
+        visible(reasons, may_read(&shared, &request)),
+        Vec::new(),
+    )
 }
 
-fn report(shared: &Shared, reasons: &[String], warnings: &[String]) -> Response {
+fn report(shared: &Shared, reasons: Vec<String>, warnings: Vec<String>) -> Response {
     let ready = reasons.is_empty();
     let status = if ready {
         StatusCode::OK
@@ -143,8 +147,12 @@ fn report(shared: &Shared, reasons: &[String], warnings: &[String]) -> Response 
         StatusCode::SERVICE_UNAVAILABLE
     };
     let revision = shared.admin.live.published().borrow().revision;
-    let body =
-        json!({"ready": ready, "reasons": reasons, "warnings": warnings, "revision": revision});
+    let body = Readiness {
+        ready,
+        reasons,
+        warnings,
+        revision,
+    };
     json_at(status, revision, &body)
 }
 
@@ -315,6 +323,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use bytes::Bytes;
+    use serde_json::json;
 
     use super::*;
     use crate::model::path::EscapedSlashes;

@@ -8,7 +8,7 @@ use axum::Extension;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::{HeaderMap, StatusCode, Uri, header};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::reads::member;
 use crate::admin::Shared;
@@ -19,6 +19,7 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::json_at;
 use crate::admin::write::content::{Fields, at, type_of};
+use crate::api::{self, field_names};
 use crate::model::NodeId;
 use crate::model::spec::FieldError;
 use crate::raft::{MemberChange, MemberError};
@@ -31,7 +32,8 @@ pub(crate) async fn add(
     request: Request,
 ) -> Result<Response, Problem> {
     let body = body(&shared, &call, request).await?;
-    let fields = Fields::read(&body, "", &["peerAddress", "id"]).map_err(Problem::invalid)?;
+    let fields =
+        Fields::read(&body, "", field_names::<api::AddMember>()).map_err(Problem::invalid)?;
     let address = fields.string("peerAddress").map_err(invalid)?;
     if address
         .parse::<http::uri::Authority>()
@@ -67,7 +69,8 @@ pub(crate) async fn patch(
 ) -> Result<Response, Problem> {
     let id = id_of_path(&id)?;
     let body = body(&shared, &call, request).await?;
-    let fields = Fields::read(&body, "", &["role"]).map_err(Problem::invalid)?;
+    let fields =
+        Fields::read(&body, "", field_names::<api::ChangeMember>()).map_err(Problem::invalid)?;
     let role = fields.string("role").map_err(invalid)?;
     let change = match role {
         "voter" => MemberChange::Promote(id),
@@ -101,7 +104,8 @@ pub(crate) async fn lead(
     request: Request,
 ) -> Result<Response, Problem> {
     let body = body(&shared, &call, request).await?;
-    let fields = Fields::read(&body, "", &["id"]).map_err(Problem::invalid)?;
+    let fields = Fields::read(&body, "", field_names::<api::TransferLeadership>())
+        .map_err(Problem::invalid)?;
     let id = fields
         .required("id")
         .and_then(|id| node_id(id, "/id"))
@@ -116,7 +120,8 @@ pub(crate) async fn raise_feature_level(
     request: Request,
 ) -> Result<Response, Problem> {
     let body = body(&shared, &call, request).await?;
-    let fields = Fields::read(&body, "", &["level"]).map_err(Problem::invalid)?;
+    let fields = Fields::read(&body, "", field_names::<api::RaiseFeatureLevel>())
+        .map_err(Problem::invalid)?;
     let level = fields.required("level").map_err(invalid)?;
     let level = level.as_u64().and_then(|level| u32::try_from(level).ok());
     let level =
@@ -131,7 +136,9 @@ pub(crate) async fn raise_feature_level(
     Ok(json_at(
         StatusCode::OK,
         state.revision(),
-        &json!({"featureLevel": state.feature_level()}),
+        &api::FeatureLevel {
+            feature_level: state.feature_level(),
+        },
     ))
 }
 
@@ -218,11 +225,11 @@ fn node_id(value: &Value, path: &str) -> Result<NodeId, FieldError> {
 /// Builds a response with this node's view of the members and the id of the affected member.
 fn members_response(shared: &Shared, status: StatusCode, id: Option<NodeId>) -> Response {
     let cluster = shared.admin.cluster.status();
-    let body = json!({
-        "id": id,
-        "leader": cluster.leader,
-        "members": cluster.members.iter().map(member).collect::<Vec<Value>>(),
-    });
+    let body = api::Membership {
+        id,
+        leader: cluster.leader,
+        members: cluster.members.into_iter().map(member).collect(),
+    };
     json_at(status, shared.admin.cluster.state().revision(), &body)
 }
 

@@ -10,7 +10,6 @@ use axum::extract::{Request, State as Shares};
 use axum::response::Response;
 use http::StatusCode;
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::target::TargetKind;
 use crate::admin::Shared;
@@ -18,7 +17,10 @@ use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::problem::{Problem, unreadable};
 use crate::admin::protocol::query::Parameters;
-use crate::admin::protocol::render::{json_at, key_value, resource_text, system_time, text_at};
+use crate::admin::protocol::render::{
+    Verbatim, json_at, resource_text, system_time, text, text_at,
+};
+use crate::api;
 use crate::model::limits::NAME_CHARS_MAX;
 use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, State};
 use crate::raft::MemberStatus;
@@ -132,29 +134,28 @@ impl ListQuery {
     }
 
     fn page(&self, state: &State) -> String {
-        let mut items = String::new();
+        let mut items = Vec::new();
         let mut last = None;
-        let mut count = 0;
+        let mut bytes = 0;
         let mut candidates = self.candidates(state).enumerate().peekable();
         while let Some((scanned, resource)) = candidates.next() {
             if self.matches_hostname(resource) {
-                let separator = if count == 0 { "" } else { "," };
-                items.push_str(separator);
-                items.push_str(&resource_text(resource));
-                count += 1;
+                let item = resource_text(resource);
+                bytes += item.len();
+                items.push(Verbatim(item.into()));
             }
-            let full = count == self.limit
+            let full = items.len() == self.limit
                 || scanned + 1 == PAGE_SCANNED_MAX
-                || items.len() >= PAGE_BYTES_MAX;
+                || bytes >= PAGE_BYTES_MAX;
             if full && candidates.peek().is_some() {
                 last = Some(&resource.key.name);
                 break;
             }
         }
-        match last {
-            Some(name) => format!(r#"{{"items":[{items}],"continue":"{}"}}"#, self.token(name)),
-            None => format!(r#"{{"items":[{items}]}}"#),
-        }
+        text(&api::Page {
+            items,
+            r#continue: last.map(|name| self.token(name)),
+        })
     }
 
     /// Returns the resources that have the prefix and follow the previous page, in name order.
@@ -214,10 +215,10 @@ pub(crate) async fn table(
         .iter()
         .map(|listener| listener.name.as_str())
         .collect();
-    let with_reason = |key: &ResourceKey, reason: &str| {
-        let mut value = key_value(key);
-        value["reason"] = json!(reason);
-        value
+    let with_reason = |key: &ResourceKey, reason: &str| api::NotCompiled {
+        kind: key.kind.to_string(),
+        name: key.name.to_string(),
+        reason: reason.to_owned(),
     };
     let elsewhere = snapshot
         .bound_elsewhere(&listeners)
@@ -236,19 +237,24 @@ pub(crate) async fn table(
         .chain(waiting)
         .chain(elsewhere);
     let not_compiled_count = counts.not_compiled + snapshot.bound_elsewhere(&listeners).count();
-    let body = json!({
-        "revision": snapshot.revision,
-        "digest": snapshot.digest.to_string(),
-        "endpointsVersion": snapshot.endpoints_version,
-        "endpointsFrom": if snapshot.has_local_endpoints { "local" } else { "cluster" },
-        "routes": counts.routes,
-        "services": counts.services,
-        "certificates": counts.certificates,
-        "publishedAt": snapshot.published_at().map(system_time),
-        "listeners": listeners,
-        "notCompiledCount": not_compiled_count,
-        "notCompiled": not_compiled.take(PAGE_ITEMS_MAX).collect::<Vec<Value>>(),
-    });
+    let endpoints_from = if snapshot.has_local_endpoints {
+        "local"
+    } else {
+        "cluster"
+    };
+    let body = api::Table {
+        revision: snapshot.revision,
+        digest: snapshot.digest.to_string(),
+        endpoints_version: snapshot.endpoints_version,
+        endpoints_from: endpoints_from.to_owned(),
+        routes: counts.routes,
+        services: counts.services,
+        certificates: counts.certificates,
+        published_at: snapshot.published_at().map(system_time),
+        listeners: listeners.iter().map(|&name| name.to_owned()).collect(),
+        not_compiled_count,
+        not_compiled: not_compiled.take(PAGE_ITEMS_MAX).collect(),
+    };
     Ok(json_at(StatusCode::OK, snapshot.revision, &body))
 }
 
@@ -267,8 +273,13 @@ pub(crate) async fn publications(
         .live
         .publications(Revision(from as u64), limit)
         .into_iter()
-        .map(|publication| json!({"revision": publication.revision, "monotonicNanos": publication.monotonic_nanos}));
-    let body = json!({"publications": publications.collect::<Vec<Value>>()});
+        .map(|publication| api::Publication {
+            revision: publication.revision,
+            monotonic_nanos: publication.monotonic_nanos,
+        });
+    let body = api::Publications {
+        publications: publications.collect(),
+    };
     Ok(json_at(
         StatusCode::OK,
         shared.admin.live.load().revision,
@@ -295,61 +306,59 @@ pub(crate) async fn cluster(
     only_local(&request)?;
     let status = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
-    #[cfg_attr(
-        not(feature = "next-format"),
-        expect(unused_mut, reason = "a later version adds a field")
-    )]
-    let mut body = json!({
-        "clusterId": status.cluster_id,
-        "clusterName": status.cluster_name,
-        "nodeId": status.node_id,
-        "leader": status.leader,
-        "term": status.term,
-        "quorum": status.quorum,
-        "members": status.members.iter().map(member).collect::<Vec<Value>>(),
-        "revision": state.revision(),
-        "digest": state.digest().to_string(),
-        "stateDigest": state.state_digest().to_string(),
-        "endpointsVersion": state.endpoints().version(),
-        "endpointsDigest": state.endpoints().digest().to_string(),
-        "lastLogIndex": status.last_log_index,
-        "committedIndex": status.committed_index,
-        "appliedIndex": status.applied_index,
-        "snapshotIndex": status.snapshot_index,
-        "purgedIndex": status.purged_index,
-        "storageFailed": status.storage_failed,
-        "bootstrapFailed": status.bootstrap_failed,
-        "featureLevel": state.feature_level(),
-        "removed": status.removed,
-        "jointVoters": status.joint,
-        "diverged": status.diverged.or_else(|| shared.admin.live.divergence().map(|what| format!("live table: {what}"))),
-    });
-    #[cfg(feature = "next-format")]
-    {
-        body["note"] = json!(state.note());
-    }
+    let table_divergence = shared.admin.live.divergence();
+    let body = api::ClusterStatus {
+        cluster_id: status.cluster_id.as_deref().map(str::to_owned),
+        cluster_name: status.cluster_name.to_string(),
+        node_id: status.node_id,
+        leader: status.leader,
+        term: status.term,
+        quorum: status.quorum,
+        members: status.members.into_iter().map(member).collect(),
+        revision: state.revision(),
+        digest: state.digest().to_string(),
+        state_digest: state.state_digest().to_string(),
+        endpoints_version: state.endpoints().version(),
+        endpoints_digest: state.endpoints().digest().to_string(),
+        last_log_index: status.last_log_index,
+        committed_index: status.committed_index,
+        applied_index: status.applied_index,
+        snapshot_index: status.snapshot_index,
+        purged_index: status.purged_index,
+        storage_failed: status.storage_failed,
+        bootstrap_failed: status.bootstrap_failed,
+        feature_level: state.feature_level(),
+        removed: status.removed,
+        joint_voters: status.joint,
+        diverged: status
+            .diverged
+            .or(table_divergence.map(|what| format!("live table: {what}"))),
+        #[cfg(feature = "next-format")]
+        note: state.note().into(),
+    };
     Ok(json_at(StatusCode::OK, state.revision(), &body))
 }
 
-pub(crate) fn member(member: &MemberStatus) -> Value {
-    json!({
-        "id": member.id,
-        "role": member.role.as_str(),
-        "peerAddress": member.peer_address,
-        "adminAddress": member.admin_address,
-        "version": member.version,
-        "revision": member.revision,
-        "digest": member.digest.map(|digest| digest.to_string()),
-        "published": member.published,
-        "lagEntries": member.lag_entries,
-        "reachable": member.reachable,
-        "diverged": member.diverged,
-    })
+pub(crate) fn member(member: MemberStatus) -> api::Member {
+    api::Member {
+        id: member.id,
+        role: member.role.as_str().to_owned(),
+        peer_address: member.peer_address,
+        admin_address: member.admin_address,
+        version: member.version,
+        revision: member.revision,
+        digest: member.digest.map(|digest| digest.to_string()),
+        published: member.published,
+        lag_entries: member.lag_entries,
+        reachable: member.reachable,
+        diverged: member.diverged,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::model::{Command, CommandBody, Operation, Timestamp, Transaction};

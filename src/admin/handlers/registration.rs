@@ -9,7 +9,6 @@ use axum::Extension;
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use http::{StatusCode, Uri};
-use serde_json::{Value, json};
 use tokio::time::timeout_at;
 
 use crate::admin::Shared;
@@ -20,6 +19,7 @@ use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::json_at;
 use crate::admin::write::propose;
 use crate::admin::write::write_result::Served;
+use crate::api::RegistrationResult;
 use crate::model::spec::{canonical, format_duration, parse_registration};
 use crate::model::spelling::suggested_resource;
 use crate::model::{
@@ -84,7 +84,11 @@ pub(crate) async fn put(
     // Report a problem once half the TTL has passed without confirmation, so that the service still
     // has time to renew at another node.
     let is_confirmed = unconfirmed < registration.ttl / 2;
-    let body = json!({"ttl": format_duration(registration.ttl), "confirmed": is_confirmed});
+    let body = RegistrationResult {
+        ttl: Some(format_duration(registration.ttl)),
+        confirmed: Some(is_confirmed),
+        ..RegistrationResult::default()
+    };
     Ok(respond(&shared, &call, change, waits, status, body).await)
 }
 
@@ -115,7 +119,8 @@ pub(crate) async fn delete(
     } else {
         Change::none(&state)
     };
-    Ok(respond(&shared, &call, change, waits, StatusCode::OK, json!({})).await)
+    let body = RegistrationResult::default();
+    Ok(respond(&shared, &call, change, waits, StatusCode::OK, body).await)
 }
 
 fn waits_for_all(uri: &Uri) -> Result<bool, Problem> {
@@ -246,7 +251,7 @@ async fn respond(
     change: Change,
     waits: bool,
     status: StatusCode,
-    mut body: Value,
+    body: RegistrationResult,
 ) -> Response {
     let served = match change.version {
         Some(version) if waits => Served::By(
@@ -261,9 +266,13 @@ async fn respond(
         }
         _ => Served::NotHere,
     };
-    served.add_to(&mut body);
-    body["changed"] = json!(change.is_made);
-    body["endpointsVersion"] = json!(change.version);
+    let body = RegistrationResult {
+        changed: change.is_made,
+        endpoints_version: change.version,
+        live: served.live(),
+        members: served.members(),
+        ..body
+    };
     json_at(status, shared.admin.cluster.state().revision(), &body)
 }
 

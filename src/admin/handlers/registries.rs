@@ -6,12 +6,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use axum::extract::{Request, State};
 use axum::response::Response;
 use http::StatusCode;
-use serde_json::{Value, json};
 
 use super::reads::only_local;
 use crate::admin::Shared;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, system_time};
+use crate::api;
 use crate::model::{EndpointSource, Kind, Name, ResourceKey, State as Resources};
 use crate::raft::RegistryStatus;
 use crate::table::{Snapshot, has_instances, instances_of, missing_instances};
@@ -34,41 +34,54 @@ pub(crate) async fn list(
         .admin
         .live
         .with_local_endpoints(shared.admin.cluster.state());
-    let with_routes = |status: &RegistryStatus| {
-        let mut value = registry(status);
-        let name = Name::new(&status.name).ok();
-        let (routes, invalid): (Vec<_>, Vec<_>) = name
-            .iter()
-            .flat_map(|name| table.generated_routes(name))
-            .partition(|(_, reason)| reason.is_none());
-        let routes: Vec<&Name> = routes.into_iter().map(|(name, _)| name).collect();
-        let invalid = invalid
-            .iter()
-            .take(PROBLEMS_MAX)
-            .map(|(name, reason)| format!("no route {name}: {}", reason.unwrap_or_default()));
-        let unused = name
-            .iter()
-            .flat_map(|name| unused_instances(name, &table, &state));
-        value["problems"] = json!(
-            status
-                .problems
-                .iter()
-                .cloned()
-                .chain(invalid)
-                .chain(unused)
-                .collect::<Vec<_>>()
-        );
-        value["routeCount"] = json!(routes.len());
-        value["routes"] = json!(routes.into_iter().take(ROUTES_MAX).collect::<Vec<_>>());
-        value
+    let registries = registries.into_iter().flatten();
+    let body = api::Registries {
+        node_id,
+        registries: registries
+            .map(|status| registry(status, &table, &state))
+            .collect(),
     };
-    let registries: Vec<Value> = registries
-        .unwrap_or_default()
-        .iter()
-        .map(with_routes)
-        .collect();
-    let body = json!({"nodeId": node_id, "registries": registries});
     Ok(json_at(StatusCode::OK, state.revision(), &body))
+}
+
+/// Describes a registry, with the routes that `table` generates from it.
+fn registry(status: RegistryStatus, table: &Snapshot, state: &Resources) -> api::Registry {
+    let name = Name::new(&status.name).ok();
+    let (routes, invalid): (Vec<_>, Vec<_>) = name
+        .iter()
+        .flat_map(|name| table.generated_routes(name))
+        .partition(|(_, reason)| reason.is_none());
+    let invalid = invalid
+        .iter()
+        .take(PROBLEMS_MAX)
+        .map(|(name, reason)| format!("no route {name}: {}", reason.unwrap_or_default()));
+    let unused = name
+        .iter()
+        .flat_map(|name| unused_instances(name, table, state));
+    let answered_at = status
+        .answered_at
+        .map(|at| UNIX_EPOCH + Duration::from_secs(at));
+    api::Registry {
+        name: status.name,
+        answered_at: answered_at.map(system_time),
+        services: status.services,
+        failed_services: status.failed_services,
+        instances: status.instances,
+        ready: status.ready,
+        held: status.held,
+        problems: status
+            .problems
+            .into_iter()
+            .chain(invalid)
+            .chain(unused)
+            .collect(),
+        route_count: routes.len(),
+        routes: routes
+            .iter()
+            .take(ROUTES_MAX)
+            .map(|(name, _)| name.to_string())
+            .collect(),
+    }
 }
 
 /// Reports registry data that the configuration cannot use: services whose instances produce no
@@ -94,19 +107,6 @@ fn unused_instances(name: &Name, table: &Snapshot, state: &Resources) -> Vec<Str
         problems.push("`routes` includes none of the names that the registry lists".to_owned());
     }
     problems
-}
-
-fn registry(status: &RegistryStatus) -> Value {
-    json!({
-        "name": status.name,
-        "answeredAt": status.answered_at.map(|at| system_time(UNIX_EPOCH + Duration::from_secs(at))),
-        "services": status.services,
-        "failedServices": status.failed_services,
-        "instances": status.instances,
-        "ready": status.ready,
-        "held": status.held,
-        "problems": status.problems,
-    })
 }
 
 /// Returns the registry problems as readiness warnings.

@@ -15,7 +15,6 @@ use axum::extract::{Path, Request, State as Shares};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
-use serde_json::json;
 
 use super::reads::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
 use crate::admin::Shared;
@@ -23,7 +22,10 @@ use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::{REVISION, number};
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
-use crate::admin::protocol::render::{change_word, created_change, shown, text_at, time};
+use crate::admin::protocol::render::{
+    Verbatim, change_word, created_change, shown, text, text_at, time,
+};
+use crate::api;
 use crate::model::{Change, HistoryEntry, Kind, Revision, State, Version};
 
 /// The number of changes per response chunk.
@@ -56,27 +58,22 @@ pub(crate) async fn list(
 }
 
 fn page(state: &State, end: Option<Revision>, limit: usize) -> String {
-    let mut items = String::new();
-    let mut entries = state.history_before(end).rev().zip(1..).peekable();
-    while let Some((entry, count)) = entries.next() {
-        let names = entry
-            .changes
-            .iter()
-            .map(|change| format!("{}}}", change_head(change)));
-        let changes = entry.omitted.map_or_else(
-            || format!("[{}]", names.collect::<Vec<_>>().join(",")),
-            |_| "null".to_owned(),
-        );
-        items.push_str(&format!(
-            r#"{}{},"changes":{changes}}}"#,
-            if count == 1 { "" } else { "," },
-            head(entry)
-        ));
-        if (count == limit || items.len() >= PAGE_BYTES_MAX) && entries.peek().is_some() {
-            return format!(r#"{{"items":[{items}],"continue":"{}"}}"#, entry.revision);
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let mut r#continue = None;
+    let mut entries = state.history_before(end).rev().peekable();
+    while let Some(entry) = entries.next() {
+        let summary: api::RevisionSummary =
+            revision_of(entry, entry.changes.iter().map(changed_name).collect());
+        let item = text(&summary);
+        bytes += item.len();
+        items.push(Verbatim(item.into()));
+        if (items.len() == limit || bytes >= PAGE_BYTES_MAX) && entries.peek().is_some() {
+            r#continue = Some(entry.revision.to_string());
+            break;
         }
     }
-    format!(r#"{{"items":[{items}]}}"#)
+    text(&api::Page { items, r#continue })
 }
 
 /// `GET /v1/revisions/{n}` returns the changes of revision n. `GET /v1/revisions/{a}..{b}` returns
@@ -108,11 +105,12 @@ pub(crate) async fn get(
         None => one(&state, first),
         Some(second) => between(&state, first, second),
     };
-    let (head, changes) = found.map_err(|problem| problem.at(state.revision()))?;
-    Ok(stream_changes(state.revision(), head, changes))
+    let (empty, changes) = found.map_err(|problem| problem.at(state.revision()))?;
+    Ok(stream_changes(state.revision(), empty, changes))
 }
 
-/// Returns a revision's metadata, and also its changes if the history still contains them.
+/// Returns a revision rendered with an empty list of changes, and the changes if the history contains
+/// them.
 fn one(state: &State, revision: Revision) -> Result<(String, Option<Vec<Change>>), Problem> {
     check_present(state, revision)?;
     if revision == Revision::ZERO {
@@ -124,7 +122,7 @@ fn one(state: &State, revision: Revision) -> Result<(String, Option<Vec<Change>>
         .history_at(revision)
         .ok_or_else(|| no_longer_kept(state))?;
     Ok((
-        head(entry),
+        text(&revision_of::<api::Change>(entry, Vec::new())),
         entry.omitted.is_none().then(|| entry.changes.clone()),
     ))
 }
@@ -143,7 +141,12 @@ fn between(
     } else {
         changes
     };
-    Ok((format!(r#"{{"from":{from},"to":{to}"#), Some(changes)))
+    let empty = api::Difference {
+        from,
+        to,
+        changes: Vec::new(),
+    };
+    Ok((text(&empty), Some(changes)))
 }
 
 /// Fails with 404 if `revision` does not exist yet.
@@ -168,69 +171,62 @@ pub(crate) fn no_longer_kept(state: &State) -> Problem {
     ))
 }
 
-/// Renders the fields of a revision as a JSON object without the closing brace.
-fn head(entry: &HistoryEntry) -> String {
+/// Describes a revision. `changes` is ignored if the history has only the revision's counts.
+fn revision_of<C>(entry: &HistoryEntry, changes: Vec<C>) -> api::RevisionOf<C> {
     let counts = entry.counts();
-    let counts =
-        json!({"created": counts.created, "updated": counts.updated, "deleted": counts.deleted});
-    let revision = entry.revision;
-    let at = time(entry.at);
-    let actor = json!(entry.actor);
-    let digest = entry.digest;
-    format!(
-        r#"{{"revision":{revision},"at":"{at}","actor":{actor},"digest":"{digest}","counts":{counts}"#
-    )
+    api::RevisionOf {
+        revision: entry.revision,
+        at: time(entry.at),
+        actor: entry.actor.clone(),
+        digest: entry.digest.to_string(),
+        counts: api::ChangeCounts {
+            created: counts.created,
+            deleted: counts.deleted,
+            updated: counts.updated,
+        },
+        changes: entry.omitted.is_none().then_some(changes),
+    }
 }
 
-/// Renders the key and type of a change as a JSON object without the closing brace.
-fn change_head(change: &Change) -> String {
-    let word = change_word(change.before.is_some(), change.after.is_some());
-    // Kinds and names never contain characters that need JSON escaping.
-    format!(
-        r#"{{"kind":"{}","name":"{}","change":"{word}""#,
-        change.key.kind, change.key.name
-    )
+fn changed_name(change: &Change) -> api::ChangedName {
+    api::ChangedName {
+        kind: change.key.kind.as_str().to_owned(),
+        name: change.key.name.as_str().to_owned(),
+        change: change_word(change.before.is_some(), change.after.is_some()).to_owned(),
+    }
 }
 
-fn change_text(change: &Change) -> String {
-    let spec = |version: &Version| shown(change.key.kind, &version.spec).into_owned();
-    let [before, after] = [&change.before, &change.after]
-        .map(|version| version.as_ref().map_or("null".to_owned(), spec));
-    let created =
-        |version: &Option<Version>| version.as_ref().map(|version| version.created_revision);
-    let created = created_change(created(&change.before), created(&change.after));
-    let created = created.map_or(String::new(), |created| {
-        format!(r#","createdRevision":{created}"#)
-    });
-    format!(
-        r#"{}{created},"before":{before},"after":{after}}}"#,
-        change_head(change)
-    )
+fn with_specs(change: &Change) -> api::Change<Verbatim<'_>> {
+    let named = changed_name(change);
+    let before = change.before.as_ref();
+    let after = change.after.as_ref();
+    let created = |version: &Version| version.created_revision;
+    api::Change {
+        kind: named.kind,
+        name: named.name,
+        change: named.change,
+        created_revision: created_change(before.map(created), after.map(created)),
+        before: before.map(|version| shown(change.key.kind, &version.spec)),
+        after: after.map(|version| shown(change.key.kind, &version.spec)),
+    }
 }
 
 /// Renders a revision on one line, in the format of [`get`]. If `kind` is given, includes only
 /// changes of that kind and returns `None` if there are none.
 pub(crate) fn line(entry: &HistoryEntry, kind: Option<Kind>) -> Option<String> {
-    if entry.omitted.is_some() {
-        return Some(format!(r#"{},"changes":null}}"#, head(entry)));
-    }
     let changes = entry
         .changes
         .iter()
         .filter(|change| kind.is_none_or(|kind| change.key.kind == kind));
-    let changes = changes.map(change_text).collect::<Vec<_>>().join(",");
-    (!changes.is_empty()).then(|| format!(r#"{},"changes":[{changes}]}}"#, head(entry)))
+    let changes: Vec<_> = changes.map(with_specs).collect();
+    (entry.omitted.is_some() || !changes.is_empty()).then(|| text(&revision_of(entry, changes)))
 }
 
-/// Streams `head` and then the changes in chunks, because the changes may be as large as the whole
-/// history.
-fn stream_changes(revision: Revision, head: String, changes: Option<Vec<Change>>) -> Response {
-    let Some(changes) = changes else {
-        return text_at(
-            StatusCode::OK,
-            revision,
-            format!(r#"{head},"changes":null}}"#),
-        );
+/// Streams `empty`, a body that ends with an empty list, with the changes inserted into that list.
+/// The changes are rendered in chunks, because they may be as large as the whole history.
+fn stream_changes(revision: Revision, empty: String, changes: Option<Vec<Change>>) -> Response {
+    let Some((start, changes)) = empty.strip_suffix("]}").zip(changes) else {
+        return text_at(StatusCode::OK, revision, empty);
     };
     let mut changes = changes.into_iter();
     let mut separator = "";
@@ -238,11 +234,11 @@ fn stream_changes(revision: Revision, head: String, changes: Option<Vec<Change>>
         let mut chunk = String::new();
         for change in changes.by_ref().take(CHUNK_CHANGES) {
             chunk.push_str(std::mem::replace(&mut separator, ",\n"));
-            chunk.push_str(&change_text(&change));
+            chunk.push_str(&text(&with_specs(&change)));
         }
         (!chunk.is_empty()).then_some(chunk)
     });
-    let pieces = iter::once(format!("{head},\"changes\":["))
+    let pieces = iter::once(start.to_owned())
         .chain(chunks)
         .chain(iter::once("]}".to_owned()));
     let mut response =

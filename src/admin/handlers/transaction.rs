@@ -20,6 +20,7 @@ use crate::admin::write::content::{Content, Draft, Fields, at, check_limits, typ
 use crate::admin::write::sealing::{Sealer, SecretUse, secret_use};
 use crate::admin::write::write_warnings::check_against_table;
 use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, perform};
+use crate::api::{self, field_names};
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::model::spec::FieldError;
 use crate::model::{Precondition, Revision, Transaction};
@@ -84,7 +85,7 @@ fn parse(bytes: &Bytes) -> Result<Parsed, Problem> {
 
 fn read(body: &Value, sealer: Sealer) -> Result<(Vec<Precondition>, Content), Problem> {
     let fields =
-        Fields::read(body, "", &["preconditions", "operations"]).map_err(Problem::invalid)?;
+        Fields::read(body, "", field_names::<api::Transaction>()).map_err(Problem::invalid)?;
     let lists = fields
         .list("preconditions")
         .and_then(|first| Ok((first, fields.list("operations")?)));
@@ -125,7 +126,7 @@ fn read(body: &Value, sealer: Sealer) -> Result<(Vec<Precondition>, Content), Pr
 
 /// Parses `{"kind", "name", "revision"}`. Revision 0 means that the resource must not exist.
 fn precondition(value: &Value, pointer: &str) -> Result<Precondition, Vec<FieldError>> {
-    let fields = Fields::read(value, pointer, &["kind", "name", "revision"])?;
+    let fields = Fields::read(value, pointer, field_names::<api::Precondition>())?;
     let key = fields.key()?;
     let revision = fields.required("revision").map_err(|error| vec![error])?;
     let revision = revision.as_u64().ok_or_else(|| {
@@ -143,7 +144,7 @@ fn precondition(value: &Value, pointer: &str) -> Result<Precondition, Vec<FieldE
 
 /// Parses `{"op", "kind", "name", "spec"}` and adds the operation to `draft`.
 fn operation(draft: &mut Draft, value: &Value, pointer: &str) -> Result<(), Vec<FieldError>> {
-    let fields = Fields::read(value, pointer, &["op", "kind", "name", "spec"])?;
+    let fields = Fields::read(value, pointer, field_names::<api::Operation>())?;
     let op = fields.string("op").map_err(|error| vec![error])?;
     let key = fields.key()?;
     match op {

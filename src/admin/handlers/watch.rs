@@ -22,6 +22,8 @@ use crate::admin::cluster::Phase;
 use crate::admin::protocol::headers::number;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
+use crate::admin::protocol::render::text;
+use crate::api::{WatchEvent, WatchGone};
 use crate::model::{Kind, Published, Revision, State};
 use crate::observe::KnownBug;
 
@@ -154,7 +156,12 @@ impl Form {
 
     /// Returns the final message for a client that has fallen behind the history.
     fn gone(self) -> String {
-        let text = r#"{"gone":true,"detail":"the next revision is no longer in the history: read all resources again and watch from that revision"}"#;
+        let detail = "the next revision is no longer in the history: read all resources again \
+                      and watch from that revision";
+        let text = text(&WatchEvent::Gone(WatchGone {
+            gone: true,
+            detail: detail.to_owned(),
+        }));
         match self {
             Form::Events => format!("event: gone\ndata: {text}\n\n"),
             Form::Lines => format!("{text}\n"),

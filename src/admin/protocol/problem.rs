@@ -6,8 +6,10 @@
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
+use super::render::sorted;
+use crate::api::{self, PROBLEM_TYPE_PREFIX, WriteOutcome};
 use crate::model::Revision;
 use crate::model::secret_text::masked;
 use crate::model::spec::FieldError;
@@ -16,15 +18,6 @@ use crate::raft::ReadError;
 /// The maximum number of errors in a problem. A longer list would not be useful and could make the
 /// response larger than the request.
 pub(crate) const ERRORS_MAX: usize = 100;
-
-/// Whether a write that returned an error may nevertheless have been applied.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WriteOutcome {
-    /// The write was definitely not applied.
-    NotApplied,
-    /// The write may have been applied, or may still be applied later.
-    Unknown,
-}
 
 /// An error response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -299,32 +292,19 @@ impl Problem {
     }
 
     fn body(&self) -> Value {
-        let mut body = Map::new();
-        body.insert(
-            "type".to_owned(),
-            json!(format!("urn:raftgate:problem:{}", self.slug)),
-        );
-        body.insert("title".to_owned(), json!(self.title));
-        body.insert("status".to_owned(), json!(self.status.as_u16()));
-        body.insert("detail".to_owned(), json!(masked(&self.detail)));
-        if !self.errors.is_empty() {
-            let shown = |error: &FieldError| json!({"path": masked(&error.path), "message": masked(&error.message)});
-            body.insert(
-                "errors".to_owned(),
-                self.errors.iter().take(ERRORS_MAX).map(shown).collect(),
-            );
-        }
-        if let Some(present) = self.present {
-            body.insert("presentRevision".to_owned(), json!(present));
-        }
-        if let Some(outcome) = self.outcome {
-            let outcome = match outcome {
-                WriteOutcome::NotApplied => "notApplied",
-                WriteOutcome::Unknown => "unknown",
-            };
-            body.insert("outcome".to_owned(), json!(outcome));
-        }
-        Value::Object(body)
+        let shown = |error: &FieldError| api::FieldError {
+            path: masked(&error.path).into_owned(),
+            message: masked(&error.message).into_owned(),
+        };
+        sorted(&api::Problem {
+            r#type: format!("{PROBLEM_TYPE_PREFIX}{}", self.slug),
+            title: self.title.to_owned(),
+            status: self.status.as_u16(),
+            detail: masked(&self.detail).into_owned(),
+            errors: self.errors.iter().take(ERRORS_MAX).map(shown).collect(),
+            present_revision: self.present,
+            outcome: self.outcome,
+        })
     }
 }
 

@@ -1,19 +1,67 @@
 //! Renders JSON responses, resources and timestamps.
 
 use std::borrow::Cow;
+use std::io::{self, Write};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
-use serde_json::{Value, json};
+use serde::{Serialize, Serializer};
+use serde_json::Value;
+use serde_json::ser::Formatter;
 
 use super::headers::REVISION;
+use crate::api;
 use crate::model::spec::redact;
-use crate::model::{Kind, Resource, ResourceKey, Revision, Timestamp};
+use crate::model::{Kind, Resource, Revision, Timestamp};
 
 /// Builds a JSON response with `revision` in its `Raftgate-Revision` header.
-pub(crate) fn json_at(status: StatusCode, revision: Revision, body: &Value) -> Response {
-    text_at(status, revision, body.to_string())
+pub(crate) fn json_at(status: StatusCode, revision: Revision, body: &impl Serialize) -> Response {
+    text_at(status, revision, sorted(body).to_string())
+}
+
+/// Converts a body to a JSON value, whose objects are sorted by key.
+pub(crate) fn sorted(body: &impl Serialize) -> Value {
+    // Serialization cannot fail, because all maps in `api` have string keys.
+    serde_json::to_value(body).unwrap_or_default()
+}
+
+/// Text that is already JSON. [`text`] and [`append`] copy it without parsing it, which serde_json's
+/// `RawValue` cannot do. It must not be passed to any other serializer.
+#[derive(Debug)]
+pub(crate) struct Verbatim<'a>(pub(crate) Cow<'a, str>);
+
+impl Serialize for Verbatim<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(self.0.as_bytes())
+    }
+}
+
+/// The compact JSON format, with support for [`Verbatim`].
+struct VerbatimFormatter;
+
+impl Formatter for VerbatimFormatter {
+    fn write_byte_array<W: ?Sized + Write>(
+        &mut self,
+        output: &mut W,
+        json: &[u8],
+    ) -> io::Result<()> {
+        output.write_all(json)
+    }
+}
+
+/// Appends a body to `output` as JSON, with fields in the order of their declaration.
+pub(crate) fn append(output: &mut Vec<u8>, body: &impl Serialize) {
+    let mut serializer = serde_json::Serializer::with_formatter(output, VerbatimFormatter);
+    // Neither writing to a vector nor serializing a type from `api` can fail.
+    let _ = body.serialize(&mut serializer);
+}
+
+/// Like [`append`], but returns a new string.
+pub(crate) fn text(body: &impl Serialize) -> String {
+    let mut output = Vec::with_capacity(512);
+    append(&mut output, body);
+    String::from_utf8(output).unwrap_or_default()
 }
 
 /// Like [`json_at`], but for a body that is already serialized.
@@ -30,11 +78,11 @@ pub(crate) fn text_at(status: StatusCode, revision: Revision, body: String) -> R
 
 /// Returns a spec for display, with secrets replaced by their digests. If the kind has no secret
 /// fields, the spec is returned exactly as stored, without being reserialized.
-pub(crate) fn shown(kind: Kind, spec: &[u8]) -> Cow<'_, str> {
-    match kind.secret_fields() {
+pub(crate) fn shown(kind: Kind, spec: &[u8]) -> Verbatim<'_> {
+    Verbatim(match kind.secret_fields() {
         [] => String::from_utf8_lossy(spec),
         _ => Cow::Owned(shown_value(kind, spec).to_string()),
-    }
+    })
 }
 
 /// Like [`shown`], but returns a JSON value.
@@ -56,29 +104,25 @@ pub(crate) fn change_word(existed: bool, exists: bool) -> &'static str {
 
 /// Returns the `createdRevision` values from before and after a change, if both exist and they
 /// differ. If the spec is unchanged, these values are the only visible difference.
-pub(crate) fn created_change(before: Option<Revision>, after: Option<Revision>) -> Option<Value> {
+pub(crate) fn created_change(
+    before: Option<Revision>,
+    after: Option<Revision>,
+) -> Option<api::CreatedRevisions> {
     let before = before?;
     let after = after?;
-    (before != after).then(|| json!({"before": before, "after": after}))
+    (before != after).then_some(api::CreatedRevisions { before, after })
 }
 
 /// Renders a resource as JSON.
 pub(crate) fn resource_text(resource: &Resource) -> String {
-    // Kinds, names and times never need JSON escaping, and a stored spec is canonical JSON.
-    format!(
-        r#"{{"kind":"{}","name":"{}","createdRevision":{},"revision":{},"updatedAt":"{}","spec":{}}}"#,
-        resource.key.kind,
-        resource.key.name,
-        resource.created_revision,
-        resource.revision,
-        time(resource.updated_at),
-        shown(resource.key.kind, &resource.spec),
-    )
-}
-
-/// Renders a resource key as `{"kind", "name"}`.
-pub(crate) fn key_value(key: &ResourceKey) -> Value {
-    json!({"kind": key.kind.as_str(), "name": key.name.as_str()})
+    text(&api::Resource {
+        kind: resource.key.kind.as_str().to_owned(),
+        name: resource.key.name.as_str().to_owned(),
+        created_revision: resource.created_revision,
+        revision: resource.revision,
+        updated_at: time(resource.updated_at),
+        spec: shown(resource.key.kind, &resource.spec),
+    })
 }
 
 /// Formats a timestamp as RFC 3339 with milliseconds.
@@ -104,9 +148,10 @@ pub(crate) fn now() -> Timestamp {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use serde_json::json;
 
     use super::*;
-    use crate::model::Name;
+    use crate::model::{Name, ResourceKey};
 
     #[test]
     fn a_resource_is_valid_json_with_its_spec_as_stored() {

@@ -23,9 +23,10 @@ pub(super) mod warnings;
 pub(super) mod write_result;
 pub(super) mod write_warnings;
 
+use std::sync::Arc;
+
 use http::header;
 use http::request::Parts;
-use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use self::warnings::Warnings;
@@ -36,11 +37,12 @@ use super::protocol::call::{Call, wait_published};
 use super::protocol::headers::idempotency_key;
 use super::protocol::problem::{Problem, unreadable};
 use super::protocol::query::Parameters;
-use super::protocol::render::{change_word, created_change, key_value, now, shown_value};
+use super::protocol::render::{change_word, created_change, now, shown_value};
+use crate::api;
 use crate::model::spec::FieldError;
 use crate::model::{
-    Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusal, ResourceKey, Revision, State,
-    Transaction,
+    Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusal, Resource, ResourceKey,
+    Revision, State, Transaction,
 };
 use crate::raft::{NotAppliedKind, ProposeError};
 
@@ -309,22 +311,19 @@ pub(crate) async fn dry_run(
 }
 
 /// Lists the resources that differ between `before` and `after`.
-fn difference(before: &State, after: &State) -> Value {
-    let spec = |resource: Option<&std::sync::Arc<crate::model::Resource>>| {
-        resource.map(|resource| shown_value(resource.key.kind, &resource.spec))
-    };
+fn difference(before: &State, after: &State) -> Vec<api::Change> {
+    let spec = |resource: &Arc<Resource>| shown_value(resource.key.kind, &resource.spec);
+    let created = |resource: &Arc<Resource>| resource.created_revision;
     let changes = after.changes_since(before).filter_map(|(old, new)| {
-        let mut value = key_value(&new.or(old)?.key);
-        value["change"] = json!(change_word(old.is_some(), new.is_some()));
-        let created = |resource: Option<&std::sync::Arc<crate::model::Resource>>| {
-            resource.map(|resource| resource.created_revision)
-        };
-        if let Some(created) = created_change(created(old), created(new)) {
-            value["createdRevision"] = created;
-        }
-        value["before"] = json!(spec(old));
-        value["after"] = json!(spec(new));
-        Some(value)
+        let key = &new.or(old)?.key;
+        Some(api::Change {
+            kind: key.kind.to_string(),
+            name: key.name.to_string(),
+            change: change_word(old.is_some(), new.is_some()).to_owned(),
+            created_revision: created_change(old.map(created), new.map(created)),
+            before: old.map(spec),
+            after: new.map(spec),
+        })
     });
     changes.collect()
 }

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 
 use axum::response::Response;
 use http::{StatusCode, header};
-use serde_json::{Value, json};
 
 use crate::admin::protocol::headers::tag_of;
-use crate::admin::protocol::render::{change_word, json_at, key_value};
+use crate::admin::protocol::render::{change_word, json_at};
+use crate::api;
 use crate::model::{Operation, ResourceKey, ResultItem, Revision};
 use crate::raft::MemberLive;
 
@@ -21,7 +21,7 @@ pub(crate) struct WriteResult {
     /// One result per operation.
     results: Vec<Written>,
     /// The changes that a dry run would make.
-    difference: Option<Value>,
+    difference: Option<Vec<api::Change>>,
     /// The number of changes that `difference` omits.
     omitted: usize,
     /// The number of puts and deletes in a staged upload, which has no per-operation results.
@@ -55,16 +55,27 @@ pub(crate) enum Served {
 }
 
 impl Served {
-    /// Adds `live` and `members` to the body of a response.
-    pub(crate) fn add_to(&self, body: &mut Value) {
+    /// Returns the `live` field of a response.
+    pub(crate) fn live(&self) -> Option<bool> {
         match self {
-            Served::Here => {}
-            Served::NotHere => body["live"] = json!(false),
-            Served::By(members) => {
-                body["live"] = json!(members.iter().all(|member| member.live));
-                body["members"] = members.iter().map(member_value).collect();
-            }
+            Served::Here => None,
+            Served::NotHere => Some(false),
+            Served::By(members) => Some(members.iter().all(|member| member.live)),
         }
+    }
+
+    /// Returns the `members` field of a response.
+    pub(crate) fn members(&self) -> Option<Vec<api::MemberLive>> {
+        let Served::By(members) = self else {
+            return None;
+        };
+        let members = members.iter().map(|member| api::MemberLive {
+            id: member.id,
+            revision: member.revision,
+            live: member.live,
+            reason: member.reason.clone(),
+        });
+        Some(members.collect())
     }
 }
 
@@ -117,7 +128,11 @@ impl WriteResult {
 
     /// Marks the result as a dry run at revision `present`. `difference` lists the changes that the
     /// write would make.
-    pub(crate) fn into_dry_run(self, present: Revision, difference: Value) -> WriteResult {
+    pub(crate) fn into_dry_run(
+        self,
+        present: Revision,
+        difference: Vec<api::Change>,
+    ) -> WriteResult {
         WriteResult {
             revision: present,
             difference: Some(difference),
@@ -166,24 +181,22 @@ impl WriteResult {
 
     /// Builds the response.
     pub(crate) fn response(&self, status: StatusCode, warnings: &[String]) -> Response {
-        let mut body = json!({
-            "revision": self.revision,
-            "changed": self.changed,
-            "results": self.results.iter().map(Written::value).collect::<Vec<_>>(),
-            "warnings": warnings.iter().chain(&self.warnings).collect::<Vec<_>>(),
-        });
-        if let Some(difference) = &self.difference {
-            body["dryRun"] = json!(true);
-            body["changes"] = difference.clone();
-            body["changesOmitted"] = json!(self.omitted);
-        }
-        if let Some([puts, deletes]) = self.uploaded {
-            body["operations"] = json!({"put": puts, "delete": deletes});
-        }
-        if let Some(unchanged) = self.unchanged {
-            body["unchanged"] = json!(unchanged);
-        }
-        self.served.add_to(&mut body);
+        let is_dry_run = self.difference.is_some();
+        let body = api::WriteResult {
+            revision: self.revision,
+            changed: self.changed,
+            results: self.results.iter().map(Written::result).collect(),
+            warnings: [warnings, &self.warnings].concat(),
+            dry_run: is_dry_run.then_some(true),
+            changes: self.difference.clone(),
+            changes_omitted: is_dry_run.then_some(self.omitted),
+            operations: self
+                .uploaded
+                .map(|[put, delete]| api::OperationCounts { put, delete }),
+            unchanged: self.unchanged,
+            live: self.served.live(),
+            members: self.served.members(),
+        };
         json_at(status, self.revision, &body)
     }
 
@@ -203,20 +216,19 @@ impl WriteResult {
 }
 
 impl Written {
-    fn value(&self) -> Value {
-        let mut value = key_value(&self.item.key);
-        value["revision"] = json!(self.item.revision);
-        value["created"] = json!(self.item.created);
-        value["change"] = json!(match self.is_changed {
+    fn result(&self) -> api::ResourceResult {
+        let change = match self.is_changed {
             true => change_word(!self.item.created, !self.is_deleted),
             false => "unchanged",
-        });
-        value
+        };
+        api::ResourceResult {
+            kind: self.item.key.kind.to_string(),
+            name: self.item.key.name.to_string(),
+            revision: self.item.revision,
+            created: self.item.created,
+            change: change.to_owned(),
+        }
     }
-}
-
-fn member_value(member: &MemberLive) -> Value {
-    json!({"id": member.id, "revision": member.revision, "live": member.live, "reason": member.reason})
 }
 
 /// Returns the resources that `operations` delete.

@@ -13,7 +13,7 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::endpoints::endpoint;
 use crate::admin::Shared;
@@ -22,14 +22,15 @@ use crate::admin::protocol::body::{Received, offload};
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
-use crate::admin::protocol::render::{json_at, system_time};
+use crate::admin::protocol::render::{json_at, sorted, system_time};
 use crate::admin::write::content::{Fields, at, type_of};
+use crate::api::{self, field_names};
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{escaped_for_clients, is_whole_server, normalize};
-use crate::model::spec::{FieldError, Filter, RequestMirror};
+use crate::model::spec::{FieldError, Filter};
 use crate::model::{MethodRefusal, Name, Revision, hostname};
 use crate::policy::{self, Section, client_address};
-use crate::table::{Attachment, Matched, RequestView, Snapshot, is_grpc};
+use crate::table::{Attachment, CandidateReport, Matched, RequestView, Snapshot, is_grpc};
 
 /// The client address to assume if `sourceAddress` is absent.
 const SOURCE_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -57,34 +58,65 @@ pub(crate) async fn post(
         explanation.truncated = false;
         explanation.unmatched = None;
     }
-    let mut report = serde_json::to_value(&explanation)
-        .map_err(|error| Problem::internal(format!("cannot serialize the explanation: {error}")))?;
-    report["request"] = json!({"listener": view.listener, "host": view.host, "path": view.path, "method": view.method.as_str()});
-    // Whether errors would be reported as a gRPC status.
-    report["grpc"] = json!(refusal.is_none() && is_grpc(view.method, view.headers));
-    let matched = explanation.outcome.and_then(|_| snapshot.find(&view));
+    let matched = explanation
+        .outcome
+        .as_ref()
+        .and_then(|_| snapshot.find(&view));
     let bypass = matched.as_ref().and_then(|matched| matched.bypass(&view));
     let is_preflight = matched
         .as_ref()
         .is_some_and(|matched| matched.responds_to_preflight(&view));
-    report["preflight"] = json!(is_preflight);
-    let matched = matched.filter(|_| bypass.is_none() && !is_preflight);
-    report["backends"] = matched.as_ref().map_or_else(
-        || json!([]),
-        |matched| backends(&shared, &snapshot, matched),
-    );
-    report["mirrors"] = matched
-        .as_ref()
-        .map_or_else(|| json!([]), |matched| mirrors(&shared, &snapshot, matched));
-    report["policies"] = match matched.as_ref().filter(|_| refusal.is_none()) {
-        Some(matched) => policies(&shared, &snapshot, matched, &question).await,
-        None => json!([]),
-    };
+    let grpc = refusal.is_none() && is_grpc(view.method, view.headers);
     let refusal = refusal.map(|(status, detail)| (status, detail.to_owned()));
     let refusal = refusal.or(bypass.map(|bypass| (StatusCode::BAD_REQUEST, bypass.to_string())));
-    report["refused"] =
-        json!(refusal.map(|(status, detail)| json!({"status": status.as_u16(), "detail": detail})));
+    let mut report = api::Explanation {
+        revision: explanation.revision,
+        request: api::ExplainedRequest {
+            listener: view.listener.to_owned(),
+            host: view.host.to_owned(),
+            path: view.path.to_owned(),
+            method: view.method.to_string(),
+        },
+        outcome: explanation.outcome.map(candidate),
+        candidates: explanation.candidates.into_iter().map(candidate).collect(),
+        truncated: explanation.truncated,
+        unmatched: explanation.unmatched,
+        host_levels: explanation.host_levels,
+        grpc,
+        preflight: is_preflight,
+        refused: refusal.map(|(status, detail)| api::Refusal {
+            status: status.as_u16(),
+            detail,
+        }),
+        ..api::Explanation::default()
+    };
+    if let Some(matched) = matched.filter(|_| report.refused.is_none() && !is_preflight) {
+        report.backends = backends(&shared, &snapshot, &matched);
+        report.mirrors = mirrors(&shared, &snapshot, &matched);
+        report.policies = policies(&shared, &snapshot, &matched, &question).await;
+    }
     Ok(json_at(StatusCode::OK, snapshot.revision, &report))
+}
+
+fn candidate(report: CandidateReport) -> api::Candidate {
+    let passed_over = report.passed_over.map(|reason| api::PassedOver {
+        condition: sorted(&reason.condition)
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
+        detail: reason.detail,
+    });
+    api::Candidate {
+        kind: report.kind.to_owned(),
+        route: report.route,
+        rule: report.rule,
+        rule_name: report.rule_name,
+        match_index: report.match_index,
+        host: report.host,
+        path: report.path,
+        unservable: report.unservable,
+        passed_over,
+    }
 }
 
 /// Returns the live table, or rebuilds the table of an earlier revision by undoing later changes.
@@ -120,25 +152,23 @@ async fn snapshot_at(
 }
 
 /// Lists the backends of the matching rule.
-fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
-    let references = matched.rule.rule.backend_refs.iter().map(|reference| {
-        let mut backend = service(shared, snapshot, &reference.name);
-        backend["weight"] = json!(reference.weight);
-        // With a redirect filter, the gateway handles the request itself, so the service never
-        // receives it.
-        backend["redirects"] = json!(
-            reference
-                .filters
-                .iter()
-                .any(|filter| matches!(filter, Filter::RequestRedirect(_)))
-        );
-        backend
-    });
+fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Vec<api::Backend> {
+    let is_redirect = |filter: &Filter| matches!(filter, Filter::RequestRedirect(_));
+    let references = matched
+        .rule
+        .rule
+        .backend_refs
+        .iter()
+        .map(|reference| api::Backend {
+            target: service(shared, snapshot, &reference.name),
+            weight: reference.weight,
+            redirects: reference.filters.iter().any(is_redirect),
+        });
     references.collect()
 }
 
 /// Lists the mirrors of the matching rule and the fraction of requests that each receives.
-fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
+fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Vec<api::Mirror> {
     let mirrors = matched
         .rule
         .rule
@@ -148,17 +178,13 @@ fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Value {
             Filter::RequestMirror(mirror) => Some(mirror),
             _ => None,
         });
-    let mirrors = mirrors.map(
-        |RequestMirror {
-             service: name,
-             share,
-         }| {
-            let mut mirror = service(shared, snapshot, name);
-            mirror["fraction"] =
-                json!({"numerator": share.numerator, "denominator": share.denominator});
-            mirror
+    let mirrors = mirrors.map(|mirror| api::Mirror {
+        target: service(shared, snapshot, &mirror.service),
+        fraction: api::Fraction {
+            numerator: mirror.share.numerator,
+            denominator: mirror.share.denominator,
         },
-    );
+    });
     mirrors.collect()
 }
 
@@ -169,7 +195,7 @@ async fn policies(
     snapshot: &Snapshot,
     matched: &Matched,
     question: &Question,
-) -> Value {
+) -> Vec<api::PolicyStep> {
     let service = matched
         .rule
         .rule
@@ -194,18 +220,24 @@ async fn policies(
         let from = match attached.from {
             Attachment::Rule(filter) => format!("filter {filter} of the rule"),
             Attachment::Route => "route".to_owned(),
-            Attachment::Service => service.map_or_else(String::new, |service| format!("service {}", service.id.name)),
+            Attachment::Service => service.map_or_else(String::new, |service| {
+                format!("service {}", service.id.name)
+            }),
             Attachment::Listener => format!("listener {}", question.listener),
         };
-        let section = step.section.map(Section::as_str);
-        Some(json!({"policy": attached.name.as_str(), "from": from, "section": section, "verdict": step.verdict}))
+        Some(api::PolicyStep {
+            policy: attached.name.to_string(),
+            from,
+            section: step.section.map(Section::as_str).map(str::to_owned),
+            verdict: step.verdict,
+        })
     });
     steps.collect()
 }
 
 /// Describes a service that a rule refers to. If the service exists, the description includes this
 /// node's view of its endpoints.
-fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> Value {
+fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::ReferencedService {
     let service = snapshot.service(name);
     let endpoints = service.map(|service| {
         shared
@@ -216,18 +248,21 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> Value {
             .map(endpoint)
             .collect::<Vec<_>>()
     });
-    let protocol = service.map(|service| service.spec.protocol.as_str());
-    let certificate = service
+    let client_certificate = service
         .and_then(|service| service.spec.client_certificate())
-        .map(|certificate| {
-            let is_served = snapshot.certificate(certificate).is_some();
-            json!({"name": certificate.as_str(), "served": is_served})
+        .map(|certificate| api::ClientCertificate {
+            name: certificate.to_string(),
+            served: snapshot.certificate(certificate).is_some(),
         });
-    json!({
-        "service": name.as_str(), "exists": service.is_some(), "endpoints": endpoints, "protocol": protocol,
-        "clientCertificate": certificate,
-        "breakerOpenUntil": service.and_then(|service| shared.admin.endpoints.open_until(service)).map(system_time),
-    })
+    let open_until = service.and_then(|service| shared.admin.endpoints.open_until(service));
+    api::ReferencedService {
+        service: name.to_string(),
+        exists: service.is_some(),
+        endpoints,
+        protocol: service.map(|service| service.spec.protocol.as_str().to_owned()),
+        client_certificate,
+        breaker_open_until: open_until.map(system_time),
+    }
 }
 
 /// The request to explain.
@@ -249,18 +284,7 @@ struct Question {
 
 impl Question {
     fn read(body: &Value, listeners: &[Listener]) -> Result<Question, Vec<FieldError>> {
-        let fields = Fields::read(
-            body,
-            "",
-            &[
-                "method",
-                "url",
-                "headers",
-                "listener",
-                "sourceAddress",
-                "revision",
-            ],
-        )?;
+        let fields = Fields::read(body, "", field_names::<api::ExplainRequest>())?;
         Question::of(&fields, listeners).map_err(|error| vec![error])
     }
 

@@ -1,5 +1,7 @@
 //! Tests the parsing of explain requests.
 
+use serde_json::json;
+
 use super::*;
 use crate::model::path::EscapedSlashes;
 

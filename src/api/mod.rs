@@ -1,0 +1,116 @@
+//! The bodies of the admin API's requests and responses, shared by the server and the command line.
+//!
+//! The doc comments of these types are the descriptions in `/openapi.json`, so they address the
+//! API's users and use the JSON names.
+//!
+//! A client may be older or newer than the node. A response therefore has defaults for missing
+//! fields and ignores unknown ones, and a value from a set that may grow is a string. An `Option`
+//! is sent as `null`, unless it is marked with `skip_serializing_if`.
+//!
+//! Specs are plain JSON. The types that large reads consist of are generic over the spec, so that
+//! the server can send stored bytes without parsing them. The server does not deserialize requests
+//! with serde, which stops at the first error. Its readers get the valid fields from
+//! [`field_names`].
+
+mod cluster;
+mod endpoints;
+mod explain;
+mod node;
+mod problem;
+mod resources;
+mod revisions;
+#[cfg(test)]
+mod tests;
+mod writes;
+
+use std::borrow::Cow;
+
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use serde::de::value::Error;
+use serde::de::{DeserializeOwned, Error as _, Visitor};
+use serde::{Deserializer, forward_to_deserialize_any};
+
+pub(crate) use self::cluster::*;
+pub(crate) use self::endpoints::*;
+pub(crate) use self::explain::*;
+pub(crate) use self::node::*;
+pub(crate) use self::problem::*;
+pub(crate) use self::resources::*;
+pub(crate) use self::revisions::*;
+pub(crate) use self::writes::*;
+use crate::model::limits::NAME_CHARS_MAX;
+use crate::model::{Kind, Name, Revision};
+
+/// The schema of a spec whose kind is not known.
+type AnySpec = serde_json::Map<String, serde_json::Value>;
+
+/// Returns the schema of a kind's name.
+pub(crate) fn kind_schema(_: &mut SchemaGenerator) -> Schema {
+    json_schema!({"type": "string", "enum": Kind::SERVED.map(Kind::as_str)})
+}
+
+impl JsonSchema for Revision {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Revision".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        u64::json_schema(generator)
+    }
+}
+
+impl JsonSchema for Name {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Name".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "type": "string",
+            "pattern": "^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$",
+            "maxLength": NAME_CHARS_MAX,
+        })
+    }
+}
+
+/// Returns the JSON names of a struct's fields, in the order of their declaration.
+pub(crate) fn field_names<T: DeserializeOwned>() -> &'static [&'static str] {
+    let mut names: &[&str] = &[];
+    // The result is always an error, because the recorder provides no values.
+    let _ = T::deserialize(FieldRecorder(&mut names));
+    names
+}
+
+/// A deserializer that only records the fields that a struct requests.
+struct FieldRecorder<'a>(&'a mut &'static [&'static str]);
+
+impl<'de> Deserializer<'de> for FieldRecorder<'_> {
+    type Error = Error;
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Error> {
+        *self.0 = fields;
+        self.deserialize_any(visitor)
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
+        Err(Error::custom(""))
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit
+        unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
+}

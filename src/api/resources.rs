@@ -1,0 +1,64 @@
+//! Resources, lists of resources and the whole configuration.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::AnySpec;
+use crate::model::{Name, Revision};
+
+/// A stored resource.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+#[schemars(rename = "Resource", bound = "S: Default")]
+pub(crate) struct Resource<S = Value> {
+    /// The resource's kind, such as `Route`.
+    pub(crate) kind: String,
+    /// The resource's name.
+    pub(crate) name: String,
+    /// The revision that created the resource, or most recently recreated it.
+    pub(crate) created_revision: Revision,
+    /// The last revision that changed the resource. It is also the `ETag`.
+    pub(crate) revision: Revision,
+    /// The time of the last change.
+    #[schemars(extend("format" = "date-time"))]
+    pub(crate) updated_at: String,
+    /// The resource's settings, with each secret replaced by its digest.
+    #[schemars(with = "AnySpec")]
+    pub(crate) spec: S,
+}
+
+/// One page of a list.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "{T}List")]
+pub(crate) struct Page<T> {
+    /// The items. A filtered page may be short or empty although more pages follow.
+    pub(crate) items: Vec<T>,
+    /// The `continue` parameter that requests the next page. Absent on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) r#continue: Option<String>,
+}
+
+/// A set of resources.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Config {
+    /// The resources.
+    pub(crate) items: Vec<ConfigItem>,
+}
+
+/// A resource without its revisions.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "ConfigItem")]
+pub(crate) struct ConfigItem<S = Value> {
+    /// The resource's kind, such as `Route`.
+    pub(crate) kind: String,
+    /// The resource's name.
+    #[schemars(with = "Name")]
+    pub(crate) name: String,
+    /// The resource's settings. In responses, each secret is replaced by its digest.
+    #[schemars(with = "AnySpec")]
+    pub(crate) spec: S,
+}
