@@ -64,3 +64,13 @@ pub fn check_resources(
     out(format!("{names}: {} valid {noun}", items.len()));
     Ok(())
 }
+
+/// Prints the warnings about a node's configuration.
+///
+/// # Errors
+///
+/// Returns an error if `is_strict` is set and there are warnings.
+pub fn report_warnings(warnings: &[String], is_strict: bool) -> anyhow::Result<()> {
+    warnings.iter().for_each(|text| warning(text));
+    check_strict(is_strict, warnings.len())
+}

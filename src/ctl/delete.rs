@@ -1,25 +1,32 @@
-//! The `delete` command, which removes resources of one kind atomically.
+//! The `delete` command, which removes resources atomically.
 
+use anyhow::ensure;
 use itertools::Itertools as _;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::apply::print_written;
-use super::arguments::Kind;
+use super::arguments::DeleteArguments;
 use super::client::{CallError, Client};
-use super::print::{GOOD, out, styled, warnings_of};
+use super::documents::Item;
+use super::print::{GOOD, out, styled, warning, warnings_of};
 use super::prompt::{confirm_warnings, should_prompt};
+use super::reading::{Reading, lock};
+use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 
-pub(super) async fn run(
-    client: &Client,
-    kind: Kind,
-    names: &[String],
-    yes: bool,
-) -> anyhow::Result<()> {
-    let names: Vec<&String> = names.iter().unique().collect();
-    let operations: Value = names
+/// Deletes the resources that are named on the command line or defined in files.
+pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow::Result<()> {
+    let keys = match arguments.kind {
+        Some(kind) => {
+            let key = |name: &String| (kind.name.to_owned(), name.clone());
+            arguments.names.iter().map(key).collect()
+        }
+        None => keys_in_files(arguments).await?,
+    };
+    let keys: Vec<(String, String)> = keys.into_iter().unique().collect();
+    let operations: Value = keys
         .iter()
-        .map(|name| json!({"op": "delete", "kind": kind.name, "name": name}))
+        .map(|(kind, name)| json!({"op": "delete", "kind": kind, "name": name}))
         .collect();
     let body = json!({"operations": operations});
     let send = async |path| {
@@ -32,17 +39,17 @@ pub(super) async fn run(
         }
         outcome
     };
-    let shown = if should_prompt(yes) {
+    let shown = if should_prompt(arguments.yes) {
         warnings_of(&send("/v1/transactions?dryRun=true").await?)
     } else {
         Vec::new()
     };
-    confirm_warnings(&shown, yes)?;
+    confirm_warnings(&shown, arguments.yes)?;
     let response = send("/v1/transactions").await?;
     // Older nodes do not report "deleted" in their results.
-    names
-        .iter()
-        .for_each(|name| out(format!("{} {name} {}", kind.name, styled(GOOD, "deleted"))));
+    for (kind, name) in &keys {
+        out(format!("{kind} {name} {}", styled(GOOD, "deleted")));
+    }
     let warnings: Value = warnings_of(&response)
         .into_iter()
         .filter(|text| !shown.contains(text))
@@ -51,4 +58,23 @@ pub(super) async fn run(
         &json!({"revision": response["revision"], "live": response["live"], "warnings": warnings}),
         false,
     )
+}
+
+/// Returns the kind and name of each resource in the files.
+async fn keys_in_files(arguments: &DeleteArguments) -> anyhow::Result<Vec<(String, String)>> {
+    let mut reading = Reading::of(arguments.files.clone(), arguments.gateways.clone());
+    let mut keys = Vec::new();
+    while let Some(batch) = reading.next().await? {
+        keys.extend(batch.into_iter().map(Item::into_key));
+        ensure!(
+            keys.len() <= TRANSACTION_OPERATIONS_MAX,
+            "the files contain more than {TRANSACTION_OPERATIONS_MAX} resources, so nothing was \
+             deleted; split them, or run `apply --prune` with the resources to keep"
+        );
+    }
+    lock(&reading.files())
+        .warnings()
+        .for_each(|text| warning(&text));
+    ensure!(!keys.is_empty(), "the files contain no resources to delete");
+    Ok(keys)
 }

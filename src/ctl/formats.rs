@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::de::IgnoredAny;
 use serde_json::{Deserializer, Map, Value};
 
-use crate::documents::{Form, Limits, ResourceLocation, Sink, read_yaml};
+use crate::documents::{Form, Limits, ResourceLocation, Sink, json_error_offset, read_yaml};
 
 /// The number of leading bytes used to distinguish JSON from YAML.
 const SNIFFED_BYTES: u64 = 64 * 1024;
@@ -68,22 +68,39 @@ pub(super) fn sniff<R: Read>(
             not_converted(TRAEFIK),
         ));
     }
-    // YAML can also start with a bracket. Input that is invalid in both formats is reported as a
-    // JSON error, unless its first key is unquoted.
-    let is_yaml = || {
-        let first = start
-            .iter()
-            .find(|byte| !byte.is_ascii_whitespace() && !b"{[".contains(byte));
-        let error = Deserializer::from_slice(start)
-            .into_iter::<IgnoredAny>()
-            .find_map(Result::err);
-        error.is_some_and(|error| error.is_syntax())
-            && (first.is_some_and(|byte| !b"\"}]".contains(byte))
-                || memchr::memmem::find(start, b"\n---").is_some()
-                || read_yaml(start, &mut Discard, limits).is_ok())
-    };
-    let is_json = matches!(start, [b'{' | b'[', ..]) && !is_yaml();
+    let has_comment_first =
+        starts_with_comment(start) && matches!(start.trim_ascii_end(), [.., b'}' | b']']);
+    let is_json =
+        has_comment_first || (matches!(start, [b'{' | b'[', ..]) && !is_flow_yaml(start, limits));
     Ok((is_json, Cursor::new(prefix).chain(text)))
+}
+
+/// Returns true if `text`, which starts with a bracket, is YAML and not JSON. Input that is invalid
+/// in both formats is reported as a JSON error, unless its first key is unquoted.
+fn is_flow_yaml(text: &[u8], limits: &Limits) -> bool {
+    let error = Deserializer::from_slice(text)
+        .into_iter::<IgnoredAny>()
+        .find_map(Result::err);
+    let Some(error) = error.filter(serde_json::Error::is_syntax) else {
+        return false;
+    };
+    // YAML would read a JavaScript comment as part of the next key.
+    let rest = text.get(json_error_offset(text, &error)..);
+    if rest.is_some_and(starts_with_comment) {
+        return false;
+    }
+    let first = text
+        .iter()
+        .find(|byte| !byte.is_ascii_whitespace() && !b"{[".contains(byte));
+    first.is_some_and(|byte| !b"\"}]".contains(byte))
+        || memchr::memmem::find(text, b"\n---").is_some()
+        || read_yaml(text, &mut Discard, limits).is_ok()
+}
+
+/// Returns true if `text` starts with a JavaScript comment.
+fn starts_with_comment(text: &[u8]) -> bool {
+    text.starts_with(b"//")
+        || (text.starts_with(b"/*") && memchr::memmem::find(text, b"*/").is_some())
 }
 
 struct Discard;

@@ -48,8 +48,8 @@ pub use arguments::{
     DemoArguments, EndpointCommand, RecoverArguments, RestoreArguments, SecretsCommand,
     ServeArguments,
 };
-use arguments::{Kinds, RouteCommand};
-pub use check::check_resources;
+use arguments::{DeleteArguments, Kinds, RouteCommand};
+pub use check::{check_resources, report_warnings};
 use client::Client;
 pub use completions::{complete, print_completions};
 pub use init::{announce_standalone, init};
@@ -86,7 +86,11 @@ fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<Str
             name,
             ..
         } if kind.name == "Consumer" => name.as_slice(),
-        ClientCommand::Delete { kind, names, .. } if kind.name == "Consumer" => names.as_slice(),
+        ClientCommand::Delete(DeleteArguments {
+            kind: Some(kind),
+            names,
+            ..
+        }) if kind.name == "Consumer" => names.as_slice(),
         _ => &[],
     };
     // Replacing a very short token would garble ordinary words.
@@ -153,7 +157,10 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             });
         }
         ClientCommand::Certificate(command) => certificate::run(&client, &command).await,
-        ClientCommand::Apply { apply } => apply::run(&client, &apply).await,
+        ClientCommand::Apply { mut apply } => {
+            apply.wait &= !apply.dry_run;
+            apply::run(&client, &apply).await
+        }
         ClientCommand::Get {
             kind: Kinds::All,
             name: None,
@@ -171,7 +178,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         } => show::get(&client, kind, name.as_deref(), local, output).await,
         ClientCommand::Consumer(command) => consumer::run(&client, &command).await,
         ClientCommand::Endpoint(command) => endpoint::run(&client, &command).await,
-        ClientCommand::Delete { kind, names, yes } => delete::run(&client, kind, &names, yes).await,
+        ClientCommand::Delete(arguments) => delete::run(&client, &arguments).await,
         ClientCommand::Route(RouteCommand::Set { route }) => route::set(&client, &route).await,
         ClientCommand::Explain {
             url,
@@ -204,7 +211,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             revision,
             dry_run,
             wait,
-        } => history::roll_back(&client, revision, dry_run, wait).await,
+        } => history::roll_back(&client, revision, dry_run, wait && !dry_run).await,
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
         }

@@ -1,9 +1,11 @@
 //! A streaming reader for JSON documents.
 
+use std::cell::Cell;
 use std::io::{self, BufReader, Cursor, Read};
 
 use serde_json::Deserializer;
 
+use super::mistakes::explain_json_at;
 use super::resources::{Budget, Reading};
 use super::{Limits, ReadError, Sink};
 
@@ -22,9 +24,11 @@ pub(crate) fn read_json<R: Read, S: Sink>(
     // JSON has no aliases, so the total number of values needs no separate limit.
     let budget = Budget::new(*limits, usize::MAX);
     let reader = without_mark(reader).map_err(ReadError::Io)?;
+    let last_byte = Cell::new(None);
     let mut deserializer = Deserializer::from_reader(Metered {
         reader,
         budget: &budget,
+        last_byte: &last_byte,
     });
     let mut reading = Reading::new(sink, &budget);
     loop {
@@ -42,7 +46,7 @@ pub(crate) fn read_json<R: Read, S: Sink>(
                 None if error.is_io() => ReadError::Io(error.into()),
                 None => ReadError::Syntax {
                     document,
-                    message: error.to_string(),
+                    message: explain_json_at(last_byte.get(), &error),
                 },
             });
         }
@@ -69,6 +73,8 @@ pub(super) fn without_mark<R: Read>(mut reader: R) -> io::Result<BufReader<impl 
 struct Metered<'a, R> {
     reader: BufReader<R>,
     budget: &'a Budget,
+    /// The byte that was read last, which is the offending one after a syntax error.
+    last_byte: &'a Cell<Option<u8>>,
 }
 
 impl<R: Read> Read for Metered<'_, R> {
@@ -82,6 +88,7 @@ impl<R: Read> Read for Metered<'_, R> {
         let length = buffer.len().min(left);
         let count = self.reader.read(&mut buffer[..length])?;
         self.budget.bytes.set(left - count);
+        self.last_byte.set(buffer[..count].last().copied());
         Ok(count)
     }
 }

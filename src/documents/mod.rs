@@ -22,11 +22,14 @@
 //! different routes from the same document.
 //!
 //! The parsers limit the depth to 128 levels, and YAML flow collections are checked before parsing.
-//! [`Limits`] bounds the size. The sink validates the fields.
+//! [`Limits`] bounds the size. The sink validates the fields. [`mistakes`] adds the cause and the
+//! fix to common syntax errors.
 
+mod envelope;
 mod flow;
 mod json;
 mod merge;
+mod mistakes;
 mod resources;
 mod strict;
 #[cfg(test)]
@@ -38,7 +41,9 @@ use std::io;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
+pub(crate) use envelope::normalize_envelope;
 pub(crate) use json::read_json;
+pub(crate) use mistakes::{explain_json, json_error_offset};
 pub(crate) use strict::StrictValue;
 pub(crate) use yaml::read_yaml;
 

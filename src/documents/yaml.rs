@@ -15,6 +15,7 @@ use serde_norway::Deserializer;
 use super::flow::{DEPTH_MAX, too_deep_at};
 use super::json::without_mark;
 use super::merge::Merging;
+use super::mistakes::{explain_yaml, misplaced_space};
 use super::resources::{Budget, Reading};
 use super::{Limits, ReadError, Sink};
 
@@ -60,15 +61,24 @@ pub(crate) fn read_yaml<R: Read, S: Sink>(
                 message,
             });
         }
+        if let Some((line, advice)) = misplaced_space(&text, limits.values_max) {
+            return Err(ReadError::Syntax {
+                document: reading.document,
+                message: format!("line {}: {advice}", lines_before + line + 1),
+            });
+        }
         budget.allow(text.len());
         // `text` contains several documents if its lines end with a bare carriage return.
         for deserializer in Deserializer::from_slice(&text) {
             budget.renew();
             let document = reading.document;
             if let Err(error) = reading.read(deserializer) {
-                let syntax = || ReadError::Syntax {
-                    document,
-                    message: shifted(&error.to_string(), lines_before),
+                let syntax = || {
+                    let mut message = shifted(&error.to_string(), lines_before);
+                    if let Some(advice) = explain_yaml(&text, &error) {
+                        message = format!("{message}: {advice}");
+                    }
+                    ReadError::Syntax { document, message }
                 };
                 return Err(reading.stop_reason().unwrap_or_else(syntax));
             }

@@ -36,6 +36,7 @@ mod state;
 pub mod template;
 #[cfg(test)]
 mod tests;
+pub(crate) mod typography;
 pub mod units;
 
 pub use command::{Command, CommandBody, IdempotencyKey, Operation, Precondition, Transaction};

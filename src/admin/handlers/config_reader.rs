@@ -242,9 +242,9 @@ impl Reading {
 impl Sink for Reader {
     type Error = Halt;
 
-    fn resource(&mut self, location: ResourceLocation, value: Value) -> Result<(), Halt> {
+    fn resource(&mut self, location: ResourceLocation, mut value: Value) -> Result<(), Halt> {
         let pointer = pointer_of(location);
-        if let Err(errors) = self.take(location, &value, &pointer) {
+        if let Err(errors) = self.take(location, &mut value, &pointer) {
             self.draft.errors(errors);
         }
         if self.draft.error_count() >= ERRORS_MAX {
@@ -294,7 +294,7 @@ impl Reader {
     fn take(
         &mut self,
         location: ResourceLocation,
-        value: &Value,
+        value: &mut Value,
         pointer: &str,
     ) -> Result<(), Vec<FieldError>> {
         if location.item.is_none() && value.get("kind").is_none() {
@@ -305,6 +305,10 @@ impl Reader {
                 fields.path("items"),
                 format!("expected a list, found {}", type_of(items)),
             )]);
+        }
+        if let Value::Object(fields) = value {
+            documents::normalize_envelope(fields)
+                .map_err(|error| vec![at(format!("{pointer}/metadata"), error.to_string())])?;
         }
         let fields = Fields::read(value, pointer, &["kind", "name", "spec"])?;
         let key = fields.key()?;

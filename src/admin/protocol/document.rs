@@ -7,7 +7,7 @@ use serde::de::DeserializeSeed as _;
 use serde_json::Value;
 
 use super::problem::Problem;
-use crate::documents::StrictValue;
+use crate::documents::{StrictValue, explain_json};
 
 /// The maximum number of JSON values in a body, counting all types and nesting levels.
 const VALUES_MAX: usize = 1_000_000;
@@ -29,7 +29,10 @@ pub(crate) fn read_json(bytes: &[u8]) -> Result<Value, Problem> {
     let value = read.and_then(|value| deserializer.end().map(|()| value));
     value.map_err(|error| match budget.get() {
         0 => Problem::too_large(format!("the body has more than {VALUES_MAX} values")),
-        _ => Problem::malformed(format!("the body is not valid JSON: {error}")),
+        _ => Problem::malformed(format!(
+            "the body is not valid JSON: {}",
+            explain_json(bytes, &error)
+        )),
     })
 }
 

@@ -53,6 +53,18 @@ async fn put(api: &Api, query: &str, body: impl Into<Body>) -> TestResponse {
         .await
 }
 
+#[tokio::test]
+async fn the_kind_and_name_may_be_spelled_as_in_a_file() {
+    let api = Api::open();
+    let item = json!({"kind": "service", "metadata": {"name": "a"}, "spec": service(1)});
+    put(&api, "", item.to_string()).await;
+    let key = crate::model::ResourceKey::new(
+        crate::model::Kind::Service,
+        crate::model::Name::new("a").unwrap(),
+    );
+    assert!(api.cluster.state().get(&key).is_some());
+}
+
 /// The output of a failed template must not be mistaken for a request to delete everything.
 #[tokio::test]
 async fn non_list_items_are_rejected_and_delete_nothing() {

@@ -7,6 +7,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::gateway::{GatewayArgument, gateway};
+use crate::model::spec::{format_duration, parse_duration};
+use crate::model::units;
 
 /// Commands that use the admin API of a running node.
 #[derive(Debug, Subcommand)]
@@ -40,17 +42,7 @@ pub enum ClientCommand {
     #[command(subcommand)]
     Endpoint(EndpointCommand),
     /// Remove resources in a single revision
-    Delete {
-        /// Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer
-        #[arg(value_parser = kind)]
-        kind: Kind,
-        /// Names of the resources to delete
-        #[arg(required = true, value_name = "NAME")]
-        names: Vec<String>,
-        /// Do not prompt for confirmation
-        #[arg(long, short)]
-        yes: bool,
-    },
+    Delete(DeleteArguments),
     /// Create or change a route without a file
     #[command(subcommand)]
     Route(RouteCommand),
@@ -101,8 +93,8 @@ pub enum ClientCommand {
         /// Dry run: validate and show the changes
         #[arg(long)]
         dry_run: bool,
-        /// Wait until all nodes serve the change
-        #[arg(long, conflicts_with = "dry_run")]
+        /// Wait until all nodes serve the change; a dry run has nothing to wait for
+        #[arg(long)]
         wait: bool,
     },
     /// Print each revision as soon as a node serves it, until Ctrl-C
@@ -245,8 +237,8 @@ pub struct ApplyArguments {
     /// Delete resources that are not in the files
     #[arg(long)]
     pub prune: bool,
-    /// Wait until all nodes serve the change
-    #[arg(long, conflicts_with = "dry_run")]
+    /// Wait until all nodes serve the change; a dry run has nothing to wait for
+    #[arg(long)]
     pub wait: bool,
     /// Fail without changing anything if there are warnings
     #[arg(long)]
@@ -268,6 +260,26 @@ pub struct DiffArguments {
     /// Treat resources that are not in the files as deleted
     #[arg(long)]
     pub prune: bool,
+}
+
+/// Arguments of `delete`.
+#[derive(Debug, Args)]
+pub struct DeleteArguments {
+    /// Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer
+    #[arg(value_parser = kind, required_unless_present = "files", requires = "names")]
+    pub kind: Option<Kind>,
+    /// Names of the resources to delete
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+    /// Delete the resources that these files or directories define, as for `apply`; may be repeated
+    #[arg(long = "file", short, value_name = "FILE", conflicts_with = "kind")]
+    pub files: Vec<PathBuf>,
+    /// Kubernetes Gateway whose routes are deleted, as for `apply`
+    #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway, conflicts_with = "kind")]
+    pub gateways: Vec<GatewayArgument>,
+    /// Do not prompt for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// Commands under `certificate`.
@@ -418,8 +430,28 @@ fn header(text: &str) -> Result<(String, String), String> {
     Ok((name.trim().to_owned(), value.trim().to_owned()))
 }
 
+const DURATION_EXPECTED: &str =
+    "expected a number with the unit ms, s, m, h or d, such as 30s or 1h30m";
+
+/// Converts a duration to a spelling that nodes of every version accept.
+fn stored_duration(text: &str) -> Result<String, String> {
+    if parse_duration(text).is_ok() {
+        return Ok(text.to_owned());
+    }
+    let duration = units::duration(text).ok_or(DURATION_EXPECTED)?;
+    let stored = format_duration(duration);
+    if parse_duration(&stored) == Ok(duration) {
+        Ok(stored)
+    } else {
+        Err("expected a whole number of milliseconds, below 100000h".to_owned())
+    }
+}
+
 fn timeout(text: &str) -> Result<Duration, String> {
-    let timeout = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    // This flag has always accepted a few more unit names, such as `nanos`.
+    let timeout = units::duration(text)
+        .or_else(|| humantime::parse_duration(text).ok())
+        .ok_or(DURATION_EXPECTED)?;
     let allowed = Duration::from_millis(1)..=Duration::from_secs(30);
     if allowed.contains(&timeout) {
         Ok(timeout)
@@ -457,6 +489,19 @@ mod tests {
         );
         assert!(timeout("31s").is_err() && timeout("250ms").is_ok());
     }
+
+    #[test]
+    fn flags_accept_all_spellings_of_a_duration() {
+        for text in ["1.5s", "1500 ms", "1.5 Seconds", "1s 500000000nanos"] {
+            assert_eq!(timeout(text), Ok(Duration::from_millis(1_500)), "{text}");
+        }
+        for (text, stored) in [("90s", "90s"), ("1d", "24h"), ("1.5min", "1m30s")] {
+            assert_eq!(stored_duration(text).as_deref(), Ok(stored));
+        }
+        for text in ["30", "1M", "1.5ms", "100000h"] {
+            assert!(stored_duration(text).is_err(), "{text}");
+        }
+    }
 }
 
 /// Commands under `consumer`.
@@ -492,7 +537,7 @@ pub enum EndpointCommand {
         #[arg(long, value_name = "HOST:PORT")]
         address: String,
         /// Time until the registration expires unless it is renewed
-        #[arg(long, value_name = "DURATION", default_value = "30s")]
+        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = stored_duration)]
         ttl: String,
         /// Relative share of requests
         #[arg(long, value_name = "N", default_value_t = 1)]

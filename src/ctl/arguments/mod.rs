@@ -17,8 +17,8 @@ pub use self::certs::CertsCommand;
 pub(super) use self::certs::{CA_DAYS, CERTIFICATE_DAYS, CertsArguments};
 use self::client::CONNECTION_OPTIONS;
 pub(super) use self::client::{
-    ApplyArguments, CertificateCommand, ClusterCommand, DiffArguments, KINDS, Kind, Kinds, Output,
-    RouteArguments, RouteCommand, kind,
+    ApplyArguments, CertificateCommand, ClusterCommand, DeleteArguments, DiffArguments, KINDS,
+    Kind, Kinds, Output, RouteArguments, RouteCommand, kind,
 };
 pub use self::client::{ClientCommand, Connection, ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;

@@ -20,7 +20,9 @@ use super::arguments::GatewayArgument;
 use super::formats::{files_in, other_gateway, sniff};
 use super::kubernetes::{self, Kubernetes};
 use super::node_warning::NodeWarning;
-use crate::documents::{Form, Limits, ReadError, ResourceLocation, Sink, read_json, read_yaml};
+use crate::documents::{
+    Form, Limits, ReadError, ResourceLocation, Sink, normalize_envelope, read_json, read_yaml,
+};
 
 /// Fields that a node adds to its output. They are ignored on input, so that output can be
 /// reapplied.
@@ -91,6 +93,11 @@ impl Item {
     pub(super) fn take_value(&mut self) -> Value {
         let spec: Value = serde_json::from_str(&std::mem::take(&mut self.spec)).unwrap_or_default();
         json!({"kind": self.kind, "name": self.name, "spec": spec})
+    }
+
+    /// Returns the kind and the name.
+    pub(super) fn into_key(self) -> (String, String) {
+        (self.kind, self.name)
     }
 
     /// Returns the size that counts towards a transaction's byte limit.
@@ -454,9 +461,12 @@ fn resource_of(resource: Value) -> Result<Item, String> {
     if let Some(message) = other_gateway(&fields) {
         return Err(message);
     }
+    normalize_envelope(&mut fields).map_err(|error| error.to_string())?;
     let mut text = |key: &str| match fields.remove(key) {
         Some(Value::String(text)) => Ok(text),
-        Some(_) => Err(format!("`{key}`: expected a string")),
+        Some(_) => Err(format!(
+            "`{key}`: expected a string; put the value in quotes"
+        )),
         None => Err(format!("`{key}` is missing")),
     };
     let kind = text("kind")?;

@@ -10,6 +10,8 @@ fn read(text: &str) -> Result<Kept, DocumentError> {
 fn all_formats_produce_the_same_resource() {
     let forms = [
         "kind: Route\nname: a\nspec: {rules: []}\n",
+        "kind: route\nmetadata: {name: a}\nspec: {rules: []}\n",
+        "kind: ROUTE\nname: a\nmetadata: {name: a}\nspec: {rules: []} #\u{a0}comment\n",
         "---\nkind: Route\nname: a\nspec:\n  rules: []\n---\n",
         "{\"kind\": \"Route\",\n\t\"name\": \"a\", \"spec\": {\"rules\": []}}",
         "\u{feff}\n{\"kind\": \"Route\",\n\t\"name\": \"a\", \"spec\": {\"rules\": []}}",
@@ -45,6 +47,14 @@ fn errors_name_the_file_and_document() {
         (
             "kind: Route\nname: b\nspecs: {}\nspec: {}",
             "document 2: Route b: unknown field `specs`",
+        ),
+        (
+            "kind: Route\nname: b\nmetadata: {name: c}\nspec: {}",
+            "document 2: `name` and `metadata.name` differ",
+        ),
+        (
+            "kind: Route\nmetadata: {name: b, namespace: c}\nspec: {}",
+            "document 2: `metadata.namespace` is not supported",
         ),
         ("just text", "document 2: expected an object"),
         (
@@ -146,4 +156,63 @@ fn request_pointers_are_mapped_to_file_locations() {
         "g.json: document 1, /items/1: /spec"
     );
     assert_eq!(files.runs.len(), 4);
+}
+
+#[test]
+fn syntax_errors_name_the_cause_and_the_fix() {
+    let yaml = "kind: Route\nname: a\nspec:\n  hostnames:\n  - a.test\n  rules: []\n";
+    let json = "{\n\"kind\": \"Route\",\n\"name\": \"a\", \"spec\": {\"rules\": [1]}\n}\n";
+    let comment = "JSON does not allow comments";
+    for (text, from, to, expected) in [
+        (yaml, "  hostnames", "\thostnames", "indented with a tab"),
+        (yaml, "  rules", "\trules", "indented with a tab"),
+        (
+            yaml,
+            "  ",
+            "\u{a0}\u{a0}",
+            "line 4: the line contains a no-break space",
+        ),
+        (
+            yaml,
+            "  rules",
+            "\u{a0} rules",
+            "line 6: the line contains a no-break space",
+        ),
+        (
+            yaml,
+            "name: ",
+            "name:\u{a0}",
+            "line 2: the line contains a no-break space",
+        ),
+        (
+            yaml,
+            "- ",
+            "-\u{a0}",
+            "line 5: the line contains a no-break space",
+        ),
+        (yaml, "a.test", "*.a.test", "needs quotes"),
+        (json, "{\n", "// comment\n{\n", comment),
+        (json, "{\n", "{ // comment\n", comment),
+        (json, ",\n", ", // comment\n", comment),
+        (json, "\"name\"", "/* comment */ \"name\"", comment),
+        (json, "[1]", "[1 /* comment */]", comment),
+        (json, "\n}\n", "\n}\n// comment\n", comment),
+    ] {
+        let text = text.replace(from, to);
+        let message = read(&text).unwrap_err().to_string();
+        assert!(message.contains(expected), "{text}\n  gave {message}");
+    }
+}
+
+#[test]
+fn a_no_break_space_in_text_is_preserved() {
+    for (written, body) in [
+        ("10\u{a0}€", "10\u{a0}€"),
+        ("Prix\u{a0}:\u{a0}10", "Prix\u{a0}:\u{a0}10"),
+        ("'\u{a0}a'", "\u{a0}a"),
+        ("|\n    \u{a0}a:\u{a0}b\n", "\u{a0}a:\u{a0}b\n"),
+    ] {
+        let kept = read(&format!("kind: Policy\nname: a\nspec:\n  body: {written}")).unwrap();
+        assert_eq!(kept.values()[0]["spec"]["body"], body);
+    }
 }

@@ -86,13 +86,21 @@ pub(super) fn change_service(
     };
     let mut spec = stored.clone();
     let before = addresses(&spec);
-    if before != address {
+    // A node stores a URL without its scheme, after checking the scheme against the protocol.
+    let after = address
+        .split_once("://")
+        .map_or(address, |(_, rest)| rest.trim_end_matches('/'));
+    if before == after
+        && let Some(only) = spec.pointer_mut("/endpoints/0/address")
+    {
+        *only = json!(address);
+    } else {
         spec["endpoints"] = json!([{"address": address}]);
     }
     parts.push(part(
         &format!("endpoints of service {name}"),
         &before,
-        address,
+        after,
     ));
     spec
 }

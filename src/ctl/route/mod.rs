@@ -5,6 +5,8 @@
 
 mod change;
 
+use std::net::{IpAddr, SocketAddr};
+
 use anyhow::ensure;
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -16,6 +18,7 @@ use super::client::{CallError, Client};
 use super::node_warning::in_flags;
 use super::print::out;
 use super::stored::find;
+use crate::model::Name;
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
@@ -37,13 +40,22 @@ enum Target<'a> {
     Endpoint(&'a str),
 }
 
-impl Target<'_> {
+impl<'a> Target<'a> {
     /// Parses `--to`. An address always contains a colon, and a service name never does.
-    fn of(text: &str) -> anyhow::Result<Target<'_>> {
-        ensure!(
-            !text.contains("://"),
-            "--to: `{text}`: expected a service's name or host:port, not a URL"
-        );
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `text` is a port or a host alone, and no service has that name.
+    async fn of(client: &Client, text: &'a str) -> anyhow::Result<Target<'a>> {
+        if let Some(address) = completed_address(text) {
+            let is_service =
+                Name::new(text).is_ok() && find(client, "services", text).await?.is_some();
+            ensure!(
+                is_service,
+                "--to: no service is named {text:?}; an address needs a host and a port, as in \
+                 --to {address}"
+            );
+        }
         Ok(if text.contains(':') {
             Target::Endpoint(text)
         } else {
@@ -52,10 +64,25 @@ impl Target<'_> {
     }
 }
 
+/// Returns the complete address if `text` is only a port, an IP address or `localhost`.
+fn completed_address(text: &str) -> Option<String> {
+    let port = text.strip_prefix(':').unwrap_or(text);
+    if let Ok(port) = port.parse::<u16>() {
+        return Some(format!("127.0.0.1:{port}"));
+    }
+    match text.parse::<IpAddr>() {
+        Ok(ip) => Some(SocketAddr::new(ip, 80).to_string()),
+        Err(_) => (text == "localhost").then(|| format!("{text}:80")),
+    }
+}
+
 /// Creates or edits the route. If an address is given, also writes the route's service in the same
 /// transaction.
 pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::Result<()> {
-    let target = arguments.to.as_deref().map(Target::of).transpose()?;
+    let target = match &arguments.to {
+        Some(text) => Some(Target::of(client, text).await?),
+        None => None,
+    };
     let path = format!(
         "/v1/transactions{}",
         if arguments.wait { "?wait=live" } else { "" }
