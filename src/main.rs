@@ -57,6 +57,9 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
         server::check_data_dir(&config, file)?;
     }
     observe::logging::init_in_background(&config.log)?;
+    for warning in config.warnings() {
+        tracing::warn!("{warning}");
+    }
     observe::arm_crash_points();
     let announce = if is_standalone {
         ctl::announce_standalone
@@ -96,7 +99,7 @@ fn check(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
         .cloned()
         .partition(|file| NodeConfig::is_in(file));
     for file in configurations {
-        check_configuration(&file).with_context(|| file.display().to_string())?;
+        check_configuration(&file, arguments.strict).with_context(|| file.display().to_string())?;
         ctl::say(&format!("{}: a valid configuration", file.display()));
     }
     if !resources.is_empty() {
@@ -105,7 +108,7 @@ fn check(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn check_configuration(file: &Path) -> anyhow::Result<()> {
+fn check_configuration(file: &Path, is_strict: bool) -> anyhow::Result<()> {
     let config = NodeConfig::load(Some(file), Overrides::default())?;
     config
         .admin
@@ -113,6 +116,7 @@ fn check_configuration(file: &Path) -> anyhow::Result<()> {
         .next()
         .map_or(Ok(()), Err)?;
     observe::logging::check(&config.log)?;
+    ctl::report_warnings(&config.warnings(), is_strict)?;
     server::check_data_dir(&config, file)?;
     Ok(on_runtime(server::check_files(&config))??)
 }

@@ -10,13 +10,14 @@
 //! A variable's name is the key's path in upper case, with two underscores between sections:
 //! `RAFTGATE_NODE_ID`, `RAFTGATE_ADMIN__ADDRESS`, `RAFTGATE_LISTENER__0__ADDRESS`. The value is
 //! parsed as TOML if it is a number, a boolean, a quoted string, an array or an inline table. Any
-//! other value is treated as plain text. Variables that Kubernetes sets for Services named
-//! `raftgate...` are ignored ([`service_links`]).
+//! other value, and a number or boolean for a text key, is treated as plain text. Variables that
+//! Kubernetes sets for Services named `raftgate...` are ignored ([`service_links`]).
 
 mod addresses;
 mod differences;
 mod file;
 mod listener_tls;
+mod mistakes;
 mod service_links;
 mod source;
 #[cfg(test)]
@@ -90,6 +91,21 @@ impl NodeConfig {
     /// is out of range or is not supported yet.
     pub fn load(path: Option<&Path>, overrides: Overrides) -> Result<NodeConfig, ConfigError> {
         source::load(path, source::environment(), overrides)
+    }
+
+    /// Returns a message for each setting that is valid but probably not intended.
+    pub fn warnings(&self) -> Vec<String> {
+        self.listeners
+            .iter()
+            .enumerate()
+            .filter(|(_, listener)| listener.body_bytes_max == Some(0))
+            .map(|(index, _)| {
+                format!(
+                    "configuration key `listener[{index}].body_bytes_max`: 0 does not mean \
+                     unlimited, so every request with a body gets 413; remove the key for no limit"
+                )
+            })
+            .collect()
     }
 
     /// Returns true if there is no configuration, apart from a possible `--data-dir` flag.

@@ -2,13 +2,15 @@
 //! priority.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
+use serde::de::Error as _;
 use toml::{Table, Value};
 
 use super::file::NodeFile;
+use super::mistakes::{self, SECTIONS};
 use super::{ConfigError, NodeConfig, service_links, validate};
 
 /// The prefix of all configuration variables.
@@ -117,13 +119,16 @@ fn merge(
     environment: BTreeMap<String, String>,
     overrides: Overrides,
 ) -> Result<NodeConfig, ConfigError> {
+    if let Some((key, message)) = mistakes::wrong_brackets(&root) {
+        return Err(ConfigError::key(key, message));
+    }
     let mut origins = BTreeMap::new();
     for (variable, text) in environment {
         let path: Vec<String> = variable[PREFIX.len()..]
             .split("__")
             .map(str::to_ascii_lowercase)
             .collect();
-        let key = set(&mut root, &path, parse_variable(&text))
+        let key = set(&mut root, &path, variable_value(&path, &text))
             .map_err(|message| ConfigError::key(path.join("."), message));
         origins.insert(
             key.map_err(|error| with_origin(error, &variable))?,
@@ -158,14 +163,6 @@ fn merge(
 
 /// Suggests the correct variable name if a section and its key are joined by only one underscore.
 fn with_hint(error: ConfigError) -> ConfigError {
-    const SECTIONS: [&str; 6] = [
-        "cluster",
-        "admin",
-        "listener",
-        "access_log",
-        "tracing",
-        "secrets",
-    ];
     let ConfigError::Key {
         key,
         message,
@@ -203,13 +200,20 @@ fn with_origin(error: ConfigError, variable: &str) -> ConfigError {
 }
 
 fn read(path: &Path) -> Result<Table, ConfigError> {
-    let text = fs::read_to_string(path).map_err(|source| ConfigError::Read {
+    let unreadable = |source| ConfigError::Read {
         path: path.to_owned(),
         source,
+    };
+    let text = String::from_utf8(fs::read(path).map_err(unreadable)?).map_err(|_| {
+        let message = "the file is in another encoding; save it as UTF-8";
+        unreadable(io::Error::new(io::ErrorKind::InvalidData, message))
     })?;
     let root: Table = text.parse().map_err(|mut source: toml::de::Error| {
         // The error message quotes the offending line, which may contain a token.
         source.set_input(Some(&without_values(&text)));
+        if let Some(advice) = mistakes::explain_syntax(&text, &source) {
+            source = toml::de::Error::custom(format!("{source}{advice}"));
+        }
         ConfigError::Syntax {
             path: path.to_owned(),
             source,
@@ -253,6 +257,32 @@ fn without_values(text: &str) -> String {
         masked.extend(line[key.len()..].bytes().map(mask));
     }
     masked
+}
+
+/// Returns the value of the variable for the key at `path`. A number or boolean remains text if
+/// the key requires text, as `cluster.name` does.
+fn variable_value(path: &[String], text: &str) -> Value {
+    let value = parse_variable(text);
+    let is_scalar = value.is_integer() || value.is_float() || value.is_bool();
+    let requires_text = || {
+        // Every listener has the same keys, so the probe uses the first.
+        let mut path = path.to_vec();
+        if let [section, index, ..] = &mut path[..]
+            && section == "listener"
+        {
+            "0".clone_into(index);
+        }
+        let mut probe = Table::new();
+        set(&mut probe, &path, value.clone()).is_ok()
+            && probe
+                .try_into::<NodeFile>()
+                .is_err_and(|error| error.message().ends_with(" string"))
+    };
+    if is_scalar && requires_text() {
+        Value::String(text.to_owned())
+    } else {
+        value
+    }
 }
 
 /// Parses numbers, booleans, quoted strings, arrays and inline tables as TOML, and anything else as
@@ -364,14 +394,14 @@ fn set_listener(root: &mut Table, path: &[String], value: Value) -> Result<Strin
 fn resolve(root: Table) -> Result<NodeConfig, ConfigError> {
     let file: NodeFile = serde_path_to_error::deserialize(Value::Table(root)).map_err(|error| {
         let path = error.path().to_string();
-        let mut message = error.inner().message().to_owned();
-        // A type error would quote the value, which may be a token.
-        if path.starts_with("admin.tokens") && message.starts_with("invalid ") {
-            r#"invalid type: write tokens = [{ name = "NAME", token = "SECRET" }], with all values in quotes"#
-                .clone_into(&mut message);
-        }
+        let message = mistakes::explain_key(&path, error.inner().message());
         // The error for a missing key has the path of its section, so append the key's name.
-        let key = match (message.strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`')), path.as_str()) {
+        let key = match (
+            message
+                .strip_prefix("missing field `")
+                .and_then(|rest| rest.strip_suffix('`')),
+            path.as_str(),
+        ) {
             (Some(missing), ".") => missing.to_owned(),
             (Some(missing), section) => format!("{section}.{missing}"),
             (None, _) => path,

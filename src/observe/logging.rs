@@ -23,6 +23,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, registry};
 
 use super::background::Background;
+use super::log_filter::LogFilter;
 use super::log_throttle::LibraryWarnings;
 use super::metrics::Counter;
 
@@ -50,29 +51,52 @@ pub enum LoggingError {
 
 /// Logs the events that pass `filter` (such as `info` or `info,raftgate::raft=debug`) to stderr, in
 /// colour if stderr is a terminal. Writes block if the reader stalls. Call this once per process.
+///
+/// A word that is neither a level nor a module is skipped with a warning, because a typo in the log
+/// level should not keep a node from starting.
 pub fn init(filter: &str) -> Result<(), LoggingError> {
     let log = subscriber(parse(filter)?, io::stderr, is_coloured());
-    log.try_init().map_err(|_| LoggingError::Twice)
+    log.try_init().map_err(|_| LoggingError::Twice)?;
+    warn_of_unknown_word(filter);
+    Ok(())
 }
 
 /// Works like [`init`], but never blocks: lines that are not read in time are dropped. Call
 /// [`flush`] before the process exits.
 pub fn init_in_background(filter: &str) -> Result<(), LoggingError> {
-    let filter = parse(filter)?;
+    let parsed = parse(filter)?;
     let background = Background::start(io::stderr()).map_err(LoggingError::Stream)?;
     let lines = background.clone();
-    let log = subscriber(filter, move || Line(lines.clone()), is_coloured());
+    let log = subscriber(parsed, move || Line(lines.clone()), is_coloured());
     log.try_init().map_err(|_| LoggingError::Twice)?;
     let _ = BACKGROUND.set(background.clone());
     panic::set_hook(Box::new(move |panic| {
         background.push(describe(panic).into_bytes())
     }));
+    warn_of_unknown_word(filter);
     Ok(())
 }
 
-/// Checks that `filter` is valid.
+/// Checks that `filter` is valid, and that each word in it is a level or a module.
 pub fn check(filter: &str) -> Result<(), LoggingError> {
-    parse(filter).map(drop)
+    parse(filter)?;
+    match LogFilter::read(filter).unknown {
+        None => Ok(()),
+        Some(word) => Err(LoggingError::Filter {
+            filter: filter.to_owned(),
+            reason: format!(
+                "`{word}` is neither a level nor a module; use error, warn, info, debug, trace, \
+                 off or MODULE=LEVEL"
+            ),
+        }),
+    }
+}
+
+fn warn_of_unknown_word(filter: &str) {
+    if let Err(error) = check(filter) {
+        let used = LogFilter::read(filter).directives;
+        tracing::warn!(%error, used, "skipped a part of the log filter");
+    }
 }
 
 fn is_coloured() -> bool {
@@ -136,7 +160,7 @@ fn subscriber(
 
 fn parse(filter: &str) -> Result<EnvFilter, LoggingError> {
     EnvFilter::builder()
-        .parse(filter)
+        .parse(LogFilter::read(filter).directives)
         .map_err(|error| LoggingError::Filter {
             filter: filter.to_owned(),
             reason: error.to_string(),

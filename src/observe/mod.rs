@@ -5,6 +5,7 @@ mod background;
 mod counted_routes;
 mod crash_points;
 mod known_bugs;
+mod log_filter;
 mod log_throttle;
 pub mod logging;
 mod metrics;

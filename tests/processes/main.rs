@@ -47,6 +47,7 @@ mod secrets;
 mod secured;
 mod shell;
 mod snapshots;
+mod spellings;
 mod start;
 mod targets;
 mod uploads;

@@ -133,7 +133,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\ndrain_timeout = 5",
-            "`listener[0].drain_timeout`: invalid type: integer `5`",
+            "`listener[0].drain_timeout`: `5` is not a duration",
         ),
         (
             "[[listener]]",
