@@ -168,8 +168,9 @@ fn connect_timeout(cursor: &Cursor<'_>, report: &mut Report) -> Option<Duration>
         cursor.fail(
             report,
             format!(
-                "must be from 1ms to {}",
-                format_duration(CONNECT_TIMEOUT_MAX)
+                "must be from 1ms to {}, found {}",
+                format_duration(CONNECT_TIMEOUT_MAX),
+                format_duration(limit)
             ),
         );
         return None;
