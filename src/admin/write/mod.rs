@@ -9,6 +9,8 @@
 pub(super) mod certificates;
 mod consumers;
 pub(super) mod content;
+#[cfg(test)]
+mod corpus;
 mod discoveries;
 pub(super) mod findings;
 mod first_reports;
