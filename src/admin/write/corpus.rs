@@ -112,7 +112,7 @@ fn result(sealer: &Sealer, kind: Kind, spec: &Value) -> Result<String, String> {
         feature_level(kind, &stored),
         json!(findings.own_warnings().lines()),
         String::from_utf8_lossy(&stored),
-        shown(kind, &stored)
+        shown(kind, &stored).0
     );
     Ok(RANDOM.replace_all(&described, "RANDOM").into_owned())
 }
