@@ -10,10 +10,6 @@ use serde_json::Value;
 
 use crate::ctl::Arguments;
 use crate::model::Kind;
-use crate::model::spec::{
-    parse_certificate, parse_consumer, parse_discovery, parse_grpc_route, parse_policy,
-    parse_route, parse_service,
-};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -271,28 +267,15 @@ fn every_field_of_a_resource_is_explained() {
     .concat();
     let is_word = |c: char| c.is_ascii_alphanumeric();
     let words: BTreeSet<&str> = pages.split(|c| !is_word(c)).collect();
-    let mut count = 0;
-    for entry in fs::read_dir(root().join("src/model/spec/parse")).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            continue;
-        }
-        let text = fs::read_to_string(&path).unwrap();
-        let text = text.split("#[cfg(test)]").next().unwrap();
-        for begin in ["object(&[", "let served = [", "let fields = ["] {
-            // The fields of a secret's stored form are internal to the nodes.
-            for name in names_after(text, begin).filter(|name| !matches!(*name, "sealed" | "keyId"))
-            {
-                count += 1;
-                assert!(
-                    words.contains(name),
-                    "{name:?} ({}) is in no page",
-                    path.display()
-                );
-            }
+    for kind in Kind::SERVED {
+        for field in kind.info().spec().all_fields() {
+            assert!(
+                words.contains(field.name),
+                "{kind}: {} is in no page",
+                field.name
+            );
         }
     }
-    assert!(count > 60, "{count} fields");
 }
 
 #[test]
@@ -315,19 +298,11 @@ fn examples_parse() {
                     continue;
                 };
                 resources += 1;
-                let errors = match kind.parse::<Kind>().unwrap() {
-                    Kind::Route => parse_route(&value["spec"]).err(),
-                    Kind::GrpcRoute => parse_grpc_route(&value["spec"]).err(),
-                    Kind::Service => parse_service(&value["spec"]).err(),
-                    Kind::Discovery => parse_discovery(&value["spec"]).err(),
-                    Kind::Policy => parse_policy(&value["spec"]).err(),
-                    Kind::Consumer => parse_consumer(&value["spec"]).err(),
-                    // The page omits the certificate's text.
-                    Kind::Certificate => parse_certificate(&value["spec"])
-                        .err()
-                        .filter(|_| !document.contains("...")),
-                    other => panic!("{}:{line}: {other:?}", page.display()),
-                };
+                let kind = kind.parse::<Kind>().unwrap();
+                // The page omits a certificate's text.
+                let is_elided = kind == Kind::Certificate && document.contains("...");
+                let errors = (kind.info().validate)(&value["spec"]).err();
+                let errors = errors.filter(|_| !is_elided);
                 assert!(errors.is_none(), "{}:{line}: {errors:?}", page.display());
             }
         }

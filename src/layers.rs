@@ -44,14 +44,13 @@ const NEVER: [(&str, &str); 4] = [
 ];
 
 /// External crates, each with the only modules that may use it.
-const OWNED: [(&str, &[&str]); 24] = [
+const OWNED: [(&str, &[&str]); 23] = [
     ("openraft", &["store", "raft"]),
     ("sled", &["store"]),
     ("bincode", &["store"]),
     ("tonic", &["raft", "pb", "admin", "discovery", "observe"]),
     ("prost", &["pb", "raft", "discovery", "observe"]),
     ("axum", &["admin"]),
-    ("matchit", &["table"]),
     ("arc_swap", &["table"]),
     ("imbl", &["model", "table"]),
     ("ring", &["secrets", "policy"]),

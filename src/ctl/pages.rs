@@ -12,7 +12,7 @@ use super::print::{columns, write};
 /// A printer for a paginated list.
 pub(super) struct Pages<'a> {
     output: Output,
-    headings: &'a [&'a str],
+    headings: Vec<&'a str>,
     widths: Vec<usize>,
     has_begun: bool,
     /// The last JSON item, buffered until it is known whether a comma follows.
@@ -21,10 +21,10 @@ pub(super) struct Pages<'a> {
 
 impl<'a> Pages<'a> {
     /// Creates a printer without printing anything.
-    pub(super) fn new(output: Output, headings: &'a [&'a str]) -> Pages<'a> {
+    pub(super) fn new(output: Output, headings: &[&'a str]) -> Pages<'a> {
         Pages {
             output,
-            headings,
+            headings: headings.to_vec(),
             widths: vec![0; headings.len()],
             has_begun: false,
             pending: None,
@@ -58,7 +58,7 @@ impl<'a> Pages<'a> {
                 let rows: Vec<_> = items.iter().map(row).collect();
                 return Ok(columns(
                     &mut self.widths,
-                    is_first.then_some(self.headings),
+                    is_first.then_some(&self.headings[..]),
                     &rows,
                 ));
             }
@@ -85,7 +85,7 @@ impl<'a> Pages<'a> {
 
     fn last_lines(&mut self) -> Vec<String> {
         match (self.output, self.has_begun) {
-            (Output::Table, false) => columns(&mut self.widths, Some(self.headings), &[]),
+            (Output::Table, false) => columns(&mut self.widths, Some(&self.headings), &[]),
             (Output::Json, true) => self
                 .pending
                 .take()

@@ -1,23 +1,16 @@
 //! The `get` command, which prints resources as tables, JSON or YAML.
 
 use std::io;
-use std::time::{Duration, UNIX_EPOCH};
 
-use itertools::Itertools as _;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use super::arguments::{KINDS, Kind, Output};
 use super::client::Client;
 use super::pages::Pages;
 use super::print::{BAD, STRONG, WARN, list, out, plain, raw, styled, table, text};
 use super::stored::{find_at, segment};
-use crate::table::Chain;
-
-/// The last second of the year 9999 in Unix time. RFC 3339 cannot represent later times.
-const LAST_SECOND: u64 = 253_402_300_799;
-
-/// The maximum number of hosts or endpoints in a table cell. `-o yaml` shows all of them.
-const NAMES_MAX: usize = 5;
+use crate::model;
+use crate::model::kinds::columns::{Column, joined};
 
 /// Runs `get KIND [NAME]`.
 pub(super) async fn get(
@@ -49,7 +42,7 @@ pub(super) async fn get(
             ))
             .await?;
         if !raw(&resource, output)? {
-            table(headings(kind), &[row(kind, &resource)]);
+            table(&headings(kind), &[row(kind, &resource)]);
             match kind.plural {
                 "services" => drop(print_endpoints(client, name).await?),
                 "discoveries" => print_registries(client, Some(name)).await?,
@@ -58,7 +51,7 @@ pub(super) async fn get(
         }
         return Ok(());
     }
-    let mut pages = Pages::new(output, headings(kind));
+    let mut pages = Pages::new(output, &headings(kind));
     let printed = each_page(client, kind, local, |items| {
         pages.page(items, |item| row(kind, item))
     })
@@ -85,7 +78,7 @@ pub(super) async fn get_all(client: &Client, local: bool, output: Output) -> any
                         ""
                     };
                     out(format!("{gap}{}", styled(STRONG, kind.name)));
-                    pages = Pages::new(output, headings(kind));
+                    pages = Pages::new(output, &headings(kind));
                 }
                 pages.page(items, |item| row(kind, item))
             };
@@ -323,198 +316,30 @@ pub(super) async fn each_page(
     }
 }
 
-fn headings(kind: Kind) -> &'static [&'static str] {
-    match kind.plural {
-        "routes" | "grpcroutes" => &[
-            "NAME",
-            "REVISION",
-            "UPDATED",
-            "HOSTNAMES",
-            "RULES",
-            "PATHS",
-            "TARGETS",
-        ],
-        "certificates" => &["NAME", "REVISION", "UPDATED", "HOSTNAMES", "EXPIRES"],
-        "discoveries" => &["NAME", "REVISION", "UPDATED", "TYPE", "ADDRESSES"],
-        "policies" => &["NAME", "REVISION", "UPDATED", "SECTIONS", "LISTENERS"],
-        "consumers" => &["NAME", "REVISION", "UPDATED", "GROUPS", "CREDENTIALS"],
-        _ => &["NAME", "REVISION", "UPDATED", "PROTOCOL", "ENDPOINTS"],
-    }
+fn columns(kind: Kind) -> &'static [Column] {
+    model::Kind::from_plural(kind.plural).map_or(&[], |kind| kind.info().columns)
 }
 
-/// Joins the first few `names` and appends the number of omitted names, because one long list would
-/// widen every row of the table.
-fn joined(names: &[impl AsRef<str>]) -> String {
-    let mut shown: Vec<String> = names
-        .iter()
-        .take(NAMES_MAX)
-        .map(|name| name.as_ref().to_owned())
-        .collect();
-    if let Some(more) = names.len().checked_sub(NAMES_MAX).filter(|&more| more > 0) {
-        shown.push(format!("+{more}"));
-    }
-    shown.join(",")
-}
-
-fn row(kind: Kind, resource: &Value) -> Vec<String> {
-    let spec = &resource["spec"];
-    let strings = |list: &Value, pick: fn(&Value) -> &str| {
-        list.as_array()
-            .map(|list| joined(&list.iter().map(pick).collect::<Vec<_>>()))
-            .filter(|joined| !joined.is_empty())
-    };
-    let (first, second) = match kind.plural {
-        "routes" | "grpcroutes" => {
-            let hosts = strings(&spec["hostnames"], |host| host.as_str().unwrap_or_default());
-            let rules = spec["rules"].as_array().map_or(0, Vec::len);
-            (hosts.unwrap_or_else(|| "*".to_owned()), rules.to_string())
-        }
-        "certificates" => certificate(spec),
-        "policies" => {
-            let is_section = |name: &&String| !matches!(name.as_str(), "enabled" | "listeners");
-            let sections: Vec<&String> = spec
-                .as_object()
-                .into_iter()
-                .flat_map(Map::keys)
-                .filter(is_section)
-                .collect();
-            let off = if spec["enabled"] == false {
-                " (off)"
-            } else {
-                ""
-            };
-            let listeners = strings(&spec["listeners"], |name| name.as_str().unwrap_or_default());
-            (
-                format!("{}{off}", joined(&sections)),
-                listeners.unwrap_or_else(|| "-".to_owned()),
-            )
-        }
-        "consumers" => {
-            let groups = strings(&spec["groups"], |group| group.as_str().unwrap_or_default());
-            let keys = strings(&spec["apiKeys"], |key| text(key, "name"))
-                .map(|keys| format!("keys {keys}"));
-            let users = strings(&spec["passwords"], |user| text(user, "username"))
-                .map(|users| format!("users {users}"));
-            let count = spec["certificates"].as_array().map_or(0, Vec::len);
-            let certificates = (count > 0).then(|| format!("{count} certificates"));
-            let shown: Vec<String> = keys.into_iter().chain(users).chain(certificates).collect();
-            let off = if spec["enabled"] == false {
-                " (off)"
-            } else {
-                ""
-            };
-            (
-                groups.unwrap_or_else(|| "-".to_owned()),
-                if shown.is_empty() {
-                    "-".to_owned()
-                } else {
-                    shown.join("; ") + off
-                },
-            )
-        }
-        "discoveries" => {
-            let addresses = strings(&spec["addresses"], |address| {
-                address.as_str().unwrap_or_default()
-            });
-            let servers = strings(&spec["servers"], |server| {
-                server.as_str().unwrap_or_default()
-            });
-            (
-                plain(spec, "type"),
-                addresses.or(servers).unwrap_or_else(|| "-".to_owned()),
-            )
-        }
-        _ => {
-            let endpoints = strings(&spec["endpoints"], |endpoint| text(endpoint, "address"));
-            let registry = spec["discovery"]["source"]
-                .as_str()
-                .map(|source| format!("from {source}"));
-            let endpoints = endpoints
-                .into_iter()
-                .chain(registry)
-                .reduce(|listed, registry| format!("{listed} and {registry}"));
-            let protocol = spec["protocol"].as_str().unwrap_or("http1");
-            (
-                protocol.to_owned(),
-                endpoints.unwrap_or_else(|| "-".to_owned()),
-            )
-        }
-    };
-    let mut row = vec![
-        plain(resource, "name"),
-        plain(resource, "revision"),
-        plain(resource, "updatedAt"),
-        first,
-        second,
-    ];
-    if matches!(kind.plural, "routes" | "grpcroutes") {
-        row.extend([paths, targets].map(|rule_cells| {
-            let cells: Vec<String> = list(spec, "rules")
-                .iter()
-                .flat_map(rule_cells)
-                .unique()
-                .collect();
-            if cells.is_empty() {
-                "-".to_owned()
-            } else {
-                joined(&cells)
-            }
-        }));
-    }
-    row
-}
-
-/// Returns the paths or gRPC methods that a rule matches.
-fn paths(rule: &Value) -> Vec<String> {
-    let path = |found: &Value| match found["method"].is_object() {
-        true => ["service", "method"]
-            .map(|part| format!("/{}", found["method"][part].as_str().unwrap_or("*")))
-            .concat(),
-        false => found["path"]["value"].as_str().unwrap_or("/").to_owned(),
-    };
-    match list(rule, "matches") {
-        [] => vec!["/".to_owned()],
-        matches => matches.iter().map(path).collect(),
-    }
-}
-
-fn targets(rule: &Value) -> Vec<String> {
-    let redirects = list(rule, "filters")
-        .iter()
-        .any(|filter| filter["type"] == "RequestRedirect");
-    let services = list(rule, "backendRefs")
-        .iter()
-        .map(|backend| plain(backend, "name"));
-    services
-        .chain(redirects.then(|| "(redirect)".to_owned()))
+fn headings(kind: Kind) -> Vec<&'static str> {
+    let own = columns(kind).iter().map(|column| column.heading);
+    ["NAME", "REVISION", "UPDATED"]
+        .into_iter()
+        .chain(own)
         .collect()
 }
 
-/// Returns the hosts and the expiry time of a certificate.
-fn certificate(spec: &Value) -> (String, String) {
-    let Ok(chain) = Chain::read(text(spec, "certificate")) else {
-        return ("?".to_owned(), "?".to_owned());
-    };
-    let hosts = if chain.hosts.is_empty() {
-        "-".to_owned()
-    } else {
-        joined(&chain.hosts)
-    };
-    let default = if spec["default"] == json!(true) {
-        ",*"
-    } else {
-        ""
-    };
-    let expires = UNIX_EPOCH
-        + Duration::from_secs(u64::try_from(chain.not_after).unwrap_or(0).min(LAST_SECOND));
-    (
-        format!("{hosts}{default}"),
-        humantime::format_rfc3339_seconds(expires).to_string(),
-    )
+fn row(kind: Kind, resource: &Value) -> Vec<String> {
+    let shared = ["name", "revision", "updatedAt"].map(|field| plain(resource, field));
+    let own = columns(kind)
+        .iter()
+        .map(|column| (column.cell)(&resource["spec"]));
+    shared.into_iter().chain(own).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

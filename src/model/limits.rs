@@ -54,8 +54,23 @@ pub const DISCOVERY_LEVEL: u32 = 8;
 /// The feature level required for [`super::CommandBody::ChangeEndpoints`].
 pub const ENDPOINTS_LEVEL: u32 = 7;
 
+/// The feature level required for a service's `limits` and `breaker`.
+pub const OVERLOAD_LEVEL: u32 = 6;
+
+/// The feature level required for a service's `healthCheck`.
+pub const HEALTH_CHECK_LEVEL: u32 = 5;
+
+/// The feature level required for `RequestRedirect` as a backend filter.
+pub const BACKEND_REDIRECT_LEVEL: u32 = 4;
+
 /// The feature level required for [`super::Operation::Restore`].
 pub const RESTORE_LEVEL: u32 = 3;
+
+/// The feature level required for [`super::Kind::Certificate`], and for services that use TLS.
+pub const TLS_LEVEL: u32 = 2;
+
+/// The feature level required for [`super::Kind::GrpcRoute`].
+pub const GRPC_LEVEL: u32 = 1;
 
 /// The maximum number of operations in one transaction.
 pub const TRANSACTION_OPERATIONS_MAX: usize = 10_000;

@@ -1,7 +1,6 @@
 //! Resources, from which the route table is built.
 
 use std::fmt;
-use std::str::FromStr;
 
 use bytes::Bytes;
 use serde::de::Visitor;
@@ -10,148 +9,8 @@ use smol_str::SmolStr;
 use thiserror::Error;
 
 use super::ids::{Revision, Timestamp};
-use super::limits::{DISCOVERY_LEVEL, NAME_CHARS_MAX, POLICY_LEVEL};
-
-/// The kind of a resource. The log stores it as a number, so that a node can pass on unknown kinds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(from = "u16", into = "u16")]
-pub enum Kind {
-    /// Rules that match and handle HTTP requests (Gateway API `HTTPRoute`).
-    Route,
-    /// A backend and its endpoints.
-    Service,
-    /// Rules that match and handle gRPC calls (Gateway API `GRPCRoute`). Requires feature level 1.
-    GrpcRoute,
-    /// A certificate chain and its private key, chosen by server name. Requires feature level 2.
-    Certificate,
-    /// A service registry whose instances become endpoints. Requires feature level 8.
-    Discovery,
-    /// Request checks and response processing. Requires feature level 9.
-    Policy,
-    /// A caller and its credentials. Requires feature level 9.
-    Consumer,
-    /// A kind from a later version, which is stored and passed on unchanged.
-    Unknown(u16),
-}
-
-impl Kind {
-    /// The kinds that this version serves.
-    pub const SERVED: [Kind; 7] = [
-        Kind::Route,
-        Kind::Service,
-        Kind::GrpcRoute,
-        Kind::Certificate,
-        Kind::Discovery,
-        Kind::Policy,
-        Kind::Consumer,
-    ];
-
-    /// Returns the name used in documents, such as `Route` or `Service`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Kind::Route => "Route",
-            Kind::Service => "Service",
-            Kind::GrpcRoute => "GRPCRoute",
-            Kind::Certificate => "Certificate",
-            Kind::Discovery => "Discovery",
-            Kind::Policy => "Policy",
-            Kind::Consumer => "Consumer",
-            Kind::Unknown(_) => "Unknown",
-        }
-    }
-
-    /// Returns the path segment used in the admin API, such as `routes` or `services`.
-    pub fn plural(self) -> &'static str {
-        match self {
-            Kind::Route => "routes",
-            Kind::Service => "services",
-            Kind::GrpcRoute => "grpcroutes",
-            Kind::Certificate => "certificates",
-            Kind::Discovery => "discoveries",
-            Kind::Policy => "policies",
-            Kind::Consumer => "consumers",
-            Kind::Unknown(_) => "unknown",
-        }
-    }
-
-    /// Returns the feature level required to write a resource of this kind. An older member would
-    /// store the resource but ignore it when routing.
-    pub fn feature_level(self) -> u32 {
-        match self {
-            Kind::Route | Kind::Service | Kind::Unknown(_) => 0,
-            Kind::GrpcRoute => 1,
-            Kind::Certificate => 2,
-            Kind::Discovery => DISCOVERY_LEVEL,
-            Kind::Policy | Kind::Consumer => POLICY_LEVEL,
-        }
-    }
-
-    /// Returns the spec fields that contain secrets. They are sealed before they are proposed, and
-    /// never shown.
-    pub fn secret_fields(self) -> &'static [&'static str] {
-        match self {
-            Kind::Certificate => &["privateKey"],
-            Kind::Discovery => &["token", "password", "keySecret"],
-            // These fields are in the entries of the credential lists.
-            Kind::Consumer => &["key", "password"],
-            Kind::Route | Kind::Service | Kind::GrpcRoute | Kind::Policy | Kind::Unknown(_) => &[],
-        }
-    }
-
-    /// Returns the kind with this path segment, if this version serves it.
-    pub fn from_plural(plural: &str) -> Option<Kind> {
-        Kind::SERVED
-            .into_iter()
-            .find(|kind| kind.plural() == plural)
-    }
-}
-
-impl From<u16> for Kind {
-    fn from(code: u16) -> Kind {
-        match code {
-            1 => Kind::Route,
-            2 => Kind::Service,
-            3 => Kind::GrpcRoute,
-            4 => Kind::Certificate,
-            5 => Kind::Discovery,
-            6 => Kind::Policy,
-            7 => Kind::Consumer,
-            other => Kind::Unknown(other),
-        }
-    }
-}
-
-impl From<Kind> for u16 {
-    fn from(kind: Kind) -> u16 {
-        match kind {
-            Kind::Route => 1,
-            Kind::Service => 2,
-            Kind::GrpcRoute => 3,
-            Kind::Certificate => 4,
-            Kind::Discovery => 5,
-            Kind::Policy => 6,
-            Kind::Consumer => 7,
-            Kind::Unknown(code) => code,
-        }
-    }
-}
-
-impl FromStr for Kind {
-    type Err = ();
-
-    fn from_str(name: &str) -> Result<Kind, ()> {
-        Kind::SERVED
-            .into_iter()
-            .find(|kind| kind.as_str() == name)
-            .ok_or(())
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
-    }
-}
+use super::kinds::Kind;
+use super::limits::NAME_CHARS_MAX;
 
 /// A resource's name: 1-253 characters from `a-z 0-9 - . _`, starting and ending with a letter or
 /// digit.

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::config::NodeConfig;
-use crate::model::spec::{Secret, parse_discovery};
+use crate::model::schema::Protection;
+use crate::model::schema::walk::sealed_secrets;
 use crate::model::{Kind, Resource, Revision};
 use crate::secrets::{ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation};
 use crate::store::{
@@ -192,9 +193,13 @@ pub fn restore(
         .not_compiled()
         .filter(|(key, _)| key.kind == Kind::Certificate);
     let unopened = unopened.map(|(key, reason)| format!("{key} will not be served: {reason}"));
-    let registries = backup.state().resources_after(Kind::Discovery, None);
+    let has_secrets = |kind: &Kind| kind.info().has_secrets(Protection::Sealed);
+    let others = Kind::SERVED
+        .into_iter()
+        .filter(|kind| has_secrets(kind) && *kind != Kind::Certificate)
+        .flat_map(|kind| backup.state().resources_after(kind, None));
     let unopened = unopened
-        .chain(registries.filter_map(|discovery| unopened_secret(discovery, &keyring)))
+        .chain(others.filter_map(|resource| unopened_secret(resource, &keyring)))
         .collect();
     Ok(Restored {
         unopened,
@@ -204,29 +209,19 @@ pub fn restore(
     })
 }
 
-/// Returns a warning if `keyring` cannot unseal the credentials of a registry.
-fn unopened_secret(discovery: &Resource, keyring: &Keyring) -> Option<String> {
-    let spec = parse_discovery(&serde_json::from_slice(&discovery.spec).ok()?)
-        .ok()?
-        .spec;
-    spec.registry.secrets().find_map(|(field, secret)| {
-        let Secret::Sealed(sealed) = secret else {
-            return None;
+/// Returns a warning if `keyring` cannot unseal a secret of the resource.
+fn unopened_secret(resource: &Resource, keyring: &Keyring) -> Option<String> {
+    let key = &resource.key;
+    let spec = serde_json::from_slice(&resource.spec).ok()?;
+    let secrets = sealed_secrets(key.kind, &spec);
+    secrets.iter().find_map(|(found, sealed)| {
+        let location = SecretLocation {
+            kind: key.kind,
+            name: &key.name,
+            field: &found.location,
         };
-        let error = keyring
-            .open(
-                SecretLocation {
-                    kind: Kind::Discovery,
-                    name: &discovery.key.name,
-                    field,
-                },
-                sealed,
-            )
-            .err()?;
-        Some(format!(
-            "{} will provide no endpoints: /{field}: {error}",
-            discovery.key
-        ))
+        let error = keyring.open(location, sealed).err()?;
+        Some(format!("{key} will not work: {}: {error}", found.pointer))
     })
 }
 

@@ -13,9 +13,10 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
-use super::certificate::{Certificate, Chain};
+use super::certificate::Certificate;
 use super::index::key::{TextMap, text_map};
 use super::snapshot::Snapshot;
+use crate::model::spec::Chain;
 use crate::model::spec::{Secret, parse_certificate};
 use crate::model::{Kind, Name, Resource, Revision};
 use crate::secrets::{Keyring, SecretLocation};
@@ -216,8 +217,7 @@ pub(super) fn compile_certificate(
     let plain = keyring
         .open(location, sealed)
         .map_err(|error| format!("/privateKey: {error}"))?;
-    let describe_error =
-        |error: super::certificate::CertificateError| format!("/{}: {error}", error.field());
+    let describe_error = |error: super::CertificateError| format!("/{}: {error}", error.field());
     let (chain, key) = Chain::read_stored(&spec.certificate, &plain).map_err(describe_error)?;
     Ok(Certificate {
         name: name.clone(),

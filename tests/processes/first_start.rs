@@ -51,7 +51,7 @@ async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_regist
     let parts = [
         "no such data directory",
         "encrypted registry credentials",
-        "will provide no endpoints: /token",
+        "will not work: /token",
     ];
     Cluster::prepare_light()
         .expect_isolated(script, &parts)

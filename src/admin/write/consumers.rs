@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::content::at;
-use super::sealing::{AdmittedResource, Sealer};
+use super::sealing::Sealer;
 use crate::model::ResourceKey;
 use crate::model::spec::{FieldError, HashedSecret, parse_consumer};
 
@@ -21,12 +21,13 @@ const DIGEST_CHARS: usize = 16;
 
 impl Sealer {
     /// Validates a `Consumer` and hashes its keys and passwords. An unchanged secret keeps its
-    /// stored hash, so that an identical write creates no revision.
+    /// stored hash, so that an identical write creates no revision. Returns the stored form
+    /// and the warnings.
     pub(super) fn consumer(
         &self,
         key: &ResourceKey,
         document: &Value,
-    ) -> Result<AdmittedResource, Vec<FieldError>> {
+    ) -> Result<(Value, Vec<String>), Vec<FieldError>> {
         let parsed = parse_consumer(document)?;
         let stored = self
             .stored_document(key)
@@ -46,13 +47,11 @@ impl Sealer {
             }
         }
         let mut errors = Vec::new();
-        let mut had_plain_secret = false;
         for (index, entry) in parsed.spec.api_keys.iter().enumerate() {
             let same_name = stored
                 .iter()
                 .flat_map(|stored| &stored.api_keys)
                 .find(|stored| stored.name == entry.name);
-            had_plain_secret |= matches!(entry.key, HashedSecret::Plain(_));
             let new_hash = admitted(
                 &entry.key,
                 same_name.map(|stored| &stored.key),
@@ -68,7 +67,6 @@ impl Sealer {
                 .iter()
                 .flat_map(|stored| &stored.passwords)
                 .find(|stored| stored.username == entry.username);
-            had_plain_secret |= matches!(entry.password, HashedSecret::Plain(_));
             match admitted(
                 &entry.password,
                 same_name.map(|stored| &stored.password),
@@ -98,11 +96,7 @@ impl Sealer {
                 .map(|name| format!("/passwords: the user {name:?} is removed")),
         );
         match errors.is_empty() {
-            true => Ok(AdmittedResource {
-                document: hashed,
-                warnings,
-                had_plain_secret,
-            }),
+            true => Ok((hashed, warnings)),
             false => Err(errors),
         }
     }

@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::findings::{Findings, document};
+use super::admission::document;
+use super::findings::Findings;
 use super::sealing::Sealer;
 use crate::admin::protocol::problem::Problem;
 use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::model::schema::escaped;
 use crate::model::spec::FieldError;
 use crate::model::{Kind, Name, Operation, ResourceKey};
 use crate::table::Snapshot;
@@ -139,10 +141,7 @@ pub(crate) fn gone(operations: &[Operation]) -> BTreeSet<ResourceKey> {
 
 /// Returns true if other resources can refer to resources of `kind`.
 pub(crate) fn is_referred_to(kind: Kind) -> bool {
-    matches!(
-        kind,
-        Kind::Service | Kind::Certificate | Kind::Discovery | Kind::Policy | Kind::Consumer
-    )
+    kind.info().if_deleted.is_some()
 }
 
 /// Checks the transaction size limits early, before the transaction is sent to the leader.
@@ -204,7 +203,7 @@ impl<'a> Fields<'a> {
             .filter(|key| !known.contains(&key.as_str()))
             .map(|key| {
                 at(
-                    format!("{pointer}/{}", escape(key)),
+                    format!("{pointer}/{}", escaped(key)),
                     format!("unknown field; valid fields are {}", known.join(", ")),
                 )
             })
@@ -283,11 +282,6 @@ pub(crate) fn type_of(value: &Value) -> &'static str {
         Value::Array(_) => "a list",
         Value::Object(_) => "an object",
     }
-}
-
-/// Escapes a key as a JSON pointer token (RFC 6901 §3).
-fn escape(key: &str) -> String {
-    key.replace('~', "~0").replace('/', "~1")
 }
 
 #[cfg(test)]

@@ -16,7 +16,8 @@ use std::{env, fs};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::findings::{Findings, document};
+use super::admission::document;
+use super::findings::Findings;
 use super::sealing::Sealer;
 use crate::admin::protocol::render::shown;
 use crate::model::spec::feature_level;

@@ -1,56 +1,28 @@
-//! Encrypts the secrets of the `Discovery` resources in a write.
+//! Checks where the secrets of a `Discovery` are sent.
 
 use serde_json::Value;
 
 use super::content::at;
-use super::sealing::{AdmittedResource, Sealer};
-use crate::model::ResourceKey;
-use crate::model::spec::{
-    DiscoverySpec, FieldError, Parsed, Registry, SealedSecret, Secret, parse_discovery,
-};
+use crate::model::spec::{FieldError, Registry, Secret, parse_discovery};
 
-impl Sealer {
-    /// Encrypts the secrets of a `Discovery`. `parsed` is the parsed form of `document`.
-    pub(super) fn discovery(
-        &self,
-        key: &ResourceKey,
-        document: &Value,
-        parsed: Parsed<DiscoverySpec>,
-    ) -> Result<AdmittedResource, Vec<FieldError>> {
-        let mut sealed = document.clone();
-        let mut had_plain_secret = false;
-        let stored = self
-            .stored_document(key)
-            .and_then(|document| parse_discovery(&document).ok())
-            .map(|parsed| parsed.spec);
-        for (field, secret) in parsed.spec.registry.secrets() {
-            had_plain_secret |= matches!(secret, Secret::Plain(_));
-            let changed = stored
-                .as_ref()
-                .and_then(|stored| changed_destination(&stored.registry, &parsed.spec.registry));
-            if let (Secret::Kept { .. }, Some(changed)) = (secret, changed) {
-                let message = format!(
-                    "cannot keep the stored secret when `{changed}` changes, because the secret \
-                     could be sent to a different server; provide the secret as text"
-                );
-                return Err(vec![at(format!("/{field}"), message)]);
-            }
-            let secret = self.secret(
-                key,
-                field,
-                secret,
-                stored
-                    .as_ref()
-                    .and_then(|stored| sealed_secret(stored, field)),
-            );
-            sealed[field] = secret.map_err(|error| vec![error])?.document();
-        }
-        Ok(AdmittedResource {
-            document: sealed,
-            warnings: warnings(&parsed.spec, parsed.warnings),
-            had_plain_secret,
-        })
-    }
+/// Refuses to keep a secret of the `stored` spec if `written` would send it to another server.
+pub(super) fn check_kept_secrets(
+    written: &Registry,
+    stored: Option<Value>,
+) -> Result<(), Vec<FieldError>> {
+    let stored = stored.and_then(|document| parse_discovery(&document).ok());
+    let changed = stored.and_then(|stored| changed_destination(&stored.spec.registry, written));
+    let kept = written
+        .secrets()
+        .find(|(_, secret)| matches!(secret, Secret::Kept { .. }));
+    let Some(((field, _), changed)) = kept.zip(changed) else {
+        return Ok(());
+    };
+    let message = format!(
+        "cannot keep the stored secret when `{changed}` changes, because the secret could be sent \
+         to a different server; provide the secret as text"
+    );
+    Err(vec![at(format!("/{field}"), message)])
 }
 
 /// Returns the first changed field that affects which server receives the secret.
@@ -76,19 +48,9 @@ fn changed_destination(stored: &Registry, written: &Registry) -> Option<&'static
         .find_map(|(field, is_changed)| is_changed.then_some(field))
 }
 
-fn sealed_secret<'a>(spec: &'a DiscoverySpec, wanted: &str) -> Option<&'a SealedSecret> {
-    spec.registry
-        .secrets()
-        .find_map(|(field, secret)| match secret {
-            Secret::Sealed(sealed) if field == wanted => Some(sealed),
-            _ => None,
-        })
-}
-
-/// Adds a warning if a secret would be sent to another machine without TLS.
-fn warnings(spec: &DiscoverySpec, mut warnings: Vec<String>) -> Vec<String> {
-    let plain = spec
-        .registry
+/// Returns a warning if a secret would be sent to another machine without TLS.
+pub(super) fn warning(registry: &Registry) -> Option<String> {
+    let server = registry
         .servers()
         .into_iter()
         .flat_map(|servers| &servers.addresses)
@@ -99,11 +61,9 @@ fn warnings(spec: &DiscoverySpec, mut warnings: Vec<String>) -> Vec<String> {
                     .parse()
                     .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
             !server.is_tls && !is_own_machine
-        });
-    if let (Some(server), Some((field, _))) = (plain, spec.registry.secrets().next()) {
-        warnings.push(format!(
-            "/{field} is sent to {server} unencrypted; use https if the network is not trusted"
-        ));
-    }
-    warnings
+        })?;
+    let (field, _) = registry.secrets().next()?;
+    Some(format!(
+        "/{field} is sent to {server} unencrypted; use https if the network is not trusted"
+    ))
 }

@@ -6,6 +6,7 @@
 //! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries
 //! whenever it is safe to do so.
 
+mod admission;
 pub(super) mod certificates;
 mod consumers;
 pub(super) mod content;
@@ -14,12 +15,11 @@ mod corpus;
 mod discoveries;
 pub(super) mod findings;
 mod first_reports;
-mod hostnames;
 mod limit_captures;
 mod missing_ports;
-mod named_resources;
 pub(super) mod offline;
 mod placeholders;
+mod references;
 pub(super) mod sealing;
 pub(super) mod warnings;
 pub(super) mod write_result;

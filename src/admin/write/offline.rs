@@ -5,12 +5,15 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::admission::{document, under};
 use super::content::{Fields, at};
-use super::findings::{Findings, document};
+use super::findings::Findings;
 use super::placeholders::check_placeholders;
 use super::sealing::Sealer;
 use crate::model::limits::DOCUMENT_BYTES_MAX;
-use crate::model::spec::{FieldError, parse_certificate, parse_consumer, parse_discovery};
+use crate::model::schema::respell::respelled;
+use crate::model::schema::walk::secrets;
+use crate::model::spec::FieldError;
 use crate::model::{Kind, ResourceKey, State};
 use crate::secrets::Keyring;
 use crate::table::Snapshot;
@@ -66,7 +69,7 @@ impl Check {
             return Err(vec![at(fields.path("name"), format!("duplicate {key}"))]);
         }
         if keeps_stored_secrets(key.kind, spec) {
-            return check_placeholders(key.kind, spec, &pointer);
+            return check_placeholders(key.kind, spec).map_err(|errors| under(&pointer, errors));
         }
         let bytes = self
             .findings
@@ -89,11 +92,13 @@ impl Check {
 /// Returns true if `spec` is well-formed and refers to stored secrets by digest, as in the output
 /// of `get`. Only a node can validate such a spec.
 fn keeps_stored_secrets(kind: Kind, spec: &Value) -> bool {
-    let is_well_formed = match kind {
-        Kind::Certificate => parse_certificate(spec).is_ok(),
-        Kind::Discovery => parse_discovery(spec).is_ok(),
-        Kind::Consumer => parse_consumer(spec).is_ok(),
-        _ => false,
-    };
-    is_well_formed && spec.to_string().contains("\"secretDigest\":")
+    let is_kept = |pointer: &str| spec.pointer(&format!("{pointer}/secretDigest")).is_some();
+    if !secrets(kind, spec)
+        .iter()
+        .any(|secret| is_kept(&secret.pointer))
+    {
+        return false;
+    }
+    let respelled = respelled(kind.info().spec(), spec);
+    (kind.info().validate)(respelled.as_ref().unwrap_or(spec)).is_ok()
 }

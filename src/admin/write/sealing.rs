@@ -13,15 +13,16 @@ use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
+use super::admission::under;
 use super::content::at;
 use crate::admin::Shared;
 use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::read_json;
 use crate::admin::protocol::problem::{Problem, unreadable};
-use crate::model::spec::{
-    CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate, parse_discovery,
-};
+use crate::model::schema::Protection;
+use crate::model::schema::walk::{FoundSecret, sealed_secrets, secrets};
+use crate::model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate};
 use crate::model::{Kind, ResourceKey, State};
 use crate::secrets::{Keyring, SecretLocation};
 use crate::table::{CertificateError, Chain};
@@ -44,16 +45,6 @@ pub(crate) struct Sealer {
     state: State,
 }
 
-/// A validated resource whose secrets are ready to be stored.
-#[derive(Debug)]
-pub(super) struct AdmittedResource {
-    /// The document, with its secrets encrypted or hashed.
-    pub(super) document: Value,
-    pub(super) warnings: Vec<String>,
-    /// Whether the request contained a plaintext secret.
-    pub(super) had_plain_secret: bool,
-}
-
 /// The processing that the secrets in a call need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SecretUse {
@@ -68,7 +59,7 @@ pub(crate) enum SecretUse {
 impl SecretUse {
     /// Classifies a write of a single resource whose spec is `body`.
     pub(crate) async fn of_body(kind: Kind, body: &Bytes) -> Result<SecretUse, Problem> {
-        if kind != Kind::Discovery {
+        if !kind.info().has_secrets(Protection::Sealed) {
             return Ok(SecretUse::of(kind, &Value::Null));
         }
         let body = body.clone();
@@ -78,23 +69,17 @@ impl SecretUse {
         .await
     }
 
-    /// Classifies a resource. `spec` only matters for a `Discovery`, because a registry without
-    /// credentials must not wait for a sealing key that the cluster may never have.
+    /// Classifies a resource. A spec without a secret to encrypt must not wait for a sealing key,
+    /// because the cluster may never have one.
     fn of(kind: Kind, spec: &Value) -> SecretUse {
-        let has_secret = || {
-            parse_discovery(spec)
-                .is_ok_and(|parsed| parsed.spec.registry.secrets().next().is_some())
-        };
-        match kind {
-            Kind::Certificate => SecretUse::Seals,
-            Kind::Discovery if has_secret() => SecretUse::Seals,
-            Kind::Consumer => SecretUse::Hashes,
-            Kind::Discovery
-            | Kind::Route
-            | Kind::GrpcRoute
-            | Kind::Service
-            | Kind::Policy
-            | Kind::Unknown(_) => SecretUse::Nothing,
+        let is_sealed = |secret: &FoundSecret| secret.protection == Protection::Sealed;
+        if secrets(kind, spec).iter().any(is_sealed) {
+            SecretUse::Seals
+        } else if kind.info().has_secrets(Protection::Hashed) {
+            // Even a spec without secrets needs the state, because it keeps the stored hashes.
+            SecretUse::Hashes
+        } else {
+            SecretUse::Nothing
         }
     }
 }
@@ -108,8 +93,6 @@ pub(crate) struct Admitted {
     pub(crate) chain: Chain,
     /// Whether the certificate is marked as default.
     pub(crate) is_default: bool,
-    /// Whether the private key was sent as plaintext.
-    pub(crate) was_plain: bool,
     /// The id of the key that sealed the stored version, if this node lacks that key and uses its
     /// own key instead.
     pub(crate) foreign_key: Option<String>,
@@ -185,7 +168,6 @@ impl Sealer {
             document,
             chain,
             is_default: spec.is_default,
-            was_plain,
             foreign_key,
             key_of_others,
         })
@@ -201,33 +183,64 @@ impl Sealer {
             .map(|(stored, _)| stored.key_id)
     }
 
-    /// Returns the stored form of a secret that needs no further validation.
-    pub(super) fn secret(
+    /// Returns a copy of the valid `spec` in which all of its `found` secrets are encrypted.
+    pub(super) fn seal_all(
         &self,
         key: &ResourceKey,
-        field: &str,
+        spec: &Value,
+        found: &[FoundSecret],
+    ) -> Result<Value, Vec<FieldError>> {
+        let stored = self.stored_document(key).unwrap_or_default();
+        let stored = sealed_secrets(key.kind, &stored);
+        let mut sealed = spec.clone();
+        for secret in found {
+            let Some(value) = sealed.pointer_mut(&secret.pointer) else {
+                continue;
+            };
+            let location = SecretLocation {
+                kind: key.kind,
+                name: &key.name,
+                field: &secret.location,
+            };
+            let at_location = stored
+                .iter()
+                .filter(|(found, _)| found.location == secret.location);
+            let stored: Vec<&SealedSecret> = at_location.map(|(_, sealed)| sealed).collect();
+            let result = Secret::parse(value).and_then(|secret| {
+                self.seal(location, &secret, &stored)
+                    .map_err(|error| vec![error])
+            });
+            *value = result
+                .map_err(|errors| under(&secret.pointer, errors))?
+                .document();
+        }
+        Ok(sealed)
+    }
+
+    /// Returns the stored form of one secret. An unchanged secret keeps its form from `stored`, so
+    /// that an identical write creates no revision.
+    fn seal(
+        &self,
+        location: SecretLocation<'_>,
         secret: &Secret,
-        stored: Option<&SealedSecret>,
+        stored: &[&SealedSecret],
     ) -> Result<SealedSecret, FieldError> {
-        let location = SecretLocation {
-            kind: key.kind,
-            name: &key.name,
-            field,
-        };
+        let with_digest = |digest: &str| stored.iter().copied().find(|it| it.digest == digest);
         match secret {
             Secret::Plain(plain) => {
-                self.keyring.seal(location, plain, stored).map_err(|error| at(format!("/{field}"), error.to_string()))
+                let seal = |stored| self.keyring.seal(location, plain, stored);
+                let sealed = seal(None).and_then(|new| seal(with_digest(&new.digest)));
+                sealed.map_err(|error| at("", error.to_string()))
             }
-            Secret::Kept { digest } => stored.filter(|stored| stored.digest == *digest).cloned().ok_or_else(|| {
-                let message = "does not match the stored digest: read the resource again, or send the \
-                     secret as text";
-                at(format!("/{field}/secretDigest"), message)
+            Secret::Kept { digest } => with_digest(digest).cloned().ok_or_else(|| {
+                let message = "does not match the stored digest: read the resource again, or send \
+                               the secret as text";
+                at("/secretDigest", message)
             }),
             Secret::Sealed(_) => {
-                let message =
-                    "an encrypted secret is not accepted: send it as text, or send only \
-                     {\"secretDigest\"} as returned by a read";
-                Err(at(format!("/{field}"), message))
+                let message = "an encrypted secret is not accepted: send it as text, or send only \
+                               {\"secretDigest\"} as returned by a read";
+                Err(at("", message))
             }
         }
     }

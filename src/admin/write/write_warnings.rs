@@ -141,14 +141,7 @@ fn dangling_warning(gone: &ResourceKey, users: &References) -> String {
         (true, _) => (last, "refers"),
         (false, _) => (format!("{} and {last}", names.join(", ")), "refer"),
     };
-    let effect = match gone.kind {
-        Kind::Discovery => "they have no endpoints from it",
-        Kind::Consumer => "no client is allowed under its name",
-        Kind::Certificate | Kind::Policy => "their requests get a 500 response",
-        _ => {
-            "their share of requests gets a 500 response, or UNAVAILABLE over gRPC, and nothing is mirrored to it,"
-        }
-    };
+    let effect = gone.kind.info().if_deleted.unwrap_or_default();
     format!("{gone}: {subject} {verb} to it; {effect} until it exists again")
 }
 
@@ -219,13 +212,13 @@ impl Findings {
 }
 
 fn conflict_warning(key: &ResourceKey, reason: &str) -> String {
-    let advice = match key.kind {
-        // The conflict is with a catch-all route, so it is probably unintended.
-        Kind::GrpcRoute if reason.contains("hostname \"*\"") => {
+    // A conflict with a catch-all route is probably unintended.
+    let advice = match key.kind == Kind::GrpcRoute && reason.contains("hostname \"*\"") {
+        true => {
             "; give the two routes different `hostnames` or `listeners`, or write this route as \
              a Route with the path prefix /PACKAGE.SERVICE"
         }
-        _ => "",
+        false => "",
     };
     format!("{key}: is stored but does not serve requests: {reason}{advice}")
 }

@@ -13,8 +13,9 @@ use super::endpoints::Endpoints;
 use super::history::{Change, History, HistoryEntry};
 use super::idempotency::{IdempotencyMemory, Remembered};
 use super::ids::{NodeId, Revision, Timestamp};
+use super::kinds::Kind;
 use super::record::StateRecord;
-use super::resource::{Kind, Name, Resource, ResourceKey};
+use super::resource::{Name, Resource, ResourceKey};
 use super::staging::{StagedChunk, Staging, UploadId};
 
 /// All data that the cluster agrees on.
@@ -205,6 +206,14 @@ impl State {
     /// future. Costs O(changes in between).
     pub fn difference(&self, from: Revision, to: Revision) -> Option<Vec<Change>> {
         self.history.difference(from, to)
+    }
+
+    /// Returns a state that has the same resources and nothing else. Takes O(1) time.
+    pub(crate) fn only_resources(&self) -> State {
+        State {
+            resources: self.resources.clone(),
+            ..State::default()
+        }
     }
 
     /// Returns the part of the state that can seed a new cluster: the resources and the history.

@@ -1,16 +1,22 @@
-//! Scans the table for references to a resource that is about to be deleted.
+//! Scans the documents for references to a resource that is about to be deleted.
 //!
 //! There is no reverse index, because it would cost memory for every route and time for every route
 //! change, and only deletes would benefit.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::spec::Filter;
-use crate::model::{Kind, Name, ResourceKey};
+use memchr::memmem::Finder;
+
+use crate::model::schema::walk::references;
+use crate::model::{Kind, Resource, ResourceKey};
 use crate::table::snapshot::Snapshot;
 
 /// The maximum number of referring resources that are listed by name.
 const USERS_NAMED_MAX: usize = 3;
+
+/// The maximum number of names to search for before parsing a document. With more names, parsing
+/// every document is cheaper.
+const SEARCHED_MAX: usize = 32;
 
 /// The resources that refer to a given resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,117 +44,42 @@ impl References {
 impl Snapshot {
     /// Returns the references to each resource in `deleted`, ignoring references from resources for
     /// which `is_excluded` returns true.
-    ///
-    /// `deleted` may contain services, certificates, registries, policies and consumers. If it
-    /// contains a service or policy, all routes are scanned.
     pub fn users_of<'g>(
         &self,
         deleted: &'g BTreeSet<ResourceKey>,
         is_excluded: impl Fn(&ResourceKey) -> bool,
     ) -> BTreeMap<&'g ResourceKey, References> {
-        let of_kind = |kind| {
-            deleted
-                .iter()
-                .filter(move |key| key.kind == kind)
-                .map(|key| (&key.name, key))
-                .collect()
+        // Stored documents are canonical, so they contain a name without escapes.
+        let names: Vec<Finder<'_>> = deleted
+            .iter()
+            .take(SEARCHED_MAX + 1)
+            .map(|key| Finder::new(key.name.as_str()))
+            .collect();
+        let may_refer = |resource: &Resource| {
+            names.len() > SEARCHED_MAX
+                || names.iter().any(|name| name.find(&resource.spec).is_some())
         };
-        let services: BTreeMap<&Name, &ResourceKey> = of_kind(Kind::Service);
-        let certificates: BTreeMap<&Name, &ResourceKey> = of_kind(Kind::Certificate);
-        let discoveries: BTreeMap<&Name, &ResourceKey> = of_kind(Kind::Discovery);
-        let mut users: BTreeMap<&ResourceKey, References> = BTreeMap::new();
-        for (name, discovery) in discoveries {
-            let services = self
-                .discovering
-                .of(name)
-                .map(|service| ResourceKey::new(Kind::Service, service.clone()));
-            let services = services
-                .filter(|service| !is_excluded(service) && !service.name.as_str().contains(':'));
-            services.for_each(|service| users.entry(discovery).or_default().add(&service));
-        }
-        let policies: BTreeMap<&Name, &ResourceKey> = of_kind(Kind::Policy);
-        let routes = (!services.is_empty() || !policies.is_empty())
-            .then(|| self.routes.values())
+        let deleted_kinds: BTreeSet<Kind> = deleted.iter().map(|key| key.kind).collect();
+        let candidates = Kind::SERVED
             .into_iter()
-            .flatten();
-        for route in routes {
-            let rules = route.rules.iter().map(|rule| &rule.rule);
-            let mut found: Vec<&ResourceKey> = Vec::new();
-            for rule in rules {
-                let mirrors = rule.filters.iter().filter_map(|filter| match filter {
-                    Filter::RequestMirror(mirror) => Some(&mirror.service),
-                    _ => None,
-                });
-                let named = rule
-                    .backend_refs
+            .filter(|kind| {
+                deleted_kinds
                     .iter()
-                    .map(|backend| &backend.name)
-                    .chain(mirrors);
-                found.extend(named.filter_map(|name| services.get(name).copied()));
-                found.extend(rule.filters.iter().filter_map(|filter| match filter {
-                    Filter::Policy(reference) if reference.enabled => {
-                        policies.get(&reference.name).copied()
-                    }
-                    _ => None,
-                }));
-            }
-            found.sort_unstable();
-            found.dedup();
-            if !found.is_empty() && !is_excluded(&route.key) {
-                found
-                    .into_iter()
-                    .for_each(|key| users.entry(key).or_default().add(&route.key));
-            }
-        }
-        let consumers: BTreeMap<&Name, &ResourceKey> = of_kind(Kind::Consumer);
-        for policy in self
-            .all_policies()
-            .filter(|_| !services.is_empty() || !consumers.is_empty())
-        {
-            let key = ResourceKey::new(Kind::Policy, policy.name.clone());
-            let auth_services = policy
-                .spec
-                .external_auth
+                    .any(|target| kind.info().can_refer_to(*target))
+            })
+            .flat_map(|kind| self.source.resources_after(kind, None))
+            .filter(|resource| may_refer(resource) && !is_excluded(&resource.key));
+        let mut users: BTreeMap<&ResourceKey, References> = BTreeMap::new();
+        for resource in candidates {
+            let Ok(spec) = serde_json::from_slice(&resource.spec) else {
+                continue;
+            };
+            let targets: BTreeSet<&ResourceKey> = references(resource.key.kind, &spec)
                 .iter()
-                .filter_map(|settings| services.get(&settings.service).copied());
-            let rules = policy.spec.access.iter().flat_map(|rules| rules.iter());
-            let named: BTreeSet<&ResourceKey> = rules
-                .flat_map(|rule| &rule.consumers)
-                .filter_map(|name| consumers.get(name).copied())
-                .chain(auth_services)
+                .filter_map(|found| deleted.get(&found.target))
                 .collect();
-            named
-                .into_iter()
-                .filter(|_| !is_excluded(&key))
-                .for_each(|deleted| users.entry(deleted).or_default().add(&key));
-        }
-        for service in (!policies.is_empty())
-            .then(|| self.services())
-            .into_iter()
-            .flatten()
-        {
-            let key = ResourceKey::new(Kind::Service, service.id.name.clone());
-            let named = service
-                .spec
-                .policies
-                .iter()
-                .filter_map(|name| policies.get(name).copied());
-            named
-                .filter(|_| !is_excluded(&key))
-                .for_each(|policy| users.entry(policy).or_default().add(&key));
-        }
-        let tls_clients = (!certificates.is_empty())
-            .then(|| self.services())
-            .into_iter()
-            .flatten();
-        for service in tls_clients {
-            let client_certificate = service
-                .spec
-                .client_certificate()
-                .and_then(|name| certificates.get(name));
-            let key = ResourceKey::new(Kind::Service, service.id.name.clone());
-            if let Some(certificate) = client_certificate.filter(|_| !is_excluded(&key)) {
-                users.entry(certificate).or_default().add(&key);
+            for target in targets {
+                users.entry(target).or_default().add(&resource.key);
             }
         }
         users

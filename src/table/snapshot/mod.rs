@@ -49,6 +49,8 @@ pub struct Snapshot {
     pub endpoints_version: u64,
     /// Whether this node discovered the endpoints itself instead of using the replicated ones.
     pub has_local_endpoints: bool,
+    /// The resources of the source state, whose documents are searched for references.
+    pub(super) source: State,
     pub(super) index: Index,
     pub(super) guards: Guards,
     /// The routes by key, used to find a route's candidates when it is removed.
@@ -106,6 +108,7 @@ impl Snapshot {
             digest: State::default().digest(),
             endpoints_version: 0,
             has_local_endpoints: false,
+            source: State::default(),
             index: Index::default(),
             guards: Guards::new(std::iter::empty(), false),
             routes: Routes::default(),

@@ -34,6 +34,7 @@ impl Snapshot {
         self.refresh_guards();
         self.revision = state.revision();
         self.digest = state.digest();
+        self.source = state.only_resources();
         self.published_at = OnceLock::new();
         self
     }

@@ -1,0 +1,78 @@
+//! The `Certificate` kind: a chain and its private key.
+
+pub(crate) mod chain;
+mod fields;
+pub(crate) mod spec;
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use serde_json::Value;
+
+use self::chain::Chain;
+use self::spec::CertificateSpec;
+use super::columns::{Column, joined};
+use super::{Declaration, KindInfo};
+use crate::model::limits::TLS_LEVEL;
+use crate::model::schema::cursor::{Cursor, parse};
+use crate::model::schema::report::{FieldError, Parsed, Report};
+use crate::model::schema::secret::secret;
+
+/// The last second of the year 9999 in Unix time. RFC 3339 cannot represent later times.
+const LAST_SECOND: u64 = 253_402_300_799;
+
+pub(super) static KIND: KindInfo = KindInfo {
+    code: 4,
+    name: "Certificate",
+    plural: "certificates",
+    aliases: &["cert", "certs"],
+    doc: "A certificate chain and its private key. HTTPS listeners choose a certificate by server \
+          name, and services can present one to their endpoints.",
+    since: TLS_LEVEL,
+    if_deleted: Some("their requests get a 500 response"),
+    columns: &[
+        Column::new("HOSTNAMES", hostnames),
+        Column::new("EXPIRES", expiry),
+    ],
+    validate: |spec| parse_certificate(spec).map(|parsed| parsed.warnings),
+    declaration: Declaration::new(fields::spec),
+};
+
+/// Parses a `Certificate` spec without decoding its PEM, or returns up to 64 errors.
+pub fn parse_certificate(document: &Value) -> Result<Parsed<CertificateSpec>, Vec<FieldError>> {
+    parse(KIND.spec(), &document.into(), certificate)
+}
+
+fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<CertificateSpec> {
+    let object = cursor.object(report)?;
+    let chain = object.string("certificate", report);
+    let private_key = object
+        .require("privateKey", report)
+        .and_then(|field| secret(&field, report));
+    let is_default = object.boolean("default", report);
+    Some(CertificateSpec {
+        certificate: chain?.to_owned(),
+        private_key: private_key?,
+        is_default: is_default?,
+    })
+}
+
+/// Returns `cell` of the spec's chain, or a question mark if this version cannot read the chain.
+fn of_chain(spec: &Value, cell: impl FnOnce(Chain) -> String) -> String {
+    let chain = Chain::read(spec["certificate"].as_str().unwrap_or_default());
+    chain.map_or_else(|_| "?".to_owned(), cell)
+}
+
+fn hostnames(spec: &Value) -> String {
+    let default = if spec["default"] == true { ",*" } else { "" };
+    of_chain(spec, |chain| match chain.hosts.is_empty() {
+        true => format!("-{default}"),
+        false => joined(&chain.hosts) + default,
+    })
+}
+
+fn expiry(spec: &Value) -> String {
+    of_chain(spec, |chain| {
+        let seconds = u64::try_from(chain.not_after).unwrap_or(0).min(LAST_SECOND);
+        humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds)).to_string()
+    })
+}

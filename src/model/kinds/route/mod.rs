@@ -1,0 +1,82 @@
+//! The `Route` kind: rules that match and handle HTTP requests. A `GRPCRoute` shares its typed spec
+//! and most of its fields.
+
+pub(crate) mod cors;
+pub(super) mod fields;
+pub(crate) mod mirror;
+pub(super) mod parse;
+pub(crate) mod pattern;
+pub(crate) mod spec;
+
+use itertools::Itertools as _;
+use serde_json::Value;
+
+use self::spec::RouteSpec;
+use super::columns::{Column, elements, joined, names, or_dash};
+use super::{Declaration, KindInfo};
+use crate::model::schema::cursor;
+use crate::model::schema::document::Document;
+use crate::model::schema::report::{FieldError, Parsed};
+
+pub(super) static KIND: KindInfo = KindInfo {
+    code: 1,
+    name: "Route",
+    plural: "routes",
+    aliases: &["httproute", "httproutes"],
+    doc: "Rules that match HTTP requests and send them to services, as in Gateway API's HTTPRoute.",
+    since: 0,
+    if_deleted: None,
+    columns: COLUMNS,
+    validate: |spec| parse_route(spec).map(|parsed| parsed.warnings),
+    declaration: Declaration::new(fields::spec),
+};
+
+pub(super) const COLUMNS: &[Column] = &[
+    Column::new("HOSTNAMES", |spec| {
+        names(&spec["hostnames"], "").unwrap_or_else(|| "*".to_owned())
+    }),
+    Column::new("RULES", |spec| elements(&spec["rules"]).len().to_string()),
+    Column::new("PATHS", |spec| of_all_rules(spec, paths)),
+    Column::new("TARGETS", |spec| of_all_rules(spec, targets)),
+];
+
+/// Parses a `Route` spec, or returns up to 64 errors.
+pub fn parse_route(document: &Value) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
+    read_route(&document.into())
+}
+
+/// Parses a `Route` spec like [`parse_route`], but from a borrowed document.
+pub fn read_route(document: &Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
+    cursor::parse(KIND.spec(), document, parse::route)
+}
+
+fn of_all_rules(spec: &Value, of_rule: fn(&Value) -> Vec<String>) -> String {
+    let rules = elements(&spec["rules"]).iter();
+    let cells: Vec<String> = rules.flat_map(of_rule).unique().collect();
+    or_dash((!cells.is_empty()).then(|| joined(&cells)))
+}
+
+/// Returns the paths or gRPC methods that a rule matches.
+fn paths(rule: &Value) -> Vec<String> {
+    let path = |found: &Value| match found["method"].is_object() {
+        true => ["service", "method"]
+            .map(|part| format!("/{}", found["method"][part].as_str().unwrap_or("*")))
+            .concat(),
+        false => found["path"]["value"].as_str().unwrap_or("/").to_owned(),
+    };
+    match elements(&rule["matches"]) {
+        [] => vec!["/".to_owned()],
+        matches => matches.iter().map(path).collect(),
+    }
+}
+
+fn targets(rule: &Value) -> Vec<String> {
+    let is_redirect = |filter: &Value| filter["type"] == "RequestRedirect";
+    let redirects = elements(&rule["filters"]).iter().any(is_redirect);
+    let backends = elements(&rule["backendRefs"]).iter();
+    let services = backends.filter_map(|backend| backend["name"].as_str());
+    services
+        .chain(redirects.then_some("(redirect)"))
+        .map(str::to_owned)
+        .collect()
+}

@@ -1,0 +1,45 @@
+//! Specs: the typed content of documents, validated before they are proposed.
+//!
+//! [`parse_route`] and its siblings convert JSON into the types in this module. They collect
+//! *every* error as a JSON pointer (RFC 6901) and a message: unknown fields, wrong types, values
+//! out of range, and fields that this version does not implement ("not supported yet").
+//! [`canonical`] then produces the document for the log. A node parses documents from the log with
+//! the same functions. If a node cannot parse a document, it keeps the document and reports the
+//! error.
+//!
+//! The items are defined in [`kinds`](super::kinds) and [`schema`](super::schema).
+
+pub use super::kinds::certificate::chain::{CertificateError, Chain};
+pub use super::kinds::certificate::parse_certificate;
+pub use super::kinds::certificate::spec::*;
+pub use super::kinds::consumer::parse_consumer;
+pub use super::kinds::consumer::spec::*;
+pub use super::kinds::discovery::instance::{Instance, InstanceStatus};
+pub use super::kinds::discovery::parse_discovery;
+pub use super::kinds::discovery::spec::*;
+pub use super::kinds::grpc_route::{parse_grpc_route, read_grpc_route};
+pub use super::kinds::policy::compression::{Compression, ContentCoding};
+pub(crate) use super::kinds::policy::jwk::{Jwk, KeyMaterial};
+pub use super::kinds::policy::jwt::*;
+pub use super::kinds::policy::networks::{Networks, canonical_network, client_network};
+pub use super::kinds::policy::parse_policy;
+pub use super::kinds::policy::spec::*;
+pub use super::kinds::route::cors::*;
+pub use super::kinds::route::mirror::{Reference, RequestMirror, Share};
+pub use super::kinds::route::pattern::{PATTERN_BYTES_MAX, Pattern};
+pub use super::kinds::route::spec::*;
+pub use super::kinds::route::{parse_route, read_route};
+pub use super::kinds::service::health_check::*;
+pub use super::kinds::service::overload::{BreakerPolicy, Limits, OverloadPolicy};
+pub use super::kinds::service::parse::tls::check_bundle;
+pub use super::kinds::service::registration::Registration;
+pub use super::kinds::service::spec::{Endpoint, Protocol, ServiceSpec};
+pub use super::kinds::service::tls::{Authorities, ServiceTls, TlsVersion};
+pub use super::kinds::service::{REGISTRATION, parse_registration, parse_service};
+pub use super::schema::document::{Document, Fields, canonical};
+pub use super::schema::duration::{format_duration, parse_duration};
+pub use super::schema::host::hostname_or_wildcard;
+pub use super::schema::report::{FieldError, Parsed};
+pub use super::schema::secret::{SealedSecret, Secret};
+pub use super::schema::size::parse_size;
+pub use super::schema::walk::{feature_level, redact};
