@@ -33,6 +33,8 @@ pub(super) fn explain_syntax(text: &str, error: &toml::de::Error) -> Option<Stri
     let separator = line.chars().find(|c| matches!(c, '=' | ':'));
     let advice = if line.starts_with("[listener]") || line.starts_with("[[listener]]") {
         ONE_LISTENER
+    } else if error.message().starts_with("carriage return") {
+        "save the file with Unix (LF) or Windows (CRLF) line endings"
     } else if line.starts_with(';') || line.starts_with("//") || line.starts_with("/*") {
         "a comment in TOML starts with #"
     } else if separator == Some(':') || line == "{" || line == "---" {

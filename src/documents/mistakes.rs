@@ -65,7 +65,7 @@ pub(super) fn explain_yaml(text: &[u8], error: &serde_norway::Error) -> Option<S
         "a comment in YAML starts with #"
     } else if message.contains("while scanning an alias") {
         "a value that starts with * needs quotes, as in \"*.example.com\""
-    } else if message.contains("cannot start any token") {
+    } else if message.contains("cannot start any token") && !line.starts_with("```") {
         "a value that starts with @, % or ` needs quotes"
     } else {
         return typography::advice(line);

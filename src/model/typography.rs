@@ -1,6 +1,6 @@
-//! Characters that web pages and word processors substitute for spaces and quotes.
+//! Artefacts in text that was copied from a web page or a word processor.
 //!
-//! They look right in an editor, so an error message must name them.
+//! Special spaces and quotes look right in an editor, so an error message must name them.
 
 /// Returns true for a no-break space, or any other space that YAML, JSON and TOML read as text.
 pub(crate) fn is_special_space(c: char) -> bool {
@@ -10,8 +10,11 @@ pub(crate) fn is_special_space(c: char) -> bool {
     )
 }
 
-/// Names the first special space or typographic quote in `line`, and its replacement.
+/// Names the first code fence, special space or typographic quote in `line`, and the fix.
 pub(crate) fn advice(line: &str) -> Option<String> {
+    if line.starts_with("```") {
+        return Some("the line is a Markdown code fence; remove it".to_owned());
+    }
     line.chars().find_map(|c| {
         let (name, fix) = match c {
             '\u{a0}' | '\u{202f}' => ("a no-break space", "replace it with an ordinary space"),

@@ -88,6 +88,8 @@ fn mistakes_are_explained() {
         ("idle_timeout = \"1M\"", "`1M` is not a duration"),
         ("body_bytes_max = -1", "`-1` is not a size"),
         ("name = “a”", "typographic quote"),
+        ("```", "Markdown code fence"),
+        ("name = \"a\"\rhttp2 = true", "line endings"),
         ("// comment", "starts with #"),
         ("http2 = \"yes\"", "write true or false"),
         ("escaped_slashes = \"Keep\"", "did you mean \"keep\"?"),
