@@ -31,6 +31,11 @@ fn main() -> ExitCode {
         }
         Command::Init(arguments) => ctl::init(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Check(arguments) => check(&arguments),
+        Command::Describe(arguments) => ctl::describe(&arguments).map(|()| ExitCode::SUCCESS),
+        Command::Schema => {
+            ctl::print_schema();
+            Ok(ExitCode::SUCCESS)
+        }
         Command::Demo(arguments) => on_runtime(ctl::run_demo(arguments)),
         Command::Recover(arguments) => recover(&arguments),
         Command::Restore(arguments) => restore(&arguments),

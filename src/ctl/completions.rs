@@ -7,10 +7,11 @@ use clap::{Args as _, FromArgMatches as _};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate, Shell};
 
-use super::arguments::{Arguments, Connection, KINDS, Kind, kind};
+use super::arguments::{Arguments, Connection, kind};
 use super::client::Client;
 use super::print::{out, text};
 use super::show::each_page;
+use crate::model::Kind;
 
 /// The environment variable that the script sets to the shell's name.
 const VARIABLE: &str = "_RAFTGATE_COMPLETE";
@@ -45,7 +46,7 @@ fn with_candidates(command: clap::Command, top: &str) -> clap::Command {
             ("get", "kind") => ArgValueCandidates::new(|| {
                 kinds().chain([CompletionCandidate::new("all")]).collect()
             }),
-            (_, "kind") => ArgValueCandidates::new(|| kinds().collect()),
+            (_, "kind") | ("describe", "path") => ArgValueCandidates::new(|| kinds().collect()),
             ("get" | "delete", "name" | "names") => {
                 ArgValueCandidates::new(|| names(typed().iter().find_map(|word| kind(word).ok())))
             }
@@ -69,9 +70,9 @@ fn with_candidates(command: clap::Command, top: &str) -> clap::Command {
 }
 
 fn kinds() -> impl Iterator<Item = CompletionCandidate> {
-    KINDS
+    Kind::SERVED
         .into_iter()
-        .map(|kind| CompletionCandidate::new(kind.name.to_ascii_lowercase()))
+        .map(|kind| CompletionCandidate::new(kind.as_str().to_ascii_lowercase()))
 }
 
 /// Returns the words of the line that is being completed.

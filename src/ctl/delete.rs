@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::apply::print_written;
 use super::arguments::DeleteArguments;
 use super::client::{CallError, Client};
-use super::documents::Item;
+use super::documents::{Item, ItemReceiver as _, read_files};
 use super::print::{GOOD, out, styled, warning, warnings_of};
 use super::prompt::{confirm_warnings, should_prompt};
 use super::reading::{Reading, lock};
@@ -18,7 +18,7 @@ use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow::Result<()> {
     let keys = match arguments.kind {
         Some(kind) => {
-            let key = |name: &String| (kind.name.to_owned(), name.clone());
+            let key = |name: &String| (kind.to_string(), name.clone());
             arguments.names.iter().map(key).collect()
         }
         None => keys_in_files(arguments).await?,
@@ -62,7 +62,15 @@ pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
 
 /// Returns the kind and name of each resource in the files.
 async fn keys_in_files(arguments: &DeleteArguments) -> anyhow::Result<Vec<(String, String)>> {
-    let mut reading = Reading::of(arguments.files.clone(), arguments.gateways.clone());
+    let paths = arguments.files.clone();
+    let gateways = arguments.gateways.clone();
+    let mut reading = Reading::by(move |batches| {
+        batches.with_files(|files| {
+            files.select_gateways(gateways);
+            files.skip_secrets();
+        });
+        read_files(&paths, batches)
+    });
     let mut keys = Vec::new();
     while let Some(batch) = reading.next().await? {
         keys.extend(batch.into_iter().map(Item::into_key));

@@ -23,6 +23,7 @@ mod completions;
 mod consumer;
 mod delete;
 mod demo;
+mod describe;
 mod documents;
 mod endpoint;
 mod explain;
@@ -36,6 +37,7 @@ mod print;
 mod prompt;
 mod reading;
 mod route;
+mod secret_sources;
 mod secrets;
 mod show;
 mod stored;
@@ -45,17 +47,19 @@ use std::process::ExitCode;
 
 pub use arguments::{
     Arguments, CertsCommand, CheckArguments, ClientCommand, Command, Connection, ConsumerCommand,
-    DemoArguments, EndpointCommand, RecoverArguments, RestoreArguments, SecretsCommand,
-    ServeArguments,
+    DemoArguments, DescribeArguments, EndpointCommand, RecoverArguments, RestoreArguments,
+    SecretsCommand, ServeArguments,
 };
 use arguments::{DeleteArguments, Kinds, RouteCommand};
 pub use check::{check_resources, report_warnings};
 use client::Client;
 pub use completions::{complete, print_completions};
+pub use describe::{describe, print_schema};
 pub use init::{announce_standalone, init};
 pub use prompt::{confirm, say};
 pub use secrets::run_secrets;
 
+use crate::model::Kind;
 use crate::model::secret_text::HIDDEN;
 use crate::observe::within_patience;
 
@@ -82,15 +86,15 @@ pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
 fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<String> {
     let names = match command {
         ClientCommand::Get {
-            kind: Kinds::One(kind),
+            kind: Kinds::One(Kind::Consumer),
             name,
             ..
-        } if kind.name == "Consumer" => name.as_slice(),
+        } => name.as_slice(),
         ClientCommand::Delete(DeleteArguments {
-            kind: Some(kind),
+            kind: Some(Kind::Consumer),
             names,
             ..
-        }) if kind.name == "Consumer" => names.as_slice(),
+        }) => names.as_slice(),
         _ => &[],
     };
     // Replacing a very short token would garble ordinary words.

@@ -4,13 +4,13 @@ use std::io;
 
 use serde_json::Value;
 
-use super::arguments::{KINDS, Kind, Output};
+use super::arguments::Output;
 use super::client::Client;
 use super::pages::Pages;
 use super::print::{BAD, STRONG, WARN, list, out, plain, raw, styled, table, text};
 use super::stored::{find_at, segment};
-use crate::model;
-use crate::model::kinds::columns::{Column, joined};
+use crate::model::Kind;
+use crate::model::kinds::columns::joined;
 
 /// Runs `get KIND [NAME]`.
 pub(super) async fn get(
@@ -21,8 +21,9 @@ pub(super) async fn get(
     output: Output,
 ) -> anyhow::Result<()> {
     if let Some(name) = name {
-        if let ("services" | "routes", Some((discovery, _))) = (kind.plural, name.split_once(':')) {
-            if kind.plural == "services"
+        if let ("services" | "routes", Some((discovery, _))) = (kind.plural(), name.split_once(':'))
+        {
+            if kind.plural() == "services"
                 && output == Output::Table
                 && print_endpoints(client, name).await?
             {
@@ -37,13 +38,13 @@ pub(super) async fn get(
         let resource = client
             .get(&format!(
                 "/v1/{}/{}{consistency}",
-                kind.plural,
+                kind.plural(),
                 segment(name)
             ))
             .await?;
         if !raw(&resource, output)? {
             table(&headings(kind), &[row(kind, &resource)]);
-            match kind.plural {
+            match kind.plural() {
                 "services" => drop(print_endpoints(client, name).await?),
                 "discoveries" => print_registries(client, Some(name)).await?,
                 _ => {}
@@ -57,7 +58,7 @@ pub(super) async fn get(
     })
     .await;
     ignore_broken_pipe(printed.and_then(|()| pages.end()))?;
-    if kind.plural == "discoveries" && output == Output::Table {
+    if kind.plural() == "discoveries" && output == Output::Table {
         print_registries(client, None).await
     } else {
         Ok(())
@@ -69,7 +70,7 @@ pub(super) async fn get_all(client: &Client, local: bool, output: Output) -> any
     let mut pages = Pages::new(output, &[]);
     let mut last = None;
     let printed = async {
-        for kind in KINDS {
+        for kind in Kind::SERVED {
             let print = |items: &[Value]| {
                 if output == Output::Table && !items.is_empty() && last != Some(kind) {
                     let gap = if last.replace(kind).is_some() {
@@ -77,7 +78,7 @@ pub(super) async fn get_all(client: &Client, local: bool, output: Output) -> any
                     } else {
                         ""
                     };
-                    out(format!("{gap}{}", styled(STRONG, kind.name)));
+                    out(format!("{gap}{}", styled(STRONG, kind)));
                     pages = Pages::new(output, &headings(kind));
                 }
                 pages.page(items, |item| row(kind, item))
@@ -302,7 +303,7 @@ pub(super) async fn each_page(
 ) -> anyhow::Result<()> {
     let first = format!(
         "/v1/{}?limit=1000{}",
-        kind.plural,
+        kind.plural(),
         if local { "&consistency=local" } else { "" }
     );
     let mut path = first.clone();
@@ -316,12 +317,8 @@ pub(super) async fn each_page(
     }
 }
 
-fn columns(kind: Kind) -> &'static [Column] {
-    model::Kind::from_plural(kind.plural).map_or(&[], |kind| kind.info().columns)
-}
-
 fn headings(kind: Kind) -> Vec<&'static str> {
-    let own = columns(kind).iter().map(|column| column.heading);
+    let own = kind.info().columns.iter().map(|column| column.heading);
     ["NAME", "REVISION", "UPDATED"]
         .into_iter()
         .chain(own)
@@ -330,7 +327,9 @@ fn headings(kind: Kind) -> Vec<&'static str> {
 
 fn row(kind: Kind, resource: &Value) -> Vec<String> {
     let shared = ["name", "revision", "updatedAt"].map(|field| plain(resource, field));
-    let own = columns(kind)
+    let own = kind
+        .info()
+        .columns
         .iter()
         .map(|column| (column.cell)(&resource["spec"]));
     shared.into_iter().chain(own).collect()
@@ -344,48 +343,35 @@ mod tests {
 
     #[test]
     fn rows_summarise_each_kind() {
-        let kind = |name, plural| Kind { name, plural };
         let route = json!({"name": "a", "revision": 3, "updatedAt": "t", "spec": {"hostnames": ["x", "y"], "rules": [{}, {}]}});
         assert_eq!(
-            row(kind("Route", "routes"), &route),
+            row(Kind::Route, &route),
             ["a", "3", "t", "x,y", "2", "/", "-"]
         );
-        assert_eq!(
-            row(kind("GRPCRoute", "grpcroutes"), &route),
-            row(kind("Route", "routes"), &route)
-        );
+        assert_eq!(row(Kind::GrpcRoute, &route), row(Kind::Route, &route));
         let wide = json!({"name": "a", "spec": {"hostnames": ["a", "b", "c", "d", "e", "f", "g"]}});
-        assert_eq!(row(kind("Route", "routes"), &wide)[3], "a,b,c,d,e,+2");
+        assert_eq!(row(Kind::Route, &wide)[3], "a,b,c,d,e,+2");
         let service = json!({"name": "s", "revision": 4, "updatedAt": "t", "spec": {"endpoints": [{"address": "h:1"}]}});
         assert_eq!(
-            row(kind("Service", "services"), &service),
+            row(Kind::Service, &service),
             ["s", "4", "t", "http1", "h:1"]
         );
         let mut followed = json!({"spec": {"discovery": {"source": "consul"}}});
-        assert_eq!(
-            row(kind("Service", "services"), &followed)[4],
-            "from consul"
-        );
+        assert_eq!(row(Kind::Service, &followed)[4], "from consul");
         followed["spec"]["endpoints"] = service["spec"]["endpoints"].clone();
-        assert_eq!(
-            row(kind("Service", "services"), &followed)[4],
-            "h:1 and from consul"
-        );
+        assert_eq!(row(Kind::Service, &followed)[4], "h:1 and from consul");
         let key = rcgen::KeyPair::generate().unwrap();
         let mut parameters =
             rcgen::CertificateParams::new(vec!["a.com".to_owned(), "*.a.com".to_owned()]).unwrap();
         parameters.not_after = rcgen::date_time_ymd(2031, 5, 6);
         let chain = parameters.self_signed(&key).unwrap().pem();
         let mut certificate = json!({"name": "c", "revision": 5, "updatedAt": "t", "spec": {"certificate": chain, "default": true}});
-        let shown = row(kind("Certificate", "certificates"), &certificate);
+        let shown = row(Kind::Certificate, &certificate);
         assert_eq!(
             shown,
             ["c", "5", "t", "*.a.com,a.com,*", "2031-05-06T00:00:00Z"]
         );
         certificate["spec"]["certificate"] = json!("later");
-        assert_eq!(
-            row(kind("Certificate", "certificates"), &certificate)[3..],
-            ["?", "?"]
-        );
+        assert_eq!(row(Kind::Certificate, &certificate)[3..], ["?", "?"]);
     }
 }

@@ -6,10 +6,11 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::sleep;
 
-use super::arguments::{Kind, Output};
+use super::arguments::Output;
 use super::client::Client;
 use super::history::row;
 use super::print::{columns, note, write};
+use crate::model::Kind;
 
 /// The delay before reconnecting to the same or another node.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -28,7 +29,7 @@ pub(super) async fn run(
         output,
     };
     loop {
-        let kind = kind.map(|kind| format!("kind={}", kind.name));
+        let kind = kind.map(|kind| format!("kind={kind}"));
         let from = watch
             .last_revision
             .map(|revision| format!("fromRevision={revision}"));

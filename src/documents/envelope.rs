@@ -29,9 +29,7 @@ pub(crate) fn normalize_envelope(fields: &mut Map<String, Value>) -> Result<(), 
         return Ok(());
     }
     if let Some(Value::String(typed)) = fields.get_mut("kind")
-        && let Some(kind) = Kind::SERVED
-            .into_iter()
-            .find(|kind| kind.as_str().eq_ignore_ascii_case(typed))
+        && let Some(kind) = Kind::from_typed(typed)
     {
         kind.as_str().clone_into(typed);
     }

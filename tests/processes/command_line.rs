@@ -205,7 +205,7 @@ async fn a_directory_is_compared_and_applied() {
         "d/below/b.json",
         r#"{"kind": "Service", "name": "other", "spec": {}}"#,
     );
-    for ignored in ["d/README.md", "d/.git/x.yaml"] {
+    for ignored in ["d/README.md", "d/raftgate.schema.json", "d/.git/x.yaml"] {
         cluster.write(ignored, "not resources");
     }
     cluster

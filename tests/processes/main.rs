@@ -43,6 +43,8 @@ mod rate_limits;
 mod recovery;
 mod registration;
 mod registries;
+mod schemas;
+mod secret_sources;
 mod secrets;
 mod secured;
 mod shell;

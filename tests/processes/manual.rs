@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::Cluster;
+use crate::harness::{Backend, Cluster};
 use crate::policies::blocks;
 
 const TUTORIAL: &str = include_str!("../../docs/tutorial.md");
@@ -53,6 +53,22 @@ async fn a_canary_gets_its_share() {
         test "$(curl -s -H 'X-Canary: always' '127.0.0.1:8083/?[1-20]' | grep -c v2)" = 20"#;
     let script = [three_nodes(), BACKENDS, blocks(RECIPES, "sh")[0], checks].concat();
     cluster.expect_isolated(&script, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs bash and curl"]
+async fn secrets_stay_out_of_git() {
+    let cluster = Cluster::start_single("").await;
+    let backend = Backend::start("shop").await;
+    cluster.write("partner.yaml", blocks(RECIPES, "yaml")[1]);
+    let route = format!("set -e; raftgate route set shop --to {}\n", backend.address);
+    let checks = r#"
+        for key in "$PARTNER_KEY" "$(< batch.key)" wrong; do
+            curl -s -o /dev/null -w '%{http_code} ' -H "X-API-Key: $key" $PROXY
+        done
+        raftgate delete -f partner.yaml"#;
+    let script = [&route, blocks(RECIPES, "sh")[1], checks].concat();
+    cluster.expect(&script, 0, &["200 200 401"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,6 +50,21 @@ async fn files_are_applied_and_deleted() {
         ),
         ("raftgate get route shop", 0, &["shop"]),
         (
+            "raftgate route set a --to http://127.0.0.1:1/; raftgate get svc a -o yaml",
+            0,
+            &["address: 127.0.0.1:1"],
+        ),
+        (
+            "raftgate route set a --to shop_web_1:80 --wait",
+            0,
+            &["127.0.0.1:1 -> shop_web_1:80"],
+        ),
+        (
+            "raftgate describe; raftgate describe svc shop",
+            1,
+            &["Service (services, svc", "get svc shop"],
+        ),
+        (
             "echo 'items: []' | raftgate delete -f -",
             1,
             &["no resources to delete"],

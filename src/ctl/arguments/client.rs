@@ -8,7 +8,8 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::gateway::{GatewayArgument, gateway};
 use crate::model::spec::{format_duration, parse_duration};
-use crate::model::units;
+use crate::model::spelling::suggestion;
+use crate::model::{Kind, units};
 
 /// Commands that use the admin API of a running node.
 #[derive(Debug, Subcommand)]
@@ -23,8 +24,8 @@ pub enum ClientCommand {
     Diff(DiffArguments),
     /// Show resources
     Get {
-        /// Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer; or all
-        #[arg(value_parser = kinds)]
+        /// The kind to show
+        #[arg(value_parser = kinds, help = format!("{}; or all", kind_names()))]
         kind: Kinds,
         /// Resource name [default: all resources of the kind]
         name: Option<String>,
@@ -102,8 +103,7 @@ pub enum ClientCommand {
         /// Start after this revision [default: the current one]
         #[arg(long, value_name = "REVISION")]
         from: Option<u64>,
-        /// Show only changes to resources of this kind: Route, GRPCRoute, Service, Certificate,
-        /// Discovery, Policy or Consumer
+        /// Show only changes to resources of this kind, as for `get`
         #[arg(long, value_parser = kind)]
         kind: Option<Kind>,
         /// Output format; `json` prints one revision per line
@@ -265,8 +265,8 @@ pub struct DiffArguments {
 /// Arguments of `delete`.
 #[derive(Debug, Args)]
 pub struct DeleteArguments {
-    /// Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer
-    #[arg(value_parser = kind, required_unless_present = "files", requires = "names")]
+    /// The kind of the named resources
+    #[arg(value_parser = kind, help = kind_names(), required_unless_present = "files", requires = "names")]
     pub kind: Option<Kind>,
     /// Names of the resources to delete
     #[arg(value_name = "NAME")]
@@ -339,47 +339,6 @@ pub enum Output {
     Yaml,
 }
 
-/// A resource kind that commands accept.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Kind {
-    /// The name used in documents, such as `Route`.
-    pub name: &'static str,
-    /// The name used in admin API paths, such as `routes`.
-    pub plural: &'static str,
-}
-
-/// All kinds.
-pub(in crate::ctl) const KINDS: [Kind; 7] = [
-    Kind {
-        name: "Route",
-        plural: "routes",
-    },
-    Kind {
-        name: "GRPCRoute",
-        plural: "grpcroutes",
-    },
-    Kind {
-        name: "Service",
-        plural: "services",
-    },
-    Kind {
-        name: "Certificate",
-        plural: "certificates",
-    },
-    Kind {
-        name: "Discovery",
-        plural: "discoveries",
-    },
-    Kind {
-        name: "Policy",
-        plural: "policies",
-    },
-    Kind {
-        name: "Consumer",
-        plural: "consumers",
-    },
-];
-
 /// The resource kinds that `get` shows.
 #[derive(Debug, Clone, Copy)]
 pub enum Kinds {
@@ -395,20 +354,22 @@ fn kinds(text: &str) -> Result<Kinds, String> {
     } else {
         kind(text)
             .map(Kinds::One)
-            .map_err(|error| error + "; or all")
+            .map_err(|error| error.replacen("expected ", "expected all, ", 1))
     }
 }
 
-/// Parses a kind in singular or plural form, ignoring case: `Route`, `route`, `routes`.
+/// Parses the name, plural or short name of a kind, ignoring case: `Service`, `services`, `svc`.
 pub(in crate::ctl) fn kind(text: &str) -> Result<Kind, String> {
-    let lower = text.to_ascii_lowercase();
-    KINDS
-        .into_iter()
-        .find(|kind| lower == kind.plural || lower == kind.name.to_ascii_lowercase())
-        .ok_or_else(|| {
-            "expected Route, GRPCRoute, Service, Certificate, Discovery, Policy or Consumer"
-                .to_owned()
-        })
+    Kind::from_typed(text).ok_or_else(|| {
+        let names = Kind::SERVED.map(Kind::as_str);
+        let plurals = Kind::SERVED.map(Kind::plural);
+        let close = suggestion(text, names.into_iter().chain(plurals));
+        format!("expected {}{close}", kind_names())
+    })
+}
+
+fn kind_names() -> String {
+    Kind::SERVED.map(Kind::as_str).join(", ")
 }
 
 /// Validates a revision (`7`) or a range of revisions (`3..7`).
@@ -467,10 +428,11 @@ mod tests {
     #[test]
     fn kinds_headers_revisions_and_timeouts_are_parsed() {
         for text in ["Route", "route", "routes", "ROUTES"] {
-            assert_eq!(kind(text).unwrap().plural, "routes", "{text}");
+            assert_eq!(kind(text).unwrap().plural(), "routes", "{text}");
         }
-        assert_eq!(kind("GRPCRoute").unwrap().plural, "grpcroutes");
-        assert_eq!(kind("certificate").unwrap().plural, "certificates");
+        assert_eq!(kind("GRPCRoute").unwrap().plural(), "grpcroutes");
+        assert_eq!(kind("certificate").unwrap().plural(), "certificates");
+        assert_eq!(kind("svc"), Ok(Kind::Service));
         assert!(kind("pod").is_err());
         assert_eq!(
             header("X-Env: a:b").unwrap(),

@@ -17,8 +17,8 @@ pub use self::certs::CertsCommand;
 pub(super) use self::certs::{CA_DAYS, CERTIFICATE_DAYS, CertsArguments};
 use self::client::CONNECTION_OPTIONS;
 pub(super) use self::client::{
-    ApplyArguments, CertificateCommand, ClusterCommand, DeleteArguments, DiffArguments, KINDS,
-    Kind, Kinds, Output, RouteArguments, RouteCommand, kind,
+    ApplyArguments, CertificateCommand, ClusterCommand, DeleteArguments, DiffArguments, Kinds,
+    Output, RouteArguments, RouteCommand, kind,
 };
 pub use self::client::{ClientCommand, Connection, ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;
@@ -126,6 +126,10 @@ pub enum Command {
     Init(InitArguments),
     /// Validate a node's configuration or resource files, without a running node
     Check(CheckArguments),
+    /// Show the documentation of a resource kind or one of its fields
+    Describe(DescribeArguments),
+    /// Print the JSON Schema of resource files, for editors and validators
+    Schema,
     /// Start three local nodes and an echo backend to try raftgate
     Demo(DemoArguments),
     /// Recover from permanent quorum loss by starting a new single-node cluster from a stopped
@@ -187,6 +191,20 @@ pub struct CheckArguments {
     /// Fail if there are warnings
     #[arg(long)]
     pub strict: bool,
+}
+
+/// Arguments of `describe`.
+#[derive(Debug, Args)]
+pub struct DescribeArguments {
+    /// Kind or field, such as `route.rules.matches` [default: list the kinds]
+    #[arg(value_name = "KIND[.FIELD]")]
+    pub path: Option<String>,
+    /// A resource name, as in `kubectl describe`. It is accepted only to suggest `get`
+    #[arg(hide = true)]
+    pub name: Option<String>,
+    /// List the nested fields at every depth, without their descriptions
+    #[arg(long, short, requires = "path")]
+    pub recursive: bool,
 }
 
 /// Options that select the local node that a command runs or operates on.
@@ -411,6 +429,8 @@ mod tests {
             "serve",
             "init",
             "check f",
+            "describe route",
+            "schema",
             "demo",
             "recover",
             "restore f",

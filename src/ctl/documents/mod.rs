@@ -20,6 +20,7 @@ use super::arguments::GatewayArgument;
 use super::formats::{files_in, other_gateway, sniff};
 use super::kubernetes::{self, Kubernetes};
 use super::node_warning::NodeWarning;
+use super::secret_sources;
 use crate::documents::{
     Form, Limits, ReadError, ResourceLocation, Sink, normalize_envelope, read_json, read_yaml,
 };
@@ -126,6 +127,10 @@ pub(super) struct Files {
     /// The number of empty lists, which `kubectl` prints if there are no routes.
     empty_lists: usize,
     kubernetes: Kubernetes,
+    /// The directory of the current file. It is empty, which means the working directory, for stdin.
+    directory: PathBuf,
+    /// Whether `fromEnv` and `fromFile` are left unresolved.
+    skips_secrets: bool,
 }
 
 /// A run of consecutive resources, which are either elements of one list or documents in one file.
@@ -177,7 +182,14 @@ impl Files {
                 };
                 Item::of(kind, name, &spec)
             }
-            other => resource_of(other)?,
+            other => {
+                let (kind, name, mut spec) = resource_of(other)?;
+                if let Some(known) = kind.parse().ok().filter(|_| !self.skips_secrets) {
+                    secret_sources::resolve(known, &mut spec, &self.directory)
+                        .map_err(|error| format!("{kind} {name}: {error}"))?;
+                }
+                Item::of(kind, name, &spec)
+            }
         };
         let file = self.names.len().saturating_sub(1);
         let follows = self
@@ -198,6 +210,11 @@ impl Files {
     /// Imports only the Kubernetes routes of these Gateways. Must be called before reading.
     pub(super) fn select_gateways(&mut self, gateways: Vec<GatewayArgument>) {
         self.kubernetes.select_gateways(gateways);
+    }
+
+    /// Leaves `fromEnv` and `fromFile` unresolved. Must be called before reading.
+    pub(super) fn skip_secrets(&mut self) {
+        self.skips_secrets = true;
     }
 
     /// Returns the state collected from Kubernetes documents.
@@ -292,6 +309,7 @@ pub(super) fn read_files(
 ) -> Result<(), DocumentError> {
     for path in paths {
         if path == Path::new("-") {
+            receiver.with_files(|files| files.directory.clear());
             read_file("standard input", io::stdin().lock(), receiver)?;
             continue;
         }
@@ -308,6 +326,8 @@ pub(super) fn read_files(
         let before = receiver.with_files(|files| files.read_count());
         for file in files {
             let text = File::open(&file).map_err(|source| unreadable(&file, source))?;
+            let directory = file.parent().map(Path::to_owned).unwrap_or_default();
+            receiver.with_files(|files| files.directory = directory);
             match read_file(&file.display().to_string(), text, receiver) {
                 // A directory of manifests may contain files without routes.
                 Err(DocumentError::Empty { .. }) if is_directory => {}
@@ -454,7 +474,8 @@ fn is_list_kind(kind: &Value) -> bool {
     )
 }
 
-fn resource_of(resource: Value) -> Result<Item, String> {
+/// Returns the kind, name and spec of a resource.
+fn resource_of(resource: Value) -> Result<(String, String, Value), String> {
     let Value::Object(mut fields) = resource else {
         return Err("expected an object of the form {kind, name, spec}".to_owned());
     };
@@ -464,10 +485,10 @@ fn resource_of(resource: Value) -> Result<Item, String> {
     normalize_envelope(&mut fields).map_err(|error| error.to_string())?;
     let mut text = |key: &str| match fields.remove(key) {
         Some(Value::String(text)) => Ok(text),
+        None | Some(Value::Null) => Err(format!("`{key}` is missing")),
         Some(_) => Err(format!(
             "`{key}`: expected a string; put the value in quotes"
         )),
-        None => Err(format!("`{key}` is missing")),
     };
     let kind = text("kind")?;
     let name = text("name")?;
@@ -478,8 +499,10 @@ fn resource_of(resource: Value) -> Result<Item, String> {
         .keys()
         .find(|key| !SERVER_FIELDS.contains(&key.as_str()))
     {
-        Some(unknown) => Err(format!("{kind} {name}: unknown field `{unknown}`")),
-        None => Ok(Item::of(kind, name, &spec)),
+        Some(unknown) => Err(format!(
+            "{kind} {name}: unknown field `{unknown}`; valid fields are kind, name and spec"
+        )),
+        None => Ok((kind, name, spec)),
     }
 }
 
