@@ -9,7 +9,7 @@ use syn::visit::{self, Visit};
 use syn::{Attribute, ItemMod, ItemUse, Macro, UseTree};
 
 /// The layer of each module. A module may import only from lower layers, and from `model`.
-const LAYERS: [(&str, u8); 23] = [
+const LAYERS: [(&str, u8); 24] = [
     ("server", 4),
     ("ctl", 4),
     ("admin", 3),
@@ -22,6 +22,7 @@ const LAYERS: [(&str, u8); 23] = [
     ("store", 1),
     ("table", 1),
     ("limits", 1),
+    ("controller", 1),
     ("model", 0),
     ("api", 0),
     ("config", 0),

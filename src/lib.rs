@@ -28,6 +28,10 @@
 //! configuration too large for one transaction is staged in State ([`model::Chunk`]) until one
 //! command activates all of it in a single revision ([`model::Activation`]).
 //!
+//! Work that only the leader does, such as expiring leases and following service registries, is a
+//! `Controller`. One runner starts it after an election, and cancels it when the node loses the
+//! term or the quorum.
+//!
 //! # Layers
 //!
 //! A module may import only from lower layers, and from `model`. A test enforces this.
@@ -38,7 +42,7 @@
 //! | 4 | [`server`]: assembles a node; [`ctl`]: the command line, a client of the admin API |
 //! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher; [`discovery`]: endpoints from service registries; [`issuers`]: token issuers' keys |
 //! | 2 | [`raft`]: proposals, linearizable reads, peers; [`upstream`]: endpoints, load balancing, connections; [`policy`]: access control |
-//! | 1 | [`store`]: the data directory; [`table`]: the state compiled for matching; [`limits`]: rate limit buckets |
+//! | 1 | [`store`]: the data directory; [`table`]: the state compiled for matching; [`limits`]: rate limit buckets; `controller`: the runner for work that only the leader does, and leases |
 //! | 0 | [`model`]: resources, commands, State; `api`: the admin API's requests and responses; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
 //!
 //! `CONTRIBUTING.md` lists where to start for each kind of change.
@@ -52,6 +56,7 @@
 pub mod admin;
 mod api;
 pub mod config;
+mod controller;
 pub mod ctl;
 pub mod descriptors;
 pub mod discovery;

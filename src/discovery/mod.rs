@@ -7,16 +7,18 @@
 //! Only the leader queries the registries, on behalf of all nodes, and writes the differences to
 //! the log. Each write carries the leader's term and the version on which the differences are
 //! based, so a former leader cannot change anything. All state for a registry lives in one task,
-//! which ends when the node loses leadership. The next leader reads all instances again.
+//! which ends when the node loses leadership. The next leader reads all instances again. If there
+//! is no leader for a long time, each node follows the registries for itself ([`controller`]).
 //!
 //! A registry client ([`registries`]) reports either a complete set of instances or an error. An
 //! error never changes the set. If a registry loses its data, the previous set is kept for a while
 //! ([`instances`]).
 
+mod controller;
 mod instances;
 mod registries;
-mod role;
 mod source;
+mod sources;
 mod target;
 
 use std::io;
@@ -25,6 +27,7 @@ use std::thread::JoinHandle;
 
 use tokio::sync::oneshot;
 
+use self::controller::DiscoveryController;
 use crate::observe::Metrics;
 use crate::raft::Node;
 use crate::table::Live;
@@ -64,9 +67,11 @@ impl Discovery {
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
             runtime.block_on(async {
+                let node = options.node.clone();
+                let controller = DiscoveryController::new(options);
                 tokio::select! {
                     _ = stopped => {}
-                    () = role::run(options) => {}
+                    () = crate::controller::run(node, &controller) => {}
                 }
             });
             // Do not wait for shutdown, because a hostname lookup may block a thread for a long

@@ -1,12 +1,11 @@
 //! The destination of discovered endpoints.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use tokio::time::Instant;
-
-use crate::model::{Command, CommandBody, EndpointChange, EndpointChanges, State, Timestamp};
-use crate::raft::Node;
+use crate::controller::Leadership;
+use crate::model::{EndpointChange, EndpointChanges, State};
+use crate::raft::{Node, RegistryStatus};
 use crate::table::Live;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -15,7 +14,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) enum Target {
     /// The replicated log, while this node is the leader.
-    Cluster { node: Node, term: u64 },
+    Cluster(Leadership),
     /// This node only, while the cluster has no leader.
     Local { node: Node, live: Arc<Live> },
 }
@@ -24,8 +23,16 @@ impl Target {
     /// Returns the current state, including the endpoints written to this target.
     pub(super) fn state(&self) -> State {
         match self {
-            Target::Cluster { node, .. } => node.state(),
+            Target::Cluster(leader) => leader.states().borrow().clone(),
             Target::Local { node, live } => live.with_local_endpoints(node.state()),
+        }
+    }
+
+    /// Publishes the status of the registries.
+    pub(super) fn report(&self, registries: Vec<RegistryStatus>) {
+        match self {
+            Target::Cluster(leader) => leader.report(registries),
+            Target::Local { node, .. } => node.report_registries(registries),
         }
     }
 
@@ -33,20 +40,8 @@ impl Target {
     /// were applied.
     pub(super) async fn write(&self, changes: Vec<EndpointChange>) {
         match self {
-            Target::Cluster { node, term } => {
-                let now = SystemTime::now()
-                    .duration_since(UNIX_EPOCH)
-                    .map_or(0, |now| now.as_millis() as u64);
-                let body = CommandBody::ChangeEndpoints(EndpointChanges {
-                    term: Some(*term),
-                    changes,
-                });
-                let command = Command {
-                    proposed_at: Timestamp(now),
-                    actor: "raftgate".to_owned(),
-                    body,
-                };
-                if let Err(error) = node.propose(command, Instant::now() + WRITE_TIMEOUT).await {
+            Target::Cluster(leader) => {
+                if let Err(error) = leader.write_endpoints(changes, WRITE_TIMEOUT).await {
                     tracing::debug!(%error, "discovered endpoints could not be written yet");
                 }
             }

@@ -17,33 +17,37 @@
 //! | `health` | member status, digest comparison, snapshots and log compaction |
 //! | `peers` | TLS, plaintext or simulated connections; identity checks; messages (`wire`) |
 //!
+//! Features that only the leader runs belong in a controller ([`crate::controller`]), not here.
+//!
 //! openraft's API is not stable yet, so only this module and `store` use it, and its own formats
 //! are never sent or stored. Two features are deliberately omitted: lease-based reads, which depend
 //! on clocks, and forwarding over more than one hop.
 
+mod controllers;
 mod error;
 mod health;
-mod leases;
 mod membership;
 mod node;
 mod options;
 mod peers;
 mod proposals;
 mod rate_limits;
-mod registries;
+mod renewals;
+mod reports;
 mod server;
 mod shared;
 mod status;
 mod supervision;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use self::membership::MemberChange;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};
 pub use error::{MemberError, NotAppliedKind, ProposeError, ReadError, StartError};
 pub use node::Node;
 pub use options::{NodeOptions, RaftSettings};
-pub use registries::RegistryStatus;
+pub(crate) use reports::DISCOVERY_CONTROLLER;
+pub use reports::RegistryStatus;
 pub use status::{ClusterStatus, MemberLive, MemberStatus, Role};
 
 /// The prefix of the error that the admin API returns for a call intended for the peer address.

@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
@@ -11,9 +10,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::controllers;
 use super::error::{MemberError, ProposeError, ReadError, StartError};
 use super::health::{compaction, divergence, member_status};
-use super::leases::{self, Leases};
 use super::membership::bootstrap::{find_cluster, form, members_hash};
 use super::membership::cluster_keys::{self, KeySharing};
 use super::membership::join::{self, Invitation};
@@ -27,13 +26,16 @@ use super::proposals::batches::Lanes;
 use super::proposals::reads::{self, Rounds};
 use super::proposals::wait_live::Awaited;
 use super::rate_limits::{self, CountSharing};
-use super::registries::{RegistryReports, RegistryStatus};
+use super::renewals;
+use super::reports::{DISCOVERY_CONTROLLER, RegistryStatus};
 use super::server;
 use super::shared::{Raft, Shared};
 use super::status::{ClusterStatus, MemberLive};
 use super::supervision::{
     STOP_TIMEOUT, stop_core, stop_raft_on_removal, stop_raft_on_storage_failure, watch_core,
 };
+use crate::controller::leases::Leases;
+use crate::controller::{Replica as _, Reports};
 use crate::limits::Limits;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use crate::observe::KnownBug;
@@ -51,7 +53,7 @@ const APPEND_ENTRIES_MAX: u64 = 1024;
 /// runtime.
 #[derive(Debug, Clone)]
 pub struct Node {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     closer: LogCloser,
 }
 
@@ -131,7 +133,7 @@ impl Node {
             key_sharing: OnceLock::new(),
             count_sharing: OnceLock::new(),
             leases: Leases::default(),
-            registries: RegistryReports::default(),
+            reports: Reports::default(),
             metrics: options.metrics,
             scheduling_gap: options.scheduling_gap,
             settings: options.settings,
@@ -169,7 +171,7 @@ impl Node {
             .spawn(divergence::isolate_on_divergence(Arc::clone(&shared)));
         shared.tasks.spawn(membership::run(Arc::clone(&shared)));
         shared.tasks.spawn(cluster_keys::run(Arc::clone(&shared)));
-        shared.tasks.spawn(leases::run(Arc::clone(&shared)));
+        shared.tasks.spawn(renewals::run(Arc::clone(&shared)));
         shared
             .tasks
             .spawn(stop_raft_on_storage_failure(Arc::clone(&shared)));
@@ -177,10 +179,14 @@ impl Node {
             .tasks
             .spawn(stop_raft_on_removal(Arc::clone(&shared)));
         spawn_rounds(&shared, leader_waiting, follower_waiting);
-        Ok(Node {
+        let node = Node {
             shared,
             closer: opened.closer,
-        })
+        };
+        node.shared
+            .tasks
+            .spawn(controllers::run_leases(node.clone()));
+        Ok(node)
     }
 
     /// Starts sharing `keys` with the other members. `is_encrypted` indicates whether all peer
@@ -213,7 +219,7 @@ impl Node {
 
     /// Returns the current term if this node is the leader and has a quorum.
     pub fn leading_term(&self) -> Option<u64> {
-        let term = self.shared.raft()?.metrics().borrow_watched().current_term;
+        let term = self.term()?;
         self.shared.leads_with_quorum().then_some(term)
     }
 
@@ -225,7 +231,7 @@ impl Node {
     /// Publishes the status of the service registries that this node watches, so that the other
     /// nodes can read it.
     pub fn report_registries(&self, reports: Vec<RegistryStatus>) {
-        self.shared.registries.set(reports);
+        self.shared.reports.set(DISCOVERY_CONTROLLER, reports);
     }
 
     /// Returns the node that watches the service registries, together with its latest status

@@ -12,7 +12,6 @@ use tokio::time::Instant;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::leases::{RENEWALS_MAX, read_renewal};
 use super::membership::cluster_keys::KeySharing;
 use super::membership::{MemberChange, join};
 use super::peers::network::SNAPSHOT_CHUNK_TIMEOUT;
@@ -23,7 +22,8 @@ use super::proposals::batches::BATCH_COUNT_MAX;
 use super::proposals::deadline_of;
 use super::proposals::wait_live::Awaited;
 use super::rate_limits::KEYS_MAX;
-use super::registries;
+use super::renewals::{RENEWALS_MAX, read_renewal};
+use super::reports;
 use super::shared::{Raft, Shared};
 use crate::model::Revision;
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -421,10 +421,9 @@ impl Peer for PeerService {
             shared_keys: keys.shared_keys,
             registries: self
                 .shared
-                .registries
-                .get()
+                .own_registries()
                 .into_iter()
-                .map(registries::message)
+                .map(reports::message)
                 .collect(),
         }))
     }
@@ -468,7 +467,7 @@ impl Peer for PeerService {
         }
         self.shared
             .leases
-            .take(request.renewed.into_iter().filter_map(read_renewal));
+            .extend(request.renewed.into_iter().filter_map(read_renewal));
         Ok(Response::new(pb::RenewEndpointsResponse {}))
     }
 

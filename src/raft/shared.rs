@@ -16,7 +16,6 @@ use tokio_util::task::TaskTracker;
 
 use super::health::divergence::Divergence;
 use super::health::member_status::MemberReports;
-use super::leases::Leases;
 use super::membership::cluster_keys::KeySharing;
 use super::membership::join::Invitation;
 use super::options::RaftSettings;
@@ -26,7 +25,8 @@ use super::proposals::Admission;
 use super::proposals::batches::Lanes;
 use super::proposals::reads::{RoundResult, Rounds};
 use super::rate_limits::CountSharing;
-use super::registries::RegistryReports;
+use crate::controller::Reports;
+use crate::controller::leases::Leases;
 use crate::model::{NodeId, Published, State};
 use crate::observe::{Metrics, SchedulingGap};
 use crate::pb::peer as pb;
@@ -98,7 +98,8 @@ pub(super) struct Shared {
     /// The rate limit counts, if this node serves requests.
     pub(super) count_sharing: OnceLock<Arc<CountSharing>>,
     pub(super) leases: Leases,
-    pub(super) registries: RegistryReports,
+    /// The reports of the controllers that run on this node.
+    pub(super) reports: Reports,
     pub(super) metrics: Metrics,
     pub(super) scheduling_gap: SchedulingGap,
     pub(super) settings: RaftSettings,

@@ -18,7 +18,7 @@ use crate::pb::peer as pb;
 use crate::raft::membership::cluster_keys::KeyReport;
 use crate::raft::peers::wire::{self, WireError};
 use crate::raft::peers::{CallError, call};
-use crate::raft::registries::{self, RegistryStatus};
+use crate::raft::reports::{self, RegistryStatus};
 use crate::raft::shared::Shared;
 use crate::store::{LogId, Sample};
 
@@ -91,7 +91,7 @@ impl Report {
                 keys: message.keys,
                 shared_keys: message.shared_keys,
             },
-            registries: registries::read(message.registries),
+            registries: reports::read(message.registries),
         })
     }
 

@@ -35,7 +35,7 @@ use crate::pb::peer::peer_client::PeerClient;
 use crate::store::{self, StoreOptions};
 use crate::tls::PeerTls;
 
-const SOON: Duration = Duration::from_secs(20);
+pub(crate) const SOON: Duration = Duration::from_secs(20);
 
 /// A running node, with the handles that tests use to inspect and disturb it.
 struct Running {
@@ -48,7 +48,7 @@ struct Running {
     brake: watch::Sender<bool>,
 }
 
-struct Cluster {
+pub(crate) struct Cluster {
     directory: tempfile::TempDir,
     name: &'static str,
     members: BTreeMap<NodeId, String>,
@@ -73,7 +73,7 @@ impl Cluster {
     }
 
     /// Starts `size` nodes, each on its own port, and waits for a leader.
-    async fn start(size: u64) -> Cluster {
+    pub(crate) async fn start(size: u64) -> Cluster {
         Cluster::start_with(size, RaftSettings::default()).await
     }
 
@@ -111,7 +111,7 @@ impl Cluster {
         self.directory.path().join(format!("node{id}"))
     }
 
-    async fn start_node(&mut self, id: NodeId) {
+    pub(crate) async fn start_node(&mut self, id: NodeId) {
         let listener = bind(&self.members[&id]).await;
         self.start_as(id, Some(id), self.members.clone(), None, listener)
             .await;
@@ -182,12 +182,12 @@ impl Cluster {
         );
     }
 
-    async fn stop_node(&mut self, id: NodeId) {
+    pub(crate) async fn stop_node(&mut self, id: NodeId) {
         let running = self.running.remove(&id).unwrap();
         running.node.shutdown().await;
     }
 
-    fn node(&self, id: NodeId) -> Node {
+    pub(crate) fn node(&self, id: NodeId) -> Node {
         self.running[&id].node.clone()
     }
 
@@ -236,7 +236,7 @@ impl Cluster {
         );
     }
 
-    async fn stop(mut self) {
+    pub(crate) async fn stop(mut self) {
         for id in self.running.keys().copied().collect::<Vec<_>>() {
             self.stop_node(id).await;
         }
@@ -255,7 +255,7 @@ async fn bind(address: &str) -> TcpListener {
     }
 }
 
-async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + SOON;
     while !condition() {
         assert!(Instant::now() < deadline, "not in time: {description}");

@@ -1,10 +1,15 @@
-//! The status that the leader reports for the service registries that it watches.
-
-use std::sync::{Mutex, PoisonError};
+//! Shares controller reports between nodes.
+//!
+//! Every controller's report is stored under its name on the node that runs it
+//! ([`crate::controller::Reports`]). The peer protocol has a field for only one of them, the status
+//! of the service registries, so followers cannot read the others.
 
 use super::shared::Shared;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
+
+/// The name of the controller whose report is a `Vec<RegistryStatus>`.
+pub(crate) const DISCOVERY_CONTROLLER: &str = "discovery";
 
 /// The maximum number of registries read from one response.
 const REGISTRIES_MAX: usize = 64;
@@ -33,27 +38,15 @@ pub struct RegistryStatus {
     pub problems: Vec<String>,
 }
 
-/// The registry status that this node reports while it is the leader.
-#[derive(Debug, Default)]
-pub(super) struct RegistryReports(Mutex<Vec<RegistryStatus>>);
-
-impl RegistryReports {
-    pub(super) fn set(&self, reports: Vec<RegistryStatus>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = reports;
-    }
-
-    pub(super) fn get(&self) -> Vec<RegistryStatus> {
-        self.0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-}
-
 impl Shared {
+    /// Returns the status of the registries that this node watches.
+    pub(super) fn own_registries(&self) -> Vec<RegistryStatus> {
+        self.reports.get(DISCOVERY_CONTROLLER).unwrap_or_default()
+    }
+
     /// Returns the node that watches the registries and its reports, or `None` if no node does.
     pub(super) fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)> {
-        let own = self.registries.get();
+        let own = self.own_registries();
         let Some(leader) = self.leader_with_quorum() else {
             return (!own.is_empty()).then(|| (self.node_id(), own));
         };

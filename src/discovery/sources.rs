@@ -1,5 +1,4 @@
-//! Runs one [`Source`] per registry while this node is the leader, or while the cluster has no
-//! leader.
+//! Runs one [`Source`] per registry, and removes the instances that no service uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::MissedTickBehavior;
 
 use super::Options;
 use super::registries::NAMES;
@@ -20,96 +19,11 @@ use crate::model::{
 use crate::observe::Metrics;
 use crate::raft::RegistryStatus;
 
-/// The interval at which the state and the leadership are checked.
+/// The interval at which the state is checked and the status is reported.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How long a node waits for a leader before following the registries itself. The wait is long
-/// because a partition often also cuts the node off from the registries, and because each
-/// additional querying node increases their load.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long local endpoints stay in use after a leader is elected. The overlap gives the leader
-/// time to query the registries.
-const OVERLAP: Duration = Duration::from_secs(5);
-
-/// This node's role in following the registries.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Role {
-    /// This node is the leader in this term, and follows the registries for the cluster.
-    Leader(u64),
-    /// There is no leader, so each node follows the registries for itself.
-    Alone,
-    /// This node does not follow the registries.
-    Idle,
-}
-
-/// Follows the registries according to this node's role, until the future is dropped.
-pub(super) async fn run(options: Options) {
-    let mut ticks = tokio::time::interval(POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut running: Option<Sources> = None;
-    let mut role = Role::Idle;
-    let mut leader_at = Instant::now();
-    // The start time of the overlap and the endpoints version at that time. Set while local
-    // endpoints are still in use after a leader has been elected.
-    let mut overlap: Option<(Instant, u64)> = None;
-    loop {
-        ticks.tick().await;
-        let node = &options.node;
-        let live = &options.live;
-        let next = match node.leading_term() {
-            Some(term) => Role::Leader(term),
-            None if node.has_leader() => Role::Idle,
-            None if leader_at.elapsed() >= LEADERLESS_TIMEOUT => Role::Alone,
-            None => Role::Idle,
-        };
-        if node.has_leader() {
-            leader_at = Instant::now();
-        }
-        if next != role {
-            if role == Role::Alone {
-                overlap = Some((Instant::now(), node.state().endpoints().version()));
-            }
-            role = next;
-            let target = match role {
-                Role::Leader(term) => Some(Target::Cluster {
-                    node: node.clone(),
-                    term,
-                }),
-                Role::Alone => {
-                    tracing::warn!(
-                        "no leader for {}s; following the service registries from this node",
-                        LEADERLESS_TIMEOUT.as_secs()
-                    );
-                    live.set_local_endpoints(Some(node.state().endpoints().clone()));
-                    Some(Target::Local {
-                        node: node.clone(),
-                        live: Arc::clone(live),
-                    })
-                }
-                Role::Idle => None,
-            };
-            // Replacing the sources aborts the tasks of the previous role.
-            running = target.map(|target| Sources::new(target, options.clone()));
-            node.report_registries(Vec::new());
-        }
-        if let Some((since, version)) = overlap
-            && (role == Role::Alone
-                || since.elapsed() >= OVERLAP
-                || node.state().endpoints().version() != version)
-        {
-            overlap = None;
-            if role != Role::Alone {
-                live.set_local_endpoints(None);
-            }
-        }
-        if let Some(running) = &mut running {
-            running.follow().await;
-        }
-    }
-}
-
 /// The sources that run for as long as this node keeps its current role.
-struct Sources {
+pub(super) struct Sources {
     target: Target,
     options: Options,
     /// The state from which the sources were last updated.
@@ -139,7 +53,7 @@ impl Drop for Running {
 }
 
 impl Sources {
-    fn new(target: Target, options: Options) -> Sources {
+    pub(super) fn new(target: Target, options: Options) -> Sources {
         let last_state = State::default();
         let wanted = BTreeMap::new();
         let followed = BTreeMap::new();
@@ -151,6 +65,16 @@ impl Sources {
             wanted,
             followed,
             sources,
+        }
+    }
+
+    /// Follows the registries until the future is dropped, which aborts the sources' tasks.
+    pub(super) async fn run(mut self) {
+        let mut ticks = tokio::time::interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            self.follow().await;
         }
     }
 
@@ -181,9 +105,8 @@ impl Sources {
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone()
         };
-        self.options
-            .node
-            .report_registries(self.sources.values().map(status).collect());
+        self.target
+            .report(self.sources.values().map(status).collect());
     }
 
     fn has_instances(&self, state: &State) -> bool {
@@ -205,9 +128,9 @@ impl Sources {
                 continue;
             };
             match after.and_then(|service| wanted(service)) {
-                Some(wanted) => drop(self.wanted.insert(resource.key.name.clone(), wanted)),
-                None => drop(self.wanted.remove(&resource.key.name)),
-            }
+                Some(wanted) => self.wanted.insert(resource.key.name.clone(), wanted),
+                None => self.wanted.remove(&resource.key.name),
+            };
         }
     }
 

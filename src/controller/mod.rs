@@ -1,0 +1,89 @@
+//! Work that only the leader does, and the one runner that starts and cancels it.
+//!
+//! ```text
+//! Replica::role -> run -> Controller::run(Leadership) -> write_endpoints (with the term) -> log
+//!                                                     -> report (by controller name)     -> Reports
+//! ```
+//!
+//! To add such work, implement [`Controller`] and pass it to [`run`] together with the Raft node,
+//! on any runtime. Nothing in `raft` changes. [`leases`] is the smallest example, and `discovery`
+//! also works without a leader.
+//!
+//! This module knows Raft only through [`Replica`]. It is therefore in a layer below `raft`, which
+//! lets every Raft node run [`leases`] by itself. A controller that needs the network or the
+//! routing table is a module in a higher layer, and `server` starts it.
+//!
+//! Cancellation is not instant, so two nodes may briefly run the same controller. The term in each
+//! write protects the replicated state, but it does not protect an external system.
+
+mod leadership;
+pub(crate) mod leases;
+mod reports;
+mod runner;
+#[cfg(test)]
+mod tests;
+
+use std::error::Error;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::model::{Command, State};
+
+pub(crate) use leadership::Leadership;
+pub(crate) use reports::Reports;
+pub(crate) use runner::run;
+
+/// Work that one node does on behalf of the cluster.
+///
+/// The runner cancels a method by dropping its future, so the future must own the tasks that it
+/// spawns. A method that returns is not called again until the node's [`Role`] changes.
+pub(crate) trait Controller {
+    /// The name under which the controller's report is stored. It must be unique.
+    const NAME: &'static str;
+
+    /// Starts when this node becomes the leader, and is cancelled when the node loses the term or
+    /// the quorum. If the quorum recovers, it may start again in the same term.
+    async fn run(&self, leader: Leadership);
+
+    /// Starts when this node knows of no leader with a quorum, and is cancelled when there is one.
+    /// This includes startup and every election. Does nothing by default.
+    async fn run_without_leader(&self) {}
+}
+
+/// A node's relation to the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// This node is the leader and has a quorum.
+    Leader { term: u64 },
+    /// Another node is the leader and has a quorum.
+    Follower,
+    /// This node knows of no leader with a quorum.
+    Leaderless,
+}
+
+/// The reason why a proposal is not known to be committed.
+pub(crate) type ProposalFailure = Box<dyn Error + Send + Sync>;
+
+/// The parts of a Raft node that the runner needs.
+pub(crate) trait Replica: Send + Sync + 'static {
+    /// Returns the node's current role.
+    fn role(&self) -> Role;
+
+    /// Returns the latest term that the node has seen, or `None` if Raft is not running.
+    fn term(&self) -> Option<u64>;
+
+    /// Subscribes to the node's state.
+    fn states(&self) -> watch::Receiver<State>;
+
+    /// Proposes `command` and waits until it is committed or `deadline` passes.
+    fn commit(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ProposalFailure>>;
+
+    /// Returns the reports of the node's controllers.
+    fn reports(&self) -> &Reports;
+}

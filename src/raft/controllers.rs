@@ -1,0 +1,53 @@
+//! Connects the node to the controller runner.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::node::Node;
+use crate::controller::{self, ProposalFailure, Replica, Reports, Role};
+use crate::model::{Command, State};
+
+/// Runs the lease controller until the node stops. Every node runs it, because every node accepts
+/// renewals ([`Node::renew_endpoint`]).
+pub(super) async fn run_leases(node: Node) {
+    let shared = Arc::clone(&node.shared);
+    let runner = controller::run(node, &shared.leases);
+    shared.stopping.run_until_cancelled(runner).await;
+}
+
+impl Replica for Node {
+    fn role(&self) -> Role {
+        match self.leading_term() {
+            Some(term) => Role::Leader { term },
+            None if self.has_leader() => Role::Follower,
+            None => Role::Leaderless,
+        }
+    }
+
+    fn term(&self) -> Option<u64> {
+        Some(self.shared.raft()?.metrics().borrow_watched().current_term)
+    }
+
+    fn states(&self) -> watch::Receiver<State> {
+        Node::states(self)
+    }
+
+    fn commit(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), ProposalFailure>> {
+        Box::pin(async move {
+            self.propose(command, deadline).await?;
+            Ok(())
+        })
+    }
+
+    fn reports(&self) -> &Reports {
+        &self.shared.reports
+    }
+}
