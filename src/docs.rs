@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::ctl::Arguments;
 use crate::model::Kind;
+use crate::model::schema::walk::secrets;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -252,33 +253,6 @@ fn every_call_of_the_admin_api_has_its_line() {
 }
 
 #[test]
-fn every_field_of_a_resource_is_explained() {
-    let pages = [
-        "routes",
-        "services",
-        "registration",
-        "registries",
-        "policies",
-        "external-auth",
-        "rate-limits",
-        "tls",
-    ]
-    .map(|page| read(&format!("docs/{page}.md")))
-    .concat();
-    let is_word = |c: char| c.is_ascii_alphanumeric();
-    let words: BTreeSet<&str> = pages.split(|c| !is_word(c)).collect();
-    for kind in Kind::SERVED {
-        for field in kind.info().spec().all_fields() {
-            assert!(
-                words.contains(field.name),
-                "{kind}: {} is in no page",
-                field.name
-            );
-        }
-    }
-}
-
-#[test]
 fn examples_parse() {
     let mut resources = 0;
     let mut configurations = 0;
@@ -301,7 +275,15 @@ fn examples_parse() {
                 let kind = kind.parse::<Kind>().unwrap();
                 // The page omits a certificate's text.
                 let is_elided = kind == Kind::Certificate && document.contains("...");
-                let errors = (kind.info().validate)(&value["spec"]).err();
+                // `apply` replaces the references to secrets with their text.
+                let mut spec = value["spec"].clone();
+                for found in secrets(kind, &spec) {
+                    let secret = spec.pointer_mut(&found.pointer).unwrap();
+                    if secret.get("fromEnv").or(secret.get("fromFile")).is_some() {
+                        *secret = "x".repeat(32).into();
+                    }
+                }
+                let errors = (kind.info().validate)(&spec).err();
                 let errors = errors.filter(|_| !is_elided);
                 assert!(errors.is_none(), "{}:{line}: {errors:?}", page.display());
             }

@@ -145,7 +145,8 @@ impl Resolver {
                 ttl: HOSTS_TTL,
             });
         }
-        let name = Name::from_utf8(host).map_err(|error| LookupError::Failed(error.to_string()))?;
+        let name =
+            Name::from_str_relaxed(host).map_err(|error| LookupError::Failed(error.to_string()))?;
         let candidates = self.candidates(name);
         let Records { found, ttl } = query_in_turn(&self.servers, self.timeout, |server| {
             self.search_at(server, &candidates)
@@ -243,7 +244,7 @@ impl Resolver {
     /// Looks up `host` in the hosts file. A name found there is not sent to DNS, even if the file
     /// lists addresses for only one family.
     fn look_up_in_hosts(&self, host: &str) -> Option<Vec<IpAddr>> {
-        let name = Name::from_utf8(host).ok()?;
+        let name = Name::from_str_relaxed(host).ok()?;
         let of_type = |kind| {
             self.hosts
                 .lookup_static_host(&Query::query(name.clone(), kind))

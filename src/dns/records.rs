@@ -89,7 +89,7 @@ pub(crate) trait RecordSource {
         record_type: RecordType,
         read: impl Fn(&RData) -> Option<T>,
     ) -> Result<Records<T>, LookupError> {
-        let mut name = Name::from_utf8(name).map_err(|_| {
+        let mut name = Name::from_str_relaxed(name).map_err(|_| {
             let advice = if name.contains(':') {
                 ": a port belongs in `port`"
             } else {

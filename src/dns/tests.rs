@@ -12,7 +12,7 @@ use super::*;
 
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 7);
 
-/// How a server handles queries for `app.one.test`. No other name exists.
+/// How a server handles queries for `my_app.one.test`. No other name exists.
 #[derive(Debug, Clone, Copy)]
 enum Script {
     Knows,
@@ -50,7 +50,7 @@ async fn serve(script: Script) -> (SocketAddr, AbortOnDropHandle<()>) {
             let mut response = Message::response(request.id, OpCode::Query);
             match script {
                 Silent => continue,
-                _ if query.name().to_utf8() != "app.one.test." => {
+                _ if query.name().to_ascii() != "my_app.one.test." => {
                     response.metadata.response_code = ResponseCode::NXDomain
                 }
                 Responds(code) => response.metadata.response_code = code,
@@ -109,7 +109,7 @@ async fn servers_are_tried_in_turn_and_errors_do_not_mean_not_found() {
             "search zero.test one.test two.test\noptions timeout:2",
             &servers,
         );
-        for host in ["app", "app.one.test"] {
+        for host in ["my_app", "my_app.one.test"] {
             let found = match resolver.look_up(host).await {
                 Ok(resolved) if resolved.addresses == [ADDRESS] => "found",
                 Err(LookupError::NotFound) => "absent",
@@ -120,7 +120,7 @@ async fn servers_are_tried_in_turn_and_errors_do_not_mean_not_found() {
         }
         let found = match RecordResolver::new(&servers)
             .unwrap()
-            .addresses("app.one.test", false)
+            .addresses("my_app.one.test", false)
             .await
         {
             Ok(records) if records.found.is_empty() => "absent",

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::digest::{Digest, SetHash};
 use super::ids::Revision;
-use super::limits::{DISCOVERY_LEVEL, ENDPOINTS_LEVEL};
+use super::limits::{DISCOVERY_LEVEL, ENDPOINTS_LEVEL, UNDERSCORE_LEVEL};
 use super::resource::Name;
 
 /// The maximum number of endpoints per source.
@@ -92,6 +92,15 @@ impl EndpointChanges {
     /// Returns the feature level that the changes require.
     pub(super) fn feature_level(&self) -> u32 {
         let of_source = |change: &EndpointChange| match change.source {
+            // The address is the only part of a registration that can contain `_`.
+            EndpointSource::Registration { .. }
+                if change
+                    .put
+                    .iter()
+                    .any(|(_, document)| document.contains(&b'_')) =>
+            {
+                UNDERSCORE_LEVEL
+            }
             EndpointSource::Registration { .. } => ENDPOINTS_LEVEL,
             EndpointSource::Discovery { .. } => DISCOVERY_LEVEL,
         };

@@ -22,11 +22,18 @@ use std::time::Duration;
 /// | 11 | `tls` and a key for a `Discovery` of type DNS |
 /// | 12 | a token issuer's `tls` and `queryParam`; `authentication.exemptPreflights` |
 /// | 13 | endpoint `priority`; health-check `headers` and `statuses`; a `Discovery`'s `records`, `routes.tags` and `routes.metadata` |
+/// | 14 | `_` in host names; a token issuer's `secret` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    14
+    15
 } else {
-    13
+    14
 };
+
+/// The feature level required for host names that contain `_`.
+pub const UNDERSCORE_LEVEL: u32 = 14;
+
+/// The feature level required for a token issuer's `secret`.
+pub const SHARED_SECRET_LEVEL: u32 = 14;
 
 /// The feature level required for endpoint priorities, health-check `headers` and `statuses`, and a
 /// `Discovery`'s `records`, `routes.tags` and `routes.metadata`.

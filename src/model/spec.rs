@@ -23,6 +23,7 @@ pub(crate) use super::kinds::policy::jwk::{Jwk, KeyMaterial};
 pub use super::kinds::policy::jwt::*;
 pub use super::kinds::policy::networks::{Networks, canonical_network, client_network};
 pub use super::kinds::policy::parse_policy;
+pub use super::kinds::policy::shared_secret::SharedSecret;
 pub use super::kinds::policy::spec::*;
 pub use super::kinds::route::cors::*;
 pub use super::kinds::route::mirror::{Reference, RequestMirror, Share};

@@ -11,12 +11,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, new_error};
 use jsonwebtoken::signature::{self, Verifier};
-use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation, decode, decode_header};
-use ring::signature as ring_signature;
+use jsonwebtoken::{
+    Algorithm, DecodingKey, DecodingKeyKind, Header, Validation, decode, decode_header,
+};
+use ring::{hmac, signature as ring_signature};
 use serde_json::Value;
 
 use super::issuer_keys::{IssuerKeys, KeySet};
-use crate::model::spec::{JwtMethod, SignatureAlgorithm};
+use crate::model::spec::{JwtMethod, SharedSecret, SignatureAlgorithm};
 
 /// The maximum token size. Longer tokens are rejected without being parsed.
 pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;
@@ -89,6 +91,9 @@ impl Tokens {
         method: &Arc<JwtMethod>,
         issuers: &IssuerKeys,
     ) -> Result<Claims, TokenError> {
+        if let Some(secret) = &method.secret {
+            return verify_with_secret(token, secret, method);
+        }
         let mut keys = issuers.get(&method.keys);
         if let Some(keys) = &keys
             && let Some(claims) = self.recall(token, method, keys)
@@ -99,16 +104,8 @@ impl Tokens {
             keys = issuers.newer(&method.keys, None).await;
         }
         let present = keys.ok_or(TokenError::NoKeys)?;
-        let header = decode_header(token).map_err(|_| TokenError::Refused("malformed token"))?;
+        let header = allowed_header(token, method)?;
         let algorithm = header.alg;
-        if !method.algorithms.is_empty()
-            && !method
-                .algorithms
-                .iter()
-                .any(|allowed| library_algorithm(*allowed) == algorithm)
-        {
-            return Err(TokenError::Refused("the token's algorithm is not allowed"));
-        }
         let id = header.kid.as_deref();
         let has_key = |set: &KeySet| set.find(id, algorithm).next().is_some();
         // An unknown key id may belong to a newly rotated key.
@@ -174,6 +171,41 @@ pub(super) fn claimed_issuer(token: &str) -> Option<String> {
     claims.get("iss")?.as_str().map(str::to_owned)
 }
 
+/// Returns the token's header if `method` allows its algorithm. The kind of key decides between HMAC
+/// and signatures, so a token cannot make a public key serve as a secret (RFC 8725 §2.1).
+fn allowed_header(token: &str, method: &JwtMethod) -> Result<Header, TokenError> {
+    let header = decode_header(token).map_err(|_| TokenError::Refused("malformed token"))?;
+    let mut listed = method.algorithms.iter().copied().map(library_algorithm);
+    let is_listed = method.algorithms.is_empty() || listed.any(|allowed| allowed == header.alg);
+    if is_listed && hmac_of(header.alg).is_some() == method.secret.is_some() {
+        Ok(header)
+    } else {
+        Err(TokenError::Refused("the token's algorithm is not allowed"))
+    }
+}
+
+fn hmac_of(algorithm: Algorithm) -> Option<hmac::Algorithm> {
+    match algorithm {
+        Algorithm::HS256 => Some(hmac::HMAC_SHA256),
+        Algorithm::HS384 => Some(hmac::HMAC_SHA384),
+        Algorithm::HS512 => Some(hmac::HMAC_SHA512),
+        _ => None,
+    }
+}
+
+/// Verifies a token with a shared secret. This is fast, so the result is not cached.
+fn verify_with_secret(
+    token: &str,
+    secret: &SharedSecret,
+    method: &JwtMethod,
+) -> Result<Claims, TokenError> {
+    let header = allowed_header(token, method)?;
+    let key = secret
+        .key()
+        .and_then(|key| DecodingKey::from_secret(&key).ok());
+    verify_with(token, header.alg, &key.ok_or(TokenError::NoKeys)?, method)
+}
+
 fn verify_with(
     token: &str,
     algorithm: Algorithm,
@@ -216,7 +248,9 @@ fn verify_with(
 }
 
 pub(super) fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {
-    use SignatureAlgorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
+    use SignatureAlgorithm::{
+        ES256, ES384, EdDSA, HS256, HS384, HS512, PS256, PS384, PS512, RS256, RS384, RS512,
+    };
     match algorithm {
         RS256 => Algorithm::RS256,
         RS384 => Algorithm::RS384,
@@ -227,6 +261,9 @@ pub(super) fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {
         ES256 => Algorithm::ES256,
         ES384 => Algorithm::ES384,
         EdDSA => Algorithm::EdDSA,
+        HS256 => Algorithm::HS256,
+        HS384 => Algorithm::HS384,
+        HS512 => Algorithm::HS512,
     }
 }
 
@@ -252,6 +289,12 @@ struct RingVerifier {
 
 impl Verifier<Vec<u8>> for RingVerifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
+        if let (Some(hash), DecodingKeyKind::SecretOrDer(key)) =
+            (hmac_of(self.algorithm), self.key.kind())
+        {
+            let verified = hmac::verify(&hmac::Key::new(hash, key), message, signature);
+            return verified.map_err(|_| signature::Error::new());
+        }
         let rsa: Option<&ring_signature::RsaParameters> = match self.algorithm {
             Algorithm::RS256 => Some(&ring_signature::RSA_PKCS1_2048_8192_SHA256),
             Algorithm::RS384 => Some(&ring_signature::RSA_PKCS1_2048_8192_SHA384),

@@ -141,16 +141,13 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         },
         Kind::Policy => match parse_policy(&document) {
             Ok(parsed) => {
-                let name = resource.key.name.clone();
-                let created_revision = resource.created_revision;
-                (
-                    Compiled::Policy(Arc::new(Policy {
-                        name,
-                        created_revision,
-                        spec: parsed.spec,
-                    })),
-                    None,
-                )
+                let mut policy = Policy {
+                    name: resource.key.name.clone(),
+                    created_revision: resource.created_revision,
+                    spec: parsed.spec,
+                };
+                let reason = policy.open_secrets(keyring).err();
+                (Compiled::Policy(Arc::new(policy)), reason.map(Arc::from))
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },

@@ -125,14 +125,19 @@ fn check_route(template: &RouteTemplate, service: &str, route: &Value) -> Result
                 .to_owned(),
         );
     }
-    if service.contains('*')
-        && template
-            .hostnames
-            .iter()
-            .any(|hostname| hostname.contains("{service}"))
-    {
+    let mut hostnames = template.hostnames.iter();
+    let is_in_host = hostnames.any(|hostname| hostname.contains("{service}"));
+    if service.contains('*') && is_in_host {
         return Err(
             "the name would make a wildcard host; rename the service or add it to `exclude`"
+                .to_owned(),
+        );
+    }
+    // Members below feature level 14 generate no such route, and all members must agree.
+    if service.contains('_') && is_in_host {
+        return Err(
+            "the name has a `_`, which a generated host cannot contain; rename the service \
+                    or add it to `exclude`"
                 .to_owned(),
         );
     }

@@ -12,8 +12,9 @@ use imbl::OrdMap;
 use super::index::rule::{CompiledRule, Service};
 use super::request::Matched;
 use super::snapshot::Snapshot;
-use crate::model::spec::{Filter, KeySource, PolicyRef, PolicySpec};
-use crate::model::{Name, Revision};
+use crate::model::spec::{Filter, KeySource, PolicyRef, PolicySpec, Secret};
+use crate::model::{Kind, Name, Revision};
+use crate::secrets::{Keyring, SecretLocation};
 
 /// A policy, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +27,42 @@ pub struct Policy {
     pub spec: PolicySpec,
 }
 
+/// The location of a token issuer's secret in a policy.
+const ISSUER_SECRET: &str = "authentication/jwt/secret";
+
 impl Policy {
+    /// Decrypts the secrets of token issuers. If that fails for an issuer, returns the reason. The
+    /// policy must still be applied, so that it refuses the issuer's tokens.
+    pub(super) fn open_secrets(&mut self, keyring: &Keyring) -> Result<(), String> {
+        let location = SecretLocation {
+            kind: Kind::Policy,
+            name: &self.name,
+            field: ISSUER_SECRET,
+        };
+        let issuers = self
+            .spec
+            .authentication
+            .iter_mut()
+            .flat_map(|it| &mut it.jwt);
+        let mut result = Ok(());
+        for (index, issuer) in issuers.enumerate() {
+            let Some(shared) = &mut Arc::make_mut(issuer).secret else {
+                continue;
+            };
+            let Secret::Sealed(sealed) = &shared.secret else {
+                continue;
+            };
+            match keyring.open(location, sealed) {
+                Ok(plain) => {
+                    shared.secret =
+                        Secret::Plain(String::from_utf8_lossy(&plain).into_owned().into())
+                }
+                Err(error) => result = Err(format!("/authentication/jwt/{index}/secret: {error}")),
+            }
+        }
+        result
+    }
+
     /// Returns true if the policy has a guard and attaches itself to listeners.
     pub(super) fn guards_listeners(&self) -> bool {
         !self.spec.listeners.is_empty() && has_guard(&self.spec)

@@ -15,6 +15,7 @@
 //! - 11: DNS with TLS and a key
 //! - 12: TLS and query parameters for tokens, and exempt preflights
 //! - 13: priorities, and options for health checks and registries
+//! - 14: `_` in host names, and shared secrets for tokens
 
 use std::fs;
 use std::io::Read as _;
@@ -331,4 +332,20 @@ async fn a_data_directory_of_level_13_opens_with_its_priorities() {
         cluster.get(0, "/v1/services/s/endpoints").await.unwrap()["endpoints"][0]["priority"],
         7
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_level_14_opens_with_its_shared_secret() {
+    let (mut cluster, expected) = unpack("level-14.tar.gz");
+    check(&mut cluster, &expected).await;
+    let table = cluster.get(0, "/v1/table").await.unwrap();
+    assert_eq!(table["notCompiled"], json!([]));
+    let client = reqwest::Client::builder().no_proxy();
+    let client = client.redirect(reqwest::redirect::Policy::none());
+    let request = client.build().unwrap().get(cluster.nodes[0].proxy("/"));
+    let request = request.header("host", "shop_web.example");
+    let token = expected["token"].as_str().unwrap();
+    let response = request.bearer_auth(token).send().await.unwrap();
+    // The rule redirects the requests that pass its policy.
+    assert_eq!(response.status(), 302);
 }

@@ -47,6 +47,7 @@ mod schemas;
 mod secret_sources;
 mod secrets;
 mod secured;
+mod shared_secrets;
 mod shell;
 mod snapshots;
 mod spellings;

@@ -52,7 +52,7 @@ fn new_certificate(host: &str) -> TestCertificate {
     }
 }
 
-fn files(dir: &Path, found: &mut Vec<PathBuf>) {
+pub(crate) fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     for path in fs::read_dir(dir)
         .into_iter()
         .flatten()
@@ -66,7 +66,7 @@ fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-fn file_contains(path: &Path, needle: &[u8]) -> bool {
+pub(crate) fn file_contains(path: &Path, needle: &[u8]) -> bool {
     // The running node may have deleted the file.
     fs::read(path).is_ok_and(|bytes| memchr::memmem::find(&bytes, needle).is_some())
 }

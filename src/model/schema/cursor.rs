@@ -404,13 +404,31 @@ impl<'a> Cursor<'a> {
         };
         if bytes.is_none() {
             let message = format!(
-                "must be a number of bytes, or a size in KiB, MiB or GiB such as \"64KiB\", \
-                 found {}",
+                "must be a number of bytes, or a size such as \"64KiB\" or \"10MB\", found {}",
                 self.value
             );
             self.fail(report, message);
         }
         bytes
+    }
+
+    /// Returns `None` and reports an error if a secret refers to a variable or a file. A node never
+    /// reads either, because that would let a client read the node's files.
+    pub(crate) fn refuse_indirection(&self, report: &mut Report) -> Option<()> {
+        let Document::Object(fields) = self.value else {
+            return Some(());
+        };
+        let Some(name) = fields
+            .names()
+            .find(|name| matches!(*name, "fromEnv" | "fromFile"))
+        else {
+            return Some(());
+        };
+        self.fail(
+            report,
+            format!("`{name}` is resolved only by `raftgate apply`: send the secret as text"),
+        );
+        None
     }
 
     /// Reads a boolean.
@@ -464,7 +482,13 @@ impl<'a> Cursor<'a> {
             Document::Array(_) => "an array",
             Document::Object(_) => "an object",
         };
-        self.fail(report, format!("expected {expected}, found {found}"));
+        let is_scalar = matches!(self.value, Document::Bool(_) | Document::Number(_));
+        let fix = if is_scalar && expected == "a string" {
+            ": put it in quotes"
+        } else {
+            ""
+        };
+        self.fail(report, format!("expected {expected}, found {found}{fix}"));
         None
     }
 }

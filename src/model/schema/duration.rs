@@ -1,7 +1,7 @@
 //! Gateway API durations (GEP-2257): `1h30m`, `10s`, `250ms`.
 //!
 //! A duration has one to four parts, each with at most five digits and the unit `h`, `m`, `s` or
-//! `ms`. Fractions and signs are not allowed.
+//! `ms`. This is the stored form; [`respell`](super::respell) converts other spellings to it.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ const DIGITS_MAX: usize = 5;
 /// Parses a duration. The error is a message that describes the expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let format_error = || {
-        "a duration must have one to four parts, each with at most five digits and the unit h, \
-         m, s or ms, as in \"1h30m\" or \"250ms\""
+        "must be a duration such as \"250ms\", \"1h30m\" or \"7d\", in whole milliseconds and shorter \
+         than 100,000 hours"
             .to_owned()
     };
     let mut rest = text;

@@ -14,7 +14,7 @@ pub(super) const ADDRESS_BYTES_MAX: usize = HOSTNAME_BYTES_MAX + ":65535".len();
 const LABEL_BYTES_MAX: usize = 63;
 
 /// Validates a lower-case host name (RFC 1123, not an IP address), like Gateway API's
-/// `PreciseHostname`.
+/// `PreciseHostname`. Underscores are allowed too, because the names of containers have them.
 pub(crate) fn hostname(text: &str) -> Result<String, String> {
     well_formed(text)?;
     in_lower_case(text)
@@ -37,6 +37,13 @@ fn in_lower_case(text: &str) -> Result<String, String> {
 }
 
 fn well_formed(text: &str) -> Result<(), String> {
+    if let Some((_, rest)) = text.split_once("://") {
+        let host = rest.split(['/', ':', '?']).next().unwrap_or_default();
+        return Err(format!(
+            "must be a host name, not a URL: write {}",
+            shown(host)
+        ));
+    }
     if text.parse::<Ipv4Addr>().is_ok() || text.contains([':', '[']) {
         return Err("must be a host name without a port, not an IP address".to_owned());
     }
@@ -55,7 +62,7 @@ fn well_formed(text: &str) -> Result<(), String> {
     if !text.split('.').all(is_label) {
         return Err(format!(
             "a host name must consist of dot-separated labels of 1 to {LABEL_BYTES_MAX} \
-             letters, digits and hyphens, with no hyphen at either end (RFC 1123)"
+             letters, digits, hyphens and underscores, with no hyphen at either end"
         ));
     }
     if text
@@ -71,7 +78,13 @@ fn well_formed(text: &str) -> Result<(), String> {
 /// Parses `host:port`, `ip:port` or `[ip6]:port` and returns its canonical spelling.
 pub(crate) fn address(text: &str) -> Result<String, String> {
     let shape = || "an address must be host:port, ip:port or [ip6]:port".to_owned();
-    if let Some((scheme, _)) = text.split_once("://") {
+    if let Some((scheme, rest)) = text.split_once("://") {
+        if rest.trim_end_matches('/').contains('/') {
+            return Err(format!(
+                "{}; to add a path, use a URLRewrite filter in the route",
+                shape()
+            ));
+        }
         return Err(format!(
             "{}, without the scheme {}",
             shape(),
@@ -105,7 +118,7 @@ fn is_label(label: &str) -> bool {
     (1..=LABEL_BYTES_MAX).contains(&label.len())
         && label
             .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
         && !label.starts_with('-')
         && !label.ends_with('-')
 }

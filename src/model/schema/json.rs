@@ -113,7 +113,7 @@ fn schema(ty: &Type, usage: Use) -> Value {
         }),
         Type::Object(_) => object_schema(ty, usage),
         Type::Json => json!({}),
-        Type::Secret(_) => secret_schema(),
+        Type::Secret(_) => secret_schema(usage),
     }
 }
 
@@ -143,7 +143,7 @@ fn field_schema(field: &Field, usage: Use) -> Value {
     described(schema, &description)
 }
 
-fn secret_schema() -> Value {
+fn secret_schema(usage: Use) -> Value {
     let form = |name: &str, description: &str| {
         json!({
             "type": "object",
@@ -152,12 +152,22 @@ fn secret_schema() -> Value {
             "additionalProperties": false,
         })
     };
-    let forms = vec![
+    let mut forms = vec![
         json!({"type": "string", "minLength": 1}),
         form(
             "secretDigest",
             "The digest that a read returns instead of the secret. Send it to keep the secret.",
         ),
     ];
+    if usage == Use::File {
+        forms.push(form(
+            "fromEnv",
+            "An environment variable that `apply` reads.",
+        ));
+        forms.push(form(
+            "fromFile",
+            "A file that `apply` reads, relative to this file.",
+        ));
+    }
     json!({"anyOf": forms})
 }

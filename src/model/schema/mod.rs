@@ -6,6 +6,7 @@
 //! - The parsers read documents through a `cursor`, which takes the valid fields, ranges and
 //!   defaults from the declaration. Only rules between fields are written as code.
 //! - The [`walk`]s find a document's feature level, references and secrets.
+//! - [`respell`] converts other spellings, such as `1d` or `get`, to those that are stored.
 //! - [`json`] generates JSON Schemas. The command line and the manual list the fields.
 //!
 //! Derived deserialisation would stop at the first error, but a person who writes a route table by
@@ -28,7 +29,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use self::document::Document;
 use self::duration::format_duration;
@@ -77,6 +78,10 @@ pub struct Shape {
     fields: Vec<Field>,
     /// The fields that are reported as not supported yet.
     planned: &'static [&'static str],
+    /// The field that a string in place of the object is the value of.
+    shorthand: Option<&'static str>,
+    /// A conversion of spellings that involve several fields.
+    respell: Option<fn(&mut Map<String, Value>)>,
 }
 
 /// A field of an object.
@@ -98,6 +103,8 @@ pub struct Field {
     pub only_for: &'static [&'static str],
     /// A value of the sibling field `type` that got this field later, with that feature level.
     since_for: Option<(&'static str, u32)>,
+    /// Whether the field's text contains a host name, as a URL does.
+    contains_host: bool,
     /// Whether the field is invalid here, and is only declared so that the parser can explain why.
     is_misplaced: bool,
 }
@@ -190,6 +197,22 @@ impl Type {
             &mut self
         {
             *planned = names;
+        }
+        self
+    }
+
+    /// Accepts a string in place of an object, as the value of its field `name`.
+    pub(super) fn shorthand(mut self, name: &'static str) -> Type {
+        if let Type::Object(shape) = &mut self {
+            shape.shorthand = Some(name);
+        }
+        self
+    }
+
+    /// Adds a conversion of an object, which runs after its fields have been respelled.
+    pub(super) fn respelled_by(mut self, respell: fn(&mut Map<String, Value>)) -> Type {
+        if let Type::Object(shape) = &mut self {
+            shape.respell = Some(respell);
         }
         self
     }
@@ -289,6 +312,7 @@ impl Field {
             since: 0,
             only_for: &[],
             since_for: None,
+            contains_host: false,
             is_misplaced: false,
         }
     }
@@ -320,6 +344,19 @@ impl Field {
             since_for: Some((value, level)),
             ..self
         }
+    }
+
+    /// Declares that the field's text contains a host name.
+    pub(super) fn containing_host(self) -> Field {
+        Field {
+            contains_host: true,
+            ..self
+        }
+    }
+
+    /// Returns true if the field's values are host names or contain them.
+    fn has_hosts(&self) -> bool {
+        self.contains_host || matches!(self.ty.element(), Type::Host | Type::Address)
     }
 
     /// Restricts the field to objects whose `type` is one of `only_for`.

@@ -87,6 +87,7 @@ pub(crate) fn secret(cursor: &Cursor<'_>, report: &mut Report) -> Option<Secret>
         let text = cursor.string_within(1..=SECRET_BYTES_MAX, report)?;
         return Some(Secret::Plain(Zeroizing::new(text.to_owned())));
     }
+    cursor.refuse_indirection(report)?;
     let object = cursor.as_type(&SEALED).object(report)?;
     let digest = object.string("secretDigest", report).map(str::to_owned);
     if object.get("sealed").is_none() && object.get("keyId").is_none() {

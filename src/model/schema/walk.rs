@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::document::{Document, Fields};
 use super::secret::{SealedSecret, Secret};
 use super::{Field, Protection, Reference, Type};
+use crate::model::limits::UNDERSCORE_LEVEL;
 use crate::model::{Kind, Name, ResourceKey};
 
 /// A declared value in a document.
@@ -113,6 +114,13 @@ impl<'d> Visit<'_, 'd> {
                 let found = choices.values.iter().find(|(name, _)| *name == text);
                 found.map_or(0, |(_, level)| *level)
             }
+            (_, Some(text)) if self.owner.is_some_and(|(field, _)| field.has_hosts()) => {
+                if text.contains('_') {
+                    UNDERSCORE_LEVEL
+                } else {
+                    0
+                }
+            }
             _ => 0,
         };
         of_field.max(of_value)
@@ -152,6 +160,9 @@ impl Summary {
         for field in spec.all_fields() {
             if field.since > 0 || field.since_for.is_some() {
                 markers.push(field.name);
+            }
+            if field.has_hosts() {
+                markers.push("_");
             }
             match field.ty.element() {
                 Type::Choice(choices) => {

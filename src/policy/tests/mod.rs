@@ -17,6 +17,12 @@ const KEY: &str = "8SxLpGq4kWn0ZbHyEvUc";
 /// Builds a table with one route that has the policies `first` and `second`, and a consumer `acme`
 /// with a key, a user and a certificate.
 fn table(first: Value, second: Value) -> Arc<Snapshot> {
+    let table = table_with_errors(first, second);
+    assert_eq!(table.not_compiled().collect::<Vec<_>>(), []);
+    table
+}
+
+fn table_with_errors(first: Value, second: Value) -> Arc<Snapshot> {
     let hash = hexadecimal(&Sha256::digest(KEY));
     let password = bcrypt::hash("engine", 4).unwrap();
     let consumer = json!({
@@ -51,9 +57,7 @@ fn table(first: Value, second: Value) -> Arc<Snapshot> {
         actor: "test".to_owned(),
         body,
     });
-    let table = Snapshot::build(&state);
-    assert_eq!(table.not_compiled().collect::<Vec<_>>(), []);
-    Arc::new(table)
+    Arc::new(Snapshot::build(&state))
 }
 
 /// The headers, query and certificate of a request from 192.0.2.1.

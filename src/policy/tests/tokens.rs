@@ -406,3 +406,20 @@ async fn the_backend_sees_only_the_verified_credential() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_secret_that_cannot_be_decrypted_fails_closed() {
+    let secret = json!({"sealed": "AAAA", "keyId": "other", "secretDigest": "d"});
+    let jwt = json!({"issuer": ISSUER, "secret": secret});
+    let table = table_with_errors(json!({"authentication": {"jwt": [jwt]}}), json!({}));
+    let reasons: Vec<_> = table.not_compiled().map(|(_, reason)| reason).collect();
+    assert!(
+        reasons[0].starts_with("/authentication/jwt/0/secret"),
+        "{reasons:?}"
+    );
+    let token = Signer::new("k").sign(r#"{"alg":"HS256"}"#, &claims().to_string());
+    let value = format!("Bearer {token}");
+    let request = (vec![("authorization", value.as_str())], None, None);
+    let refusal = ask(&table, Method::GET, request).await.0.unwrap_err();
+    assert!(matches!(refusal.reason, Reason::NoKeys), "{refusal:?}");
+}

@@ -341,10 +341,12 @@ impl Snapshot {
     /// Returns the number of stored resources that this snapshot accounts for, whether or not they
     /// compile.
     pub(super) fn resource_count(&self) -> usize {
-        let unparsed = self
-            .not_compiled
-            .keys()
-            .filter(|key| self.routes.get(key).is_none());
+        // A route or a policy can be in the table although a part of it did not compile.
+        let is_present = |key: &ResourceKey| {
+            self.routes.get(key).is_some()
+                || (key.kind == Kind::Policy && self.policy(&key.name).is_some())
+        };
+        let unparsed = self.not_compiled.keys().filter(|key| !is_present(key));
         let routing = self.routes.len()
             + self.services.len()
             + self.certificates.len()

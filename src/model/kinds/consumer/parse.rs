@@ -123,6 +123,7 @@ fn password(cursor: &Cursor<'_>, report: &mut Report) -> Option<Password> {
             None
         }
         (None, Some(hash)) => {
+            hash.refuse_indirection(report)?;
             let text = hash.string_within(0..=TEXT_BYTES_MAX, report)?;
             hash.check(report, bcrypt_hash(text))
         }
@@ -209,6 +210,7 @@ fn stored(cursor: &Cursor<'_>, report: &mut Report) -> Option<HashedSecret> {
     if !cursor.is_object() {
         return cursor.wrong_type("a string: put it in quotes", report);
     }
+    cursor.refuse_indirection(report)?;
     static STORED: LazyLock<Type> = LazyLock::new(stored_secret);
     let object = cursor.as_type(&STORED).object(report)?;
     let digest = object.string("secretDigest", report)?.to_owned();

@@ -55,6 +55,7 @@ pub(super) fn spec() -> Type {
             "Required. URLs of the form `http://host:port`. The gateway keeps using the same URL \
              until it fails.",
         )
+        .containing_host()
         .only_for(ALL_BUT_DNS),
         Field::new(
             "token",
@@ -154,8 +155,8 @@ fn guard() -> Type {
         Field::new(
             "maxDropPercent",
             Type::Integer(0..=100),
-            "If at least this percentage of a service's instances disappears without replacement, \
-             the missing ones are held.",
+            "If at least this percentage of a service's instances disappears within a minute \
+             without replacement, the missing ones are held.",
         )
         .or(DropGuard::DEFAULT.max_drop_percent),
         Field::new(
@@ -201,7 +202,8 @@ fn routes() -> Type {
             TEXT.list(SELECTORS_MAX),
             "The host names of each route, in which `{service}` is replaced with the service's \
              name. Defaults to all hosts.",
-        ),
+        )
+        .containing_host(),
         Field::new(
             "path",
             TEXT,
@@ -262,4 +264,5 @@ pub(crate) fn selector() -> Type {
              port, and for DNS names without SRV records.",
         ),
     ])
+    .shorthand("source")
 }

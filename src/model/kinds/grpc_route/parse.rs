@@ -33,7 +33,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         Vec::new()
     };
     let backends = object.list("backendRefs", report);
-    if backends.is_empty() {
+    if backends.is_empty() && !seen.may_respond(&filters) {
         report.warn(
             cursor.path(),
             "the rule has no backendRefs, so it responds with UNAVAILABLE",

@@ -4,12 +4,15 @@ use serde_json::json;
 
 use super::jwt::SignatureAlgorithm;
 use super::parse::CODINGS;
+use super::parse::jwt::ENCODINGS;
 use crate::model::Kind;
 use crate::model::kinds::route::fields::{backend, cors, method};
 use crate::model::kinds::route::parse::matches::METHODS;
 use crate::model::kinds::service::fields::tls;
-use crate::model::limits::{LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL};
-use crate::model::schema::{Field, Type};
+use crate::model::limits::{
+    LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SHARED_SECRET_LEVEL,
+};
+use crate::model::schema::{Field, Protection, Type};
 
 /// The maximum number of entries in a list, except in lists of networks.
 const ENTRIES_MAX: usize = 64;
@@ -230,8 +233,22 @@ fn issuer() -> Type {
              usable.",
         ),
         Field::new(
+            "secret",
+            Type::Secret(Protection::Sealed),
+            "The secret of an issuer that signs with `HS256`, `HS384` or `HS512`, instead of \
+             public keys. It must have at least 32 bytes.",
+        )
+        .since(SHARED_SECRET_LEVEL),
+        Field::new(
+            "secretEncoding",
+            Type::choice(&ENCODINGS),
+            "`Base64` if the issuer decodes the secret before it signs.",
+        )
+        .or("Text")
+        .since(SHARED_SECRET_LEVEL),
+        Field::new(
             "tls",
-            tls("requests to the service get a 500 response until it does"),
+            tls("the issuer's keys cannot be fetched until it does"),
             "The TLS settings for fetching keys, such as `caCertificates` for a private CA. \
              `hostname` applies only to the configured host.",
         )
@@ -423,4 +440,5 @@ pub(crate) fn filter() -> Type {
         )
         .or(true),
     ])
+    .shorthand("name")
 }

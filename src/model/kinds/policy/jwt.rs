@@ -9,7 +9,7 @@ use std::time::Duration;
 use http::HeaderName;
 use serde_json::Value;
 
-use crate::model::spec::ServiceTls;
+use crate::model::spec::{ServiceTls, SharedSecret};
 
 /// The settings for accepting tokens from one issuer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +20,8 @@ pub struct JwtMethod {
     pub audiences: Box<[Box<str>]>,
     /// The source of the issuer's public keys.
     pub keys: KeySource,
+    /// The secret that the issuer signs with, instead of a private key.
+    pub secret: Option<SharedSecret>,
     /// The accepted signature algorithms. An empty list accepts any algorithm that is compatible
     /// with the keys.
     pub algorithms: Box<[SignatureAlgorithm]>,
@@ -49,6 +51,8 @@ pub enum KeySource {
     Url(Arc<str>),
     /// A JWKS that is given inline.
     Inline(Arc<str>),
+    /// No public keys, because the issuer has a [`JwtMethod::secret`].
+    Secret,
     /// An issuer or URL with custom TLS settings. Its keys are not shared with sources that have
     /// other settings.
     WithTls(Arc<KeySource>, IssuerTls),
@@ -89,8 +93,7 @@ impl Hash for IssuerTls {
     }
 }
 
-/// A token signature algorithm (RFC 7518 §3.1). `none` and shared-secret algorithms are not
-/// supported.
+/// A token signature algorithm (RFC 7518 §3.1). `none` is not supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are those of the standard")]
 pub enum SignatureAlgorithm {
@@ -103,11 +106,14 @@ pub enum SignatureAlgorithm {
     ES256,
     ES384,
     EdDSA,
+    HS256,
+    HS384,
+    HS512,
 }
 
 impl SignatureAlgorithm {
     /// All algorithms, by their names in the standard.
-    pub(crate) const NAMES: [(&'static str, SignatureAlgorithm); 9] = [
+    pub(crate) const NAMES: [(&'static str, SignatureAlgorithm); 12] = [
         ("RS256", SignatureAlgorithm::RS256),
         ("RS384", SignatureAlgorithm::RS384),
         ("RS512", SignatureAlgorithm::RS512),
@@ -117,7 +123,16 @@ impl SignatureAlgorithm {
         ("ES256", SignatureAlgorithm::ES256),
         ("ES384", SignatureAlgorithm::ES384),
         ("EdDSA", SignatureAlgorithm::EdDSA),
+        ("HS256", SignatureAlgorithm::HS256),
+        ("HS384", SignatureAlgorithm::HS384),
+        ("HS512", SignatureAlgorithm::HS512),
     ];
+
+    /// Returns true if the algorithm uses a shared secret instead of a public key.
+    pub fn is_hmac(self) -> bool {
+        use SignatureAlgorithm::{HS256, HS384, HS512};
+        matches!(self, HS256 | HS384 | HS512)
+    }
 }
 
 /// The name of a claim, or a JSON pointer to a nested claim such as `/realm_access/roles`.
@@ -161,7 +176,7 @@ impl ClaimPath {
 }
 
 impl KeySource {
-    /// Returns the first URL to fetch, or `None` for inline keys.
+    /// Returns the first URL to fetch, or `None` if nothing is fetched.
     pub fn url(&self) -> Option<String> {
         match self {
             KeySource::Issuer(issuer) => Some(format!(
@@ -169,7 +184,7 @@ impl KeySource {
                 issuer.trim_end_matches('/')
             )),
             KeySource::Url(url) => Some(url.to_string()),
-            KeySource::Inline(_) => None,
+            KeySource::Inline(_) | KeySource::Secret => None,
             KeySource::WithTls(source, _) => source.url(),
         }
     }

@@ -6,6 +6,7 @@ pub(crate) mod jwk;
 pub(crate) mod jwt;
 pub(crate) mod networks;
 pub(super) mod parse;
+pub(crate) mod shared_secret;
 pub(crate) mod spec;
 
 use serde_json::{Map, Value};

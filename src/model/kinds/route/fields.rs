@@ -94,7 +94,8 @@ impl RuleParts {
                 self.filters(true),
                 "The filters that apply only to requests to this service.",
             ),
-        ]);
+        ])
+        .shorthand("name");
         let shared_fields = [
             Field::new(
                 "name",
@@ -192,7 +193,8 @@ fn route_match() -> Type {
             Type::text(PATH_BYTES_MAX),
             "The path, prefix, template or expression. Defaults to `/`, except for an expression.",
         ),
-    ]);
+    ])
+    .shorthand("value");
     Type::object([
         Field::new(
             "path",
@@ -324,7 +326,8 @@ pub(crate) fn cors() -> Type {
             "allowOrigins",
             "The allowed origins, such as `https://app.example.com` or `https://*.example.com`, \
              or `*`.",
-        ),
+        )
+        .containing_host(),
         Field::new(
             "allowCredentials",
             Type::Bool,
@@ -352,7 +355,7 @@ pub(crate) fn cors() -> Type {
 
 /// Returns the type of a `backendRef` that consists of the reference `service`.
 pub(crate) fn backend(service: Type) -> Type {
-    Type::object([Field::required("name", service, "The service.")])
+    Type::object([Field::required("name", service, "The service.")]).shorthand("name")
 }
 
 fn mirror(service: Type) -> Type {

@@ -5,6 +5,7 @@ use super::parse::PROTOCOLS;
 use super::parse::health_check::TYPES;
 use super::parse::registration::STATUSES;
 use super::parse::tls::VERSIONS;
+use super::schemes::remove_schemes;
 use super::spec::Protocol;
 use crate::model::Kind;
 use crate::model::kinds::route::fields::{WEIGHT, header};
@@ -85,11 +86,13 @@ pub(crate) fn spec() -> Type {
         .since(DISCOVERY_LEVEL),
         policy::fields::policies("The policies that apply to all requests to the service."),
     ])
+    .respelled_by(remove_schemes)
 }
 
 fn endpoint() -> Type {
     Type::object([
-        Field::required("address", Type::Address, "The endpoint's address."),
+        Field::required("address", Type::Address, "The endpoint's address. A URL such as `http://web:8080` is also accepted if its scheme \
+             agrees with `protocol`."),
         weight(),
         // The range is the same as in SRV records.
         Field::new(
@@ -102,6 +105,7 @@ fn endpoint() -> Type {
         .since(DEPLOY_OPTIONS_LEVEL),
     ])
     .planned(&["zone"])
+    .shorthand("address")
 }
 
 fn weight() -> Field {
@@ -130,7 +134,7 @@ pub(crate) fn tls(if_missing: &'static str) -> Type {
     Type::object([
         Field::new(
             "hostname",
-            Type::Text(1..=usize::MAX),
+            Type::Host,
             "The name that is sent via SNI and must appear in the server's certificate. Defaults \
              to the host in the server's address.",
         ),
@@ -199,7 +203,7 @@ fn active_check() -> Type {
             .only_for(HTTP),
         Field::new(
             "host",
-            Type::Text(1..=usize::MAX),
+            Type::Host,
             "The `Host` header. Defaults to the endpoint's address.",
         )
         .only_for(HTTP),

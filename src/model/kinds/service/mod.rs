@@ -6,6 +6,7 @@ pub(crate) mod health_check;
 pub(crate) mod overload;
 pub(crate) mod parse;
 pub(crate) mod registration;
+mod schemes;
 pub(crate) mod spec;
 pub(crate) mod tls;
 
@@ -18,6 +19,7 @@ use self::spec::{Protocol, ServiceSpec};
 use super::columns::{Column, names, or_dash};
 use super::{Declaration, KindInfo};
 use crate::model::schema::report::{FieldError, Parsed};
+use crate::model::schema::respell::respelled;
 use crate::model::schema::{Type, cursor};
 
 pub(super) static KIND: KindInfo = KindInfo {
@@ -49,9 +51,11 @@ pub fn parse_service(document: &Value) -> Result<Parsed<ServiceSpec>, Vec<FieldE
 
 /// Parses an endpoint's registration request, or returns up to 64 errors.
 pub fn parse_registration(document: &Value) -> Result<Parsed<Registration>, Vec<FieldError>> {
+    // A registration is stored in the form that `Registration::document` returns.
+    let respelled = respelled(&REGISTRATION, document);
     cursor::parse(
         &REGISTRATION,
-        &document.into(),
+        &respelled.as_ref().unwrap_or(document).into(),
         parse::registration::registration,
     )
 }

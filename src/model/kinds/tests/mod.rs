@@ -8,12 +8,14 @@ mod filters;
 mod health_check;
 mod levels;
 mod limits;
+mod manual;
 mod matches;
 mod mirror;
 mod overload;
 mod policies;
 mod retry;
 mod services;
+mod spellings;
 mod tls;
 
 use std::time::Duration;
@@ -182,12 +184,12 @@ fn host_names_are_checked() {
         ("*a.com", "wildcard"),
         ("*.*.com", "wildcard"),
         ("*.10.0.0.1", "not an IP address"),
-        ("a..b", "RFC 1123"),
-        (".a", "RFC 1123"),
-        ("a.", "RFC 1123"),
-        ("-a.b", "RFC 1123"),
-        ("a_b.c", "RFC 1123"),
-        ("bücher.example", "RFC 1123"),
+        ("a..b", "dot-separated labels"),
+        (".a", "dot-separated labels"),
+        ("a.", "dot-separated labels"),
+        ("-a.b", "dot-separated labels"),
+        ("a b.c", "dot-separated labels"),
+        ("bücher.example", "dot-separated labels"),
         ("1.2.3", "must not be a number"),
     ];
     for (name, part) in table {
@@ -490,7 +492,7 @@ fn expressions_are_counted_and_compiled() {
 
 #[test]
 fn all_errors_are_collected_up_to_a_limit() {
-    let document = json!({"hostnames": ["a_b"], "rules": [{"matches": [{"method": "X"}], "timeouts": {"request": "x"}, "backendRefs": [{}]}]});
+    let document = json!({"hostnames": ["a b"], "rules": [{"matches": [{"method": "X"}], "timeouts": {"request": "x"}, "backendRefs": [{}]}]});
     let paths: Vec<_> = parse_route(&document)
         .expect_err("four errors")
         .into_iter()

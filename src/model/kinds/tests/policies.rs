@@ -274,7 +274,7 @@ fn invalid_issuers_are_reported() {
         (
             json!({"issuer": issuer, "algorithms": ["HS256"]}),
             "/algorithms/0",
-            "shared secrets",
+            "needs `secret`",
         ),
         (
             json!({"issuer": issuer, "algorithms": ["RS265"]}),

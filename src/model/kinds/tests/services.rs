@@ -91,9 +91,13 @@ fn invalid_services_are_reported() {
         (
             endpoint("https://[::1]:80/"),
             "/endpoints/0/address",
-            "without the scheme \"https://\"",
+            "contradicts `protocol` http1",
         ),
-        (endpoint("a_b:80"), "/endpoints/0/address", "RFC 1123"),
+        (
+            endpoint("a b:80"),
+            "/endpoints/0/address",
+            "dot-separated labels",
+        ),
     ];
     for (document, path, part) in table {
         assert_bad_service(&document, &[(path, part)]);

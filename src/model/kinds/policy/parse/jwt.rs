@@ -13,12 +13,16 @@ use crate::model::kinds::route::parse::matches::header_name;
 use crate::model::kinds::service::parse::tls::{check_bundle, tls};
 use crate::model::schema::cursor::{Cursor, Object};
 use crate::model::schema::report::Report;
-use crate::model::spec::Jwk;
+use crate::model::schema::secret::secret;
 use crate::model::spec::{ClaimPath, IssuerTls, JwtMethod, KeySource, SignatureAlgorithm};
+use crate::model::spec::{Jwk, SharedSecret};
 
 const KEYS_BYTES_MAX: usize = 256 * 1024;
 
-const ALGORITHMS: [(&str, SignatureAlgorithm); 9] = SignatureAlgorithm::NAMES;
+const ALGORITHMS: [(&str, SignatureAlgorithm); 12] = SignatureAlgorithm::NAMES;
+
+/// The encodings of a shared secret, each with whether it is base64.
+pub(crate) const ENCODINGS: [(&str, bool); 2] = [("Text", false), ("Base64", true)];
 
 /// Headers that `claimHeaders` must not set.
 const RESERVED_HEADERS: [&str; 8] = [
@@ -48,6 +52,7 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
     let issuer = object
         .require("issuer", report)
         .and_then(|field| text(&field, report));
+    let secret = shared_secret(&object, report);
     let keys = issuer
         .as_deref()
         .and_then(|issuer| key_source(&object, issuer, report));
@@ -67,7 +72,12 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
              accepted (RFC 8725 3.9)";
         report.warn(cursor.path(), message);
     }
-    let algorithms: Box<[SignatureAlgorithm]> = object.each("algorithms", algorithm, report);
+    let has_secret = object.get("secret").is_some();
+    let algorithms: Box<[SignatureAlgorithm]> = object.each(
+        "algorithms",
+        |field, report| algorithm(field, has_secret, report),
+        report,
+    );
     let leeway = object.duration("leeway", report);
     let header = object.read("header", header_name, report);
     let cookie = object.optional("cookie", |field| text(field, report));
@@ -84,6 +94,7 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
         issuer: issuer?,
         audiences,
         keys: keys?,
+        secret: secret?,
         algorithms,
         leeway: leeway?,
         header: header?,
@@ -95,27 +106,67 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
     })
 }
 
-fn algorithm(cursor: &Cursor<'_>, report: &mut Report) -> Option<SignatureAlgorithm> {
-    match cursor
-        .is_string()
-        .then(|| cursor.string_within(0..=1024, report))?
-    {
-        Some("none") => cursor.fail(
+/// Parses an algorithm, which must suit the issuer's kind of key (RFC 8725 §3.1).
+fn algorithm(
+    cursor: &Cursor<'_>,
+    has_secret: bool,
+    report: &mut Report,
+) -> Option<SignatureAlgorithm> {
+    // Earlier versions stored such entries, so they cannot be errors.
+    if !cursor.is_string() {
+        report.warn(
+            cursor.path(),
+            "is ignored, because it is not a name such as \"RS256\"",
+        );
+        return None;
+    }
+    if cursor.string(report)? == "none" {
+        cursor.fail(
             report,
             "`none` is never accepted, because anyone could forge such a token",
-        ),
-        Some(text) if text.starts_with("HS") => {
-            cursor.fail(
-                report,
-                "shared secrets are not supported: use a public-key algorithm such as RS256",
-            );
-        }
-        _ => return cursor.choice(&ALGORITHMS, report),
+        );
+        return None;
     }
+    let algorithm = cursor.choice(&ALGORITHMS, report)?;
+    let problem = match (algorithm.is_hmac(), has_secret) {
+        (true, false) => "needs `secret`, because a public key is never used as a shared secret",
+        (false, true) => {
+            "needs public keys, but this issuer has a `secret`: add a second entry to `jwt`"
+        }
+        _ => return Some(algorithm),
+    };
+    cursor.fail(report, problem);
     None
 }
 
+/// Parses `secret` and `secretEncoding`. Returns `Some(None)` if both are absent.
+fn shared_secret(object: &Object<'_>, report: &mut Report) -> Option<Option<SharedSecret>> {
+    let is_base64 = object.choice("secretEncoding", &ENCODINGS, report);
+    if let (None, Some(field)) = (object.get("secret"), object.get("secretEncoding")) {
+        field.fail(report, "has no effect without `secret`: remove it");
+    }
+    object.optional("secret", |field| {
+        let shared = SharedSecret {
+            secret: secret(field, report)?,
+            is_base64: is_base64?,
+        };
+        field.check(report, shared.check()).map(|()| shared)
+    })
+}
+
 fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<KeySource> {
+    if object.get("secret").is_some() {
+        for field in ["jwksUrl", "keys"]
+            .into_iter()
+            .filter_map(|name| object.get(name))
+        {
+            field.fail(
+                report,
+                "cannot be combined with `secret`: add a second entry to `jwt`",
+            );
+        }
+        return Some(KeySource::Secret);
+    }
     match (object.get("jwksUrl"), object.get("keys")) {
         (Some(_), Some(keys)) => {
             keys.fail(
@@ -146,7 +197,7 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
             let field = object.require("issuer", report)?;
             let url = safe_url(issuer).map_err(|error| {
                 format!(
-                    "{error}; alternatively, set `jwksUrl` or `keys` to provide the issuer's \
+                    "{error}; alternatively, set `jwksUrl`, `keys` or `secret` to provide the issuer's \
                      keys"
                 )
             });

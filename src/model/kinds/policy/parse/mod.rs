@@ -1,6 +1,6 @@
 //! Parses policies and the references to them.
 
-mod jwt;
+pub(super) mod jwt;
 mod rate_limit;
 
 use std::sync::Arc;

@@ -27,9 +27,19 @@ const ROUTE_MATCHES_MAX: usize = 128;
 pub(crate) struct SeenInRoute {
     /// Whether the route has only one rule.
     is_lone_rule: bool,
+    /// Whether the route has `policies`, one of which may respond in place of a backend.
+    has_policies: bool,
     match_count: usize,
     matches: BTreeMap<String, Pointer>,
     names: BTreeMap<Name, Pointer>,
+}
+
+impl SeenInRoute {
+    /// Returns true if a policy may respond to the requests of a rule with these filters.
+    pub(crate) fn may_respond(&self, filters: &[Filter]) -> bool {
+        let is_policy = |filter: &Filter| matches!(filter, Filter::Policy(_));
+        self.has_policies || filters.iter().any(is_policy)
+    }
 }
 
 /// Parses a `Route` spec.
@@ -62,6 +72,7 @@ pub(crate) fn spec_of(
     }
     let mut seen = SeenInRoute {
         is_lone_rule: rule_fields.len() == 1,
+        has_policies: !policies.is_empty(),
         ..SeenInRoute::default()
     };
     let rules = rule_fields
@@ -122,10 +133,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
             "a rule with a RequestRedirect cannot have backendRefs",
         );
     }
-    let has_policy = filters
-        .iter()
-        .any(|filter| matches!(filter, Filter::Policy(_)));
-    if backends.is_empty() && !is_redirect && !has_policy {
+    if backends.is_empty() && !is_redirect && !seen.may_respond(&filters) {
         report.warn(
             cursor.path(),
             "the rule has neither backendRefs nor a redirect, so it responds with 500",
@@ -154,6 +162,13 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
 fn limits(cursor: &Cursor<'_>, report: &mut Report) -> Option<RuleLimits> {
     let object = cursor.object(report)?;
     let max_request_body = object.optional("maxRequestBody", |field| field.size(report))?;
+    if let (Some(0), Some(field)) = (max_request_body, object.get("maxRequestBody")) {
+        report.warn(
+            field.path(),
+            "0 does not mean unlimited: every request with a body gets 413; write a size, or \
+             remove the field to use the listener's limit",
+        );
+    }
     Some(RuleLimits { max_request_body })
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod tls;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::schemes::split_url;
 use crate::model::kinds::{discovery, policy};
 use crate::model::schema::cursor::{Cursor, Object, Pointer};
 use crate::model::schema::host;
@@ -25,9 +26,9 @@ pub(super) const PROTOCOLS: [Protocol; 4] = [
 /// Parses a `Service` spec.
 pub(crate) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<ServiceSpec> {
     let object = cursor.object(report)?;
-    let endpoints = endpoints(&object, report);
     let protocols = PROTOCOLS.map(|protocol| (protocol.as_str(), protocol));
     let protocol = object.choice("protocol", &protocols, report);
+    let endpoints = endpoints(&object, protocol, report);
     let tls = protocol.and_then(|protocol| tls_of(&object, protocol, &endpoints, report));
     if let Some(balancing) = object
         .get("loadBalancing")
@@ -84,7 +85,11 @@ fn tls_of(
     Some(Some(Arc::new(tls)))
 }
 
-fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
+fn endpoints(
+    service: &Object<'_>,
+    protocol: Option<Protocol>,
+    report: &mut Report,
+) -> Vec<Endpoint> {
     let mut seen: BTreeMap<String, Pointer> = BTreeMap::new();
     let mut endpoints = Vec::new();
     for cursor in service.list("endpoints", report) {
@@ -96,7 +101,7 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
         let Some(field) = object.require("address", report) else {
             continue;
         };
-        let Some(address) = field.read(host::address, report) else {
+        let Some(address) = field.read(|text| address(text, protocol), report) else {
             continue;
         };
         if let Some(other) = seen.get(&address) {
@@ -117,4 +122,16 @@ fn endpoints(service: &Object<'_>, report: &mut Report) -> Vec<Endpoint> {
         }));
     }
     endpoints
+}
+
+/// Parses an endpoint's address, and explains a URL whose scheme contradicts `protocol`.
+fn address(text: &str, protocol: Option<Protocol>) -> Result<String, String> {
+    match split_url(text).zip(protocol) {
+        Some(((is_tls, _), protocol)) if is_tls != protocol.is_over_tls() => Err(format!(
+            "the scheme contradicts `protocol` {}, which applies to all endpoints: change one of \
+             them",
+            protocol.as_str()
+        )),
+        _ => host::address(text),
+    }
 }
