@@ -226,21 +226,18 @@ fn every_command_and_option_is_explained() {
 #[test]
 fn every_call_of_the_admin_api_has_its_line() {
     let page = read("docs/admin-api.md");
-    let source = read("src/admin/mod.rs");
-    let served = source.split_once("let not_served").unwrap().0;
-    let paths: Vec<&str> = served
-        .split("\"/")
-        .skip(1)
-        .filter_map(|rest| rest.split_once('"'))
-        .map(|(path, _)| path)
-        .collect();
-    assert!(paths.len() > 15, "{paths:?}");
-    for path in paths.into_iter().filter(|path| *path != "v1/note") {
-        let shown = path.replace("{plural}", "{kind}").replace("{asked}", "{n}");
-        assert!(
-            page.contains(&format!(" /{shown}`")),
-            "docs/admin-api.md: /{path}"
-        );
+    let calls = crate::admin::calls::descriptions();
+    assert!(calls.len() > 15, "{calls:?}");
+    for call in calls.iter().filter(|call| call.path != "/v1/note") {
+        let path = match crate::model::Kind::from_plural(call.tag) {
+            Some(kind) => call.path.replace(kind.plural(), "{kind}"),
+            None => call.path.clone(),
+        };
+        let shown = format!("`{} {path}`", call.method);
+        assert!(page.contains(&shown), "docs/admin-api.md: {shown}");
+        for name in call.parameters.iter().map(|parameter| parameter.name) {
+            assert!(page.contains(name), "docs/admin-api.md: {name} of {shown}");
+        }
     }
     for header in names_after(&read("src/admin/protocol/headers.rs"), "from_static(")
         .filter(|name| name.contains('-'))

@@ -8,19 +8,21 @@
 //!
 //! | folder | purpose |
 //! |---|---|
+//! | `calls` | the table of calls, from which the router and the OpenAPI document are built |
 //! | `server` | connections, TLS, authentication, origin checks |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `handlers` | one module per group of calls |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
 //!
-//! Each folder imports only from the folders below it in this table, except that [`router`] refers
-//! to the handlers. Configurations are streamed, so they can be of any size: `config_upload`
-//! receives them, and `config_reader` turns them into operations.
+//! Each folder imports only from the folders below it in this table. The bodies of requests and
+//! responses are declared in `crate::api`. Configurations are streamed, so they can be of any size:
+//! `config_upload` receives them, and `config_reader` turns them into operations.
 //!
 //! Calls that are planned but not yet implemented return 501 rather than 404, so that a client can
 //! distinguish them from an incorrect path. There are deliberately no caches and no redirects to
 //! the leader, because a client never needs to know which node is the leader.
 
+pub(crate) mod calls;
 mod cluster;
 mod handlers;
 mod protocol;
@@ -34,12 +36,15 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
+use axum::handler::Handler as _;
 use axum::middleware::{from_fn, from_fn_with_state};
-use axum::routing::{any, get, patch, post};
+use axum::routing::{any, post};
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
+use crate::api::openapi::Role;
 use crate::limits::Limits;
+use crate::model::Kind;
 use crate::observe::Metrics;
 use crate::policy::{Checks, IssuerKeys};
 use crate::table::Live;
@@ -127,75 +132,17 @@ pub fn router(admin: AdminState) -> Router {
         checks,
         watches,
     });
-    let calls = Router::new();
-    #[cfg(feature = "next-format")]
-    let calls = calls.route("/v1/note", axum::routing::put(handlers::members::put_note));
-    let calls = calls
-        .route("/v1/transactions", post(handlers::transaction::post))
-        .route(
-            "/v1/config",
-            get(handlers::config_document::get).put(handlers::config_upload::put),
-        )
-        .route("/v1/revisions", get(handlers::revisions::list))
-        .route("/v1/revisions/{asked}", get(handlers::revisions::get))
-        .route("/v1/rollback", post(handlers::rollback::post))
-        .route("/v1/watch", get(handlers::watch::get))
-        .route("/v1/backup", get(handlers::backup::get))
-        .route("/v1/table", get(handlers::reads::table))
-        .route("/v1/table/publications", get(handlers::reads::publications))
-        .route("/v1/cluster", get(handlers::reads::cluster))
-        .route("/v1/cluster/members", post(handlers::members::add))
-        .route(
-            "/v1/cluster/members/{id}",
-            patch(handlers::members::patch).delete(handlers::members::remove),
-        )
-        .route("/v1/cluster/leader", post(handlers::members::lead))
-        .route(
-            "/v1/cluster/feature-level",
-            post(handlers::members::raise_feature_level),
-        )
-        .route("/v1/registries", get(handlers::registries::list))
-        .route("/v1/explain", post(handlers::explain::post))
-        .route(
-            "/v1/services/{service}/endpoints",
-            get(handlers::endpoints::list),
-        )
-        .route(
-            "/v1/services/{service}/endpoints/{id}",
-            axum::routing::put(handlers::registration::put).delete(handlers::registration::delete),
-        )
-        .route("/v1/{plural}", get(handlers::reads::list))
-        .route(
-            "/v1/{plural}/{name}",
-            get(handlers::resources::get)
-                .put(handlers::resources::put)
-                .delete(handlers::resources::delete),
-        )
-        .layer(from_fn_with_state(
-            Arc::clone(&shared),
-            protocol::call::begin,
-        ));
-    let not_served = NOT_SERVED
-        .iter()
-        .fold(Router::new(), |router, &(path, what)| {
-            router.route(
-                path,
-                any(move || async move { Problem::not_supported(what) }),
-            )
-        });
-    let guarded = calls
-        .merge(not_served)
-        .route("/metrics", get(handlers::health::metrics))
-        .fallback(unknown_path)
-        .method_not_allowed_fallback(wrong_method)
-        .layer(from_fn_with_state(
-            Arc::clone(&shared),
-            protocol::call::admit,
-        ));
-    let open = Router::new()
-        .route("/livez", get(handlers::health::livez))
-        .route("/readyz", get(handlers::health::readyz))
-        .route("/readyz/control", get(handlers::health::readyz_control))
+    // Only authenticated clients learn which paths and methods exist. A restricted token learns it
+    // only for the endpoints of its own services.
+    let admit = from_fn_with_state(
+        (Arc::clone(&shared), Role::Endpoints),
+        protocol::call::admit,
+    );
+    let guarded = calls::routes(&shared, |role| role != Role::Public)
+        .route("/", any(console.layer(admit.clone())))
+        .fallback(unknown_path.layer(admit.clone()))
+        .method_not_allowed_fallback(wrong_method.layer(admit));
+    let open = calls::routes(&shared, |role| role == Role::Public)
         .route(
             "/raftgate.peer.v1.Peer/{call}",
             post(handlers::misdirected::peer_call),
@@ -210,11 +157,18 @@ pub fn router(admin: AdminState) -> Router {
         .with_state(shared)
 }
 
-/// Planned calls that this version does not support.
-const NOT_SERVED: [(&str, &str); 2] = [("/", "the console"), ("/openapi.json", "/openapi.json")];
+async fn console() -> Problem {
+    Problem::not_supported("the console")
+}
 
 async fn unknown_path(request: Request) -> Problem {
-    Problem::not_found(format!("there is no {}", request.uri().path()))
+    let path = request.uri().path();
+    // In `/v1/{kind}/{name}`, only the kind can be unknown.
+    let missing = match path.split('/').collect::<Vec<_>>()[..] {
+        ["", "v1", kind, _] if Kind::from_plural(kind).is_none() => &format!("/v1/{kind}"),
+        _ => path,
+    };
+    Problem::not_found(format!("there is no {missing}"))
 }
 
 async fn wrong_method(request: Request) -> Problem {

@@ -16,6 +16,7 @@ mod cluster;
 mod endpoints;
 mod explain;
 mod node;
+pub(crate) mod openapi;
 mod problem;
 mod resources;
 mod revisions;
@@ -41,8 +42,8 @@ pub(crate) use self::writes::*;
 use crate::model::limits::NAME_CHARS_MAX;
 use crate::model::{Kind, Name, Revision};
 
-/// The schema of a spec whose kind is not known.
-type AnySpec = serde_json::Map<String, serde_json::Value>;
+/// Any JSON object, such as a spec whose kind is not known.
+pub(crate) type JsonObject = serde_json::Map<String, serde_json::Value>;
 
 /// Returns the schema of a kind's name.
 pub(crate) fn kind_schema(_: &mut SchemaGenerator) -> Schema {

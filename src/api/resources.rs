@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::AnySpec;
+use super::JsonObject;
 use crate::model::{Name, Revision};
 
 /// A stored resource.
@@ -24,7 +24,7 @@ pub(crate) struct Resource<S = Value> {
     #[schemars(extend("format" = "date-time"))]
     pub(crate) updated_at: String,
     /// The resource's settings, with each secret replaced by its digest.
-    #[schemars(with = "AnySpec")]
+    #[schemars(with = "JsonObject")]
     pub(crate) spec: S,
 }
 
@@ -59,6 +59,6 @@ pub(crate) struct ConfigItem<S = Value> {
     #[schemars(with = "Name")]
     pub(crate) name: String,
     /// The resource's settings. In responses, each secret is replaced by its digest.
-    #[schemars(with = "AnySpec")]
+    #[schemars(with = "JsonObject")]
     pub(crate) spec: S,
 }

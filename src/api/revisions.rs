@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::AnySpec;
+use super::JsonObject;
 use crate::model::Revision;
 
 /// A revision in the history.
@@ -72,10 +72,10 @@ pub(crate) struct Change<S = Value> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) created_revision: Option<CreatedRevisions>,
     /// The spec before the change, or null if the resource was created.
-    #[schemars(with = "Option<AnySpec>")]
+    #[schemars(with = "Option<JsonObject>")]
     pub(crate) before: Option<S>,
     /// The spec after the change, or null if the resource was deleted.
-    #[schemars(with = "Option<AnySpec>")]
+    #[schemars(with = "Option<JsonObject>")]
     pub(crate) after: Option<S>,
 }
 
@@ -91,7 +91,7 @@ pub(crate) struct CreatedRevisions {
 
 /// The net changes between two revisions.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct Difference {
     /// The first revision.
     pub(crate) from: Revision,
@@ -99,6 +99,16 @@ pub(crate) struct Difference {
     pub(crate) to: Revision,
     /// The changes that turn the first revision into the second.
     pub(crate) changes: Vec<Change>,
+}
+
+/// One revision, or the difference between two.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum RevisionOrDifference {
+    /// The response to a request for two revisions.
+    Difference(Difference),
+    /// The response to a request for one revision.
+    Revision(RevisionDetail),
 }
 
 /// One event of a watch.

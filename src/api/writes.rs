@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{AnySpec, Change, kind_schema};
+use super::{Change, JsonObject, kind_schema};
 use crate::model::{Name, NodeId, Revision};
 
 /// Operations that take effect together or not at all.
@@ -46,7 +46,7 @@ pub(crate) struct Operation {
     pub(crate) name: String,
     /// The resource's settings. Required for `put`, and not allowed for `delete`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<AnySpec>")]
+    #[schemars(with = "Option<JsonObject>")]
     pub(crate) spec: Option<Value>,
 }
 

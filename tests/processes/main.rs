@@ -36,6 +36,7 @@ mod manual;
 mod members;
 mod names;
 mod namespaces;
+mod openapi;
 mod operating;
 mod output;
 mod policies;

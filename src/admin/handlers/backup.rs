@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Request, State as Shares};
+use axum::extract::State as Shares;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures_util::stream;
@@ -24,7 +24,6 @@ use crate::admin::Shared;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::REVISION;
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::query::Parameters;
 use crate::store::write_backup;
 
 /// The maximum number of concurrent backups on a node.
@@ -43,15 +42,13 @@ const TIME_MAX: Duration = Duration::from_secs(600);
 pub(crate) async fn get(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    request: Request,
 ) -> Result<Response, Problem> {
-    let parameters = Parameters::read(request.uri(), &["consistency"])?;
     let Ok(permit) = Arc::clone(&shared.backups).try_acquire_owned() else {
         return Err(Problem::unavailable(
             "too many backups are in progress on this node; retry later",
         ));
     };
-    let state = state_for(&shared, &call, &parameters).await?;
+    let state = state_for(&shared, &call).await?;
     let revision = state.revision();
     let (pieces, receiver) = mpsc::channel(PIECES_MAX);
     let mut writer = PieceWriter {

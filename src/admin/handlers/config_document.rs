@@ -24,7 +24,6 @@ use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::Format;
 use crate::admin::protocol::headers::{REVISION, already_has, response_format, tag_of};
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{append, shown, shown_value};
 use crate::api::ConfigItem;
 use crate::model::{Kind, Resource, ResourceKey, State};
@@ -35,8 +34,7 @@ pub(crate) async fn get(
     Extension(call): Extension<Call>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let parameters = Parameters::read(request.uri(), &["consistency"])?;
-    let state = state_for(&shared, &call, &parameters).await?;
+    let state = state_for(&shared, &call).await?;
     let revision = state.revision();
     let tag = tag_of(revision);
     let mut response = if already_has(request.headers(), &tag) {

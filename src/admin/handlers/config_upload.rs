@@ -38,12 +38,9 @@ use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::Format;
 use crate::admin::protocol::headers::{body_format, state_condition};
 use crate::admin::protocol::problem::{Problem, unreadable};
-use crate::admin::protocol::query::Parameters;
 use crate::admin::write::write_result::{WriteResult, deleted};
 use crate::admin::write::write_warnings::{OtherResources, WriteWarnings, warnings};
-use crate::admin::write::{
-    Shape, WRITE_PARAMETERS, WriteOptions, await_live, dry_run, propose, refused, result_of,
-};
+use crate::admin::write::{Shape, WriteOptions, await_live, dry_run, propose, refused, result_of};
 use crate::model::{
     Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal,
     Revision, State, Transaction, UploadId,
@@ -69,12 +66,10 @@ pub(crate) async fn put(
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    let known: Vec<&str> = WRITE_PARAMETERS.into_iter().chain(["prune"]).collect();
-    let parameters = Parameters::read(&parts.uri, &known)?;
-    let prune = parameters.flag("prune")?;
+    let prune = call.parameters.flag("prune")?;
     let expected = state_condition(&parts.headers)?;
     let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
-    let options = WriteOptions::without_key(&parameters)?;
+    let options = WriteOptions::without_key(&call.parameters)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
         return Err(Problem::unavailable(
             "too many configuration uploads are in progress on this node; retry later",

@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use axum::extract::{Path, Request, State};
+use axum::Extension;
+use axum::extract::State;
 use axum::response::Response;
 use http::StatusCode;
 use serde_json::Value;
 
 use super::reads::only_local;
+use super::target::Segments;
 use crate::admin::Shared;
+use crate::admin::protocol::call::Call;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, system_time};
 use crate::api;
@@ -21,10 +24,10 @@ use crate::upstream::{EndpointStatus, Exclusion};
 /// `GET /v1/services/{service}/endpoints`
 pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
-    Path(service): Path<String>,
-    request: Request,
+    Segments(service): Segments<String>,
+    Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    only_local(&request)?;
+    only_local(&call)?;
     let table = shared.admin.live.load();
     let found = Name::in_effect(&service)
         .ok()

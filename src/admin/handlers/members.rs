@@ -5,18 +5,18 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Request, State};
 use axum::response::Response;
-use http::{HeaderMap, StatusCode, Uri, header};
+use http::{HeaderMap, StatusCode, header};
 use serde_json::Value;
 
 use super::reads::member;
+use super::target::Segments;
 use crate::admin::Shared;
 use crate::admin::protocol::body::Received;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::IDEMPOTENCY_KEY;
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::json_at;
 use crate::admin::write::content::{Fields, at, type_of};
 use crate::api::{self, field_names};
@@ -64,7 +64,7 @@ pub(crate) async fn add(
 pub(crate) async fn patch(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    Path(id): Path<String>,
+    Segments(id): Segments<String>,
     request: Request,
 ) -> Result<Response, Problem> {
     let id = id_of_path(&id)?;
@@ -89,11 +89,11 @@ pub(crate) async fn patch(
 pub(crate) async fn remove(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    Path(id): Path<String>,
+    Segments(id): Segments<String>,
     request: Request,
 ) -> Result<Response, Problem> {
     let id = id_of_path(&id)?;
-    check(request.uri(), request.headers())?;
+    check(request.headers())?;
     apply_change(&shared, &call, MemberChange::Remove(id), None).await
 }
 
@@ -174,7 +174,7 @@ async fn apply_change(
 
 async fn body(shared: &Shared, call: &Call, request: Request) -> Result<Value, Problem> {
     let (parts, body) = request.into_parts();
-    check(&parts.uri, &parts.headers)?;
+    check(&parts.headers)?;
     let (value, _) = Received::read(&parts, body, &shared.bodies, call.deadline)
         .await?
         .json()
@@ -182,10 +182,9 @@ async fn body(shared: &Shared, call: &Call, request: Request) -> Result<Value, P
     Ok(value)
 }
 
-/// Rejects query parameters, preconditions and idempotency keys. Idempotency keys are unnecessary
-/// because membership changes are already idempotent.
-fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Problem> {
-    Parameters::read(uri, &[])?;
+/// Rejects preconditions and idempotency keys. Idempotency keys are unnecessary because
+/// membership changes are already idempotent.
+fn check(headers: &HeaderMap) -> Result<(), Problem> {
     let unused = [header::IF_MATCH, header::IF_NONE_MATCH, IDEMPOTENCY_KEY]
         .into_iter()
         .find(|name| headers.contains_key(name));

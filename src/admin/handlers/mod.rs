@@ -1,4 +1,4 @@
-//! The request handlers, with one module per group of API calls. [`crate::admin::router`] maps
+//! The request handlers, with one module per group of API calls. [`crate::admin::calls`] maps
 //! paths to these handlers.
 
 pub(super) mod backup;

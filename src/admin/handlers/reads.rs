@@ -6,12 +6,11 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::{Request, State as Shares};
+use axum::extract::State as Shares;
 use axum::response::Response;
 use http::StatusCode;
 use serde::Deserialize;
 
-use super::target::TargetKind;
 use crate::admin::Shared;
 use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::Call;
@@ -40,12 +39,11 @@ pub(crate) const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Returns the state to read from. This is an up-to-date state by default, or this node's local
 /// state if the request has `?consistency=local`.
-pub(crate) async fn state_for(
-    shared: &Shared,
-    call: &Call,
-    parameters: &Parameters,
-) -> Result<State, Problem> {
-    if parameters.choice("consistency", "local", "linearizable")? {
+pub(crate) async fn state_for(shared: &Shared, call: &Call) -> Result<State, Problem> {
+    if call
+        .parameters
+        .choice("consistency", "local", "linearizable")?
+    {
         return Ok(shared.admin.cluster.state());
     }
     shared
@@ -60,14 +58,10 @@ pub(crate) async fn state_for(
 pub(crate) async fn list(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    TargetKind(kind): TargetKind,
-    request: Request,
+    Extension(kind): Extension<Kind>,
 ) -> Result<Response, Problem> {
-    let mut known = vec!["limit", "continue", "prefix", "consistency"];
-    known.extend(matches!(kind, Kind::Route | Kind::GrpcRoute).then_some("hostname"));
-    let parameters = Parameters::read(request.uri(), &known)?;
-    let list_query = ListQuery::read(kind, &parameters)?;
-    let state = state_for(&shared, &call, &parameters).await?;
+    let list_query = ListQuery::read(kind, &call.parameters)?;
+    let state = state_for(&shared, &call).await?;
     let revision = state.revision();
     // Parsing hostnames or redacting secrets is too slow for the async workers.
     let reads_documents = list_query.hostname.is_some() || !kind.secret_fields().is_empty();
@@ -205,9 +199,9 @@ fn first_with(prefix: &str) -> Option<Name> {
 /// `GET /v1/table`: describes the routing table that this node serves.
 pub(crate) async fn table(
     Shares(shared): Shares<Arc<Shared>>,
-    request: Request,
+    Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    only_local(&request)?;
+    only_local(&call)?;
     let snapshot = shared.admin.live.load();
     let counts = snapshot.counts();
     let listeners = shared.admin.listeners();
@@ -263,11 +257,12 @@ pub(crate) async fn table(
 /// to be measured more precisely than polling does.
 pub(crate) async fn publications(
     Shares(shared): Shares<Arc<Shared>>,
-    request: Request,
+    Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    let parameters = Parameters::read(request.uri(), &["fromRevision", "limit"])?;
-    let from = parameters.number("fromRevision", 1, usize::MAX)?;
-    let limit = parameters.number("limit", PAGE_ITEMS_DEFAULT, PUBLICATIONS_MAX)?;
+    let from = call.parameters.number("fromRevision", 1, usize::MAX)?;
+    let limit = call
+        .parameters
+        .number("limit", PAGE_ITEMS_DEFAULT, PUBLICATIONS_MAX)?;
     let publications = shared
         .admin
         .live
@@ -288,9 +283,8 @@ pub(crate) async fn publications(
 }
 
 /// Accepts only `consistency=local`, because a node's own view cannot be read linearizably.
-pub(super) fn only_local(request: &Request) -> Result<(), Problem> {
-    let parameters = Parameters::read(request.uri(), &["consistency"])?;
-    match parameters.get("consistency") {
+pub(super) fn only_local(call: &Call) -> Result<(), Problem> {
+    match call.parameters.get("consistency") {
         None | Some("local") => Ok(()),
         Some(other) => Err(Problem::malformed(format!(
             "query parameter \"consistency\" must be local for this request, not {other:?}"
@@ -301,9 +295,9 @@ pub(super) fn only_local(request: &Request) -> Result<(), Problem> {
 /// `GET /v1/cluster`: the cluster as this node sees it.
 pub(crate) async fn cluster(
     Shares(shared): Shares<Arc<Shared>>,
-    request: Request,
+    Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    only_local(&request)?;
+    only_local(&call)?;
     let status = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
     let table_divergence = shared.admin.live.divergence();

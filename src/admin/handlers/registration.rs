@@ -6,16 +6,16 @@
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Request, State};
 use axum::response::Response;
-use http::{StatusCode, Uri};
+use http::StatusCode;
 use tokio::time::timeout_at;
 
+use super::target::Segments;
 use crate::admin::Shared;
 use crate::admin::protocol::body::Received;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::json_at;
 use crate::admin::write::propose;
 use crate::admin::write::write_result::Served;
@@ -32,11 +32,11 @@ use crate::raft::ReadError;
 pub(crate) async fn put(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    Path((service, id)): Path<(String, String)>,
+    Segments((service, id)): Segments<(String, String)>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    let waits = waits_for_all(&parts.uri)?;
+    let waits = waits_for_all(&call)?;
     check_id(&id)?;
     let (document, _) = Received::read(&parts, body, &shared.bodies, call.deadline)
         .await?
@@ -97,10 +97,9 @@ pub(crate) async fn put(
 pub(crate) async fn delete(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    Path((service, id)): Path<(String, String)>,
-    request: Request,
+    Segments((service, id)): Segments<(String, String)>,
 ) -> Result<Response, Problem> {
-    let waits = waits_for_all(request.uri())?;
+    let waits = waits_for_all(&call)?;
     check_id(&id)?;
     let (_, source) = source_of(&shared, &call, &service).await?;
     // The local state may not yet reflect a recent registration made through another node.
@@ -123,8 +122,8 @@ pub(crate) async fn delete(
     Ok(respond(&shared, &call, change, waits, StatusCode::OK, body).await)
 }
 
-fn waits_for_all(uri: &Uri) -> Result<bool, Problem> {
-    Parameters::read(uri, &["wait"])?.choice("wait", "live", "commit")
+fn waits_for_all(call: &Call) -> Result<bool, Problem> {
+    call.parameters.choice("wait", "live", "commit")
 }
 
 fn check_id(id: &str) -> Result<(), Problem> {

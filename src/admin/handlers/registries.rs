@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use axum::extract::{Request, State};
+use axum::Extension;
+use axum::extract::State;
 use axum::response::Response;
 use http::StatusCode;
 
 use super::reads::only_local;
 use crate::admin::Shared;
+use crate::admin::protocol::call::Call;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, system_time};
 use crate::api;
@@ -25,9 +27,9 @@ const ROUTES_MAX: usize = 1_000;
 /// `GET /v1/registries`
 pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
-    request: Request,
+    Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    only_local(&request)?;
+    only_local(&call)?;
     let (node_id, registries) = shared.admin.cluster.registries().unzip();
     let table = shared.admin.live.load();
     let state = shared

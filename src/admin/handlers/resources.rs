@@ -15,12 +15,11 @@ use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::read_json;
 use crate::admin::protocol::headers::{already_has, conditions, tag_of};
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{resource_text, text_at};
 use crate::admin::write::content::{Content, Draft, check_limits};
 use crate::admin::write::sealing::{Sealer, SecretUse};
 use crate::admin::write::write_warnings::check_against_table;
-use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, perform};
+use crate::admin::write::{Shape, WriteOptions, perform};
 use crate::model::spelling::suggested_resource;
 use crate::model::{Operation, Transaction};
 
@@ -31,8 +30,7 @@ pub(crate) async fn get(
     Target(key): Target,
     request: Request,
 ) -> Result<Response, Problem> {
-    let parameters = Parameters::read(request.uri(), &["consistency"])?;
-    let state = state_for(&shared, &call, &parameters).await?;
+    let state = state_for(&shared, &call).await?;
     let Some(resource) = state.get(&key) else {
         let suggestion = suggested_resource(&key.name, key.kind, &state);
         return Err(
@@ -57,10 +55,9 @@ pub(crate) async fn put(
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let options = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &call.parameters, &call.actor, &received.bytes)?;
     let secrets = SecretUse::of_body(key.kind, &received.bytes).await?;
     let sealer = Sealer::of_call(&shared, &call, secrets).await?;
     let Received {
@@ -101,9 +98,8 @@ pub(crate) async fn delete(
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, _) = request.into_parts();
-    let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
-    let options = WriteOptions::read(&parts, &parameters, &call.actor, &[])?;
+    let options = WriteOptions::read(&parts, &call.parameters, &call.actor, &[])?;
     let content = Content {
         operations: vec![Operation::Delete { key }],
         ..Content::default()

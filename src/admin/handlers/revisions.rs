@@ -10,18 +10,17 @@ use std::sync::Arc;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::rejection::PathRejection;
-use axum::extract::{Path, Request, State as Shares};
+use axum::extract::State as Shares;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderValue, StatusCode, header};
 
 use super::reads::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
+use super::target::Segments;
 use crate::admin::Shared;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::{REVISION, number};
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{
     Verbatim, change_word, created_change, shown, text, text_at, time,
 };
@@ -36,11 +35,11 @@ const CHUNK_CHANGES: usize = 64;
 pub(crate) async fn list(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    request: Request,
 ) -> Result<Response, Problem> {
-    let parameters = Parameters::read(request.uri(), &["limit", "continue", "consistency"])?;
-    let limit = parameters.number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
-    let end = parameters.get("continue").map(|token| {
+    let limit = call
+        .parameters
+        .number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
+    let end = call.parameters.get("continue").map(|token| {
         let malformed = || {
             Problem::malformed(
                 "query parameter \"continue\" is not a value that an earlier page returned",
@@ -49,7 +48,7 @@ pub(crate) async fn list(
         number(token).map(Revision).ok_or_else(malformed)
     });
     let end = end.transpose()?;
-    let state = state_for(&shared, &call, &parameters).await?;
+    let state = state_for(&shared, &call).await?;
     Ok(text_at(
         StatusCode::OK,
         state.revision(),
@@ -81,11 +80,8 @@ fn page(state: &State, end: Option<Revision>, limit: usize) -> String {
 pub(crate) async fn get(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
-    range: Result<Path<String>, PathRejection>,
-    request: Request,
+    Segments(range): Segments<String>,
 ) -> Result<Response, Problem> {
-    let parameters = Parameters::read(request.uri(), &["consistency"])?;
-    let Path(range) = range.map_err(|rejection| Problem::malformed(rejection.body_text()))?;
     let number = |text: &str| number(text).map(Revision);
     let range = match range.split_once("..") {
         None => number(&range).map(|revision| (revision, None)),
@@ -100,7 +96,7 @@ pub(crate) async fn get(
         )
     };
     let (first, second) = range.ok_or_else(wrong)?;
-    let state = state_for(&shared, &call, &parameters).await?;
+    let state = state_for(&shared, &call).await?;
     let found = match second {
         None => one(&state, first),
         Some(second) => between(&state, first, second),

@@ -28,10 +28,9 @@ use crate::admin::protocol::body::Received;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::state_condition;
 use crate::admin::protocol::problem::{Problem, unreadable};
-use crate::admin::protocol::query::Parameters;
 use crate::admin::write::warnings::Warnings;
 use crate::admin::write::write_result::WriteResult;
-use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, dry_run};
+use crate::admin::write::{Shape, WriteOptions, dry_run};
 use crate::model::limits::RESTORE_LEVEL;
 use crate::model::{
     Change, Kind, Operation, Precondition, ResourceKey, Revision, State, Transaction, Version,
@@ -47,10 +46,9 @@ pub(crate) async fn post(
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     let expected = state_condition(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let options = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &call.parameters, &call.actor, &received.bytes)?;
     let (body, _share) = received.json().await?;
     let to = target(&body)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {

@@ -15,11 +15,10 @@ use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::read_json;
 use crate::admin::protocol::headers::no_conditions;
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::query::Parameters;
 use crate::admin::write::content::{Content, Draft, Fields, at, check_limits, type_of};
 use crate::admin::write::sealing::{Sealer, SecretUse, secret_use};
 use crate::admin::write::write_warnings::check_against_table;
-use crate::admin::write::{Shape, WRITE_PARAMETERS, WriteOptions, perform};
+use crate::admin::write::{Shape, WriteOptions, perform};
 use crate::api::{self, field_names};
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::model::spec::FieldError;
@@ -32,10 +31,9 @@ pub(crate) async fn post(
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    let parameters = Parameters::read(&parts.uri, &WRITE_PARAMETERS)?;
     no_conditions(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let options = WriteOptions::read(&parts, &parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &call.parameters, &call.actor, &received.bytes)?;
     let Received {
         bytes,
         share: _share,

@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::body::Body;
 use axum::extract::{Request, State as Shares};
 use axum::response::{IntoResponse as _, Response};
@@ -19,6 +20,7 @@ use tokio::time::sleep;
 use super::revisions::{line, no_longer_kept};
 use crate::admin::Shared;
 use crate::admin::cluster::Phase;
+use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::number;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
@@ -43,12 +45,13 @@ const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// `GET /v1/watch?fromRevision=&kind=`
 pub(crate) async fn get(
     Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let parameters = Parameters::read(request.uri(), &["fromRevision", "kind"])?;
-    let kind = parameters.get("kind").map(kind).transpose()?;
+    let kind = call.parameters.get("kind").map(kind).transpose()?;
     let published = shared.admin.live.published();
-    let seen = seen(&parameters, request.headers())?.unwrap_or_else(|| published.borrow().revision);
+    let seen =
+        seen(&call.parameters, request.headers())?.unwrap_or_else(|| published.borrow().revision);
     let skips_backlog = KnownBug::WatchSkipsBacklog.is_on() && seen > Revision::ZERO;
     let seen = if skips_backlog {
         seen.max(published.borrow().revision)

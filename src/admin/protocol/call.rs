@@ -5,9 +5,9 @@
 //!
 //! 1. [`finish`] adds `Raftgate-Revision` and `Raftgate-Cluster` to every response. If a write
 //!    fails, it also adds the outcome to the problem details.
-//! 2. [`admit`] authenticates the client and limits the number of in-flight calls.
-//! 3. [`begin`] reads the call options, waits for the minimum revision and passes a [`Call`] to the
-//!    handler.
+//! 2. [`admit`] authenticates the client, checks its role and limits the number of in-flight calls.
+//! 3. [`begin`] reads the call options and the query, waits for the minimum revision and passes a
+//!    [`Call`] to the handler.
 
 use std::sync::Arc;
 
@@ -19,8 +19,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::headers::{CLUSTER, CallOptions, REVISION};
 use super::problem::Problem;
+use super::query::Parameters;
 use crate::admin::Shared;
 use crate::admin::cluster::Phase;
+use crate::api::openapi::Role;
 use crate::model::Revision;
 use crate::tls::CallerName;
 
@@ -31,6 +33,8 @@ pub(crate) struct Call {
     pub(crate) actor: Arc<str>,
     /// The deadline for the response.
     pub(crate) deadline: Instant,
+    /// The query parameters, which all have names that the call accepts.
+    pub(crate) parameters: Arc<Parameters>,
 }
 
 /// The client's name, passed from [`admit`] to [`begin`].
@@ -82,9 +86,10 @@ fn is_write(request: &Request) -> bool {
     !reads && request.uri().path() != "/v1/explain"
 }
 
-/// Authenticates the client, rejects writes while the node is stopping, and limits in-flight calls.
+/// Authenticates the client, requires `role`, rejects writes while the node is stopping, and limits
+/// in-flight calls.
 pub(crate) async fn admit(
-    State(shared): State<Arc<Shared>>,
+    State((shared, role)): State<(Arc<Shared>, Role)>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -97,7 +102,11 @@ pub(crate) async fn admit(
         Ok(caller) => caller,
         Err(problem) => return problem.into_response(),
     };
-    if let Err(problem) = shared.admin.callers.check(&caller, request.uri().path()) {
+    if let Err(problem) = shared
+        .admin
+        .callers
+        .check(&caller, role, request.uri().path())
+    {
         return problem.into_response();
     }
     if is_write(&request) && *shared.admin.phase.borrow() == Phase::Draining {
@@ -110,14 +119,17 @@ pub(crate) async fn admit(
     next.run(request).await
 }
 
-/// Reads the call options and waits until the live table reaches the minimum revision.
+/// Reads the call options and the query, which may only contain the parameters in `known`. Waits
+/// until the live table reaches the minimum revision.
 pub(crate) async fn begin(
-    State(shared): State<Arc<Shared>>,
+    State((shared, known)): State<(Arc<Shared>, Arc<[&'static str]>)>,
     mut request: Request,
     next: Next,
 ) -> Response {
     let caller = request.extensions().get::<Caller>().cloned();
-    match prepare_call(&shared, CallOptions::read(request.headers()), caller).await {
+    let options = CallOptions::read(request.headers());
+    let parameters = Parameters::read(request.uri(), &known);
+    match prepare_call(&shared, options, parameters, caller).await {
         Ok(call) => {
             request.extensions_mut().insert(call);
             next.run(request).await
@@ -129,6 +141,7 @@ pub(crate) async fn begin(
 async fn prepare_call(
     shared: &Shared,
     options: Result<CallOptions, Problem>,
+    parameters: Result<Parameters, Problem>,
     caller: Option<Caller>,
 ) -> Result<Call, Problem> {
     let arrived = Instant::now();
@@ -140,7 +153,11 @@ async fn prepare_call(
     }
     let Caller(actor) =
         caller.ok_or_else(|| Problem::internal("the call has no authenticated client"))?;
-    Ok(Call { actor, deadline })
+    Ok(Call {
+        actor,
+        deadline,
+        parameters: Arc::new(parameters?),
+    })
 }
 
 /// Rejects a call that is addressed to another cluster, because its minimum revision and writes

@@ -16,6 +16,7 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use crate::admin::protocol::problem::Problem;
+use crate::api::openapi::Role;
 use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use crate::model::{Digest, Name};
 use crate::tls::CallerName;
@@ -68,15 +69,15 @@ impl Callers {
         self
     }
 
-    /// Rejects a call that the client's role does not permit.
-    pub(crate) fn check(&self, caller: &str, path: &str) -> Result<(), Problem> {
+    /// Rejects a call to `path` if the client does not have the `required` role.
+    pub(crate) fn check(&self, caller: &str, required: Role, path: &str) -> Result<(), Problem> {
         let Some(services) = self.restricted.get(caller) else {
             return Ok(());
         };
         let rest = path
             .strip_prefix("/v1/services/")
             .and_then(|rest| rest.split_once('/'));
-        let is_allowed = rest.is_some_and(|(service, rest)| {
+        let is_own = rest.is_some_and(|(service, rest)| {
             services.iter().any(|allowed| allowed.as_str() == service)
                 && (rest == "endpoints" || rest.starts_with("endpoints/"))
         });
@@ -88,7 +89,7 @@ impl Callers {
                 .join(", ");
             format!("the token {caller:?} may only register endpoints of {services}")
         };
-        if is_allowed {
+        if required == Role::Endpoints && is_own {
             Ok(())
         } else {
             Err(Problem::forbidden(detail()))

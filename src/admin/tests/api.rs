@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use axum::Router;
 use axum::body::Body;
+use axum::middleware::from_fn_with_state;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, Request, response};
@@ -16,6 +17,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::conformance::{self, Seen};
 use crate::admin::{AdminState, Callers, Cluster, Listener, Phase, router};
 use crate::model::path::EscapedSlashes;
 use crate::model::{
@@ -24,8 +26,8 @@ use crate::model::{
 };
 use crate::observe::Metrics;
 use crate::raft::{
-    ClusterStatus, MemberChange, MemberError, MemberLive, NotAppliedKind, ProposeError, ReadError,
-    RegistryStatus,
+    ClusterStatus, MemberChange, MemberError, MemberLive, MemberStatus, NotAppliedKind,
+    ProposeError, ReadError, RegistryStatus, Role,
 };
 use crate::secrets::Keyring;
 use crate::table::Live;
@@ -155,6 +157,19 @@ impl Cluster for FakeCluster {
             node_id: 1,
             leader,
             quorum: leader.is_some(),
+            members: vec![MemberStatus {
+                id: 1,
+                role: Role::Voter,
+                peer_address: "127.0.0.1:7081".to_owned(),
+                admin_address: "127.0.0.1:9081".to_owned(),
+                version: String::new(),
+                revision: None,
+                digest: None,
+                published: None,
+                lag_entries: 0,
+                reachable: true,
+                diverged: None,
+            }],
             ..ClusterStatus::default()
         }
     }
@@ -209,7 +224,15 @@ impl Cluster for FakeCluster {
     }
 
     fn registries(&self) -> Option<(NodeId, Vec<RegistryStatus>)> {
-        None
+        let state = self.state();
+        let statuses = state
+            .resources_after(Kind::Discovery, None)
+            .map(|resource| RegistryStatus {
+                name: resource.key.name.to_string(),
+                answered_at: Some(1),
+                ..RegistryStatus::default()
+            });
+        Some((1, statuses.collect()))
     }
 
     fn renew_endpoint(&self, _: crate::model::EndpointKey) -> std::time::Duration {
@@ -244,6 +267,7 @@ pub(super) struct Api {
     pub(super) router: Router,
     pub(super) cluster: Arc<FakeCluster>,
     pub(super) phase: watch::Sender<Phase>,
+    pub(super) seen: Seen,
 }
 
 #[derive(Debug)]
@@ -301,12 +325,15 @@ impl Api {
             .1,
             phase: phase_receiver,
         });
+        let seen = Seen::default();
+        let router = router.layer(from_fn_with_state(Arc::clone(&seen), conformance::check));
         Api {
             service: TowerToHyperService::new(router.clone()),
             live,
             router,
             cluster,
             phase,
+            seen,
         }
     }
 

@@ -521,7 +521,6 @@ async fn invalid_reads_are_explained() {
             400,
             "must be one of Route, Service, GRPCRoute, Certificate, Discovery, Policy, Consumer, not",
         ),
-        ("GET /openapi.json", 501, "openapi"),
         ("GET /", 501, "console"),
     ] {
         let response = api.send(call, &[], "").await;

@@ -3,10 +3,12 @@
 mod api;
 mod certificates;
 mod configuration;
+mod conformance;
 mod departures;
 mod discoveries;
 mod guards;
 mod invalid_input;
+mod openapi;
 mod pages;
 mod registration;
 mod revisions;

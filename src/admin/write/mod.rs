@@ -48,9 +48,6 @@ use crate::model::{
 };
 use crate::raft::{NotAppliedKind, ProposeError};
 
-/// The query parameters that every write accepts.
-pub(crate) const WRITE_PARAMETERS: [&str; 3] = ["dryRun", "wait", "strict"];
-
 /// The options of a write request.
 #[derive(Debug)]
 pub(crate) struct WriteOptions {

@@ -21,7 +21,6 @@ use crate::admin::cluster::Listener;
 use crate::admin::protocol::body::{Received, offload};
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{json_at, sorted, system_time};
 use crate::admin::write::content::{Fields, at, type_of};
 use crate::api::{self, field_names};
@@ -42,7 +41,6 @@ pub(crate) async fn post(
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
-    Parameters::read(&parts.uri, &[])?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
     let (question, _share) = received.json().await?;
     let question =
