@@ -71,8 +71,11 @@ pub(super) fn sniff<R: Read>(
             not_converted(TRAEFIK),
         ));
     }
-    let has_comment_first =
-        starts_with_comment(start) && matches!(start.trim_ascii_end(), [.., b'}' | b']']);
+    // A YAML file may start with such a comment by mistake too, but has no unindented bracket.
+    let has_comment_first = starts_with_comment(start)
+        && start
+            .split(|byte| *byte == b'\n')
+            .any(|line| matches!(line, [b'{' | b'[', ..]));
     let is_json =
         has_comment_first || (matches!(start, [b'{' | b'[', ..]) && !is_flow_yaml(start, limits));
     Ok((is_json, Cursor::new(prefix).chain(text)))

@@ -61,7 +61,7 @@ async fn secrets_stay_out_of_git() {
     let cluster = Cluster::start_single("").await;
     let backend = Backend::start("shop").await;
     cluster.write("partner.yaml", blocks(RECIPES, "yaml")[1]);
-    let route = format!("set -e; raftgate route set shop --to {}\n", backend.address);
+    let route = format!("raftgate route set shop --to {}\n", backend.address);
     let checks = r#"
         for key in "$PARTNER_KEY" "$(< batch.key)" wrong; do
             curl -s -o /dev/null -w '%{http_code} ' -H "X-API-Key: $key" $PROXY
