@@ -298,12 +298,11 @@ impl Snapshot {
         self.endpoints_version = new.endpoints().version();
         let mut names = BTreeSet::new();
         for resource in changed {
-            match resource.key.kind {
-                Kind::Service => {
-                    names.insert(resource.key.name.clone());
-                }
-                Kind::Discovery => names.extend(self.discovering.of(&resource.key.name).cloned()),
-                _ => {}
+            let ResourceKey { kind, name } = &resource.key;
+            if *kind == Kind::Service {
+                names.insert(name.clone());
+            } else if *kind == Kind::Discovery {
+                names.extend(self.discovering.of(name).cloned());
             }
         }
         let mut add = |(source, _): &EndpointKey| match source {

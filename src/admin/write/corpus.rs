@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 use std::{env, fs};
 
@@ -19,7 +19,8 @@ use serde_json::{Value, json};
 use super::admission::document;
 use super::findings::Findings;
 use super::sealing::Sealer;
-use crate::admin::protocol::render::shown;
+use crate::admin::protocol::render::{shown, shown_value};
+use crate::model::schema::json::spec_schema;
 use crate::model::spec::feature_level;
 use crate::model::{Kind, Name, ResourceKey, State};
 use crate::secrets::Keyring;
@@ -118,17 +119,53 @@ fn result(sealer: &Sealer, kind: Kind, spec: &Value) -> Result<String, String> {
     Ok(RANDOM.replace_all(&described, "RANDOM").into_owned())
 }
 
+fn folder() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/corpus")
+}
+
+fn sealer() -> Sealer {
+    Sealer::new(Arc::new(Keyring::of_bytes(&[7])), State::default())
+}
+
+fn documents() -> Vec<(Kind, Value)> {
+    let read = |line| {
+        let (kind, spec): (String, Value) = serde_json::from_str(line).unwrap();
+        (kind.parse().unwrap(), spec)
+    };
+    let lines = fs::read_to_string(folder().join("documents.jsonl")).unwrap();
+    lines.lines().map(read).collect()
+}
+
+#[test]
+fn the_schemas_accept_every_stored_document() {
+    let sealer = sealer();
+    let mut schemas = boon::Schemas::new();
+    let mut compiler = boon::Compiler::new();
+    let by_kind = BTreeMap::from(Kind::SERVED.map(|kind| {
+        let url = format!("http://localhost/{kind}");
+        compiler.add_resource(&url, spec_schema(kind)).unwrap();
+        (kind, compiler.compile(&url, &mut schemas).unwrap())
+    }));
+    let mut count = 0;
+    for (kind, spec) in documents() {
+        let key = ResourceKey::new(kind, Name::new("a").unwrap());
+        if let Ok(stored) = document(&sealer, &key, &spec, "") {
+            let shown = shown_value(kind, &stored.bytes);
+            let result = schemas.validate(&shown, by_kind[&kind]);
+            result.unwrap_or_else(|error| panic!("{shown}: {error:#}"));
+            count += 1;
+        }
+    }
+    assert!(count > 300, "{count} documents");
+}
+
 #[test]
 fn documents_and_their_mutations_give_the_recorded_results() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/corpus");
-    let sealer = Sealer::new(Arc::new(Keyring::of_bytes(&[7])), State::default());
+    let sealer = sealer();
     let mut repeats: BTreeMap<(Kind, String), usize> = BTreeMap::new();
     let mut summary = String::new();
     let mut dump = String::new();
-    let documents = fs::read_to_string(folder.join("documents.jsonl")).unwrap();
-    for (line, text) in (1..).zip(documents.lines()) {
-        let (kind, spec): (String, Value) = serde_json::from_str(text).unwrap();
-        let kind: Kind = kind.parse().unwrap();
+    for (line, (kind, spec)) in (1..).zip(documents()) {
         let own = result(&sealer, kind, &spec);
         let mut results = format!("{line}: {own:?}\n");
         let mut places = Vec::new();
@@ -158,7 +195,7 @@ fn documents_and_their_mutations_give_the_recorded_results() {
     if let Some(path) = env::var_os("DUMP") {
         fs::write(path, dump).unwrap();
     }
-    let path = folder.join("results.txt");
+    let path = folder().join("results.txt");
     if env::var_os("RECORD").is_some() {
         fs::write(&path, &summary).unwrap();
     }
