@@ -171,8 +171,8 @@ pub(super) fn claimed_issuer(token: &str) -> Option<String> {
     claims.get("iss")?.as_str().map(str::to_owned)
 }
 
-/// Returns the token's header if `method` allows its algorithm. The kind of key decides between HMAC
-/// and signatures, so a token cannot make a public key serve as a secret (RFC 8725 §2.1).
+/// Returns the token's header if `method` allows its algorithm. The kind of key decides between
+/// HMAC and signatures, so a token cannot make a public key serve as a secret (RFC 8725 §2.1).
 fn allowed_header(token: &str, method: &JwtMethod) -> Result<Header, TokenError> {
     let header = decode_header(token).map_err(|_| TokenError::Refused("malformed token"))?;
     let mut listed = method.algorithms.iter().copied().map(library_algorithm);

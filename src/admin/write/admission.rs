@@ -1,7 +1,7 @@
 //! Validates one spec and prepares it for the log.
 //!
-//! Spelling, references and encryption follow from the kind's declaration. Only the checks that need
-//! keys or a clock, and the facts for warnings across resources, are specific to a kind.
+//! Spelling, references and encryption follow from the kind's declaration. Only the checks that
+//! need keys or a clock, and the facts for warnings across resources, are specific to a kind.
 
 use std::time::SystemTime;
 

@@ -11,8 +11,8 @@ const DIGITS_MAX: usize = 5;
 /// Parses a duration. The error is a message that describes the expected format.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let format_error = || {
-        "must be a duration such as \"250ms\", \"1h30m\" or \"7d\", in whole milliseconds and shorter \
-         than 100,000 hours"
+        "must be a duration such as \"250ms\", \"1h30m\" or \"7d\", in whole milliseconds and \
+         shorter than 100,000 hours"
             .to_owned()
     };
     let mut rest = text;

@@ -1,8 +1,8 @@
 //! Converts other spellings of a value to one that is stored.
 //!
-//! People write `1d`, `"8080"`, `get` or `path: /api`. If only one meaning is possible, the node that
-//! admits the write converts the value to a spelling that members of every version can read. Anything
-//! else is left as it is, for the parser to report.
+//! People write `1d`, `"8080"`, `get` or `path: /api`. If only one meaning is possible, the node
+//! that admits the write converts the value to a spelling that members of every version can read.
+//! Anything else is left as it is, for the parser to report.
 
 use serde_json::{Value, json};
 

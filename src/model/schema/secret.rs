@@ -75,7 +75,7 @@ impl SealedSecret {
 }
 
 impl Secret {
-    /// Parses the value of a sealed field, such as one that [`secrets`](super::walk::secrets) found.
+    /// Parses the value of a sealed field, as found by [`secrets`](super::walk::secrets).
     pub fn parse(value: &Value) -> Result<Secret, Vec<FieldError>> {
         parse(&SEALED, &value.into(), secret).map(|parsed| parsed.spec)
     }

@@ -29,7 +29,8 @@ pub(super) fn spec() -> Type {
         Field::new(
             "passwords",
             password().list(ENTRIES_MAX),
-            "The logins for Basic authentication. If the list is omitted, the stored ones are kept.",
+            "The logins for Basic authentication. If the list is omitted, the stored ones are \
+             kept.",
         ),
         Field::new(
             "certificates",

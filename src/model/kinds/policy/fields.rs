@@ -153,18 +153,31 @@ fn authentication() -> Type {
     Type::object([
         Field::new("apiKey", api_key(), "Accepts the API keys of consumers."),
         Field::new("basic", basic(), "Accepts the passwords of consumers."),
-        Field::new("jwt", issuer().list(16), "Accepts the tokens of these issuers."),
+        Field::new(
+            "jwt",
+            issuer().list(16),
+            "Accepts the tokens of these issuers.",
+        ),
         Field::new(
             "certificate",
             Type::object([]),
             "Accepts the client certificates of consumers. Write `{}`.",
         ),
-        Field::new("anonymous", Type::Bool, "Whether requests without credentials are allowed.").or(false),
-        networks("exemptAddresses", "The networks whose clients need no credentials."),
+        Field::new(
+            "anonymous",
+            Type::Bool,
+            "Whether requests without credentials are allowed.",
+        )
+        .or(false),
+        networks(
+            "exemptAddresses",
+            "The networks whose clients need no credentials.",
+        ),
         Field::new(
             "exemptPreflights",
             Type::Bool,
-            "Whether CORS preflights need no credentials, for backends that handle CORS themselves.",
+            "Whether CORS preflights need no credentials, for backends that handle CORS \
+             themselves.",
         )
         .or(false)
         .since(LOGIN_OPTIONS_LEVEL),
@@ -267,7 +280,8 @@ fn issuer() -> Type {
         Field::new(
             "header",
             LONG_TEXT,
-            "The header that carries the token. In `Authorization`, the token must follow `Bearer`.",
+            "The header that carries the token. In `Authorization`, the token must follow \
+             `Bearer`.",
         )
         .or("Authorization"),
         Field::new(
@@ -288,7 +302,12 @@ fn issuer() -> Type {
              client sends in these headers are removed.",
         )
         .or(json!({})),
-        Field::new("groupsClaim", LONG_TEXT, "The claim that lists the caller's groups.").or("groups"),
+        Field::new(
+            "groupsClaim",
+            LONG_TEXT,
+            "The claim that lists the caller's groups.",
+        )
+        .or("groups"),
         Field::new(
             "forward",
             Type::Bool,

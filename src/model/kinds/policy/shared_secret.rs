@@ -47,8 +47,8 @@ impl SharedSecret {
         let key = key.ok_or("is not base64: correct it, or remove `secretEncoding`")?;
         if key.len() < KEY_BYTES_MIN {
             return Err(format!(
-                "has only {} bytes and could be guessed from one token: use {KEY_BYTES_MIN} or more \
-                 random bytes, such as the output of `openssl rand -hex 32`",
+                "has only {} bytes and could be guessed from one token: use {KEY_BYTES_MIN} or \
+                 more random bytes, such as the output of `openssl rand -hex 32`",
                 key.len()
             ));
         }

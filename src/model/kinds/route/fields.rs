@@ -66,7 +66,8 @@ pub(crate) fn route(rules: Field) -> Type {
             "hostnames",
             Type::Host.list(ENTRIES_MAX),
             "The hosts to match, each either exact or a wildcard that starts with `*.`. A name \
-             such as `bücher.example` is stored as `xn--bcher-kva.example`. Defaults to all hosts.",
+             such as `bücher.example` is stored as `xn--bcher-kva.example`. Defaults to all \
+             hosts.",
         ),
         Field::new(
             "listeners",

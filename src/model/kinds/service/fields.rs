@@ -91,8 +91,12 @@ pub(crate) fn spec() -> Type {
 
 fn endpoint() -> Type {
     Type::object([
-        Field::required("address", Type::Address, "The endpoint's address. A URL such as `http://web:8080` is also accepted if its scheme \
-             agrees with `protocol`."),
+        Field::required(
+            "address",
+            Type::Address,
+            "The endpoint's address. A URL such as `http://web:8080` is also accepted if its \
+             scheme agrees with `protocol`.",
+        ),
         weight(),
         // The range is the same as in SRV records.
         Field::new(

@@ -197,8 +197,8 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
             let field = object.require("issuer", report)?;
             let url = safe_url(issuer).map_err(|error| {
                 format!(
-                    "{error}; alternatively, set `jwksUrl`, `keys` or `secret` to provide the issuer's \
-                     keys"
+                    "{error}; alternatively, set `jwksUrl`, `keys` or `secret` to provide the \
+                     issuer's keys"
                 )
             });
             field
