@@ -6,11 +6,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
-use serde_json::Value;
 use uuid::Uuid;
 
 use super::client::Client;
-use super::print::{list, note, out};
+use super::print::{note, out};
+use crate::api::{Page, Resource};
 use crate::model::Kind;
 
 /// Owner-only permissions, because a backup is unencrypted apart from its secrets.
@@ -42,24 +42,19 @@ pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
 /// Describes the encrypted secrets in the configuration. Returns `None` if there are none or if the
 /// queries fail, as they may on an older node.
 async fn encrypted_secrets(client: &Client) -> Option<&'static str> {
-    let certificates = client
-        .get("/v1/certificates?limit=1&consistency=local")
-        .await
-        .unwrap_or_default();
-    let discoveries = client
-        .get("/v1/discoveries?limit=1000&consistency=local")
-        .await
-        .unwrap_or_default();
-    let has_secret = |item: &Value| {
+    let list = async |path| {
+        let page = client.get::<Page<Resource>>(path).await;
+        page.map(|page| page.items).unwrap_or_default()
+    };
+    let certificates = list("/v1/certificates?limit=1&consistency=local").await;
+    let discoveries = list("/v1/discoveries?limit=1000&consistency=local").await;
+    let has_secret = |item: &Resource| {
         Kind::Discovery
             .secret_fields()
             .iter()
-            .any(|field| item["spec"].get(field).is_some())
+            .any(|field| item.spec.get(field).is_some())
     };
-    match (
-        !list(&certificates, "items").is_empty(),
-        list(&discoveries, "items").iter().any(has_secret),
-    ) {
+    match (!certificates.is_empty(), discoveries.iter().any(has_secret)) {
         (true, true) => Some("private keys and registry credentials"),
         (true, false) => Some("private keys"),
         (false, true) => Some("registry credentials"),

@@ -12,7 +12,8 @@ use super::apply::print_written;
 use super::arguments::CertificateCommand;
 use super::client::Client;
 use super::node_warning::in_flags;
-use super::stored::find;
+use super::stored::{find, put};
+use crate::api::Transaction;
 use crate::model::limits::DOCUMENT_BYTES_MAX;
 
 pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow::Result<()> {
@@ -30,18 +31,20 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
     // A renewal keeps the stored `default` setting unless the flag is given.
     let was_default = find(client, "certificates", name)
         .await?
-        .is_some_and(|stored| stored["spec"]["default"] == true);
+        .is_some_and(|stored| stored.spec["default"] == true);
     if default.unwrap_or(was_default) {
         spec["default"] = json!(true);
     }
-    let body =
-        json!({"operations": [{"op": "put", "kind": "Certificate", "name": name, "spec": spec}]});
+    let body = Transaction {
+        preconditions: Vec::new(),
+        operations: vec![put("Certificate", name, spec)],
+    };
     let path = if *wait {
         "/v1/transactions?wait=live"
     } else {
         "/v1/transactions"
     };
-    let outcome = client.write(Method::POST, path, Some(&body)).await;
+    let outcome = client.write(Method::POST, path, &body).await;
     print_written(
         &in_flags(
             outcome,

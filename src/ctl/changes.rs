@@ -2,14 +2,15 @@
 
 use serde_json::Value;
 
-use super::print::{BAD, DIM, GOOD, WARN, list, styled, text};
+use super::print::{BAD, DIM, GOOD, WARN, styled};
+use crate::api::Change;
 
 /// Returns a line for each changed resource and for each changed field of an updated resource.
 /// `verb` is inserted before words such as "created".
-pub(super) fn change_lines(response: &Value, verb: &str) -> Vec<String> {
+pub(super) fn change_lines(changes: &[Change], verb: &str) -> Vec<String> {
     let mut lines = Vec::new();
-    for change in list(response, "changes") {
-        let word = text(change, "change");
+    for change in changes {
+        let word = change.change.as_str();
         let style = match word {
             "created" => GOOD,
             "deleted" => BAD,
@@ -17,21 +18,22 @@ pub(super) fn change_lines(response: &Value, verb: &str) -> Vec<String> {
         };
         lines.push(format!(
             "{} {} {verb}{}",
-            text(change, "kind"),
-            text(change, "name"),
+            change.kind,
+            change.name,
             styled(style, word)
         ));
         if word == "updated" {
-            let created = &change["createdRevision"];
+            if let Some(created) = &change.created_revision {
+                differences(
+                    &created.before.0.into(),
+                    &created.after.0.into(),
+                    &mut "/createdRevision".to_owned(),
+                    &mut lines,
+                );
+            }
             differences(
-                &created["before"],
-                &created["after"],
-                &mut "/createdRevision".to_owned(),
-                &mut lines,
-            );
-            differences(
-                &change["before"],
-                &change["after"],
+                change.before.as_ref().unwrap_or(&Value::Null),
+                change.after.as_ref().unwrap_or(&Value::Null),
                 &mut String::new(),
                 &mut lines,
             );

@@ -2,97 +2,82 @@
 
 use itertools::Itertools as _;
 use reqwest::Method;
-use serde_json::{Value, json};
 
 use super::arguments::{ClusterCommand, Output};
 use super::client::Client;
-use super::print::{BAD, GOOD, WARN, list, out, plain, raw, styled, table};
+use super::print::{BAD, GOOD, WARN, or_dash, out, print_or_parse, styled, table};
 use super::prompt::confirm_warnings;
+use crate::api::{
+    AddMember, ChangeMember, ClusterStatus, FeatureLevel, Member, MemberRole, Membership,
+    RaiseFeatureLevel, TransferLeadership,
+};
+use crate::model::NodeId;
+
+/// The number of digest characters in a table.
+const DIGEST_CHARS: usize = 12;
 
 /// Runs a `cluster` subcommand.
 pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Result<()> {
     match *command {
-        ClusterCommand::Status { output } => status(client, output).await,
+        ClusterCommand::Status { output } => status(client, output).await?,
         ClusterCommand::Add {
             ref peer_address,
             id,
         } => {
-            let mut body = json!({"peerAddress": peer_address});
-            if let Some(id) = id {
-                body["id"] = json!(id);
-            }
-            let response = client
-                .change(Method::POST, "/v1/cluster/members", Some(&body))
+            let request = AddMember {
+                peer_address: peer_address.clone(),
+                id,
+            };
+            let response: Membership = client
+                .change(Method::POST, "/v1/cluster/members", &request)
                 .await?;
-            print_result(
-                &response,
-                &format!(
-                    "node {} {}",
-                    plain(&response, "id"),
-                    styled(GOOD, "is a learner")
-                ),
-            );
-            Ok(())
+            let id = or_dash(response.id);
+            out(format!("node {id} {}", styled(GOOD, "is a learner")));
+            print_members(&response.members, response.leader);
         }
-        ClusterCommand::Promote { id } => set_role(client, id, "voter").await,
-        ClusterCommand::Demote { id } => set_role(client, id, "learner").await,
+        ClusterCommand::Promote { id } => set_role(client, id, MemberRole::Voter).await?,
+        ClusterCommand::Demote { id } => set_role(client, id, MemberRole::Learner).await?,
         ClusterCommand::Remove { id, yes } => {
-            confirm_warnings(
-                &removal_warnings(&client.get("/v1/cluster").await?, id),
-                yes,
-            )?;
-            let response = client
-                .change(Method::DELETE, &format!("/v1/cluster/members/{id}"), None)
-                .await?;
-            print_result(
-                &response,
-                &format!(
-                    "node {id} {}; its id will never be reused",
-                    styled(GOOD, "removed")
-                ),
-            );
-            Ok(())
+            let status: ClusterStatus = client.get("/v1/cluster").await?;
+            confirm_warnings(&removal_warnings(&status.members, id), yes)?;
+            let response: Membership = client.remove(&format!("/v1/cluster/members/{id}")).await?;
+            let removed = styled(GOOD, "removed");
+            out(format!("node {id} {removed}; its id will never be reused"));
+            print_members(&response.members, response.leader);
         }
         ClusterCommand::RaiseFeatureLevel { level } => {
-            let response = client
-                .change(
-                    Method::POST,
-                    "/v1/cluster/feature-level",
-                    Some(&json!({"level": level})),
-                )
+            let request = RaiseFeatureLevel { level };
+            let FeatureLevel { feature_level } = client
+                .change(Method::POST, "/v1/cluster/feature-level", &request)
                 .await?;
-            out(format!(
-                "the cluster is at feature level {}",
-                plain(&response, "featureLevel")
-            ));
-            Ok(())
+            out(format!("the cluster is at feature level {feature_level}"));
         }
         ClusterCommand::Transfer { id } => {
-            let response = client
-                .change(Method::POST, "/v1/cluster/leader", Some(&json!({"id": id})))
+            let request = TransferLeadership { id };
+            let response: Membership = client
+                .change(Method::POST, "/v1/cluster/leader", &request)
                 .await?;
-            print_result(&response, &format!("node {id} {}", styled(GOOD, "leads")));
-            Ok(())
+            out(format!("node {id} {}", styled(GOOD, "leads")));
+            print_members(&response.members, response.leader);
         }
     }
+    Ok(())
 }
 
-/// Returns warnings about removing member `id`, based on the cluster's `status`.
-fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
-    let voters = list(status, "members")
-        .iter()
-        .filter(|member| member["role"] != "learner");
-    let (removed, others): (Vec<&Value>, Vec<&Value>) =
-        voters.partition(|member| member["id"] == id);
+/// Returns warnings about removing member `id` from `members`.
+fn removal_warnings(members: &[Member], id: NodeId) -> Vec<String> {
+    let voters = members.iter().filter(|member| member.role != "learner");
+    let (removed, others): (Vec<&Member>, Vec<&Member>) =
+        voters.partition(|member| member.id == id);
     let Some(removed) = removed.first().filter(|_| !others.is_empty()) else {
         return Vec::new();
     };
-    let is_healthy = |member: &Value| member["reachable"] == true && member["diverged"].is_null();
+    let is_healthy = |member: &Member| member.reachable && member.diverged.is_none();
     let mut warnings = Vec::new();
     if is_healthy(removed) {
         warnings.push(format!(
             "node {id} ({}) is a healthy voter and will not be able to rejoin with this ID",
-            plain(removed, "peerAddress")
+            removed.peer_address
         ));
     }
     let healthy_count = others.iter().filter(|member| is_healthy(member)).count();
@@ -103,16 +88,13 @@ fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
         } else {
             ""
         };
-        let name = |member: &&Value| {
-            format!(
-                "node {}{}",
-                member["id"],
-                if is_healthy(member) {
-                    ""
-                } else {
-                    " (not healthy)"
-                }
-            )
+        let name = |member: &&Member| {
+            let health = if is_healthy(member) {
+                ""
+            } else {
+                " (not healthy)"
+            };
+            format!("node {}{health}", member.id)
         };
         let names = others.iter().map(name).join(", ");
         warnings.push(format!(
@@ -122,31 +104,25 @@ fn removal_warnings(status: &Value, id: u64) -> Vec<String> {
     warnings
 }
 
-async fn set_role(client: &Client, id: u64, role: &str) -> anyhow::Result<()> {
+async fn set_role(client: &Client, id: NodeId, role: MemberRole) -> anyhow::Result<()> {
     let path = format!("/v1/cluster/members/{id}");
-    let response = client
-        .change(Method::PATCH, &path, Some(&json!({"role": role})))
+    let response: Membership = client
+        .change(Method::PATCH, &path, &ChangeMember { role })
         .await?;
-    print_result(
-        &response,
-        &format!("node {id} {}", styled(GOOD, format!("is a {role}"))),
-    );
+    let result = match role {
+        MemberRole::Voter => "is a voter",
+        MemberRole::Learner => "is a learner",
+    };
+    out(format!("node {id} {}", styled(GOOD, result)));
+    print_members(&response.members, response.leader);
     Ok(())
 }
 
-/// Prints `summary` followed by the resulting members.
-fn print_result(response: &Value, summary: &str) {
-    out(summary);
-    members(response, &plain(response, "leader"));
-}
-
-fn members(response: &Value, leader: &str) {
-    let members = response
-        .get("members")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten();
-    let rows: Vec<Vec<String>> = members.map(|member| member_row(member, leader)).collect();
+fn print_members(members: &[Member], leader: Option<NodeId>) {
+    let rows: Vec<_> = members
+        .iter()
+        .map(|member| member_row(member, leader))
+        .collect();
     table(
         &[
             "ID",
@@ -165,91 +141,79 @@ fn members(response: &Value, leader: &str) {
 
 /// Runs `cluster status`.
 async fn status(client: &Client, output: Output) -> anyhow::Result<()> {
-    let status = client.get("/v1/cluster").await?;
-    if raw(&status, output)? {
+    let response = client.get("/v1/cluster").await?;
+    let Some(status) = print_or_parse::<ClusterStatus>(response, output)? else {
         return Ok(());
-    }
-    let quorum = match status.get("quorum").and_then(Value::as_bool) {
-        Some(true) => styled(GOOD, "quorum"),
-        _ => styled(BAD, "no quorum"),
     };
-    let leader = plain(&status, "leader");
+    let quorum = if status.quorum {
+        styled(GOOD, "quorum")
+    } else {
+        styled(BAD, "no quorum")
+    };
     out(format!(
-        "cluster {}, term {}, leader {leader}, {quorum} (as node {} sees it)",
-        plain(&status, "clusterId"),
-        plain(&status, "term"),
-        plain(&status, "nodeId")
+        "cluster {}, term {}, leader {}, {quorum} (as node {} sees it)",
+        or_dash(status.cluster_id),
+        status.term,
+        or_dash(status.leader),
+        status.node_id
     ));
-    for (key, summary) in [
-        ("removed", "this node was removed"),
-        ("diverged", "diverged"),
-        ("storageFailed", "storage failed"),
+    for (reason, summary) in [
+        (status.removed, "this node was removed"),
+        (status.diverged, "diverged"),
+        (status.storage_failed, "storage failed"),
     ] {
-        if let Some(reason) = status.get(key).and_then(Value::as_str) {
+        if let Some(reason) = reason {
             out(format!("{}: {reason}", styled(BAD, summary)));
         }
     }
-    if let Some(voters) = status.get("jointVoters").filter(|voters| !voters.is_null()) {
+    if let Some(voters) = &status.joint_voters {
         out(format!(
-            "{}: voters {voters}",
-            styled(WARN, "a voter change is in progress")
+            "{}: voters {}",
+            styled(WARN, "a voter change is in progress"),
+            serde_json::to_string(voters)?
         ));
     }
-    members(&status, &leader);
-    divergences(&status).into_iter().for_each(out);
+    print_members(&status.members, status.leader);
+    divergences(&status.members).into_iter().for_each(out);
     Ok(())
 }
 
 /// Returns a line for each member whose state differs from the rest of the cluster.
-fn divergences(status: &Value) -> Vec<String> {
-    let members = status
-        .get("members")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten();
-    let line = |member: &Value| {
-        let reason = member.get("diverged").and_then(Value::as_str)?;
-        Some(format!(
-            "node {} {}: {reason}",
-            plain(member, "id"),
-            styled(BAD, "has diverged")
-        ))
+fn divergences(members: &[Member]) -> Vec<String> {
+    let line = |member: &Member| {
+        let reason = member.diverged.as_ref()?;
+        let diverged = styled(BAD, "has diverged");
+        Some(format!("node {} {diverged}: {reason}", member.id))
     };
-    members.filter_map(line).collect()
+    members.iter().filter_map(line).collect()
 }
 
-/// Formats a member as a table row. Unknown values are shown as `-`.
-fn member_row(member: &Value, leader: &str) -> Vec<String> {
-    let id = plain(member, "id");
-    let role = if id == leader {
-        "leader".to_owned()
+/// Formats a member as a table row. An unknown revision or digest is shown as `-`.
+fn member_row(member: &Member, leader: Option<NodeId>) -> Vec<String> {
+    let role = if leader == Some(member.id) {
+        "leader"
     } else {
-        plain(member, "role")
+        &member.role
     };
-    let digest = plain(member, "digest").chars().take(12).collect();
-    let reachable = if member.get("reachable").and_then(Value::as_bool) == Some(true) {
-        "yes"
-    } else {
-        "no"
-    };
-    let [peers, admin, revision] =
-        ["peerAddress", "adminAddress", "revision"].map(|key| plain(member, key));
-    let [lag, version] = ["lagEntries", "version"].map(|key| plain(member, key));
+    let digest = or_dash(member.digest.as_ref());
+    let reachable = if member.reachable { "yes" } else { "no" };
     vec![
-        id,
-        role,
-        peers,
-        admin,
-        revision,
-        digest,
-        lag,
+        member.id.to_string(),
+        role.to_owned(),
+        member.peer_address.clone(),
+        member.admin_address.clone(),
+        or_dash(member.revision),
+        digest.chars().take(DIGEST_CHARS).collect(),
+        member.lag_entries.to_string(),
         reachable.to_owned(),
-        version,
+        member.version.clone(),
     ]
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
@@ -257,7 +221,7 @@ mod tests {
         let reachable = json!({"id": 1, "role": "voter", "peerAddress": "h:1", "adminAddress": "h:2", "version": "0.1.0", "revision": 7,
             "digest": "0123456789abcdef", "lagEntries": 0, "reachable": true});
         assert_eq!(
-            member_row(&reachable, "1"),
+            member_row(&from_value(reachable).unwrap(), Some(1)),
             [
                 "1",
                 "leader",
@@ -270,12 +234,12 @@ mod tests {
                 "0.1.0"
             ]
         );
-        let unreachable = json!({"id": 2, "role": "voter", "peerAddress": "h:3", "adminAddress": null, "version": null, "revision": null,
-            "digest": null, "lagEntries": null, "reachable": false});
+        let unreachable = json!({"id": 2, "role": "voter", "peerAddress": "h:3", "adminAddress": "", "version": "", "revision": null,
+            "digest": null, "lagEntries": 9, "reachable": false});
         // There is no leader either.
         assert_eq!(
-            member_row(&unreachable, "-"),
-            ["2", "voter", "h:3", "-", "-", "-", "-", "no", "-"]
+            member_row(&from_value(unreachable).unwrap(), None),
+            ["2", "voter", "h:3", "", "-", "-", "9", "no", ""]
         );
     }
 
@@ -283,7 +247,8 @@ mod tests {
     fn diverged_members_are_listed() {
         let members =
             json!([{"id": 1, "diverged": null}, {"id": 2}, {"id": 3, "diverged": "at revision 7"}]);
-        let lines: Vec<String> = divergences(&json!({"members": members}))
+        let members: Vec<Member> = from_value(members).unwrap();
+        let lines: Vec<String> = divergences(&members)
             .iter()
             .map(|line| anstream::adapter::strip_str(line).to_string())
             .collect();

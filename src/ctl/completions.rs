@@ -9,8 +9,9 @@ use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate, Shell}
 
 use super::arguments::{Arguments, Connection, kind};
 use super::client::Client;
-use super::print::{out, text};
+use super::print::out;
 use super::show::each_page;
+use crate::api::Resource;
 use crate::model::Kind;
 
 /// The environment variable that the script sets to the shell's name.
@@ -117,11 +118,11 @@ fn names(kind: Option<Kind>) -> Vec<CompletionCandidate> {
     let mut names = Vec::new();
     let fetch = async {
         let client = client()?;
-        let pages = each_page(&client, kind?, true, |items| {
+        let pages = each_page(&client, kind?, true, |items: &[Resource]| {
             names.extend(
                 items
                     .iter()
-                    .map(|item| CompletionCandidate::new(text(item, "name"))),
+                    .map(|item| CompletionCandidate::new(&item.name)),
             );
             Ok(())
         });

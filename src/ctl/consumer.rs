@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::arguments::ConsumerCommand;
 use super::client::{CallError, Client};
 use super::print::{GOOD, note, out, styled};
-use super::stored::find;
+use super::stored::{add_if_unchanged, find, put};
+use crate::api::Transaction;
 
 /// The maximum number of read-modify-write attempts.
 const ATTEMPTS_MAX: usize = 5;
@@ -100,21 +101,13 @@ async fn change(
         let stored = find(client, "consumers", name).await?;
         let mut spec = stored
             .as_ref()
-            .map_or_else(|| json!({}), |stored| stored["spec"].clone());
+            .map_or_else(|| json!({}), |stored| stored.spec.clone());
         let mut keys = spec["apiKeys"].as_array().cloned().unwrap_or_default();
         edit(&mut keys)?;
         spec["apiKeys"] = Value::Array(keys);
-        let revision = stored
-            .as_ref()
-            .map_or(json!(0), |stored| stored["revision"].clone());
-        let body = json!({
-            "preconditions": [{"kind": "Consumer", "name": name, "revision": revision}],
-            "operations": [{"op": "put", "kind": "Consumer", "name": name, "spec": spec}],
-        });
-        match client
-            .write(Method::POST, "/v1/transactions", Some(&body))
-            .await
-        {
+        let mut body = Transaction::default();
+        add_if_unchanged(&mut body, put("Consumer", name, spec), stored.as_ref());
+        match client.write(Method::POST, "/v1/transactions", &body).await {
             Err(CallError::Refused(problem)) if problem.status == 412 => {}
             written => return written.map(|_| stored.is_none()).map_err(Into::into),
         }

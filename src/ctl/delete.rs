@@ -3,15 +3,15 @@
 use anyhow::ensure;
 use itertools::Itertools as _;
 use reqwest::Method;
-use serde_json::{Value, json};
 
 use super::apply::print_written;
 use super::arguments::DeleteArguments;
 use super::client::{CallError, Client};
 use super::documents::{Item, ItemReceiver as _, read_files};
-use super::print::{GOOD, out, styled, warning, warnings_of};
+use super::print::{GOOD, out, styled, warning};
 use super::prompt::{confirm_warnings, should_prompt};
 use super::reading::{Reading, lock};
+use crate::api::{Op, Operation, Transaction, WriteResult};
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 
 /// Deletes the resources that are named on the command line or defined in files.
@@ -24,40 +24,44 @@ pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         None => keys_in_files(arguments).await?,
     };
     let keys: Vec<(String, String)> = keys.into_iter().unique().collect();
-    let operations: Value = keys
-        .iter()
-        .map(|(kind, name)| json!({"op": "delete", "kind": kind, "name": name}))
-        .collect();
-    let body = json!({"operations": operations});
+    let delete = |(kind, name): &(String, String)| Operation {
+        op: Op::Delete,
+        kind: kind.clone(),
+        name: name.clone(),
+        spec: None,
+    };
+    let body = Transaction {
+        preconditions: Vec::new(),
+        operations: keys.iter().map(delete).collect(),
+    };
     let send = async |path| {
-        let mut outcome = client.write(Method::POST, path, Some(&body)).await;
+        let mut outcome = client.write(Method::POST, path, &body).await;
         if let Err(CallError::Refused(problem)) = &mut outcome {
             problem
                 .errors
                 .iter_mut()
-                .for_each(|(pointer, _)| pointer.clear());
+                .for_each(|error| error.path.clear());
         }
         outcome
     };
     let shown = if should_prompt(arguments.yes) {
-        warnings_of(&send("/v1/transactions?dryRun=true").await?)
+        send("/v1/transactions?dryRun=true").await?.warnings
     } else {
         Vec::new()
     };
     confirm_warnings(&shown, arguments.yes)?;
-    let response = send("/v1/transactions").await?;
+    let mut response = send("/v1/transactions").await?;
     // Older nodes do not report "deleted" in their results.
     for (kind, name) in &keys {
         out(format!("{kind} {name} {}", styled(GOOD, "deleted")));
     }
-    let warnings: Value = warnings_of(&response)
-        .into_iter()
-        .filter(|text| !shown.contains(text))
-        .collect();
-    print_written(
-        &json!({"revision": response["revision"], "live": response["live"], "warnings": warnings}),
-        false,
-    )
+    response.warnings.retain(|text| !shown.contains(text));
+    let summary = WriteResult {
+        changed: true,
+        results: Vec::new(),
+        ..response
+    };
+    print_written(&summary, false)
 }
 
 /// Returns the kind and name of each resource in the files.

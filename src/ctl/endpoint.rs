@@ -1,14 +1,18 @@
-//! The `endpoint` commands, which manage registrations through the same API that services use.
+//! The `endpoint` commands, which list a service's endpoints and manage registrations through the
+//! same API that services use.
 
 use reqwest::Method;
-use serde_json::{Value, json};
 
 use super::apply::check_live;
 use super::arguments::EndpointCommand;
 use super::client::Client;
-use super::print::{GOOD, out, styled, warning};
-use super::show::print_endpoints;
-use super::stored::segment;
+use super::print::{BAD, GOOD, WARN, or_dash, out, styled, table, warning};
+use super::stored::{find_at, segment};
+use crate::api::{
+    Endpoint, EndpointHealth, Registration, RegistrationResult, RegistrationStatus,
+    ServiceEndpoints,
+};
+use crate::model::kinds::columns::joined;
 
 /// Runs a command under `endpoint`.
 pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::Result<()> {
@@ -30,13 +34,21 @@ pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
             drain,
             wait,
         } => {
-            let status = if *drain { "Draining" } else { "Ready" };
-            let registration =
-                json!({"address": address, "ttl": ttl, "weight": weight, "status": status});
-            let response = client
-                .change(Method::PUT, &path(service, id, *wait), Some(&registration))
+            let status = if *drain {
+                RegistrationStatus::Draining
+            } else {
+                RegistrationStatus::Ready
+            };
+            let registration = Registration {
+                address: address.clone(),
+                ttl: Some(ttl.clone()),
+                weight: Some(*weight),
+                status: Some(status),
+            };
+            let response: RegistrationResult = client
+                .change(Method::PUT, &path(service, id, *wait), &registration)
                 .await?;
-            let outcome = match (response["changed"] == true, *drain) {
+            let outcome = match (response.changed, *drain) {
                 (true, true) => "registered as draining",
                 (true, false) => "registered",
                 (false, _) => "renewed",
@@ -45,7 +57,7 @@ pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
                 "endpoint {id} of {service} {}; it expires after {ttl} unless it is renewed",
                 styled(GOOD, outcome)
             ));
-            if response["confirmed"] == false {
+            if response.confirmed == Some(false) {
                 warning(
                     "no leader has acknowledged this node's renewals for half of the TTL; also \
                      renew through another node",
@@ -54,10 +66,8 @@ pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
             print_live(&response, *wait)?;
         }
         EndpointCommand::Delete { service, id, wait } => {
-            let response = client
-                .change(Method::DELETE, &path(service, id, *wait), None)
-                .await?;
-            let outcome = if response["changed"] == true {
+            let response: RegistrationResult = client.remove(&path(service, id, *wait)).await?;
+            let outcome = if response.changed {
                 "removed"
             } else {
                 "was not registered"
@@ -77,12 +87,98 @@ pub(super) async fn run(client: &Client, command: &EndpointCommand) -> anyhow::R
     Ok(())
 }
 
-fn print_live(response: &Value, has_waited: bool) -> anyhow::Result<()> {
+fn print_live(response: &RegistrationResult, has_waited: bool) -> anyhow::Result<()> {
     if has_waited {
-        return check_live(response, "the change");
+        return check_live(response.live, response.members.as_deref(), "the change");
     }
-    if response["live"] == false {
+    if response.live == Some(false) {
         warning("the node that responded does not serve this change yet");
     }
     Ok(())
+}
+
+/// Prints the node's view of a service's endpoints. Returns false if the node does not serve the
+/// service yet or is too old to list endpoints.
+pub(super) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Result<bool> {
+    let path = format!("/v1/services/{}/endpoints", segment(name));
+    let Some(service) = find_at::<ServiceEndpoints>(client, &path).await? else {
+        return Ok(false);
+    };
+    if service.endpoints.is_empty() {
+        out("no endpoints");
+    }
+    if let Some(problem) = &service.discovery_problem {
+        out(format!(
+            "{} {problem}",
+            styled(WARN, "No endpoints from the registry:")
+        ));
+    }
+    if service.endpoints.is_empty() {
+        return Ok(true);
+    }
+    out(format!(
+        "\nEndpoints as node {} sees them:",
+        service.node_id
+    ));
+    let rows: Vec<_> = service.endpoints.iter().map(row).collect();
+    table(
+        &["ENDPOINT", "SOURCE", "WEIGHT", "HEALTH", "SINCE", "REASON"],
+        &rows,
+    );
+    if service.panic {
+        out(styled(
+            WARN,
+            "Too few endpoints are healthy (panicPercent), so unhealthy ones also receive \
+             requests",
+        ));
+    }
+    if let Some(until) = &service.breaker_open_until {
+        out(format!(
+            "{} until {until}: too many requests failed",
+            styled(BAD, "The breaker is open")
+        ));
+    }
+    Ok(true)
+}
+
+fn row(endpoint: &Endpoint) -> Vec<String> {
+    let health = &endpoint.health;
+    let condition = match &health.exclusion {
+        Some(exclusion) => exclusion,
+        None if health.weight > 0 => "ok",
+        None if health.status == "Unready" => "not ready",
+        None => "draining",
+    };
+    let source = match health.origin.as_str() {
+        "Registered" => format!(
+            "registered as {}",
+            joined(endpoint.ids.as_deref().unwrap_or_default())
+        ),
+        // Older nodes omit the origin.
+        "" | "Spec" => "spec".to_owned(),
+        registry if endpoint.reserve => format!("registry {registry} (held) as a reserve"),
+        registry if endpoint.held => format!("registry {registry} (held)"),
+        registry => format!("registry {registry}"),
+    };
+    let until = health
+        .until
+        .as_ref()
+        .map(|until| format!(" (until {until})"));
+    vec![
+        endpoint_name(health),
+        source,
+        health.weight.to_string(),
+        condition.to_owned(),
+        or_dash(health.since.as_ref()),
+        or_dash(health.reason.as_ref()) + &until.unwrap_or_default(),
+    ]
+}
+
+/// Formats an endpoint's configured address. If the address is a hostname, appends the resolved IP
+/// address.
+pub(super) fn endpoint_name(endpoint: &EndpointHealth) -> String {
+    match &endpoint.ip {
+        Some(ip) => format!("{} ({ip})", endpoint.address),
+        None => endpoint.address.clone(),
+    }
 }

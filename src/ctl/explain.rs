@@ -1,11 +1,17 @@
 //! The `explain` command, which shows how a node would handle a request.
 
-use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
+
+use itertools::Itertools as _;
 
 use super::arguments::Output;
 use super::client::Client;
-use super::print::{BAD, DIM, GOOD, STRONG, WARN, out, plain, raw, styled, text};
-use super::show::endpoint_name;
+use super::endpoint::endpoint_name;
+use super::print::{BAD, DIM, GOOD, STRONG, WARN, out, print_or_parse, styled};
+use crate::api::{
+    Backend, Candidate, EndpointHealth, ExplainRequest, Explanation, Fraction, HeaderValues,
+    Mirror, PolicyStep, ReferencedService, Refusal,
+};
 use crate::model::hostname::to_ascii;
 
 /// Adds a scheme to a URL if it has none, and converts the host to ASCII. The path is left
@@ -22,27 +28,15 @@ pub(super) fn whole_url(url: &str) -> String {
     format!("{scheme}://{}{rest}", to_ascii(host))
 }
 
-/// Builds the body of `POST /v1/explain`. Repeated headers become a list of values.
-pub(super) fn question(
-    url: &str,
-    method: &str,
-    headers: &[(String, String)],
-    listener: Option<&str>,
-) -> Value {
-    let mut fields = Map::new();
-    for (name, value) in headers {
-        let values = fields
-            .entry(name.to_ascii_lowercase())
-            .or_insert_with(|| json!([]));
-        if let Value::Array(values) = values {
-            values.push(json!(value));
-        }
-    }
-    let mut question = json!({"url": url, "method": method, "headers": fields});
-    if let Some(listener) = listener {
-        question["listener"] = json!(listener);
-    }
-    question
+/// Groups the values of `headers` by lowercase name.
+pub(super) fn grouped(headers: Vec<(String, String)>) -> BTreeMap<String, HeaderValues> {
+    headers
+        .into_iter()
+        .map(|(name, value)| (name.to_ascii_lowercase(), value))
+        .into_group_map()
+        .into_iter()
+        .map(|(name, values)| (name, HeaderValues::Many(values)))
+        .collect()
 }
 
 /// Returns an error message if the request has no host, because the proxy responds to such a
@@ -63,240 +57,196 @@ pub(super) fn without_host(url: &str, headers: &[(String, String)]) -> Option<St
 /// Runs `explain URL`.
 pub(super) async fn explain(
     client: &Client,
-    question: &Value,
+    request: &ExplainRequest,
     output: Output,
 ) -> anyhow::Result<()> {
-    let response = client.ask("/v1/explain", question).await?;
-    if raw(&response, output)? {
+    let response = client.ask("/v1/explain", request).await?;
+    let Some(explanation) = print_or_parse::<Explanation>(response, output)? else {
         return Ok(());
-    }
-    let listener = response
-        .get("request")
-        .map_or("?", |request| text(request, "listener"));
-    let method = text(question, "method");
-    let url = text(question, "url");
-    let revision = plain(&response, "revision");
+    };
     out(format!(
-        "{method} {url} at listener {listener}, at revision {revision}"
+        "{} {} at listener {}, at revision {}",
+        request.method.as_deref().unwrap_or("GET"),
+        request.url,
+        explanation.request.listener,
+        explanation.revision
     ));
-    out(verdict(&response));
-    for step in response
-        .get("policies")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-    {
-        let verdict = text(step, "verdict");
-        let colour = if verdict.starts_with("refuses") {
-            BAD
-        } else {
-            DIM
-        };
-        let section = step["section"]
-            .as_str()
-            .map(|section| format!(", {section}"))
-            .unwrap_or_default();
-        out(format!(
-            "  policy {}{section} ({}): {}",
-            text(step, "policy"),
-            text(step, "from"),
-            styled(colour, verdict)
-        ));
+    out(verdict(&explanation));
+    for step in &explanation.policies {
+        out(format!("  policy {}", policy_line(step)));
     }
-    for backend in response
-        .get("backends")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-    {
+    for backend in &explanation.backends {
         out(format!("  to {}", backend_line(backend)));
     }
-    for mirror in response
-        .get("mirrors")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-    {
+    for mirror in &explanation.mirrors {
         out(format!("  copies {}", mirror_line(mirror)));
     }
-    for passed in response
-        .get("candidates")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten()
-    {
-        if let Some(reason) = passed.get("passedOver").filter(|reason| !reason.is_null()) {
-            let condition = styled(WARN, text(reason, "condition"));
+    for candidate in &explanation.candidates {
+        if let Some(reason) = &candidate.passed_over {
             out(format!(
-                "{} {}\n  {condition}: {}",
+                "{} {}\n  {}: {}",
                 styled(DIM, "passed over"),
-                candidate(passed),
-                text(reason, "detail")
+                candidate_line(candidate),
+                styled(WARN, &reason.condition),
+                reason.detail
             ));
         }
     }
-    if response.get("truncated").and_then(Value::as_bool) == Some(true) {
+    if explanation.truncated {
         out("and more");
     }
     Ok(())
 }
 
 /// Describes how the proxy handles the request.
-fn verdict(response: &Value) -> String {
-    if let Some(refused) = response.get("refused").filter(|refused| !refused.is_null()) {
-        let status = plain(refused, "status");
-        let detail = text(refused, "detail");
-        let summary = if response["outcome"].is_null() {
-            "no rule is tried"
-        } else {
-            "refused"
+fn verdict(explanation: &Explanation) -> String {
+    if let Some(Refusal { status, detail }) = &explanation.refused {
+        let summary = match explanation.outcome {
+            None => "no rule is tried",
+            Some(_) => "refused",
         };
         return format!(
             "{}: the proxy responds with {status}: {detail}",
             styled(BAD, summary)
         );
     }
-    let is_grpc = response
-        .get("grpc")
-        .and_then(Value::as_bool)
-        .unwrap_or(false);
-    let (unmatched, failed) = if is_grpc {
+    let (unmatched, failed) = if explanation.grpc {
         ("UNIMPLEMENTED", "UNAVAILABLE")
     } else {
         ("404", "500")
     };
-    let Some(outcome) = response.get("outcome").filter(|outcome| !outcome.is_null()) else {
-        let why = response
-            .get("unmatched")
-            .and_then(Value::as_str)
-            .map(|why| format!("\n  {why}"));
+    let Some(outcome) = &explanation.outcome else {
+        let reason = explanation
+            .unmatched
+            .as_ref()
+            .map(|reason| format!("\n  {reason}"));
         return format!(
             "{}: the proxy responds with {unmatched}{}",
             styled(BAD, "no rule matches"),
-            why.unwrap_or_default()
+            reason.unwrap_or_default()
         );
     };
-    let handled = format!("{} {}", styled(GOOD, "handled by"), candidate(outcome));
-    match outcome.get("unservable").and_then(Value::as_str) {
+    let handled = format!("{} {}", styled(GOOD, "handled by"), candidate_line(outcome));
+    match &outcome.unservable {
         Some(reason) => format!(
             "{handled}\n  {}: the proxy responds with {failed}: {reason}",
             styled(BAD, "unservable")
         ),
-        None if response["preflight"] == true => {
+        None if explanation.preflight => {
             format!("{handled}\n  a CORS preflight: the proxy responds with 204")
         }
         None => handled,
     }
 }
 
-fn candidate(report: &Value) -> String {
-    let rule = match report.get("ruleName").and_then(Value::as_str) {
-        Some(name) => format!("rule {} ({name})", plain(report, "rule")),
-        None => format!("rule {}", plain(report, "rule")),
+fn candidate_line(candidate: &Candidate) -> String {
+    let rule = match &candidate.rule_name {
+        Some(name) => format!("rule {} ({name})", candidate.rule),
+        None => format!("rule {}", candidate.rule),
     };
-    let place = format!("host {}, {}", plain(report, "host"), plain(report, "path"));
-    let kind = if text(report, "kind") == "GRPCRoute" {
+    let kind = if candidate.kind == "GRPCRoute" {
         "GRPCRoute"
     } else {
         "route"
     };
     format!(
-        "{kind} {} {rule}, match {}: {place}",
-        styled(STRONG, text(report, "route")),
-        plain(report, "matchIndex")
+        "{kind} {} {rule}, match {}: host {}, {}",
+        styled(STRONG, &candidate.route),
+        candidate.match_index,
+        candidate.host,
+        candidate.path
     )
 }
 
-fn backend_line(backend: &Value) -> String {
-    service_line(backend, &format!("weight {}", plain(backend, "weight")))
+fn policy_line(step: &PolicyStep) -> String {
+    let colour = if step.verdict.starts_with("refuses") {
+        BAD
+    } else {
+        DIM
+    };
+    let section = step.section.as_ref().map(|section| format!(", {section}"));
+    format!(
+        "{}{} ({}): {}",
+        step.policy,
+        section.unwrap_or_default(),
+        step.from,
+        styled(colour, &step.verdict)
+    )
 }
 
-fn mirror_line(mirror: &Value) -> String {
-    let fraction = mirror.get("fraction").unwrap_or(&Value::Null);
-    let numerator = plain(fraction, "numerator");
-    let denominator = plain(fraction, "denominator");
+fn backend_line(backend: &Backend) -> String {
+    service_line(&backend.target, &format!("weight {}", backend.weight))
+}
+
+fn mirror_line(mirror: &Mirror) -> String {
+    let Fraction {
+        numerator,
+        denominator,
+    } = mirror.fraction;
     let share = if numerator == denominator {
         "all".to_owned()
     } else {
         format!("{numerator} of {denominator}")
     };
-    format!("to {}", service_line(mirror, &share))
+    format!("to {}", service_line(&mirror.target, &share))
 }
 
 /// Formats a service that the rule refers to, with its share of the traffic and its endpoints.
-fn service_line(reference: &Value, share: &str) -> String {
-    let name = styled(STRONG, text(reference, "service"));
-    if reference.get("exists").and_then(Value::as_bool) == Some(false) {
+fn service_line(service: &ReferencedService, share: &str) -> String {
+    let name = styled(STRONG, &service.service);
+    if !service.exists {
         return format!(
             "service {name} ({share}): {}",
             styled(BAD, "does not exist")
         );
     }
-    let endpoints = reference
-        .get("endpoints")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten();
-    let endpoints: Vec<String> = endpoints
-        .map(|endpoint| match endpoint["exclusion"].as_str() {
-            _ if endpoint["weight"] == 0 => {
-                format!("{} {}", endpoint_name(endpoint), styled(DIM, "(weight 0)"))
-            }
-            None => endpoint_name(endpoint),
-            Some(exclusion) => {
-                let reason = styled(WARN, format!("({exclusion}: {})", text(endpoint, "reason")));
-                format!("{} {reason}", endpoint_name(endpoint))
-            }
-        })
-        .collect();
-    let endpoints = if endpoints.is_empty() {
-        "no endpoints".to_owned()
-    } else {
-        endpoints.join(", ")
+    let endpoints = match service.endpoints.as_deref() {
+        None | Some([]) => "no endpoints".to_owned(),
+        Some(endpoints) => endpoints.iter().map(endpoint_summary).join(", "),
     };
-    let protocol = reference
-        .get("protocol")
-        .and_then(Value::as_str)
-        .filter(|protocol| *protocol != "http1");
-    let protocol = protocol
-        .map(|protocol| format!(", {protocol}"))
-        .unwrap_or_default();
-    let certificate = reference
-        .get("clientCertificate")
-        .filter(|certificate| certificate["served"] == false);
-    let certificate = certificate.map(|certificate| {
-        format!(
-            "; {}",
-            styled(
-                BAD,
-                format!(
-                    "its client certificate {} does not exist or cannot be used",
-                    text(certificate, "name")
-                )
-            )
-        )
-    });
-    let breaker = reference.get("breakerOpenUntil").and_then(Value::as_str);
-    let breaker = breaker
-        .map(|until| {
+    let protocol = match service.protocol.as_deref() {
+        None | Some("http1") => String::new(),
+        Some(protocol) => format!(", {protocol}"),
+    };
+    let mut parts = vec![format!("service {name} ({share}{protocol}): {endpoints}")];
+    if let Some(certificate) = &service.client_certificate
+        && !certificate.served
+    {
+        let name = &certificate.name;
+        let problem = format!("its client certificate {name} does not exist or cannot be used");
+        parts.push(styled(BAD, problem));
+    }
+    if let Some(until) = &service.breaker_open_until {
+        parts.push(styled(BAD, format!("its breaker is open until {until}")));
+    }
+    parts.join("; ")
+}
+
+/// Formats an endpoint, with the reason if it receives no requests.
+fn endpoint_summary(endpoint: &EndpointHealth) -> String {
+    let name = endpoint_name(endpoint);
+    match &endpoint.exclusion {
+        _ if endpoint.weight == 0 => format!("{name} {}", styled(DIM, "(weight 0)")),
+        None => name,
+        Some(exclusion) => {
+            let reason = endpoint.reason.as_deref().unwrap_or_default();
             format!(
-                "; {}",
-                styled(BAD, format!("its breaker is open until {until}"))
+                "{name} {}",
+                styled(WARN, format!("({exclusion}: {reason})"))
             )
-        })
-        .unwrap_or_default();
-    format!(
-        "service {name} ({share}{protocol}): {endpoints}{}{breaker}",
-        certificate.unwrap_or_default()
-    )
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, from_value, json};
+
     use super::*;
 
     #[test]
     fn an_explanation_shows_the_proxys_response() {
+        let verdict = |response: &Value| verdict(&from_value(response.clone()).unwrap());
         let plain = |response: &Value| anstream::adapter::strip_str(&verdict(response)).to_string();
         let outcome = json!({"route": "a", "rule": 0, "matchIndex": 0, "host": "*", "path": "PathPrefix /", "unservable": "x"});
         assert_eq!(
@@ -331,7 +281,9 @@ mod tests {
     #[test]
     fn an_explanation_shows_backends_and_mirrors() {
         let plain = |line: String| anstream::adapter::strip_str(&line).to_string();
-        let service = json!({"service": "s", "exists": true, "endpoints": [{"address": "h:1"}, {"address": "h:2"}], "weight": 3});
+        let backend_line = |backend: &Value| backend_line(&from_value(backend.clone()).unwrap());
+        let mirror_line = |mirror: &Value| mirror_line(&from_value(mirror.clone()).unwrap());
+        let service = json!({"service": "s", "exists": true, "endpoints": [{"address": "h:1", "weight": 1}, {"address": "h:2", "weight": 1}], "weight": 3});
         assert_eq!(
             plain(backend_line(&service)),
             "service s (weight 3): h:1, h:2"
@@ -369,9 +321,7 @@ mod tests {
             ("X-A".to_owned(), "1".to_owned()),
             ("x-a".to_owned(), "2".to_owned()),
         ];
-        let question = question("http://h/p", "GET", &headers, Some("public"));
-        assert_eq!(question["headers"], json!({"x-a": ["1", "2"]}));
-        assert_eq!(question["listener"], "public");
+        assert_eq!(json!(grouped(headers.into())), json!({"x-a": ["1", "2"]}));
     }
 
     #[test]

@@ -1,13 +1,17 @@
 //! The `history` and `rollback` commands.
 
+use itertools::Itertools as _;
 use reqwest::Method;
-use serde_json::{Value, json};
 
 use super::apply::print_written;
 use super::arguments::Output;
 use super::changes::change_lines;
 use super::client::Client;
-use super::print::{list, out, plain, raw, table, text};
+use super::print::{out, print_or_parse, table};
+use crate::api::{
+    ChangeCounts, ChangedName, Difference, Page, RevisionDetail, RevisionSummary, Rollback,
+};
+use crate::model::Revision;
 
 /// The maximum number of changes listed in one table row. Larger revisions are summarised as
 /// counts.
@@ -22,16 +26,19 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let Some(revisions) = revisions else {
         let page = client.get(&format!("/v1/revisions?limit={limit}")).await?;
-        if !raw(&page, output)? {
-            let rows: Vec<_> = list(&page, "items").iter().map(row).collect();
+        if let Some(page) = print_or_parse::<Page<RevisionSummary>>(page, output)? {
+            let rows: Vec<_> = page.items.iter().map(row).collect();
             table(&["REVISION", "AT", "ACTOR", "CHANGES"], &rows);
         }
         return Ok(());
     };
     let response = client.get(&format!("/v1/revisions/{revisions}")).await?;
-    if !raw(&response, output)? {
-        lines(&response).iter().for_each(out);
-    }
+    let lines = if revisions.contains("..") {
+        print_or_parse(response, output)?.map(difference_lines)
+    } else {
+        print_or_parse(response, output)?.map(revision_lines)
+    };
+    lines.into_iter().flatten().for_each(out);
     Ok(())
 }
 
@@ -47,81 +54,78 @@ pub(super) async fn roll_back(
         (_, true) => "?wait=live",
         _ => "",
     };
-    let body = json!({"toRevision": revision});
+    let body = Rollback {
+        to_revision: Revision(revision),
+    };
     let response = client
-        .write(Method::POST, &format!("/v1/rollback{query}"), Some(&body))
+        .write(Method::POST, &format!("/v1/rollback{query}"), &body)
         .await?;
     print_written(&response, wait)
 }
 
-pub(super) fn row(revision: &Value) -> Vec<String> {
-    let changes = list(revision, "changes");
-    let name = |change| {
-        format!(
-            "{} {} {}",
-            text(change, "kind"),
-            text(change, "name"),
-            text(change, "change")
-        )
+pub(super) fn row(revision: &RevisionSummary) -> Vec<String> {
+    let changes = revision.changes.as_deref().unwrap_or_default();
+    let summary = if changes.len() > NAMES_MAX || changes.is_empty() {
+        counts(&revision.counts)
+    } else {
+        let name =
+            |ChangedName { kind, name, change }: &ChangedName| format!("{kind} {name} {change}");
+        changes.iter().map(name).join(", ")
     };
-    let mut names: Vec<String> = changes.iter().take(NAMES_MAX).map(name).collect();
-    if changes.len() > NAMES_MAX || changes.is_empty() {
-        names = vec![counts(revision)];
-    }
     vec![
-        plain(revision, "revision"),
-        plain(revision, "at"),
-        plain(revision, "actor"),
-        names.join(", "),
+        revision.revision.to_string(),
+        revision.at.clone(),
+        revision.actor.clone(),
+        summary,
     ]
 }
 
 /// Formats the change counts, such as `12 created, 3 deleted`.
-fn counts(revision: &Value) -> String {
-    let count = |word: &str| {
-        revision["counts"][word]
-            .as_u64()
-            .filter(|count| *count > 0)
-            .map(|count| format!("{count} {word}"))
-    };
-    ["created", "updated", "deleted"]
-        .into_iter()
-        .filter_map(count)
-        .collect::<Vec<_>>()
-        .join(", ")
+fn counts(counts: &ChangeCounts) -> String {
+    [
+        (counts.created, "created"),
+        (counts.updated, "updated"),
+        (counts.deleted, "deleted"),
+    ]
+    .into_iter()
+    .filter(|(count, _)| *count > 0)
+    .map(|(count, word)| format!("{count} {word}"))
+    .join(", ")
 }
 
-/// Formats one revision, or the differences between two revisions.
-fn lines(response: &Value) -> Vec<String> {
-    let mut lines = match response.get("from") {
-        None => vec![format!(
-            "revision {}, {}, by {}",
-            plain(response, "revision"),
-            plain(response, "at"),
-            plain(response, "actor")
-        )],
-        Some(_) => vec![format!(
-            "from revision {} to {}",
-            plain(response, "from"),
-            plain(response, "to")
-        )],
-    };
-    if response.get("changes").is_none_or(Value::is_null) {
-        lines.push(format!(
+/// Formats one revision with its changes.
+fn revision_lines(revision: RevisionDetail) -> Vec<String> {
+    let mut lines = vec![format!(
+        "revision {}, {}, by {}",
+        revision.revision, revision.at, revision.actor
+    )];
+    match &revision.changes {
+        Some(changes) => lines.extend(change_lines(changes, "")),
+        None => lines.push(format!(
             "{}; the details were not retained because there were too many changes",
-            counts(response)
-        ));
+            counts(&revision.counts)
+        )),
     }
-    lines.extend(change_lines(response, ""));
+    lines
+}
+
+/// Formats the differences between two revisions.
+fn difference_lines(Difference { from, to, changes }: Difference) -> Vec<String> {
+    let mut lines = vec![format!("from revision {from} to {to}")];
+    lines.extend(change_lines(&changes, ""));
     lines
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, from_value, json};
+
     use super::*;
 
     #[test]
     fn a_revision_shows_the_changed_fields() {
+        let lines = |revision: &Value| revision_lines(from_value(revision.clone()).unwrap());
+        let row = |revision: &Value| row(&from_value(revision.clone()).unwrap());
         let before = json!({"endpoints": [{"address": "h:1"}], "protocol": "h2c"});
         let after =
             json!({"endpoints": [{"address": "h:2"}, {"address": "h:3"}], "connectTimeout": "1s"});

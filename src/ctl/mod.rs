@@ -36,6 +36,7 @@ mod pages;
 mod print;
 mod prompt;
 mod reading;
+mod registries;
 mod route;
 mod secret_sources;
 mod secrets;
@@ -59,7 +60,9 @@ pub use init::{announce_standalone, init};
 pub use prompt::{confirm, say};
 pub use secrets::run_secrets;
 
+use crate::api::ExplainRequest;
 use crate::model::Kind;
+use crate::model::Revision;
 use crate::model::secret_text::HIDDEN;
 use crate::observe::within_patience;
 
@@ -197,14 +200,15 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             if let Some(error) = explain::without_host(&url, &headers) {
                 anyhow::bail!(error);
             }
-            let mut question = explain::question(&url, &method, &headers, listener.as_deref());
-            if let Some(address) = source_address {
-                question["sourceAddress"] = serde_json::json!(address);
-            }
-            if let Some(revision) = revision {
-                question["revision"] = serde_json::json!(revision);
-            }
-            explain::explain(&client, &question, output).await
+            let request = ExplainRequest {
+                method: Some(method),
+                url,
+                headers: explain::grouped(headers),
+                listener,
+                source_address: source_address.map(|address| address.to_string()),
+                revision: revision.map(Revision),
+            };
+            explain::explain(&client, &request, output).await
         }
         ClientCommand::History {
             asked,

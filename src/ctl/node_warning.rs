@@ -1,8 +1,7 @@
 //! Rewrites a node's warnings, which refer to positions in a request that the user never sees.
 
-use serde_json::Value;
-
 use super::client::CallError;
+use crate::api::WriteResult;
 
 /// A parsed warning of the form `Route "a": /operations/3/spec/rules/0: message`. The pointer is
 /// optional.
@@ -40,16 +39,9 @@ impl NodeWarning<'_> {
 }
 
 /// Returns `response` with each warning passed through `reword`.
-pub(super) fn reworded(mut response: Value, reword: impl Fn(&str) -> String) -> Value {
-    for warning in response
-        .get_mut("warnings")
-        .and_then(Value::as_array_mut)
-        .into_iter()
-        .flatten()
-    {
-        if let Value::String(text) = warning {
-            *text = reword(text);
-        }
+pub(super) fn reworded(mut response: WriteResult, reword: impl Fn(&str) -> String) -> WriteResult {
+    for warning in &mut response.warnings {
+        *warning = reword(warning);
     }
     response
 }
@@ -59,9 +51,9 @@ pub(super) fn reworded(mut response: Value, reword: impl Fn(&str) -> String) -> 
 /// Each entry in `flags` maps a substring to a flag. The substring is matched against the pointer,
 /// or against the warning text if there is no pointer.
 pub(super) fn in_flags(
-    outcome: Result<Value, CallError>,
+    outcome: Result<WriteResult, CallError>,
     flags: &[(&str, &str)],
-) -> Result<Value, CallError> {
+) -> Result<WriteResult, CallError> {
     let flag_of = |pointer: &str| {
         flags
             .iter()
@@ -90,9 +82,9 @@ pub(super) fn in_flags(
             reword(text).unwrap_or_else(|| text.to_owned())
         })),
         Err(CallError::Refused(mut problem)) => {
-            for (pointer, _) in &mut problem.errors {
-                if let Some(flag) = flag_of(pointer) {
-                    flag.clone_into(pointer);
+            for error in &mut problem.errors {
+                if let Some(flag) = flag_of(&error.path) {
+                    flag.clone_into(&mut error.path);
                 }
             }
             Err(CallError::Refused(problem))

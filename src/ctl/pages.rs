@@ -4,10 +4,13 @@
 //! that it can also be read back one item at a time. In a table, the columns may widen on later
 //! pages.
 
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::arguments::Output;
+use super::client::CallError;
 use super::print::{columns, write};
+use crate::api::Resource;
 
 /// A printer for a paginated list.
 pub(super) struct Pages<'a> {
@@ -31,11 +34,11 @@ impl<'a> Pages<'a> {
         }
     }
 
-    /// Prints the next items.
+    /// Prints the next items. JSON and YAML output includes their unknown fields.
     pub(super) fn page(
         &mut self,
         items: &[Value],
-        row: impl Fn(&Value) -> Vec<String>,
+        row: impl Fn(&Resource) -> Vec<String>,
     ) -> anyhow::Result<()> {
         Ok(write(&self.lines(items, row)?)?)
     }
@@ -48,14 +51,17 @@ impl<'a> Pages<'a> {
     fn lines(
         &mut self,
         items: &[Value],
-        row: impl Fn(&Value) -> Vec<String>,
+        row: impl Fn(&Resource) -> Vec<String>,
     ) -> anyhow::Result<Vec<String>> {
         let is_first = !self.has_begun && !items.is_empty();
         self.has_begun |= is_first;
         let mut lines = Vec::with_capacity(items.len());
         match self.output {
             Output::Table => {
-                let rows: Vec<_> = items.iter().map(row).collect();
+                let rows: Vec<_> = items
+                    .iter()
+                    .map(|item| Ok(row(&Resource::deserialize(item)?)))
+                    .collect::<Result<_, CallError>>()?;
                 return Ok(columns(
                     &mut self.widths,
                     is_first.then_some(&self.headings[..]),
@@ -108,7 +114,7 @@ mod tests {
 
     fn printed(output: Output, pages: &[&[Value]]) -> String {
         let mut printing = Pages::new(output, &["NAME"]);
-        let row = |item: &Value| vec![item["name"].as_str().unwrap().to_owned()];
+        let row = |item: &Resource| vec![item.name.clone()];
         let mut lines: Vec<String> = pages
             .iter()
             .flat_map(|page| printing.lines(page, row).unwrap())

@@ -3,9 +3,11 @@
 use std::io::{self, Write as _};
 
 use anstyle::{AnsiColor, Style};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::arguments::Output;
+use super::client::CallError;
 use crate::model::secret_text::masked;
 
 /// The style for successes.
@@ -60,15 +62,27 @@ pub(super) fn check_strict(is_strict: bool, warning_count: usize) -> anyhow::Res
     Ok(())
 }
 
-/// Prints a response as JSON or YAML. For [`Output::Table`], prints nothing and returns false,
-/// because each command formats its own table.
-pub(super) fn raw(value: &Value, output: Output) -> anyhow::Result<bool> {
+/// Prints the whole `response` as JSON or YAML, including unknown fields. For [`Output::Table`],
+/// prints nothing and returns the parsed response, because each command formats its own table.
+pub(super) fn print_or_parse<T: DeserializeOwned>(
+    response: Value,
+    output: Output,
+) -> anyhow::Result<Option<T>> {
     match output {
-        Output::Table => return Ok(false),
-        Output::Json => out(serde_json::to_string_pretty(value)?),
-        Output::Yaml => out(serde_norway::to_string(value)?.trim_end()),
+        Output::Table => {
+            return Ok(serde_json::from_value(response)
+                .map(Some)
+                .map_err(CallError::from)?);
+        }
+        Output::Json => out(serde_json::to_string_pretty(&response)?),
+        Output::Yaml => out(serde_norway::to_string(&response)?.trim_end()),
     }
-    Ok(true)
+    Ok(None)
+}
+
+/// Formats a value, or `-` if there is none.
+pub(super) fn or_dash(value: Option<impl std::fmt::Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 /// Prints rows in aligned columns below their headings.
@@ -107,37 +121,6 @@ pub(super) fn columns(
         .map(|headings| styled(STRONG, line(headings)))
         .chain(rows.iter().map(line))
         .collect()
-}
-
-/// Returns a string field, or an empty string if it is absent.
-pub(super) fn text<'a>(value: &'a Value, key: &str) -> &'a str {
-    value.get(key).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// Returns a list field, or an empty list if it is absent.
-pub(super) fn list<'a>(value: &'a Value, key: &str) -> &'a [Value] {
-    value
-        .get(key)
-        .and_then(Value::as_array)
-        .map_or(&[], Vec::as_slice)
-}
-
-/// Returns the warnings in a response.
-pub(super) fn warnings_of(response: &Value) -> Vec<String> {
-    list(response, "warnings")
-        .iter()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect()
-}
-
-/// Formats a field for display, with strings unquoted and null or absent values as `-`.
-pub(super) fn plain(value: &Value, key: &str) -> String {
-    match value.get(key) {
-        None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
-    }
 }
 
 #[cfg(test)]

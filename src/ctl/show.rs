@@ -2,15 +2,18 @@
 
 use std::io;
 
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::arguments::Output;
 use super::client::Client;
+use super::endpoint::print_endpoints;
 use super::pages::Pages;
-use super::print::{BAD, STRONG, WARN, list, out, plain, raw, styled, table, text};
-use super::stored::{find_at, segment};
+use super::print::{STRONG, out, print_or_parse, styled, table};
+use super::registries::print_registries;
+use super::stored::segment;
+use crate::api::{Page, Resource};
 use crate::model::Kind;
-use crate::model::kinds::columns::joined;
 
 /// Runs `get KIND [NAME]`.
 pub(super) async fn get(
@@ -42,10 +45,12 @@ pub(super) async fn get(
                 segment(name)
             ))
             .await?;
-        if !raw(&resource, output)? {
+        if let Some(resource) = print_or_parse(resource, output)? {
             table(&headings(kind), &[row(kind, &resource)]);
             match kind.plural() {
-                "services" => drop(print_endpoints(client, name).await?),
+                "services" => {
+                    print_endpoints(client, name).await?;
+                }
                 "discoveries" => print_registries(client, Some(name)).await?,
                 _ => {}
             }
@@ -104,202 +109,13 @@ fn ignore_broken_pipe(printed: anyhow::Result<()>) -> anyhow::Result<()> {
     )
 }
 
-/// Prints the leader's view of all registries, or only of `wanted` if it is given.
-async fn print_registries(client: &Client, wanted: Option<&str>) -> anyhow::Result<()> {
-    let Some(response) = find_at(client, "/v1/registries").await? else {
-        return Ok(());
-    };
-    if response["nodeId"].is_null() {
-        out(styled(
-            WARN,
-            "No leader: no node is following the registries. After 30 s, each node will start \
-             following them independently",
-        ));
-        return Ok(());
-    }
-    let registries = response["registries"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
-    let registries: Vec<&Value> = registries
-        .iter()
-        .filter(|registry| wanted.is_none_or(|name| registry["name"] == name))
-        .collect();
-    if registries.is_empty() {
-        return Ok(());
-    }
-    out(format!(
-        "\nRegistries as node {} sees them:",
-        plain(&response, "nodeId")
-    ));
-    let row = |registry: &&Value| {
-        let never = if registry["services"] == 0 {
-            "- (no service uses it)"
-        } else {
-            "never"
-        };
-        let last_response = registry["answeredAt"].as_str().unwrap_or(never).to_owned();
-        let count = |field| plain(registry, field);
-        vec![
-            plain(registry, "name"),
-            last_response,
-            count("services"),
-            count("instances"),
-            count("ready"),
-            count("held"),
-        ]
-    };
-    let rows: Vec<_> = registries.iter().map(row).collect();
-    table(
-        &[
-            "NAME",
-            "LAST RESPONSE",
-            "SERVICES",
-            "INSTANCES",
-            "READY",
-            "HELD",
-        ],
-        &rows,
-    );
-    for registry in registries {
-        if registry["routeCount"]
-            .as_u64()
-            .is_some_and(|count| count > 0)
-        {
-            let routes: Vec<&str> = registry["routes"]
-                .as_array()
-                .into_iter()
-                .flatten()
-                .filter_map(Value::as_str)
-                .collect();
-            out(format!(
-                "{}: {} routes: {}",
-                text(registry, "name"),
-                registry["routeCount"],
-                joined(&routes)
-            ));
-        }
-        for problem in registry["problems"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-        {
-            out(format!(
-                "{} {problem}",
-                styled(WARN, format!("{}:", text(registry, "name")))
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Prints the node's view of a service's endpoints. Returns false if the node does not serve the
-/// service yet or is too old to list endpoints.
-pub(super) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Result<bool> {
-    let Some(response) =
-        find_at(client, &format!("/v1/services/{}/endpoints", segment(name))).await?
-    else {
-        return Ok(false);
-    };
-    let endpoints = response["endpoints"]
-        .as_array()
-        .map_or(&[][..], Vec::as_slice);
-    if endpoints.is_empty() {
-        out("no endpoints");
-    }
-    if let Some(problem) = response["discoveryProblem"].as_str() {
-        out(format!(
-            "{} {problem}",
-            styled(WARN, "No endpoints from the registry:")
-        ));
-    }
-    if endpoints.is_empty() {
-        return Ok(true);
-    }
-    out(format!(
-        "\nEndpoints as node {} sees them:",
-        plain(&response, "nodeId")
-    ));
-    let rows: Vec<_> = endpoints.iter().map(endpoint_row).collect();
-    table(
-        &["ENDPOINT", "SOURCE", "WEIGHT", "HEALTH", "SINCE", "REASON"],
-        &rows,
-    );
-    if response["panic"] == true {
-        out(styled(
-            WARN,
-            "Too few endpoints are healthy (panicPercent), so unhealthy ones also receive \
-             requests",
-        ));
-    }
-    if let Some(until) = response["breakerOpenUntil"].as_str() {
-        out(format!(
-            "{} until {until}: too many requests failed",
-            styled(BAD, "The breaker is open")
-        ));
-    }
-    Ok(true)
-}
-
-fn endpoint_row(endpoint: &Value) -> Vec<String> {
-    let without_requests = if endpoint["status"] == "Unready" {
-        "not ready"
-    } else {
-        "draining"
-    };
-    let health = endpoint["exclusion"]
-        .as_str()
-        .unwrap_or(if endpoint["weight"] == 0 {
-            without_requests
-        } else {
-            "ok"
-        })
-        .to_owned();
-    let field = |name| endpoint[name].as_str().unwrap_or("-").to_owned();
-    let until = endpoint["until"]
-        .as_str()
-        .map(|until| format!(" (until {until})"))
-        .unwrap_or_default();
-    let ids: Vec<&str> = endpoint["ids"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
-    let source = match endpoint["origin"].as_str() {
-        Some("Registered") => format!("registered as {}", joined(&ids)),
-        None | Some("Spec") => "spec".to_owned(),
-        Some(registry) if endpoint["reserve"] == true => {
-            format!("registry {registry} (held) as a reserve")
-        }
-        Some(registry) if endpoint["held"] == true => format!("registry {registry} (held)"),
-        Some(registry) => format!("registry {registry}"),
-    };
-    vec![
-        endpoint_name(endpoint),
-        source,
-        plain(endpoint, "weight"),
-        health,
-        field("since"),
-        field("reason") + &until,
-    ]
-}
-
-/// Formats an endpoint's configured address. If the address is a hostname, appends the resolved IP
-/// address.
-pub(super) fn endpoint_name(endpoint: &Value) -> String {
-    let address = text(endpoint, "address");
-    endpoint["ip"]
-        .as_str()
-        .map_or_else(|| address.to_owned(), |ip| format!("{address} ({ip})"))
-}
-
-/// Fetches all resources of a kind and calls `on_page` with each page.
-pub(super) async fn each_page(
+/// Fetches all resources of a kind and calls `on_page` with each page. The items are
+/// [`Resource`]s, or [`Value`]s to keep unknown fields.
+pub(super) async fn each_page<T: DeserializeOwned>(
     client: &Client,
     kind: Kind,
     local: bool,
-    mut on_page: impl FnMut(&[Value]) -> anyhow::Result<()>,
+    mut on_page: impl FnMut(&[T]) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let first = format!(
         "/v1/{}?limit=1000{}",
@@ -308,11 +124,11 @@ pub(super) async fn each_page(
     );
     let mut path = first.clone();
     loop {
-        let page = client.get(&path).await?;
-        on_page(list(&page, "items"))?;
-        match text(&page, "continue") {
-            "" => return Ok(()),
-            next => path = format!("{first}&continue={}", segment(next)),
+        let page: Page<T> = client.get(&path).await?;
+        on_page(&page.items)?;
+        match page.r#continue.as_deref() {
+            None | Some("") => return Ok(()),
+            Some(next) => path = format!("{first}&continue={}", segment(next)),
         }
     }
 }
@@ -325,13 +141,17 @@ fn headings(kind: Kind) -> Vec<&'static str> {
         .collect()
 }
 
-fn row(kind: Kind, resource: &Value) -> Vec<String> {
-    let shared = ["name", "revision", "updatedAt"].map(|field| plain(resource, field));
+fn row(kind: Kind, resource: &Resource) -> Vec<String> {
+    let shared = [
+        resource.name.clone(),
+        resource.revision.to_string(),
+        resource.updated_at.clone(),
+    ];
     let own = kind
         .info()
         .columns
         .iter()
-        .map(|column| (column.cell)(&resource["spec"]));
+        .map(|column| (column.cell)(&resource.spec));
     shared.into_iter().chain(own).collect()
 }
 
@@ -343,6 +163,8 @@ mod tests {
 
     #[test]
     fn rows_summarise_each_kind() {
+        let row =
+            |kind, resource: &Value| row(kind, &serde_json::from_value(resource.clone()).unwrap());
         let route = json!({"name": "a", "revision": 3, "updatedAt": "t", "spec": {"hostnames": ["x", "y"], "rules": [{}, {}]}});
         assert_eq!(
             row(Kind::Route, &route),

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -10,7 +11,9 @@ use super::arguments::Output;
 use super::client::Client;
 use super::history::row;
 use super::print::{columns, note, write};
+use crate::api::{RevisionSummary, WatchGone};
 use crate::model::Kind;
+use crate::model::Revision;
 
 /// The delay before reconnecting to the same or another node.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -88,27 +91,27 @@ impl Watch {
         if line.is_empty() {
             return Ok(());
         }
-        let revision: Value = serde_json::from_slice(line)?;
-        let Some(number) = revision.get("revision").and_then(Value::as_u64) else {
-            return Err(io::Error::other(
-                revision["detail"]
-                    .as_str()
-                    .unwrap_or("the node sent an unexpected response")
-                    .to_owned(),
-            ));
-        };
+        let event: Value = serde_json::from_slice(line)?;
+        if let Ok(gone) = WatchGone::deserialize(&event) {
+            return Err(io::Error::other(gone.detail));
+        }
+        // The summary skips the specs, which only JSON and YAML output show.
+        let revision = RevisionSummary::deserialize(&event)
+            .ok()
+            .filter(|summary| summary.revision != Revision::ZERO)
+            .ok_or_else(|| io::Error::other("the node sent an unexpected response"))?;
         let lines = match self.output {
             Output::Table => columns(&mut self.widths, None, &[row(&revision)]),
             Output::Json => vec![String::from_utf8_lossy(line).into_owned()],
             Output::Yaml => vec![format!(
                 "---\n{}",
-                serde_norway::to_string(&revision)
+                serde_norway::to_string(&event)
                     .map_err(io::Error::other)?
                     .trim_end()
             )],
         };
         write(&lines)?;
-        self.last_revision = Some(number);
+        self.last_revision = Some(revision.revision.0);
         Ok(())
     }
 }

@@ -10,8 +10,8 @@ use std::sync::Mutex;
 
 use anyhow::bail;
 use humantime::format_rfc3339_seconds;
-use serde_json::Value;
 
+use crate::api::Table;
 use crate::ctl::client::{CallError, Client};
 use crate::ctl::documents::Files;
 use crate::ctl::kubernetes::{Conflict, Created};
@@ -85,14 +85,9 @@ pub(super) async fn check(
 /// could conflict with another Gateway's routes.
 pub(super) async fn serves_everywhere(client: &Client, gateway: &str) -> Option<String> {
     // Older nodes do not report their listeners.
-    let table = client.get("/v1/table").await.ok()?;
-    let names: Vec<&str> = table["listeners"]
-        .as_array()?
-        .iter()
-        .filter_map(Value::as_str)
-        .collect();
-    (names.len() > 1).then(|| {
-        let names = names.join(", ");
+    let Table { listeners, .. } = client.get("/v1/table").await.ok()?;
+    (listeners.len() > 1).then(|| {
+        let names = listeners.join(", ");
         format!(
             "routes of Gateway {gateway} have no sectionName, so they are served on all \
              listeners ({names}); restrict them with --gateway {gateway}=LISTENER,..."

@@ -17,7 +17,6 @@ use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use reqwest::Method;
-use serde_json::Value;
 
 use check::check;
 use output::print_applied;
@@ -28,8 +27,9 @@ use super::changes::change_lines;
 use super::client::{CallError, Client, RESPONSE_TIME_MAX, RETRY_ADVICE, UPLOAD_ABORTED};
 use super::documents::{DocumentError, Files, Item};
 use super::node_warning::reworded;
-use super::print::{list, out, warning, warnings_of};
+use super::print::{out, warning};
 use super::reading::{Reading, lock};
+use crate::api::{FieldError, WriteOutcome, WriteResult};
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 
 /// Creates or updates the resources in the files.
@@ -63,13 +63,14 @@ pub(super) async fn diff(
         verbose: true,
     };
     let response = send(client, &arguments, reading).await?;
-    warnings_of(&response).iter().for_each(|text| warning(text));
-    change_lines(&response, "would be ").iter().for_each(out);
-    let omitted = response["changesOmitted"].as_u64().unwrap_or(0);
+    response.warnings.iter().for_each(|text| warning(text));
+    let changes = response.changes.unwrap_or_default();
+    change_lines(&changes, "would be ").iter().for_each(out);
+    let omitted = response.changes_omitted.unwrap_or(0);
     if omitted > 0 {
         out(format!("and {omitted} more would change"));
     }
-    Ok(omitted > 0 || !list(&response, "changes").is_empty())
+    Ok(omitted > 0 || !changes.is_empty())
 }
 
 /// Sends the resources from `reading` and returns the node's response.
@@ -77,7 +78,7 @@ async fn send(
     client: &Client,
     arguments: &ApplyArguments,
     mut reading: Reading,
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<WriteResult> {
     let mut items = Vec::new();
     let is_complete = fill(&mut reading, &mut items).await?;
     if is_complete {
@@ -136,7 +137,7 @@ async fn transact(
     arguments: &ApplyArguments,
     items: &[Item],
     files: &Mutex<Files>,
-) -> Result<Value, CallError> {
+) -> Result<WriteResult, CallError> {
     let (method, path, begin, before, extra_time) = if arguments.prune || items.is_empty() {
         // Pruning may delete far more resources than the files contain, so allow extra time.
         (Method::PUT, "/v1/config", BEGIN, "", RESPONSE_TIME_MAX)
@@ -177,7 +178,7 @@ async fn upload(
     arguments: &ApplyArguments,
     first: Vec<Item>,
     reading: Reading,
-) -> anyhow::Result<Value> {
+) -> anyhow::Result<WriteResult> {
     let server = client.choose().await?;
     let files = reading.files();
     let failure = Arc::new(Mutex::new(None));
@@ -277,7 +278,7 @@ impl Upload {
 fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
     match error {
         CallError::Refused(mut problem) => {
-            for (path, message) in &mut problem.errors {
+            for FieldError { path, message } in &mut problem.errors {
                 // With --strict, a warning is an error without a path.
                 if path.is_empty() {
                     if problem.detail.contains(message.as_str()) {
@@ -300,7 +301,7 @@ fn located(error: CallError, files: &Files, items: &[Item]) -> CallError {
 /// Adds retry advice to a rejection whose outcome is unknown.
 fn with_retry_advice(error: CallError) -> CallError {
     match error {
-        CallError::Refused(mut problem) if problem.outcome.as_deref() == Some("unknown") => {
+        CallError::Refused(mut problem) if problem.outcome == Some(WriteOutcome::Unknown) => {
             let separator = if problem.detail.is_empty() { "" } else { "; " };
             problem.detail.push_str(separator);
             problem.detail.push_str(RETRY_ADVICE);

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::iter;
 
 use anyhow::bail;
-use serde_json::Value;
 
+use crate::api::{Change, MemberLive, OperationCounts, ResourceResult, WriteResult};
 use crate::ctl::arguments::ApplyArguments;
-use crate::ctl::print::{DIM, GOOD, WARN, list, out, plain, styled, text, warning, warnings_of};
+use crate::ctl::print::{DIM, GOOD, WARN, or_dash, out, styled, warning};
+use crate::model::Revision;
 
 /// The maximum number of resources to list individually. Larger changes are printed as counts.
 const LINES_MAX: usize = 20;
@@ -16,12 +17,15 @@ const LINES_MAX: usize = 20;
 ///
 /// If `waited` is set, the write waited for all members. In that case, this function fails if a
 /// reachable member does not serve the write yet.
-pub(in crate::ctl) fn print_written(response: &Value, waited: bool) -> anyhow::Result<()> {
+pub(in crate::ctl) fn print_written(response: &WriteResult, waited: bool) -> anyhow::Result<()> {
     print(response, usize::MAX, waited)
 }
 
 /// Prints the response to `apply`. Large changes are summarised unless `--verbose` is set.
-pub(super) fn print_applied(response: &Value, arguments: &ApplyArguments) -> anyhow::Result<()> {
+pub(super) fn print_applied(
+    response: &WriteResult,
+    arguments: &ApplyArguments,
+) -> anyhow::Result<()> {
     print(
         response,
         if arguments.verbose {
@@ -33,36 +37,30 @@ pub(super) fn print_applied(response: &Value, arguments: &ApplyArguments) -> any
     )
 }
 
-fn print(response: &Value, lines_max: usize, waited: bool) -> anyhow::Result<()> {
-    warnings_of(response).iter().for_each(|text| warning(text));
+fn print(response: &WriteResult, lines_max: usize, waited: bool) -> anyhow::Result<()> {
+    response.warnings.iter().for_each(|text| warning(text));
     lines(response, lines_max).iter().for_each(out);
     if waited {
-        check_live(
-            response,
-            &format!("revision {}", plain(response, "revision")),
-        )
+        let subject = format!("revision {}", response.revision);
+        check_live(response.live, response.members.as_deref(), &subject)
     } else {
         Ok(())
     }
 }
 
-fn lines(response: &Value, lines_max: usize) -> Vec<String> {
-    if response.get("dryRun").and_then(Value::as_bool) == Some(true) {
+fn lines(response: &WriteResult, lines_max: usize) -> Vec<String> {
+    if response.dry_run == Some(true) {
         return changes(response, lines_max);
     }
-    let revision = plain(response, "revision");
-    let changed = response
-        .get("changed")
-        .and_then(Value::as_bool)
-        .unwrap_or(true);
-    let word = |result| word(result, changed.then_some(revision.as_str()));
-    let results = list(response, "results");
+    let WriteResult {
+        revision,
+        changed,
+        ref results,
+        ..
+    } = *response;
+    let word = |result| word(result, changed.then_some(revision));
     // Unchanged resources of a full configuration are only counted, not listed in `results`.
-    let unchanged = response
-        .get("unchanged")
-        .and_then(Value::as_u64)
-        .and_then(|count| usize::try_from(count).ok())
-        .unwrap_or(0);
+    let unchanged = response.unchanged.unwrap_or(0);
     let mut lines: Vec<String> = if results.len() > lines_max {
         let words = results
             .iter()
@@ -75,30 +73,22 @@ fn lines(response: &Value, lines_max: usize) -> Vec<String> {
         )]
     } else {
         let coloured = |word| styled(if word == "unchanged" { DIM } else { GOOD }, word);
-        let line = |result| {
-            format!(
-                "{} {} {}",
-                text(result, "kind"),
-                text(result, "name"),
-                coloured(word(result))
-            )
-        };
-        let rest = (unchanged > 0 && response.get("operations").is_none())
+        let rest = (unchanged > 0 && response.operations.is_none())
             .then(|| format!("{unchanged} resources unchanged"));
-        results.iter().map(line).chain(rest).collect()
+        let line = |(result, word): (&ResourceResult, _)| {
+            format!("{} {} {}", result.kind, result.name, coloured(word))
+        };
+        let words = results.iter().map(word);
+        results.iter().zip(words).map(line).chain(rest).collect()
     };
     // A large change reports operation counts instead of `results`.
-    if let Some(operations) = response.get("operations") {
+    if let Some(OperationCounts { put, delete }) = response.operations {
         let rest = if unchanged > 0 {
             format!(", {unchanged} unchanged")
         } else {
             String::new()
         };
-        lines.push(format!(
-            "{} resources written, {} deleted{rest}",
-            plain(operations, "put"),
-            plain(operations, "delete")
-        ));
+        lines.push(format!("{put} resources written, {delete} deleted{rest}"));
     }
     lines.push(format!(
         "revision {revision}{}",
@@ -106,9 +96,7 @@ fn lines(response: &Value, lines_max: usize) -> Vec<String> {
     ));
     // If `members` is present, the request waited for all members, and `check_live` reports on
     // them.
-    if response.get("live").and_then(Value::as_bool) == Some(false)
-        && response.get("members").is_none()
-    {
+    if response.live == Some(false) && response.members.is_none() {
         lines.push(styled(
             WARN,
             "the node that responded does not serve this revision yet",
@@ -119,38 +107,32 @@ fn lines(response: &Value, lines_max: usize) -> Vec<String> {
 
 /// Returns the word that describes how a write affected a resource. `new_revision` is the revision
 /// that the write created, if any.
-fn word<'a>(result: &'a Value, new_revision: Option<&str>) -> &'a str {
-    match result.get("change").and_then(Value::as_str) {
-        Some("updated") => "changed",
-        Some(change) => change,
+fn word(result: &ResourceResult, new_revision: Option<Revision>) -> &str {
+    match result.change.as_str() {
+        "updated" => "changed",
         // Older nodes omit `change`, so a delete cannot be distinguished from an update.
-        None if result.get("created").and_then(Value::as_bool) == Some(true) => "created",
-        None if new_revision == Some(plain(result, "revision").as_str()) => "changed",
-        None => "unchanged",
+        "" if result.created => "created",
+        "" if new_revision == Some(result.revision) => "changed",
+        "" => "unchanged",
+        change => change,
     }
 }
 
-fn changes(response: &Value, lines_max: usize) -> Vec<String> {
-    let changes = list(response, "changes");
+fn changes(response: &WriteResult, lines_max: usize) -> Vec<String> {
+    let changes = response.changes.as_deref().unwrap_or_default();
     let mut lines: Vec<String> = if changes.len() > lines_max {
-        let words = changes.iter().map(|change| text(change, "change"));
+        let words = changes.iter().map(|change| change.change.as_str());
         vec![format!(
             "{} resources would change: {}",
             changes.len(),
             counts(words)
         )]
     } else {
-        let line = |change| {
-            format!(
-                "{} {} would be {}",
-                text(change, "kind"),
-                text(change, "name"),
-                text(change, "change")
-            )
-        };
+        let line =
+            |change: &Change| format!("{} {} would be {}", change.kind, change.name, change.change);
         changes.iter().map(line).collect()
     };
-    match response.get("changesOmitted").and_then(Value::as_u64) {
+    match response.changes_omitted {
         Some(more) if more > 0 => lines.push(format!("and {more} more would change")),
         _ if lines.is_empty() => lines.push("nothing would change".to_owned()),
         _ => {}
@@ -171,21 +153,25 @@ fn counts<'a>(words: impl Iterator<Item = &'a str>) -> String {
 
 /// Prints how many members serve a write, and fails if a reachable member does not serve it yet.
 /// `subject` names the write in the error.
-pub(in crate::ctl) fn check_live(response: &Value, subject: &str) -> anyhow::Result<()> {
-    let members = list(response, "members");
+pub(in crate::ctl) fn check_live(
+    live: Option<bool>,
+    members: Option<&[MemberLive]>,
+    subject: &str,
+) -> anyhow::Result<()> {
+    let members = members.unwrap_or_default();
     let behind: Vec<String> = members
         .iter()
-        .filter(|member| member.get("live").and_then(Value::as_bool) != Some(true))
+        .filter(|member| !member.live)
         .map(|member| {
             format!(
                 "node {}: at revision {}, {}",
-                plain(member, "id"),
-                plain(member, "revision"),
-                plain(member, "reason")
+                member.id,
+                or_dash(member.revision),
+                or_dash(member.reason.as_ref())
             )
         })
         .collect();
-    if response.get("live").and_then(Value::as_bool) == Some(true) {
+    if live == Some(true) {
         out(format!(
             "live on {} of {} members",
             members.len(),
@@ -195,7 +181,8 @@ pub(in crate::ctl) fn check_live(response: &Value, subject: &str) -> anyhow::Res
     }
     let down = members
         .iter()
-        .filter(|member| text(member, "reason").starts_with("no response"))
+        .filter_map(|member| member.reason.as_ref())
+        .filter(|reason| reason.starts_with("no response"))
         .count();
     if down > 0 && down == behind.len() {
         behind.iter().for_each(|member| {
@@ -218,9 +205,21 @@ pub(in crate::ctl) fn check_live(response: &Value, subject: &str) -> anyhow::Res
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    /// Parses a response, in which `changed` is true unless it is given.
+    fn parsed(response: &Value) -> WriteResult {
+        WriteResult {
+            changed: response["changed"] != false,
+            ..serde_json::from_value(response.clone()).unwrap()
+        }
+    }
+
+    fn lines(response: &Value, lines_max: usize) -> Vec<String> {
+        super::lines(&parsed(response), lines_max)
+    }
 
     #[test]
     fn responses_of_any_size_are_printed() {
@@ -313,17 +312,21 @@ mod tests {
         let behind = json!({"revision": 7, "live": false, "results": [], "members": [
             {"id": 1, "revision": 7, "live": true, "reason": null},
             {"id": 3, "revision": 5, "live": false, "reason": "no answer for 1 s"}]});
-        let message = print_written(&behind, true).unwrap_err().to_string();
+        let message = print_written(&parsed(&behind), true)
+            .unwrap_err()
+            .to_string();
         assert!(
             message.contains("revision 7 was committed")
                 && message.contains("node 3: at revision 5, no answer"),
             "{message}"
         );
         assert!(!message.contains("node 1"), "{message}");
-        assert!(print_written(&behind, false).is_ok());
+        assert!(print_written(&parsed(&behind), false).is_ok());
         assert!(
             print_written(
-                &json!({"revision": 7, "live": true, "members": [{"id": 1, "live": true}]}),
+                &parsed(
+                    &json!({"revision": 7, "live": true, "members": [{"id": 1, "live": true}]})
+                ),
                 true
             )
             .is_ok()

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -205,7 +205,7 @@ async fn small_input_is_sent_as_one_transaction() {
         let response = send(&client(&[&address]), &arguments, file(2, 0, "]}").0)
             .await
             .unwrap();
-        assert_eq!(response["revision"], 7);
+        assert_eq!(response.revision.0, 7);
         assert_eq!(calls.recv().await.unwrap(), (target.to_owned(), body));
     }
     let (limit, _) = file(TRANSACTION_OPERATIONS_MAX, 0, "]}");
@@ -256,8 +256,15 @@ async fn large_input_is_read_no_faster_than_the_server_accepts_it() {
     assert!(ahead < AHEAD_BYTES_MAX, "{ahead} bytes were read");
     open.send(true).unwrap();
     assert_eq!(
-        timeout(DEADLINE, applied).await.unwrap().unwrap().unwrap()["operations"]["put"],
-        COUNT
+        timeout(DEADLINE, applied)
+            .await
+            .unwrap()
+            .unwrap()
+            .unwrap()
+            .operations
+            .unwrap()
+            .put,
+        COUNT as u64
     );
     let (target, body) = calls.recv().await.unwrap();
     assert_eq!(target, "PUT /v1/config?prune=true");

@@ -3,8 +3,12 @@
 //! The client tries the configured servers in order and skips unreachable ones. The first response
 //! is final. A write carries the same idempotency key to every server, so it takes effect only once
 //! even if it is resent after a lost response.
+//!
+//! Requests and responses are the structs of [`crate::api`]. A command that prints a whole response
+//! requests a [`Value`] instead, which keeps the fields that this version does not know.
 
 mod download;
+mod problem;
 mod upload;
 
 use std::time::Duration;
@@ -12,11 +16,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Method, RequestBuilder, StatusCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use thiserror::Error;
 use uuid::Uuid;
 
 use super::arguments::Connection;
+use crate::api::{Problem, WriteResult};
 use crate::tls::{ClientFiles, advice, client_config};
 pub(super) use upload::RESPONSE_TIME_MAX;
 
@@ -40,6 +47,12 @@ pub(super) enum CallError {
         /// The problem with the response.
         message: String,
     },
+    /// A successful response does not have the expected structure.
+    #[error(
+        "the call succeeded, but its response cannot be read: {0}; use the same version of \
+         raftgate as the node"
+    )]
+    Unreadable(#[from] serde_json::Error),
     /// An upload ended without a response.
     #[error("{server}: {message}\n  {}", after_upload(*.is_sent))]
     Aborted {
@@ -72,76 +85,6 @@ fn lines(reasons: &[String]) -> String {
         .iter()
         .map(|reason| format!("\n  {reason}"))
         .collect()
-}
-
-/// An error response in RFC 9457 format.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Problem {
-    pub(super) status: u16,
-    pub(super) title: String,
-    pub(super) detail: String,
-    /// The JSON pointer and message of each error.
-    pub(super) errors: Vec<(String, String)>,
-    /// The outcome of a failed write: `notApplied` or `unknown`.
-    pub(super) outcome: Option<String>,
-}
-
-impl Problem {
-    fn is_from_removed_node(&self) -> bool {
-        self.status == 503 && self.detail.contains("was removed from the cluster")
-    }
-
-    fn read(status: StatusCode, body: &Value) -> Problem {
-        let text =
-            |value: &Value, key: &str| value.get(key).and_then(Value::as_str).map(str::to_owned);
-        let field_error = |error: &Value| {
-            (
-                text(error, "path").unwrap_or_default(),
-                text(error, "message").unwrap_or_default(),
-            )
-        };
-        Problem {
-            status: status.as_u16(),
-            title: text(body, "title")
-                .unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_owned()),
-            detail: text(body, "detail").unwrap_or_default(),
-            errors: body
-                .get("errors")
-                .and_then(Value::as_array)
-                .map(|errors| errors.iter().map(field_error).collect())
-                .unwrap_or_default(),
-            outcome: text(body, "outcome"),
-        }
-    }
-}
-
-impl std::fmt::Display for Problem {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} ({})", self.title, self.status)?;
-        // The detail usually repeats the first error, so avoid printing it twice.
-        let is_repeated = self
-            .errors
-            .first()
-            .is_some_and(|(_, message)| self.detail.contains(message.as_str()));
-        if !self.detail.is_empty() && !is_repeated {
-            write!(
-                f,
-                ": {}",
-                self.detail.replace("?consistency=local", "`get --local`")
-            )?;
-        }
-        for (path, message) in &self.errors {
-            match path.as_str() {
-                "" => write!(f, "\n  {message}")?,
-                path => write!(f, "\n  {path}: {message}")?,
-            }
-        }
-        match self.outcome.as_deref() {
-            Some("unknown") => write!(f, "\n  it may have been applied anyway"),
-            Some(_) => write!(f, "\n  nothing was applied"),
-            None => Ok(()),
-        }
-    }
 }
 
 /// A client for the servers of one cluster.
@@ -213,12 +156,16 @@ impl Client {
     }
 
     /// Sends a `GET` request. `path` may include a query.
-    pub(super) async fn get(&self, path: &str) -> Result<Value, CallError> {
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         self.call(&Call::new(&Method::GET, path, None)).await
     }
 
     /// Sends a read-only `POST` request.
-    pub(super) async fn ask(&self, path: &str, body: &Value) -> Result<Value, CallError> {
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<T, CallError> {
         self.call(&Call::new(&Method::POST, path, Some(json(body))))
             .await
     }
@@ -228,9 +175,9 @@ impl Client {
         &self,
         method: Method,
         path: &str,
-        body: Option<&Value>,
-    ) -> Result<Value, CallError> {
-        self.call(&Call::new(&method, path, body.map(json)).keyed())
+        body: &impl Serialize,
+    ) -> Result<WriteResult, CallError> {
+        self.call(&Call::new(&method, path, Some(json(body))).keyed())
             .await
     }
 
@@ -241,7 +188,7 @@ impl Client {
         path: &str,
         body: String,
         extra_time: Duration,
-    ) -> Result<Value, CallError> {
+    ) -> Result<WriteResult, CallError> {
         self.call(&Call {
             extra_time,
             ..Call::new(&method, path, Some(body.into())).keyed()
@@ -249,21 +196,25 @@ impl Client {
         .await
     }
 
-    /// Sends a membership change. No idempotency key is needed, because repeating the change has no
-    /// effect.
-    pub(super) async fn change(
+    /// Changes a member or a registration. No idempotency key is needed, because repeating the
+    /// change has no effect.
+    pub(super) async fn change<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
-        body: Option<&Value>,
-    ) -> Result<Value, CallError> {
-        self.call(&Call::new(&method, path, body.map(json))).await
+        body: &impl Serialize,
+    ) -> Result<T, CallError> {
+        self.call(&Call::new(&method, path, Some(json(body)))).await
     }
 
-    async fn call(&self, call: &Call<'_>) -> Result<Value, CallError> {
-        self.first_response(call)
-            .await
-            .map(|(_, response)| response)
+    /// Removes a member or a registration. Like [`change`](Client::change), it is safe to repeat.
+    pub(super) async fn remove<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
+        self.call(&Call::new(&Method::DELETE, path, None)).await
+    }
+
+    async fn call<T: DeserializeOwned>(&self, call: &Call<'_>) -> Result<T, CallError> {
+        let (_, response) = self.first_response(call).await?;
+        Ok(serde_json::from_value(response)?)
     }
 
     /// Returns the first server that responds, and its response.
@@ -275,7 +226,7 @@ impl Client {
                 // A removed node has not applied the request and never will, so try the next
                 // server.
                 Attempt::Refused(problem)
-                    if problem.is_from_removed_node() && self.servers.len() > 1 =>
+                    if problem::is_from_removed_node(&problem) && self.servers.len() > 1 =>
                 {
                     unreachable.push(format!("{server}: {problem}"))
                 }
@@ -343,7 +294,7 @@ impl Attempt {
         };
         match serde_json::from_slice(&bytes) {
             Ok(body) if status.is_success() => Ok(Attempt::Succeeded(body)),
-            Ok(body) => Ok(Attempt::Refused(Problem::read(status, &body))),
+            Ok(body) => Ok(Attempt::Refused(problem::read(status, &body))),
             Err(_) => Err(invalid_response(format!(
                 "received {status} without a JSON body; is this an admin address?"
             ))),
@@ -351,8 +302,10 @@ impl Attempt {
     }
 }
 
-fn json(value: &Value) -> Bytes {
-    value.to_string().into()
+fn json(body: &impl Serialize) -> Bytes {
+    serde_json::to_vec(body)
+        .expect("the keys of a request are strings")
+        .into()
 }
 
 /// Reads the status and body of a response. The body is `None` if it is too large.
@@ -511,10 +464,10 @@ mod tests {
         ));
         let client = Client::new(&connection(vec![closed, first_address, second_address])).unwrap();
         let response = client
-            .write(Method::PUT, "/v1/routes/a", Some(&json!({"a": 1})))
+            .write(Method::PUT, "/v1/routes/a", &json!({"a": 1}))
             .await
             .unwrap();
-        assert_eq!(response["revision"], 7);
+        assert_eq!(response.revision.0, 7);
         let first = first.await.unwrap();
         let second = second.await.unwrap();
         assert_eq!(key_of(&first), key_of(&second));
@@ -536,7 +489,7 @@ mod tests {
         ));
         let client = Client::new(&connection(vec![address, "127.0.0.1:1".to_owned()])).unwrap();
         let error = client
-            .write(Method::PUT, "/v1/routes/a", Some(&json!({"a": 1})))
+            .write(Method::PUT, "/v1/routes/a", &json!({"a": 1}))
             .await
             .unwrap_err();
         server.await.unwrap();
@@ -544,14 +497,19 @@ mod tests {
         assert_eq!(error.to_string(), expected);
     }
 
-    #[test]
-    fn a_detail_that_repeats_an_error_is_omitted() {
-        let problem = json!({"title": "The content is invalid", "detail": "/spec: \"a\" is unknown (and 1 more)",
-            "errors": [{"path": "/spec", "message": "\"a\" is unknown"}, {"path": "", "message": "too long"}]});
-        let problem = Problem::read(StatusCode::UNPROCESSABLE_ENTITY, &problem);
-        assert_eq!(
-            problem.to_string(),
-            "The content is invalid (422)\n  /spec: \"a\" is unknown\n  too long"
+    #[tokio::test]
+    async fn an_unreadable_response_is_not_reported_as_a_rejection() {
+        let (listener, address) = listen().await;
+        let response = http("200 OK", &json!({"revision": "seven"}));
+        tokio::spawn(serve_once(listener, Some(response)));
+        let client = Client::new(&connection(vec![address])).unwrap();
+        let written = client
+            .write(Method::PUT, "/v1/routes/a", &json!({"a": 1}))
+            .await;
+        let error = written.unwrap_err().to_string();
+        assert!(
+            error.contains("the call succeeded, but") && error.contains("seven"),
+            "{error}"
         );
     }
 
@@ -601,7 +559,11 @@ mod tests {
             let _ = socket.read_to_end(&mut Vec::new()).await;
         });
         let client = Client::new(&connection(vec![address])).unwrap();
-        let error = client.get("/v1/cluster").await.unwrap_err().to_string();
+        let error = client
+            .get::<Value>("/v1/cluster")
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(
             error.contains("if the node has `admin.tls`, use https://"),
             "{error}"
@@ -615,7 +577,11 @@ mod tests {
             "http://127.0.0.1:2/".to_owned(),
         ]))
         .unwrap();
-        let error = client.get("/v1/cluster").await.unwrap_err().to_string();
+        let error = client
+            .get::<Value>("/v1/cluster")
+            .await
+            .unwrap_err()
+            .to_string();
         assert!(
             error.contains("http://127.0.0.1:1: ") && error.contains("http://127.0.0.1:2: "),
             "{error}"

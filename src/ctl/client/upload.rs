@@ -10,12 +10,12 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, stream};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Body, Method};
-use serde_json::Value;
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Attempt, Call, CallError, Client, receive, root_cause};
+use crate::api::WriteResult;
 
 /// The server-side timeout for each step of an upload, sent as `Raftgate-Timeout`. This is the
 /// largest allowed value, because reading a file can delay the next chunk.
@@ -73,7 +73,7 @@ impl Client {
         server: &str,
         path: &str,
         chunks: impl Stream<Item = Option<Bytes>> + Send + 'static,
-    ) -> Result<Value, CallError> {
+    ) -> Result<WriteResult, CallError> {
         let (report, mut progress) = watch::channel(Progress::Waiting);
         let body = Body::wrap_stream(reported(chunks, report));
         let request = self.request(&Method::PUT, server, path, STEP_TIME_MAX.max(self.timeout));
@@ -89,7 +89,7 @@ impl Client {
             is_sent: matches!(*progress.borrow_and_update(), Progress::Sent(_)),
         })?;
         match Attempt::of(server, status, bytes)? {
-            Attempt::Succeeded(response) => Ok(response),
+            Attempt::Succeeded(response) => Ok(serde_json::from_value(response)?),
             Attempt::Refused(problem) => Err(CallError::Refused(problem)),
             Attempt::Unreachable(reason) => Err(CallError::Unreachable(vec![reason])),
         }

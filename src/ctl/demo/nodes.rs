@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::directory::Directory;
+use crate::api::{Readiness, Table};
 use crate::ctl::arguments::Connection;
 use crate::ctl::client::Client;
 
@@ -166,8 +167,8 @@ impl Nodes {
             let client = self.nodes[index].client()?;
             loop {
                 self.check_running(index)?;
-                let is_ready = client.get("/readyz").await.is_ok()
-                    && client.get("/readyz/control").await.is_ok();
+                let is_ready = client.get::<Readiness>("/readyz").await.is_ok()
+                    && client.get::<Readiness>("/readyz/control").await.is_ok();
                 if is_ready {
                     break;
                 }
@@ -196,19 +197,19 @@ impl Nodes {
             // A node that is also down counts as revision 0.
             let table = self.nodes[other]
                 .client()?
-                .get("/v1/table")
+                .get::<Table>("/v1/table")
                 .await
-                .unwrap_or(Value::Null);
-            target = target.max(revision_of(&table));
+                .unwrap_or_default();
+            target = target.max(table.revision.0);
         }
         let client = self.nodes[index].client()?;
         loop {
             self.check_running(index)?;
-            if client.get("/readyz/control").await.is_ok()
-                && let Ok(table) = client.get("/v1/table").await
-                && revision_of(&table) >= target
+            if client.get::<Readiness>("/readyz/control").await.is_ok()
+                && let Ok(table) = client.get::<Table>("/v1/table").await
+                && table.revision.0 >= target
             {
-                return Ok(revision_of(&table));
+                return Ok(table.revision.0);
             }
             if Instant::now() >= deadline {
                 bail!(
@@ -290,10 +291,6 @@ impl Nodes {
             format!("; last lines of its log:\n{}", tail.join("\n"))
         }
     }
-}
-
-fn revision_of(table: &Value) -> u64 {
-    table.get("revision").and_then(Value::as_u64).unwrap_or(0)
 }
 
 fn configuration(node: &Node, dir: &Path, members: &str) -> String {

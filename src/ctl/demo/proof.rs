@@ -11,8 +11,9 @@ use tokio::time::Instant;
 use super::backend::Backend;
 use super::nodes::{Node, Nodes};
 use super::screen::Screen;
+use crate::api::{Registration, RegistrationResult, WriteResult};
 use crate::ctl::client::{self, Client};
-use crate::ctl::print::{BAD, GOOD, STRONG, styled};
+use crate::ctl::print::{BAD, GOOD, STRONG, or_dash, styled};
 use crate::tls::ClientFiles;
 
 /// The relevant parts of a proxy's response.
@@ -32,7 +33,7 @@ pub(super) async fn run(screen: &Screen, nodes: &Nodes, backend: &Backend) -> an
     let service = json!({"endpoints": [{"address": backend.address.to_string()}]});
     let first = nodes.node(0).client()?;
     first
-        .write(Method::PUT, "/v1/services/echo?wait=live", Some(&service))
+        .write(Method::PUT, "/v1/services/echo?wait=live", &service)
         .await
         .context("cannot create the service")?;
     screen.say(format!(
@@ -71,12 +72,12 @@ async fn change(
         .await
         .with_context(|| format!("cannot apply the change through node {}", node.id))?;
     let took = started.elapsed();
-    let revision = written.get("revision").and_then(Value::as_u64);
-    let live = written.get("live").and_then(Value::as_bool) == Some(true);
+    let revision = written.revision.0;
+    let live = written.live == Some(true);
     let after = query_proxies(http, nodes, &path).await?;
     let is_correct = |response: &ProxyResponse| {
         response.status == 200
-            && response.revision == revision
+            && response.revision == Some(revision)
             && response.path.as_deref() == Some(path.as_str())
     };
     let cells: Vec<String> = after
@@ -84,7 +85,6 @@ async fn change(
         .zip(nodes.iter())
         .map(|(response, at)| cell(response, at, is_correct(response)))
         .collect();
-    let revision = revision.map_or_else(|| "-".to_owned(), |revision| revision.to_string());
     let spent = format!("live everywhere in {:.1} ms", took.as_secs_f64() * 1000.0);
     screen.say(format!(
         "  PUT {path} at node {}: revision {revision}, {spent}   {}",
@@ -108,7 +108,7 @@ async fn register(
         .write(
             Method::PUT,
             "/v1/services/registered",
-            Some(&json!({"endpoints": []})),
+            &json!({"endpoints": []}),
         )
         .await?;
     let rule =
@@ -117,18 +117,22 @@ async fn register(
         .write(
             Method::PUT,
             "/v1/routes/registered?wait=live",
-            Some(&json!({"rules": [rule]})),
+            &json!({"rules": [rule]}),
         )
         .await?;
-    let registration = json!({"address": backend.address.to_string(), "ttl": "24h"});
+    let registration = Registration {
+        address: backend.address.to_string(),
+        ttl: Some("24h".to_owned()),
+        ..Registration::default()
+    };
     let deadline = Instant::now() + Duration::from_secs(5);
     let mut started = Instant::now();
     // A new cluster may need a moment to enable all features that its version supports.
     while let Err(error) = client
-        .change(
+        .change::<RegistrationResult>(
             Method::PUT,
             "/v1/services/registered/endpoints/backend",
-            Some(&registration),
+            &registration,
         )
         .await
     {
@@ -161,7 +165,7 @@ async fn register(
     Ok(are_served)
 }
 
-async fn put_route(client: &Client, id: u64, path: &str) -> anyhow::Result<Value> {
+async fn put_route(client: &Client, id: u64, path: &str) -> anyhow::Result<WriteResult> {
     let spec = json!({"rules": [{
         "matches": [{"path": {"type": "PathPrefix", "value": path}}],
         "backendRefs": [{"name": "echo"}],
@@ -170,15 +174,13 @@ async fn put_route(client: &Client, id: u64, path: &str) -> anyhow::Result<Value
         .write(
             Method::PUT,
             &format!("/v1/routes/from-node-{id}?wait=live"),
-            Some(&spec),
+            &spec,
         )
         .await?)
 }
 
 fn cell(response: &ProxyResponse, at: &Node, is_right: bool) -> String {
-    let revision = response
-        .revision
-        .map_or_else(|| "-".to_owned(), |revision| revision.to_string());
+    let revision = or_dash(response.revision);
     let (style, mark) = if is_right {
         (GOOD, "ok")
     } else {

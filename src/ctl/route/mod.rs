@@ -9,7 +9,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::ensure;
 use reqwest::Method;
-use serde_json::{Value, json};
 
 use self::change::{change_route, change_service};
 use super::apply::print_written;
@@ -17,7 +16,8 @@ use super::arguments::RouteArguments;
 use super::client::{CallError, Client};
 use super::node_warning::in_flags;
 use super::print::out;
-use super::stored::find;
+use super::stored::{add_if_unchanged, find, put};
+use crate::api::Transaction;
 use crate::model::Name;
 
 /// The maximum number of read-modify-write attempts.
@@ -90,7 +90,7 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
     let mut attempt = 1;
     loop {
         let Write { body, parts } = Write::of(client, arguments, target.as_ref()).await?;
-        match client.write(Method::POST, &path, Some(&body)).await {
+        match client.write(Method::POST, &path, &body).await {
             Err(CallError::Refused(problem)) if problem.status == 412 => {
                 let name = &arguments.name;
                 ensure!(
@@ -111,7 +111,7 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
 
 /// A transaction, and the lines that describe its changes.
 struct Write {
-    body: Value,
+    body: Transaction,
     parts: Vec<String>,
 }
 
@@ -123,7 +123,7 @@ impl Write {
     ) -> anyhow::Result<Write> {
         let name = &arguments.name;
         let mut write = Write {
-            body: json!({"preconditions": [], "operations": []}),
+            body: Transaction::default(),
             parts: Vec::new(),
         };
         let service = match target {
@@ -132,43 +132,24 @@ impl Write {
             Some(Target::Endpoint(address)) => {
                 let stored = find(client, "services", name).await?;
                 let spec = change_service(
-                    stored.as_ref().map(|service| &service["spec"]),
+                    stored.as_ref().map(|service| &service.spec),
                     name,
                     address,
                     &mut write.parts,
                 );
-                write.put("Service", name, stored.as_ref(), &spec);
+                add_if_unchanged(&mut write.body, put("Service", name, spec), stored.as_ref());
                 Some(name.as_str())
             }
         };
         let stored = find(client, "routes", name).await?;
         let spec = change_route(
-            stored.as_ref().map(|route| &route["spec"]),
+            stored.as_ref().map(|route| &route.spec),
             arguments,
             service,
             &mut write.parts,
         )?;
-        write.put("Route", name, stored.as_ref(), &spec);
+        add_if_unchanged(&mut write.body, put("Route", name, spec), stored.as_ref());
         Ok(write)
-    }
-
-    /// Adds a write of `spec`, with the precondition that the resource is still at the `stored`
-    /// revision.
-    fn put(&mut self, kind: &str, name: &str, stored: Option<&Value>, spec: &Value) {
-        let revision = stored.map_or(json!(0), |resource| resource["revision"].clone());
-        let add = |list: &mut Value, item: Value| {
-            list.as_array_mut()
-                .into_iter()
-                .for_each(|list| list.push(item.clone()))
-        };
-        add(
-            &mut self.body["preconditions"],
-            json!({"kind": kind, "name": name, "revision": revision}),
-        );
-        add(
-            &mut self.body["operations"],
-            json!({"op": "put", "kind": kind, "name": name, "spec": spec}),
-        );
     }
 }
 
@@ -178,6 +159,7 @@ mod tests {
     use std::sync::{Arc, Mutex};
 
     use http::StatusCode;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::ctl::apply::tests::{client, serve_all, whole};

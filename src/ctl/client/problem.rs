@@ -1,0 +1,77 @@
+//! Reads and formats error responses.
+
+use std::fmt;
+
+use reqwest::StatusCode;
+use serde::Deserialize as _;
+use serde_json::Value;
+
+use crate::api::{FieldError, Problem, WriteOutcome};
+
+/// Reads an error response. A body in another format results in a problem with only the status.
+pub(super) fn read(status: StatusCode, body: &Value) -> Problem {
+    let mut problem = Problem::deserialize(body).unwrap_or_default();
+    problem.status = status.as_u16();
+    if problem.title.is_empty() {
+        problem.title = status.canonical_reason().unwrap_or("refused").to_owned();
+    }
+    problem
+}
+
+pub(super) fn is_from_removed_node(problem: &Problem) -> bool {
+    problem.status == 503 && problem.detail.contains("was removed from the cluster")
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({})", self.title, self.status)?;
+        // The detail usually repeats the first error, so avoid printing it twice.
+        let is_repeated = self
+            .errors
+            .first()
+            .is_some_and(|error| self.detail.contains(&error.message));
+        if !self.detail.is_empty() && !is_repeated {
+            let detail = self.detail.replace("?consistency=local", "`get --local`");
+            write!(f, ": {detail}")?;
+        }
+        for FieldError { path, message } in &self.errors {
+            match path.as_str() {
+                "" => write!(f, "\n  {message}")?,
+                path => write!(f, "\n  {path}: {message}")?,
+            }
+        }
+        match self.outcome {
+            Some(WriteOutcome::Unknown) => write!(f, "\n  it may have been applied anyway"),
+            Some(WriteOutcome::NotApplied) => write!(f, "\n  nothing was applied"),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_detail_that_repeats_an_error_is_omitted() {
+        let problem = json!({"title": "The content is invalid", "detail": "/spec: \"a\" is unknown (and 1 more)",
+            "errors": [{"path": "/spec", "message": "\"a\" is unknown"}, {"path": "", "message": "too long"}]});
+        let problem = read(StatusCode::UNPROCESSABLE_ENTITY, &problem);
+        assert_eq!(
+            problem.to_string(),
+            "The content is invalid (422)\n  /spec: \"a\" is unknown\n  too long"
+        );
+    }
+
+    #[test]
+    fn a_body_in_another_format_shows_the_status() {
+        for body in [json!({"errors": "many"}), json!("no"), json!({})] {
+            assert_eq!(
+                read(StatusCode::BAD_GATEWAY, &body).to_string(),
+                "Bad Gateway (502)"
+            );
+        }
+    }
+}
