@@ -46,6 +46,7 @@ mod registration;
 mod registries;
 mod schemas;
 mod secret_sources;
+mod responses;
 mod secrets;
 mod secured;
 mod shared_secrets;
