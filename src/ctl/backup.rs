@@ -12,6 +12,8 @@ use super::client::Client;
 use super::print::{note, out};
 use crate::api::{Page, Resource};
 use crate::model::Kind;
+use crate::model::schema::Protection;
+use crate::model::schema::walk::secrets;
 
 /// Owner-only permissions, because a backup is unencrypted apart from its secrets.
 const MODE: u32 = 0o600;
@@ -30,36 +32,33 @@ pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
             file.display()
         ));
     }
-    if let Some(secrets) = encrypted_secrets(client).await {
+    let kinds = kinds_with_encrypted_secrets(client).await;
+    if !kinds.is_empty() {
         note(format!(
-            "the backup contains encrypted {secrets} but not the key to decrypt them; back up \
-             that key as well (secrets.key_file, or raftgate secrets export)"
+            "the backup contains the encrypted secrets of {} but not the key to decrypt them; back \
+             up that key as well (secrets.key_file, or raftgate secrets export)",
+            kinds.join(" and ")
         ));
     }
     Ok(())
 }
 
-/// Describes the encrypted secrets in the configuration. Returns `None` if there are none or if the
-/// queries fail, as they may on an older node.
-async fn encrypted_secrets(client: &Client) -> Option<&'static str> {
-    let list = async |path| {
-        let page = client.get::<Page<Resource>>(path).await;
-        page.map(|page| page.items).unwrap_or_default()
-    };
-    let certificates = list("/v1/certificates?limit=1&consistency=local").await;
-    let discoveries = list("/v1/discoveries?limit=1000&consistency=local").await;
-    let has_secret = |item: &Resource| {
-        Kind::Discovery
-            .secret_fields()
-            .iter()
-            .any(|field| item.spec.get(field).is_some())
-    };
-    match (!certificates.is_empty(), discoveries.iter().any(has_secret)) {
-        (true, true) => Some("private keys and registry credentials"),
-        (true, false) => Some("private keys"),
-        (false, true) => Some("registry credentials"),
-        (false, false) => None,
+/// Returns the plurals of the kinds whose first resources have an encrypted secret. A kind is
+/// omitted if its query fails, as it may on an older node.
+async fn kinds_with_encrypted_secrets(client: &Client) -> Vec<&'static str> {
+    let mut plurals = Vec::new();
+    for kind in Kind::SERVED {
+        if !kind.info().has_secrets(Protection::Sealed) {
+            continue;
+        }
+        let path = format!("/v1/{}?limit=1000&consistency=local", kind.plural());
+        let page = client.get::<Page<Resource>>(&path).await;
+        let has_secret = |item: &Resource| !secrets(kind, &item.spec).is_empty();
+        if page.is_ok_and(|page| page.items.iter().any(has_secret)) {
+            plurals.push(kind.plural());
+        }
     }
+    plurals
 }
 
 async fn write(client: &Client, file: &Path, local: bool) -> anyhow::Result<(String, u64)> {

@@ -47,12 +47,10 @@ pub(super) async fn get(
             .await?;
         if let Some(resource) = print_or_parse(resource, output)? {
             table(&headings(kind), &[row(kind, &resource)]);
-            match kind.plural() {
-                "services" => {
-                    print_endpoints(client, name).await?;
-                }
-                "discoveries" => print_registries(client, Some(name)).await?,
-                _ => {}
+            if kind == Kind::Service {
+                print_endpoints(client, name).await?;
+            } else if kind == Kind::Discovery {
+                print_registries(client, Some(name)).await?;
             }
         }
         return Ok(());

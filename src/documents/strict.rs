@@ -57,6 +57,13 @@ impl<'de> Visitor<'de> for StrictValue<'_> {
         Ok(Value::from(value))
     }
 
+    // The default error would quote the number, which may be a secret.
+    fn visit_u128<E: serde::de::Error>(self, _: u128) -> Result<Value, E> {
+        Err(E::custom(
+            "the number is too large: if it is text, put it in quotes",
+        ))
+    }
+
     fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Value, E> {
         Number::from_f64(value)
             .map(Value::Number)

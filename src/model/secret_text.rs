@@ -7,7 +7,7 @@ use regex::{Regex, RegexSet};
 
 /// The error for a secret that is a placeholder.
 pub const PLACEHOLDER_ERROR: &str = "the value is a placeholder, but raftgate does not expand variables or templates: replace \
-     it with the secret, for example with `envsubst`";
+     it with the secret, or with {fromEnv: NAME} in a file for `apply`";
 
 /// The replacement for a secret in a message.
 pub const HIDDEN: &str = "[hidden]";

@@ -240,7 +240,11 @@ fn verify_with(
             ErrorKind::InvalidSignature => "the token's signature is invalid",
             ErrorKind::InvalidAudience => "the token is for another audience",
             ErrorKind::InvalidIssuer => "the token is from another issuer",
-            ErrorKind::MissingRequiredClaim(_) => "the token is missing the exp, iss or aud claim",
+            ErrorKind::MissingRequiredClaim(claim) => match claim.as_str() {
+                "exp" => "the token has no valid exp claim",
+                "iss" => "the token has no valid iss claim",
+                _ => "the token has no valid aud claim",
+            },
             _ => "malformed token",
         })
     })?;

@@ -50,7 +50,7 @@ async fn a_node_without_a_configuration_is_restored_with_the_token_of_its_regist
         soon raftgate get discovery c"#;
     let parts = [
         "no such data directory",
-        "encrypted registry credentials",
+        "encrypted secrets of discoveries",
         "will not work: /token",
     ];
     Cluster::prepare_light()

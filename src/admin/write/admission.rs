@@ -11,7 +11,9 @@ use serde_json::Value;
 use super::certificates::{self, Outline};
 use super::content::at;
 use super::discoveries;
+use super::inline_keys::check_inline_keys;
 use super::limit_captures::LimitCaptures;
+use super::missing_backends::MissingBackends;
 use super::missing_ports::MissingPorts;
 use super::placeholders::check_placeholders;
 use super::sealing::Sealer;
@@ -47,6 +49,7 @@ pub(crate) struct Document {
     /// A consumer's credentials, used to detect duplicates.
     pub(super) credentials: Vec<Credential>,
     pub(super) limit_captures: LimitCaptures,
+    pub(super) missing_backends: MissingBackends,
     pub(super) missing_ports: MissingPorts,
     /// Whether the spec contained a plaintext secret.
     pub(super) had_plain_secret: bool,
@@ -88,6 +91,7 @@ fn admit(
                 false => read_route(&borrowed)?,
             };
             document.limit_captures.add_route(key, &parsed.spec);
+            document.missing_backends.add_route(key, &parsed.spec);
             document.listeners.clone_from(&parsed.spec.listeners);
             document.route = Some(parsed.spec);
             parsed.warnings
@@ -119,7 +123,11 @@ fn admit(
             parsed.warnings
         }
         Kind::Policy => {
-            let parsed = parse_policy(spec)?;
+            let mut parsed = parse_policy(spec)?;
+            parsed.warnings.extend(check_inline_keys(spec)?);
+            document
+                .missing_backends
+                .add_policy(&key.name, &parsed.spec);
             document.limit_captures.add_policy(&key.name, &parsed.spec);
             let listeners = parsed.spec.listeners.iter();
             let named = listeners.filter(|name| *name != ALL_LISTENERS);

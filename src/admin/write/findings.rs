@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::admission::Document;
 use super::certificates::Written;
 use super::limit_captures::LimitCaptures;
+use super::missing_backends::MissingBackends;
 use super::missing_ports::MissingPorts;
 use super::references::References;
 use super::warnings::Warnings;
@@ -44,6 +45,7 @@ pub(crate) struct Findings {
     /// The credentials of the written consumers.
     credentials: Vec<(Name, Credential)>,
     pub(super) limit_captures: LimitCaptures,
+    pub(super) missing_backends: MissingBackends,
     missing_ports: MissingPorts,
     /// Whether any document contained a plaintext secret.
     pub(crate) had_plain_secret: bool,
@@ -88,6 +90,7 @@ impl Findings {
             }
         }
         self.limit_captures.append(document.limit_captures);
+        self.missing_backends.append(document.missing_backends);
         self.missing_ports.append(document.missing_ports);
         let room = CREDENTIALS_MAX.saturating_sub(self.credentials.len());
         self.credentials.extend(

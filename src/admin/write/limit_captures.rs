@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::spec::{Filter, LimitKey, PathMatch, PathMatchType, PolicySpec, RouteSpec};
+use crate::model::spec::{Filter, LimitKey, PathMatch, PathMatchType, PolicySpec, RouteSpec, Rule};
 use crate::model::template::Template;
 use crate::model::{Name, ResourceKey};
 use crate::table::Snapshot;
@@ -22,20 +22,7 @@ pub(super) struct LimitCaptures {
 impl LimitCaptures {
     pub(super) fn add_route(&mut self, key: &ResourceKey, route: &RouteSpec) {
         for rule in route.rules.iter() {
-            let named = |enabled: bool| {
-                rule.filters.iter().filter_map(move |filter| match filter {
-                    Filter::Policy(reference) if reference.enabled == enabled => {
-                        Some(&reference.name)
-                    }
-                    _ => None,
-                })
-            };
-            for policy in route
-                .policies
-                .iter()
-                .chain(named(true))
-                .filter(|name| named(false).all(|off| off != *name))
-            {
+            for policy in policies_of(route, rule) {
                 self.paths.extend(
                     rule.matches
                         .iter()
@@ -72,6 +59,21 @@ impl LimitCaptures {
             ))
         })
     }
+}
+
+/// Returns the policies that the route or the rule attaches, unless the rule switches them off.
+pub(super) fn policies_of<'r>(
+    route: &'r RouteSpec,
+    rule: &'r Rule,
+) -> impl Iterator<Item = &'r Name> {
+    let named = move |enabled: bool| {
+        rule.filters.iter().filter_map(move |filter| match filter {
+            Filter::Policy(reference) if reference.enabled == enabled => Some(&reference.name),
+            _ => None,
+        })
+    };
+    let attached = route.policies.iter().chain(named(true));
+    attached.filter(move |name| named(false).all(|off| off != *name))
 }
 
 fn counted_by(spec: &PolicySpec) -> Vec<Box<str>> {

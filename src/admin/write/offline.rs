@@ -102,3 +102,57 @@ fn keeps_stored_secrets(kind: Kind, spec: &Value) -> bool {
     let respelled = respelled(kind.info().spec(), spec);
     (kind.info().validate)(respelled.as_ref().unwrap_or(spec)).is_ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(documents: &[&str]) -> String {
+        let mut resources = documents
+            .iter()
+            .map(|text| serde_norway::from_str(text).unwrap());
+        format!("{:?}", check_resources(&mut resources))
+    }
+
+    #[test]
+    fn a_rule_without_a_backend_needs_a_policy_that_responds() {
+        let down = "{kind: Policy, name: down, spec: {respond: {}}}";
+        let keys = "{kind: Policy, name: keys, spec: {authentication: {apiKey: {}}}}";
+        let off = "[{filters: [{type: Policy, policy: {name: down, enabled: false}}]}]";
+        for (policies, rules, has_warning) in [
+            ("[keys, down]", "[{}]", false),
+            ("[elsewhere]", "[{}]", false),
+            ("[keys]", "[{backendRefs: web}]", false),
+            ("[keys]", "[{}]", true),
+            ("[down]", off, true),
+        ] {
+            let route =
+                format!("{{kind: Route, name: r, spec: {{policies: {policies}, rules: {rules}}}}}");
+            let result = check(&[&route, down, keys]);
+            assert_eq!(result != "Ok([])", has_warning, "{route}: {result}");
+            assert_eq!(
+                result.contains("none of its policies"),
+                has_warning,
+                "{result}"
+            );
+        }
+    }
+
+    #[test]
+    fn secrets_among_inline_keys_are_reported() {
+        for (key, start, part) in [
+            ("{kty: oct, k: c2VjcmV0}", "Err", "secretEncoding: Base64"),
+            ("{kty: OKP, d: c2VjcmV0}", "Ok", "is a private key"),
+        ] {
+            let jwt = format!("[{{issuer: a, keys: {{keys: [{key}]}}}}]");
+            let result = check(&[&format!(
+                "{{kind: Policy, name: p, spec: {{authentication: {{jwt: {jwt}}}}}}}"
+            )]);
+            assert!(
+                result.starts_with(start) && result.contains(part),
+                "{result}"
+            );
+            assert!(!result.contains("c2VjcmV0"), "{result}");
+        }
+    }
+}

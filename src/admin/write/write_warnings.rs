@@ -179,8 +179,8 @@ pub(crate) async fn warnings(
 
 impl Findings {
     /// Returns warnings about routes that conflict with a route of the other kind (`Accepted=False`
-    /// in Gateway API), are shadowed by a route with the same matches, or lack a parameter that
-    /// their rate limit needs.
+    /// in Gateway API), are shadowed by a route with the same matches, lack a parameter that their
+    /// rate limit needs, or have nothing that responds.
     pub(super) fn of_routes(
         &mut self,
         table: &Snapshot,
@@ -207,6 +207,7 @@ impl Findings {
             .map(|(key, reason)| conflict_warning(key, reason))
             .chain(shadowed)
             .chain(self.limit_captures.warnings(table))
+            .chain(self.missing_backends.warnings(table))
             .collect()
     }
 }

@@ -86,6 +86,7 @@ pub(super) fn change_service(
     };
     let mut spec = stored.clone();
     let before = addresses(&spec);
+    change_protocol(&mut spec, name, address, parts);
     // A node stores a URL without its scheme, after checking the scheme against the protocol.
     let after = address
         .split_once("://")
@@ -103,6 +104,23 @@ pub(super) fn change_service(
         after,
     ));
     spec
+}
+
+/// Switches TLS on or off if `address` is a URL whose scheme differs from the service's protocol.
+fn change_protocol(spec: &mut Value, name: &str, address: &str, parts: &mut Vec<String>) {
+    let scheme = address
+        .split_once("://")
+        .map(|(scheme, _)| scheme.to_ascii_lowercase());
+    let before = spec["protocol"].as_str().unwrap_or("http1").to_owned();
+    let after = match (scheme.as_deref(), before.as_str()) {
+        (Some("http"), "https") => "http1",
+        (Some("http"), "h2") => "h2c",
+        (Some("https"), "http1") => "https",
+        (Some("https"), "h2c") => "h2",
+        _ => return,
+    };
+    spec["protocol"] = json!(after);
+    parts.push(part(&format!("protocol of service {name}"), &before, after));
 }
 
 /// Returns the only object in `list`, inserting one if the list is empty.
@@ -420,6 +438,19 @@ mod tests {
             new(&arguments(Some("/v1/{id}"), &["a.com"])),
             json!({"hostnames": ["a.com"], "rules": template})
         );
+    }
+
+    #[test]
+    fn the_scheme_of_a_url_changes_the_protocol() {
+        let stored = json!({"endpoints": [{"address": "h:443"}], "protocol": "https"});
+        for (address, protocol) in [
+            ("http://h:1", "http1"),
+            ("https://h", "https"),
+            ("h:1", "https"),
+        ] {
+            let changed = change_service(Some(&stored), "shop", address, &mut Vec::new());
+            assert_eq!(changed["protocol"], protocol, "{address}");
+        }
     }
 
     #[test]

@@ -44,6 +44,15 @@ fn well_formed(text: &str) -> Result<(), String> {
             shown(host)
         ));
     }
+    if let Some((host, port)) = text.split_once(':')
+        && port.parse::<u16>().is_ok()
+        && well_formed(host).is_ok()
+    {
+        return Err(format!(
+            "must be a host name without a port: write {}",
+            shown(host)
+        ));
+    }
     if text.parse::<Ipv4Addr>().is_ok() || text.contains([':', '[']) {
         return Err("must be a host name without a port, not an IP address".to_owned());
     }

@@ -114,6 +114,8 @@ pub struct Field {
 pub struct Choices {
     /// Each string, with the feature level that introduced it.
     values: Vec<(&'static str, u32)>,
+    /// The names that other products use, each with the string that it means.
+    aliases: &'static [(&'static str, &'static str)],
     /// The strings that are reported as not supported yet.
     planned: &'static [&'static str],
 }
@@ -157,6 +159,7 @@ impl Type {
     pub(super) fn choice_since(values: impl IntoIterator<Item = (&'static str, u32)>) -> Type {
         Type::Choice(Choices {
             values: values.into_iter().collect(),
+            aliases: &[],
             planned: &[],
         })
     }
@@ -197,6 +200,14 @@ impl Type {
             &mut self
         {
             *planned = names;
+        }
+        self
+    }
+
+    /// Accepts other names for the strings of a choice.
+    pub(super) fn aliases(mut self, aliases: &'static [(&'static str, &'static str)]) -> Type {
+        if let Type::Choice(choices) = &mut self {
+            choices.aliases = aliases;
         }
         self
     }

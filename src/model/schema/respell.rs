@@ -70,10 +70,10 @@ fn converted(ty: &Type, value: &Value) -> Option<Value> {
             let text = value
                 .as_str()
                 .map_or_else(|| value.to_string(), str::to_owned);
-            let mut names = choices.names();
-            names
-                .find(|name| name.eq_ignore_ascii_case(&text))
-                .map(Value::from)
+            let own = choices.names().map(|name| (name, name));
+            let mut names = own.chain(choices.aliases.iter().copied());
+            let found = names.find(|(written, _)| written.eq_ignore_ascii_case(&text));
+            found.map(|(_, stored)| stored.into())
         }
         (Type::List(..), _) if is_single_element(value) => Some(json!([value])),
         (Type::Object(shape), Value::String(_)) => Some(json!({shape.shorthand?: value})),

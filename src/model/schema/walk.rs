@@ -114,12 +114,10 @@ impl<'d> Visit<'_, 'd> {
                 let found = choices.values.iter().find(|(name, _)| *name == text);
                 found.map_or(0, |(_, level)| *level)
             }
-            (_, Some(text)) if self.owner.is_some_and(|(field, _)| field.has_hosts()) => {
-                if text.contains('_') {
-                    UNDERSCORE_LEVEL
-                } else {
-                    0
-                }
+            (_, Some(text))
+                if text.contains('_') && self.owner.is_some_and(|(field, _)| field.has_hosts()) =>
+            {
+                UNDERSCORE_LEVEL
             }
             _ => 0,
         };

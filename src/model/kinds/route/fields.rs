@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Map, Value, json};
 
 use super::parse::cors::ENTRY_BYTES_MAX;
 use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SCHEMES, TYPES};
 use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
-use crate::model::Kind;
 use crate::model::kinds::policy;
 use crate::model::limits::{BACKEND_REDIRECT_LEVEL, POLICY_LEVEL};
 use crate::model::schema::{Field, Type};
+use crate::model::{Kind, units};
 
 /// The maximum number of entries in most lists of a route, as in Gateway API.
 const ENTRIES_MAX: usize = 16;
 const PATH_BYTES_MAX: usize = 1024;
 const HEADER_NAME: Type = Type::Text(1..=256);
 const HEADER_VALUE: Type = Type::Text(1..=4096);
+const REGEX: (&str, &str) = ("Regex", "RegularExpression");
 /// The largest 32-bit integer in Gateway API.
 const INT32_MAX: u32 = i32::MAX as u32;
 
@@ -185,7 +186,7 @@ fn route_match() -> Type {
     let path = Type::object([
         Field::new(
             "type",
-            Type::choice(&PATH_TYPES),
+            Type::choice(&PATH_TYPES).aliases(&[("Prefix", "PathPrefix"), REGEX]),
             "The way in which the path is compared.",
         )
         .or("PathPrefix"),
@@ -229,7 +230,7 @@ fn condition(value: Type) -> Type {
     Type::object([
         Field::new(
             "type",
-            Type::choice(&VALUE_TYPES),
+            Type::choice(&VALUE_TYPES).aliases(&[REGEX]),
             "The way in which the value is compared.",
         )
         .or("Exact"),
@@ -352,6 +353,17 @@ pub(crate) fn cors() -> Type {
         )
         .or(5),
     ])
+    .respelled_by(max_age_in_seconds)
+}
+
+/// Converts a `maxAge` that is written as a duration, such as `1h`.
+fn max_age_in_seconds(cors: &mut Map<String, Value>) {
+    if let Some(max_age) = cors.get_mut("maxAge")
+        && let Some(duration) = max_age.as_str().and_then(units::duration)
+        && duration.subsec_nanos() == 0
+    {
+        *max_age = duration.as_secs().into();
+    }
 }
 
 /// Returns the type of a `backendRef` that consists of the reference `service`.

@@ -155,7 +155,7 @@ pub(crate) fn tls(if_missing: &'static str) -> Type {
         ),
         Field::new(
             "minVersion",
-            Type::choice(&VERSIONS),
+            Type::choice(&VERSIONS).aliases(&[("TLSv1.2", "1.2"), ("TLSv1.3", "1.3")]),
             "The oldest allowed version of TLS.",
         )
         .or("1.2"),

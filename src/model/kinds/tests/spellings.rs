@@ -63,8 +63,13 @@ fn values_with_one_meaning_are_converted() {
         ),
         (
             Kind::Policy,
-            "{rateLimit: {requests: 1, per: 1day, groups: {gold: {requests: '9'}}}, cors: {allowMethods: [get]}}",
-            "{rateLimit: {requests: 1, per: 24h, groups: {gold: {requests: 9}}}, cors: {allowMethods: [GET]}}",
+            "{rateLimit: {requests: 1, per: 1day, groups: {gold: {requests: '9'}}}, cors: {allowMethods: [get], maxAge: 1h}}",
+            "{rateLimit: {requests: 1, per: 24h, groups: {gold: {requests: 9}}}, cors: {allowMethods: [GET], maxAge: 3600}}",
+        ),
+        (
+            Kind::Route,
+            "rules: [{matches: [{path: {type: prefix}}]}]",
+            "rules: [{matches: [{path: {type: PathPrefix}}]}]",
         ),
     ];
     for (kind, typed, stored) in table {
@@ -143,6 +148,21 @@ fn other_values_are_refused_with_the_cause() {
             Kind::Consumer,
             "passwords: [{username: a, hash: {fromEnv: H}}]",
             "only by `raftgate apply`",
+        ),
+        (
+            Kind::Route,
+            "hostnames: ['a.example:8080']",
+            "without a port: write",
+        ),
+        (
+            Kind::Discovery,
+            "{type: Consul, addresses: 'http://c', token: {fromenv: A}}",
+            "write `fromEnv`",
+        ),
+        (
+            Kind::Discovery,
+            "{type: Consul, addresses: 'http://c', token:hunter2}",
+            r#"[{"message":"needs a space after the colon","path":"/token"}]"#,
         ),
     ];
     for (kind, typed, part) in table {

@@ -176,6 +176,16 @@ impl<'a> Cursor<'a> {
             if report.is_full() {
                 break;
             }
+            // In `{secret:VALUE}`, YAML reads the value as part of the name. It may be a secret.
+            if let Some((start, _)) = name.split_once(':')
+                && declared().any(|known| known == start)
+            {
+                report.error(
+                    self.path.unknown_field(start),
+                    "needs a space after the colon",
+                );
+                continue;
+            }
             let message = if shape.planned.contains(&name) {
                 format!("field {name:?} is not supported yet")
             } else {
@@ -421,16 +431,17 @@ impl<'a> Cursor<'a> {
         let Document::Object(fields) = self.value else {
             return Some(());
         };
-        let Some(name) = fields
-            .names()
-            .find(|name| matches!(*name, "fromEnv" | "fromFile"))
-        else {
+        let is_written = |name: &&str| fields.names().any(|field| field.eq_ignore_ascii_case(name));
+        let Some(name) = ["fromEnv", "fromFile"].into_iter().find(is_written) else {
             return Some(());
         };
-        self.fail(
-            report,
-            format!("`{name}` is resolved only by `raftgate apply`: send the secret as text"),
-        );
+        let message = match fields.get(name) {
+            Some(_) => {
+                format!("`{name}` is resolved only by `raftgate apply`: send the secret as text")
+            }
+            None => format!("field names are case-sensitive: write `{name}`"),
+        };
+        self.fail(report, message);
         None
     }
 
