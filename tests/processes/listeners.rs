@@ -273,11 +273,7 @@ async fn an_invalid_configuration_changes_nothing() {
     let _taken = std::net::TcpListener::bind(format!("{}:8083", cluster.nodes[NODE].host)).unwrap();
     for (count, (options, port, words)) in [
         ("debug_haeders = true", 8082, "debug_haeders"),
-        (
-            "idle_timeout = \"1 hour\"",
-            8082,
-            "listener[0].idle_timeout",
-        ),
+        ("idle_timeout = \"soon\"", 8082, "listener[0].idle_timeout"),
         // The first listener can be bound, but the second cannot.
         (
             "[[listener]]\nname = \"third\"\naddress = \"HOST:8083\"",

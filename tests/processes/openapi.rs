@@ -38,13 +38,13 @@ async fn a_generated_client_creates_reads_and_deletes_a_route() {
         include_str!("../fixtures/generated_client.mjs"),
     );
     let script = format!(
-        "set -e
+        "(set -e
          ln -s {:?} node_modules
          PATH=$PATH:node_modules/.bin
          openapi-typescript $RAFTGATE_SERVER/openapi.json -o api.ts
          tsc --noEmit --strict --checkJs --skipLibCheck --module nodenext --types node client.mjs
          node client.mjs $RAFTGATE_SERVER
-         raftgate history",
+         raftgate history)",
         node_packages().join("node_modules")
     );
     cluster.expect(&script, 0, &["orders"]).await;

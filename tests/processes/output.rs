@@ -76,19 +76,19 @@ async fn a_node_serves_and_stops_while_its_output_is_not_read() {
     let mut child = start(&cluster);
     cluster.wait_ready(0).await;
     let url = cluster.nodes[0].proxy("/nothing");
-    eventually("output is dropped", || async {
+    // The buffers fill after a number of requests, however long a busy machine takes for them.
+    for round in 0.. {
+        assert!(round < 1_000, "no output is dropped");
         let responses = join_all((0..512).map(|_| cluster.client.get(&url).send())).await;
-        assert!(
-            responses.iter().all(|response| response
-                .as_ref()
-                .is_ok_and(|response| response.status() == 404)),
-            "{responses:?}"
-        );
-        let log = counted(&cluster, "raftgate_log_dropped_total").await?;
-        let entries = counted(&cluster, "raftgate_access_log_dropped_total").await?;
-        (log > 0 && entries > 0).then_some(())
-    })
-    .await;
+        for response in responses {
+            assert_eq!(response.unwrap().status(), 404);
+        }
+        let log = counted(&cluster, "raftgate_log_dropped_total").await;
+        let entries = counted(&cluster, "raftgate_access_log_dropped_total").await;
+        if log > Some(0) && entries > Some(0) {
+            break;
+        }
+    }
     terminate(&child);
     let status = timeout(Duration::from_secs(15), child.wait())
         .await

@@ -45,6 +45,9 @@ async fn the_examples_of_the_manual_return_the_documented_statuses() {
     let issuer = "      audiences: [orders]\n";
     assert!(resources.contains(issuer));
     let resources = resources.replace(issuer, &format!("{issuer}{keys}"));
+    cluster
+        .environment
+        .push(("SHOP_JWT_SECRET", "s".repeat(32).into()));
     let file = cluster.path().join("policies.yaml");
     fs::write(&file, resources).unwrap();
     let apply = format!("apply -f {}", file.display());
