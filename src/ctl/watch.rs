@@ -18,6 +18,10 @@ use crate::model::Revision;
 /// The delay before reconnecting to the same or another node.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// The number of failed attempts to resume after which `watch` ends. One attempt is not enough,
+/// because a node that is stopping may still be chosen, and then close the connection.
+const RETRIES_MAX: u32 = 10;
+
 /// Runs `watch` until it is interrupted or fails.
 pub(super) async fn run(
     client: &Client,
@@ -31,6 +35,8 @@ pub(super) async fn run(
         widths: vec![0; 4],
         output,
     };
+    // A failure of the first request ends the command.
+    let mut retries = 0;
     loop {
         let kind = kind.map(|kind| format!("kind={kind}"));
         let from = watch
@@ -45,14 +51,17 @@ pub(super) async fn run(
         {
             // A node ends the stream when it stops. The next stream resends any partial line.
             Ok(revision) => {
-                watch.last_revision = watch.last_revision.or_else(|| revision.parse().ok())
+                watch.last_revision = watch.last_revision.or_else(|| revision.parse().ok());
+                retries = RETRIES_MAX;
             }
             Err(error) if is_broken_pipe(&error) => return Ok(()),
-            Err(error) if watch.last_revision == before => return Err(error),
-            Err(error) => note(format!(
-                "{error:#}: resuming after revision {}",
-                watch.last_revision.unwrap_or_default()
-            )),
+            Err(error) if watch.last_revision != before => {
+                let last = watch.last_revision.unwrap_or_default();
+                note(format!("{error:#}: resuming after revision {last}"));
+                retries = RETRIES_MAX;
+            }
+            Err(error) if retries == 0 => return Err(error),
+            Err(_) => retries -= 1,
         }
         watch.line.clear();
         sleep(PAUSE).await;
@@ -113,5 +122,33 @@ impl Watch {
         write(&lines)?;
         self.last_revision = Some(revision.revision.0);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU32, Ordering};
+
+    use http::StatusCode;
+    use serde_json::json;
+
+    use super::*;
+    use crate::ctl::apply::tests::{client, serve_all};
+
+    #[tokio::test]
+    async fn only_a_stream_that_has_worked_is_retried() {
+        for (streams, expected) in [(0, 1), (1, RETRIES_MAX + 2)] {
+            let requests = Arc::new(AtomicU32::new(0));
+            let counter = Arc::clone(&requests);
+            let address = serve_all(move |_, _| {
+                let is_served = counter.fetch_add(1, Ordering::SeqCst) < streams;
+                async move { is_served.then(|| (StatusCode::OK, json!({}))) }
+            })
+            .await;
+            let result = run(&client(&[&address]), Some(0), None, Output::Json).await;
+            assert!(result.is_err());
+            assert_eq!(requests.load(Ordering::SeqCst), expected);
+        }
     }
 }

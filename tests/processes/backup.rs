@@ -238,8 +238,7 @@ async fn a_watch_resumes_on_another_node_and_a_rollback_reaches_all_nodes() {
     let mut command = bare(env!("CARGO_BIN_EXE_raftgate"));
     command
         .args(["watch", "--from", "0", "-o", "json", "--server", &servers])
-        .stdin(Stdio::null())
-        .stderr(Stdio::null());
+        .stdin(Stdio::null());
     let mut watching = command
         .stdout(File::create(&printed).unwrap())
         .spawn()
