@@ -77,8 +77,8 @@ pub(super) fn explain_yaml(text: &[u8], error: &serde_norway::Error) -> Option<S
 /// `text`. Returns its zero-based line and the fix.
 ///
 /// YAML reads such a space as part of a key or value, often without a syntax error. It may also be
-/// intended, for example in a response body, so it is a mistake only if an ordinary space would give
-/// the document another structure.
+/// intended, for example in a response body, so it is a mistake only if an ordinary space would
+/// give the document another structure.
 pub(super) fn misplaced_space(text: &[u8], values_max: usize) -> Option<(usize, String)> {
     if text.is_ascii() {
         return None;

@@ -105,8 +105,8 @@ pub(crate) async fn get(
     Ok(stream_changes(state.revision(), empty, changes))
 }
 
-/// Returns a revision rendered with an empty list of changes, and the changes if the history contains
-/// them.
+/// Returns a revision rendered with an empty list of changes, and the changes if the history
+/// contains them.
 fn one(state: &State, revision: Revision) -> Result<(String, Option<Vec<Change>>), Problem> {
     check_present(state, revision)?;
     if revision == Revision::ZERO {

@@ -26,8 +26,8 @@ pub(crate) fn sorted(body: &impl Serialize) -> Value {
     serde_json::to_value(body).unwrap_or_default()
 }
 
-/// Text that is already JSON. [`text`] and [`append`] copy it without parsing it, which serde_json's
-/// `RawValue` cannot do. It must not be passed to any other serializer.
+/// Text that is already JSON. [`text`] and [`append`] copy it without parsing it, which
+/// serde_json's `RawValue` cannot do. It must not be passed to any other serializer.
 #[derive(Debug)]
 pub(crate) struct Verbatim<'a>(pub(crate) Cow<'a, str>);
 
