@@ -17,12 +17,12 @@ const TRAEFIK: &str = "a Traefik configuration";
 const TRAEFIK_TABLES: [&str; 5] = ["[http]", "[http.", "[tcp.", "[entryPoints", "[providers"];
 
 /// Returns the YAML and JSON files in a directory tree, sorted by name. Skips hidden entries,
-/// symbolic links to directories, and the schemas that are kept next to the files for editors.
+/// symbolic links to directories, and the schema that is kept next to the files for editors.
 pub(super) fn files_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut entries = directory.read_dir()?.collect::<io::Result<Vec<_>>>()?;
     entries.retain(|entry| {
         let name = entry.file_name().into_encoded_bytes();
-        !name.starts_with(b".") && !name.ends_with(b".schema.json")
+        !name.starts_with(b".") && name != b"raftgate.schema.json"
     });
     entries.sort_by_cached_key(std::fs::DirEntry::file_name);
     let mut files = Vec::new();

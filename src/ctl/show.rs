@@ -72,8 +72,11 @@ pub(super) async fn get(
 pub(super) async fn get_all(client: &Client, local: bool, output: Output) -> anyhow::Result<()> {
     let mut pages = Pages::new(output, &[]);
     let mut last = None;
+    // Both kinds of routes come first.
+    let mut kinds = Kind::SERVED;
+    kinds.sort_by_key(|kind| !matches!(kind, Kind::Route | Kind::GrpcRoute));
     let printed = async {
-        for kind in Kind::SERVED {
+        for kind in kinds {
             let print = |items: &[Value]| {
                 if output == Output::Table && !items.is_empty() && last != Some(kind) {
                     let gap = if last.replace(kind).is_some() {

@@ -141,8 +141,9 @@ mod tests {
         for (streams, expected) in [(0, 1), (1, RETRIES_MAX + 2)] {
             let requests = Arc::new(AtomicU32::new(0));
             let counter = Arc::clone(&requests);
-            let address = serve_all(move |_, _| {
-                let is_served = counter.fetch_add(1, Ordering::SeqCst) < streams;
+            let address = serve_all(move |target, _| {
+                let is_served = !target.contains("/v1/watch")
+                    || counter.fetch_add(1, Ordering::SeqCst) < streams;
                 async move { is_served.then(|| (StatusCode::OK, json!({}))) }
             })
             .await;

@@ -34,6 +34,7 @@ pub use super::kinds::service::health_check::*;
 pub use super::kinds::service::overload::{BreakerPolicy, Limits, OverloadPolicy};
 pub use super::kinds::service::parse::tls::check_bundle;
 pub use super::kinds::service::registration::Registration;
+pub(crate) use super::kinds::service::schemes::split_url;
 pub use super::kinds::service::spec::{Endpoint, Protocol, ServiceSpec};
 pub use super::kinds::service::tls::{Authorities, ServiceTls, TlsVersion};
 pub use super::kinds::service::{REGISTRATION, parse_registration, parse_service};

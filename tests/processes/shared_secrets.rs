@@ -76,6 +76,12 @@ async fn a_secret_is_hidden_works_on_every_node_and_can_be_rotated() {
     let read = cluster.get(0, "/v1/policies/tokens").await.unwrap();
     let kept = &read["spec"]["authentication"]["jwt"][0];
     assert_eq!(kept["secret"].as_object().unwrap().len(), 1, "{kept}");
+    let mut recoded = kept.clone();
+    recoded["secretEncoding"] = json!("Base64");
+    let response = cluster
+        .call(0, Method::PUT, POLICY, &policy(&[&recoded]))
+        .await;
+    assert_eq!(response.unwrap().0, 422);
     let mut new = issuer(STANDARD.encode(NEW));
     new["secretEncoding"] = json!("Base64");
     new["algorithms"] = json!(["HS256"]);

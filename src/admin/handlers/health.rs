@@ -71,7 +71,15 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) 
     );
     add(
         "a certificate is not served by this node",
-        unopened(&table).into_iter().collect(),
+        not_compiled(&table, Kind::Certificate, "is not served by")
+            .into_iter()
+            .collect(),
+    );
+    add(
+        "a policy refuses requests on this node",
+        not_compiled(&table, Kind::Policy, "refuses requests on")
+            .into_iter()
+            .collect(),
     );
     add(
         "an endpoint gets no requests",
@@ -182,19 +190,16 @@ fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterato
     })
 }
 
-/// Returns a one-line summary of the certificates that this node cannot serve.
-fn unopened(table: &Snapshot) -> Option<String> {
-    let mut unopened = table
-        .not_compiled()
-        .filter(|(key, _)| key.kind == Kind::Certificate);
-    let (key, reason) = unopened.next()?;
-    let others = match unopened.count() {
+/// Returns a one-line summary of the resources of `kind` that this node cannot fully compile, for
+/// example because it cannot decrypt their secrets.
+fn not_compiled(table: &Snapshot, kind: Kind, effect: &str) -> Option<String> {
+    let mut failed = table.not_compiled().filter(|(key, _)| key.kind == kind);
+    let (key, reason) = failed.next()?;
+    let others = match failed.count() {
         0 => String::new(),
         count => format!(" ({count} more like it in /v1/table)"),
     };
-    Some(format!(
-        "{key} is not served by this node: {reason}{others}"
-    ))
+    Some(format!("{key} {effect} this node: {reason}{others}"))
 }
 
 /// Returns warnings for the endpoints that this node excludes from load balancing.

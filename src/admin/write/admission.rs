@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::certificates::{self, Outline};
 use super::content::at;
 use super::discoveries;
-use super::inline_keys::check_inline_keys;
+use super::issuer_keys::check_issuer_keys;
 use super::limit_captures::LimitCaptures;
 use super::missing_backends::MissingBackends;
 use super::missing_ports::MissingPorts;
@@ -124,7 +124,8 @@ fn admit(
         }
         Kind::Policy => {
             let mut parsed = parse_policy(spec)?;
-            parsed.warnings.extend(check_inline_keys(spec)?);
+            let stored = sealer.stored_document(key).unwrap_or_default();
+            parsed.warnings.extend(check_issuer_keys(spec, &stored)?);
             document
                 .missing_backends
                 .add_policy(&key.name, &parsed.spec);

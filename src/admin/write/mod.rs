@@ -15,7 +15,7 @@ mod corpus;
 mod discoveries;
 pub(super) mod findings;
 mod first_reports;
-mod inline_keys;
+mod issuer_keys;
 mod limit_captures;
 mod missing_backends;
 mod missing_ports;

@@ -142,6 +142,11 @@ mod tests {
     fn secrets_among_inline_keys_are_reported() {
         for (key, start, part) in [
             ("{kty: oct, k: c2VjcmV0}", "Err", "secretEncoding: Base64"),
+            (
+                "{kty: OKP}, {kty: oct, k: c2VjcmV0}",
+                "Ok",
+                "is a shared secret",
+            ),
             ("{kty: OKP, d: c2VjcmV0}", "Ok", "is a private key"),
         ] {
             let jwt = format!("[{{issuer: a, keys: {{keys: [{key}]}}}}]");

@@ -4,6 +4,7 @@ use anyhow::bail;
 use serde_json::{Map, Value, json};
 
 use crate::ctl::arguments::RouteArguments;
+use crate::model::spec::split_url;
 
 type Fields = Map<String, Value>;
 
@@ -88,9 +89,8 @@ pub(super) fn change_service(
     let before = addresses(&spec);
     change_protocol(&mut spec, name, address, parts);
     // A node stores a URL without its scheme, after checking the scheme against the protocol.
-    let after = address
-        .split_once("://")
-        .map_or(address, |(_, rest)| rest.trim_end_matches('/'));
+    let without_scheme = split_url(address).map(|(_, address)| address);
+    let after = without_scheme.as_deref().unwrap_or(address);
     if before == after
         && let Some(only) = spec.pointer_mut("/endpoints/0/address")
     {

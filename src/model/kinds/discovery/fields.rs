@@ -261,7 +261,8 @@ pub(crate) fn selector() -> Type {
             "port",
             Type::Integer(1..=65_535),
             "A port that replaces the instances' ports. It is required for instances that have no \
-             port, and for DNS names without SRV records.",
+             port, and for DNS names without SRV records. Omitting it for such a name produces a \
+             warning.",
         ),
     ])
     .shorthand("source")

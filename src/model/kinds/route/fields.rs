@@ -119,7 +119,7 @@ impl RuleParts {
                 "backendRefs",
                 backend.list(ENTRIES_MAX),
                 "The services that receive the requests. Without a service, a redirect or a fixed \
-                 response, the requests fail.",
+                 response, the rule responds with 500, or with UNAVAILABLE to gRPC calls.",
             ),
         ];
         Type::object(shared_fields.into_iter().chain(own_fields))
@@ -309,7 +309,7 @@ fn redirect() -> Type {
         ),
         Field::new(
             "statusCode",
-            Type::Integer(100..=599),
+            Type::Integer(301..=308),
             "The status, which must be 301, 302, 303, 307 or 308.",
         )
         .or(302),

@@ -6,7 +6,7 @@ pub(crate) mod health_check;
 pub(crate) mod overload;
 pub(crate) mod parse;
 pub(crate) mod registration;
-mod schemes;
+pub(crate) mod schemes;
 pub(crate) mod spec;
 pub(crate) mod tls;
 

@@ -7,8 +7,8 @@ use super::{cors, mirror, rewrite};
 use crate::model::hostname;
 use crate::model::kinds::policy::parse as policy;
 use crate::model::schema::cursor::{Cursor, Object, Pointer};
-use crate::model::schema::host;
 use crate::model::schema::report::Report;
+use crate::model::schema::{Type, host};
 use crate::model::spec::{
     Filter, HeaderModifier, HeaderValue, PathModifier, RedirectScheme, RequestRedirect, RouteMatch,
     UrlRewrite,
@@ -322,7 +322,9 @@ fn redirect(
 }
 
 fn status_code(cursor: &Cursor<'_>, report: &mut Report) -> Option<StatusCode> {
-    let number = cursor.integer(report)?;
+    // Any other status gets the message below, which lists the valid ones.
+    static ANY_STATUS: Type = Type::Status;
+    let number = cursor.as_type(&ANY_STATUS).integer(report)?;
     let found = REDIRECTS
         .into_iter()
         .find(|status| u32::from(status.as_u16()) == number);
