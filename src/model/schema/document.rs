@@ -84,12 +84,32 @@ impl<'j> From<&'j Value> for Document<'j> {
 
 /// Returns the canonical form (RFC 8785) of a document.
 pub fn canonical(document: &Value) -> Result<Bytes, FieldError> {
-    serde_json_canonicalizer::to_vec(document)
-        .map(Bytes::from)
-        .map_err(|error| FieldError {
-            path: String::new(),
-            message: format!("the document has no canonical form: {error}"),
-        })
+    // The general algorithm is several times slower, which matters for a million routes.
+    let bytes = match is_canonical_as_is(document) {
+        true => serde_json::to_vec(document),
+        false => serde_json_canonicalizer::to_vec(document),
+    };
+    // The state keeps the bytes, so they must not have spare capacity.
+    let exact = bytes.map(|bytes| Bytes::copy_from_slice(&bytes));
+    exact.map_err(|error| FieldError {
+        path: String::new(),
+        message: format!("the document has no canonical form: {error}"),
+    })
+}
+
+/// Returns true if the compact JSON of `value` is its canonical form. The two differ only in the
+/// order of non-ASCII keys, and in the spelling of fractions and large numbers.
+fn is_canonical_as_is(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(_) | Value::String(_) => true,
+        Value::Number(number) => number.as_u64().is_some_and(|number| number < 1 << 53),
+        Value::Array(values) => values.iter().all(is_canonical_as_is),
+        Value::Object(fields) => {
+            fields.keys().is_sorted()
+                && fields.keys().all(|name| name.is_ascii())
+                && fields.values().all(is_canonical_as_is)
+        }
+    }
 }
 
 impl Document<'_> {
@@ -234,6 +254,29 @@ mod tests {
             serde_json::from_str::<Document<'_>>(&"[".repeat(100_000)).is_err(),
             "the depth is bounded"
         );
+    }
+
+    #[test]
+    fn both_algorithms_give_the_same_canonical_form() {
+        let characters = ('\0'..='\u{ff}').chain(['\u{2028}', '\u{ffff}', '\u{10000}']);
+        let texts: Vec<String> = characters.map(String::from).collect();
+        let object =
+            |names: &[String]| Value::from_iter(names.iter().map(|name| (name, name.as_str())));
+        let numbers =
+            "[0, 10, 9007199254740991, 9007199254740993, 18446744073709551615, -1, 1.0, 1e21]";
+        let mut values: Vec<Value> = serde_json::from_str(numbers).unwrap();
+        values.extend([object(&texts[..128]), object(&texts), texts.concat().into()]);
+        assert_eq!(
+            values
+                .iter()
+                .filter(|value| is_canonical_as_is(value))
+                .count(),
+            5
+        );
+        for value in values {
+            let general = serde_json_canonicalizer::to_vec(&value).unwrap();
+            assert_eq!(canonical(&value).unwrap(), general, "{value}");
+        }
     }
 
     #[test]
