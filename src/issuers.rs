@@ -76,6 +76,7 @@ impl Issuers {
                     .token_issuers()
                     .filter(|source| source.url().is_some())
                     .cloned()
+                    .chain(self.keys.pinned())
                     .collect();
                 due.retain(|source, _| wanted.contains(source));
                 self.keys

@@ -9,7 +9,8 @@
 //! | folder | purpose |
 //! |---|---|
 //! | `calls` | the table of calls, from which the router and the OpenAPI document are built |
-//! | `server` | connections, TLS, authentication, origin checks |
+//! | `server` | connections, TLS, origin checks |
+//! | `access` | authentication, roles and scopes, the audit log |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `handlers` | one module per group of calls |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
@@ -22,6 +23,7 @@
 //! distinguish them from an incorrect path. There are deliberately no caches and no redirects to
 //! the leader, because a client never needs to know which node is the leader.
 
+mod access;
 pub(crate) mod calls;
 mod cluster;
 mod handlers;
@@ -42,21 +44,23 @@ use axum::routing::{any, post};
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
-use crate::api::openapi::Role;
+use crate::api::openapi::Right;
 use crate::limits::Limits;
 use crate::model::Kind;
-use crate::observe::Metrics;
+use crate::observe::{AuditLog, Metrics};
 use crate::policy::{Checks, IssuerKeys};
 use crate::table::Live;
 use crate::upstream::EndpointRegistry;
 
+pub use self::access::callers::Callers;
+pub use self::access::oidc::OidcError;
 pub use self::cluster::Listener;
 pub use self::cluster::Phase;
-pub use self::server::auth::Callers;
 pub use self::server::{Secured, serve};
 pub use cluster::Cluster;
 pub use write::offline::check_resources;
 
+use self::access::audit::Audit;
 use self::protocol::problem::Problem;
 
 /// The parts of a node that the admin API depends on.
@@ -114,10 +118,19 @@ struct Shared {
     checks: Checks,
     /// One permit per watch.
     watches: Arc<Semaphore>,
+    /// One permit per call that waits for the latest accounts.
+    refreshes: Semaphore,
+    audit: Audit,
 }
 
-/// Builds the router of the admin API.
+/// Builds the router of the admin API. Its audit lines go to the program's log.
 pub fn router(admin: AdminState) -> Router {
+    audited_router(admin, None)
+}
+
+/// Like [`router`], but writes the audit lines to `audit_log` if it is set.
+pub fn audited_router(admin: AdminState, audit_log: Option<AuditLog>) -> Router {
+    let audit = Audit::new(audit_log, admin.metrics.admin_refusals.clone());
     let bodies = Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX));
     let configurations = Semaphore::new(handlers::config_upload::CONFIGURATIONS_MAX);
     let backups = Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX));
@@ -131,18 +144,20 @@ pub fn router(admin: AdminState) -> Router {
         backups,
         checks,
         watches,
+        refreshes: Semaphore::new(access::accounts::REFRESHES_MAX),
+        audit,
     });
     // Only authenticated clients learn which paths and methods exist. A restricted token learns it
     // only for the endpoints of its own services.
     let admit = from_fn_with_state(
-        (Arc::clone(&shared), Role::Endpoints),
+        (Arc::clone(&shared), Right::Identity),
         protocol::call::admit,
     );
-    let guarded = calls::routes(&shared, |role| role != Role::Public)
+    let guarded = calls::routes(&shared, |right| right != Right::Public)
         .route("/", any(console.layer(admit.clone())))
         .fallback(unknown_path.layer(admit.clone()))
         .method_not_allowed_fallback(wrong_method.layer(admit));
-    let open = calls::routes(&shared, |role| role == Role::Public)
+    let open = calls::routes(&shared, |right| right == Right::Public)
         .route(
             "/raftgate.peer.v1.Peer/{call}",
             post(handlers::misdirected::peer_call),

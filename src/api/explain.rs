@@ -135,7 +135,8 @@ pub(crate) struct ReferencedService {
     pub(crate) service: String,
     /// Whether the service exists.
     pub(crate) exists: bool,
-    /// The endpoints as this node sees them, or null if the service does not exist.
+    /// The endpoints as this node sees them, or null if the service does not exist or is outside
+    /// the scope.
     pub(crate) endpoints: Option<Vec<EndpointHealth>>,
     /// The service's protocol, or null if the service does not exist.
     pub(crate) protocol: Option<String>,

@@ -12,6 +12,7 @@
 //! with serde, which stops at the first error. Its readers get the valid fields from
 //! [`field_names`].
 
+mod access;
 mod cluster;
 mod endpoints;
 mod explain;
@@ -31,6 +32,7 @@ use serde::de::value::Error;
 use serde::de::{DeserializeOwned, Error as _, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 
+pub(crate) use self::access::*;
 pub(crate) use self::cluster::*;
 pub(crate) use self::endpoints::*;
 pub(crate) use self::explain::*;

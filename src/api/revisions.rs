@@ -19,6 +19,9 @@ pub(crate) struct RevisionOf<C> {
     pub(crate) at: String,
     /// The name of the client that made the write.
     pub(crate) actor: String,
+    /// The client's reason for the write, if it gave one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) message: Option<String>,
     /// The digest of the configuration after the write.
     pub(crate) digest: String,
     /// The numbers of changed resources.

@@ -60,12 +60,33 @@ pub(crate) enum Op {
     Delete,
 }
 
-/// A request to restore an earlier revision.
+/// A request to restore an earlier revision, or to undo one. Either `toRevision` or `revert` is
+/// required.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Rollback {
     /// The revision whose resources are restored.
-    pub(crate) to_revision: Revision,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) to_revision: Option<Revision>,
+    /// The only resources to restore. The default is all of them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1))]
+    pub(crate) resources: Option<Vec<ResourceName>>,
+    /// The revision to undo. The response is 409 if its resources have changed since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) revert: Option<Revision>,
+}
+
+/// The kind and name of a resource.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct ResourceName {
+    /// The resource's kind, such as `Route`.
+    #[schemars(schema_with = "kind_schema")]
+    pub(crate) kind: String,
+    /// The resource's name.
+    #[schemars(with = "Name")]
+    pub(crate) name: String,
 }
 
 /// The result of a write or a dry run.
@@ -80,6 +101,10 @@ pub(crate) struct WriteResult {
     pub(crate) results: Vec<ResourceResult>,
     /// Settings that are valid but probably unintended.
     pub(crate) warnings: Vec<String>,
+    /// The warnings of a prune or rollback that deserve a confirmation: it deletes a certificate in
+    /// use or a consumer, or brings back an older certificate or a revoked credential.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) risks: Vec<String>,
     /// True for a dry run, and otherwise absent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) dry_run: Option<bool>,

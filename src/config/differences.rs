@@ -17,6 +17,7 @@ pub(super) fn of(old: &NodeConfig, new: &NodeConfig) -> Vec<&'static str> {
         cold_start_wait,
         shutdown_delay,
         access_log: AccessLogConfig { path },
+        audit_log,
         tracing,
         secrets: SecretsConfig {
             key_file,
@@ -33,6 +34,7 @@ pub(super) fn of(old: &NodeConfig, new: &NodeConfig) -> Vec<&'static str> {
         ("cold_start_wait", *cold_start_wait == new.cold_start_wait),
         ("shutdown_delay", *shutdown_delay == new.shutdown_delay),
         ("access_log.path", *path == new.access_log.path),
+        ("audit_log.path", *audit_log == new.audit_log),
         ("tracing", *tracing == new.tracing),
         ("secrets.key_file", *key_file == new.secrets.key_file),
         (
@@ -101,10 +103,12 @@ fn of_admin(
         tokens,
         advertise,
         tls,
+        oidc,
     } = old;
     let keys = [
         ("admin.address", *address == new.address),
         ("admin.tokens", *tokens == new.tokens),
+        ("admin.oidc", *oidc == new.oidc),
         ("admin.advertise", *advertise == new.advertise),
         ("admin.tls", *tls == new.tls),
     ];

@@ -27,7 +27,9 @@ pub(super) struct NodeFile {
     pub(super) cold_start_wait: Option<Span>,
     pub(super) shutdown_delay: Option<Span>,
     #[serde(default)]
-    pub(super) access_log: AccessLogFile,
+    pub(super) access_log: LogFile,
+    #[serde(default)]
+    pub(super) audit_log: LogFile,
     pub(super) tracing: Option<TracingFile>,
     #[serde(default)]
     pub(super) secrets: SecretsFile,
@@ -70,6 +72,17 @@ pub(super) struct AdminFile {
     pub(super) tokens: Vec<TokenFile>,
     pub(super) advertise: Option<String>,
     pub(super) tls: Option<AdminTlsFile>,
+    pub(super) oidc: Option<OidcFile>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct OidcFile {
+    pub(super) issuer: String,
+    pub(super) audience: String,
+    pub(super) subject_claim: Option<String>,
+    pub(super) groups_claim: Option<String>,
+    pub(super) ca: Option<PathBuf>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -78,13 +91,15 @@ pub(super) struct AdminTlsFile {
     pub(super) cert: PathBuf,
     pub(super) key: PathBuf,
     pub(super) client_ca: Option<PathBuf>,
+    pub(super) clients: Option<ClientsChoice>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TokenFile {
     pub(super) name: String,
-    pub(super) token: String,
+    pub(super) token: Option<String>,
+    pub(super) token_sha256: Option<String>,
     pub(super) role: Option<String>,
     #[serde(default)]
     pub(super) services: Vec<String>,
@@ -121,7 +136,7 @@ pub(super) struct ListenerFile {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct AccessLogFile {
+pub(super) struct LogFile {
     pub(super) path: Option<PathBuf>,
 }
 
@@ -153,4 +168,11 @@ pub(super) enum StorageFailureChoice {
 pub(super) enum EscapedSlashesChoice {
     Refuse,
     Keep,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum ClientsChoice {
+    Admin,
+    Accounts,
 }

@@ -1,6 +1,6 @@
 //! The configuration of a single node.
 //!
-//! The configuration is read at startup, and again on SIGHUP to reload the listeners. There are
+//! The configuration is read at startup, and again on SIGHUP for the listeners and tokens. There are
 //! three sources, each overriding the previous one: a TOML file, `RAFTGATE_...` environment
 //! variables, and flags. [`source`] merges them into one TOML value. [`mod@file`] deserialises that
 //! value and rejects unknown keys by name. [`validate`] converts the result into the types in this
@@ -14,6 +14,7 @@
 //! Kubernetes sets for Services named `raftgate...` are ignored ([`service_links`]).
 
 mod addresses;
+mod admin;
 mod differences;
 mod file;
 mod listener_tls;
@@ -26,7 +27,6 @@ mod validate;
 mod value;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,9 +34,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use thiserror::Error;
 
-use crate::model::Name;
-use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
-
+pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
 pub use source::Overrides;
 #[cfg(test)]
 pub(crate) use source::gives_key;
@@ -71,6 +69,8 @@ pub struct NodeConfig {
     pub shutdown_delay: Duration,
     /// The access log settings.
     pub access_log: AccessLogConfig,
+    /// The audit log settings.
+    pub audit_log: AuditLogConfig,
     /// The settings for OpenTelemetry traces. Default: no tracing.
     pub tracing: Option<TracingConfig>,
     /// The keys that seal secrets in resources.
@@ -201,75 +201,6 @@ pub struct PeerTlsConfig {
     pub key: PathBuf,
 }
 
-/// The `admin` section: the admin API's address and authentication.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AdminConfig {
-    /// The address on which the admin API listens.
-    pub address: SocketAddr,
-    /// The accepted bearer tokens. If there are none and `tls.client_ca` is not set, anyone who can
-    /// reach the address may use the API.
-    pub tokens: Vec<AdminToken>,
-    /// The `host:port` at which clients reach the API, as shown by `/v1/cluster`. Defaults to the
-    /// bound address. If that is a wildcard address, the node's peer host is used with the API's
-    /// port.
-    pub advertise: Option<String>,
-    /// The HTTPS settings. Unless `insecure` is set, a non-loopback address requires both HTTPS and
-    /// either `tokens` or `client_ca`.
-    pub tls: Option<AdminTlsConfig>,
-}
-
-impl AdminConfig {
-    /// Returns an error for each token that is a placeholder, such as `${TOKEN}`.
-    ///
-    /// Placeholder tokens do not prevent the configuration from loading, so a restarted node keeps
-    /// proxying. However, the admin API rejects them.
-    pub fn placeholder_errors(&self) -> impl Iterator<Item = ConfigError> {
-        let placeholders = self
-            .tokens
-            .iter()
-            .enumerate()
-            .filter(|(_, caller)| is_placeholder(&caller.token));
-        placeholders.map(|(index, _)| {
-            ConfigError::key(format!("admin.tokens[{index}].token"), PLACEHOLDER_ERROR)
-        })
-    }
-}
-
-/// The `admin.tls` section: the admin API's certificate. The PEM files are reloaded in the same way
-/// as those of [`PeerTlsConfig`].
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AdminTlsConfig {
-    /// The certificate, followed by its chain.
-    pub cert: PathBuf,
-    /// The certificate's private key.
-    pub key: PathBuf,
-    /// The CAs that issue client certificates. A caller with such a certificate needs no token, and
-    /// appears in the history under the certificate's common name (or the first name listed in the
-    /// certificate if there is no common name). Other callers need a token, except for `/livez` and
-    /// `/readyz`.
-    pub client_ca: Option<PathBuf>,
-}
-
-/// A caller of the admin API, identified by `Authorization: Bearer TOKEN`.
-#[derive(Clone, PartialEq, Eq)]
-pub struct AdminToken {
-    /// The caller's unique name, which is recorded as the actor in the history.
-    pub name: String,
-    /// The secret token, which must consist of visible ASCII characters.
-    pub token: String,
-    /// The services for which this token may register endpoints. If set, the token has no other
-    /// permissions. `None` grants full access.
-    pub endpoints_of: Option<Vec<Name>>,
-}
-
-impl fmt::Debug for AdminToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AdminToken")
-            .field("name", &self.name)
-            .finish_non_exhaustive()
-    }
-}
-
 /// A listener on which the proxy accepts requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenerConfig {
@@ -394,6 +325,13 @@ pub enum ClientAuth {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccessLogConfig {
     /// The file to append to, or `-` for stdout. `None` disables the access log.
+    pub path: Option<PathBuf>,
+}
+
+/// The audit log settings. The log contains one JSON object per write, refusal and backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuditLogConfig {
+    /// The file to append to, or `-` for stdout. `None` sends the entries to the program's log.
     pub path: Option<PathBuf>,
 }
 

@@ -10,18 +10,15 @@ use ipnet::IpNet;
 
 use super::addresses::{check_address_conflicts, check_exposure};
 use super::file::{
-    AdminFile, AdminTlsFile, ClusterFile, EscapedSlashesChoice, ListenerFile, NodeFile,
-    PeerTlsFile, SecretsFile, StorageFailureChoice, TokenFile, TracingFile,
+    ClusterFile, EscapedSlashesChoice, ListenerFile, NodeFile, PeerTlsFile, SecretsFile,
+    StorageFailureChoice, TracingFile,
 };
 use super::listener_tls;
 use super::{
-    AccessLogConfig, AdminConfig, AdminTlsConfig, AdminToken, ClusterConfig, ConfigError,
-    EscapedSlashes, ListenerConfig, NodeConfig, OnStorageFailure, PeerTlsConfig, SecretsConfig,
-    TracingConfig,
+    AccessLogConfig, AuditLogConfig, ClusterConfig, ConfigError, EscapedSlashes, ListenerConfig,
+    NodeConfig, OnStorageFailure, PeerTlsConfig, SecretsConfig, TracingConfig,
 };
-use crate::model::Name;
 use crate::model::hostname::to_ascii;
-use crate::model::secret_text::is_placeholder;
 use crate::model::spec::{canonical_network, hostname_or_wildcard};
 
 /// The maximum duration that any key accepts.
@@ -30,7 +27,7 @@ const SPAN_MAX: Duration = Duration::from_secs(86_400);
 /// The maximum number of previous sealing keys.
 const PREVIOUS_KEYS_MAX: usize = 16;
 
-type Checked<T> = Result<T, ConfigError>;
+pub(super) type Checked<T> = Result<T, ConfigError>;
 
 /// Runs every check that does not need other nodes.
 pub(super) fn resolve(file: NodeFile) -> Checked<NodeConfig> {
@@ -53,7 +50,7 @@ pub(super) fn resolve(file: NodeFile) -> Checked<NodeConfig> {
         node_id: file.node_id,
         data_dir: file.data_dir,
         cluster: cluster(file.cluster, file.node_id)?,
-        admin: admin(file.admin)?,
+        admin: super::admin::resolve(file.admin)?,
         listeners: listeners(file.listener)?,
         insecure: file.insecure,
         workers,
@@ -66,6 +63,9 @@ pub(super) fn resolve(file: NodeFile) -> Checked<NodeConfig> {
         )?,
         access_log: AccessLogConfig {
             path: file.access_log.path,
+        },
+        audit_log: AuditLogConfig {
+            path: file.audit_log.path,
         },
         tracing: file.tracing.map(tracing).transpose()?,
         secrets: secrets(file.secrets)?,
@@ -281,123 +281,6 @@ fn members(file: BTreeMap<String, String>, node_id: Option<u64>) -> Checked<BTre
     Ok(members)
 }
 
-fn admin(file: AdminFile) -> Checked<AdminConfig> {
-    if let Some(advertise) = &file.advertise {
-        host_and_port("admin.advertise", advertise)?;
-    }
-    let tokens = tokens(file.tokens)?;
-    let tls = file.tls.map(
-        |AdminTlsFile {
-             cert,
-             key,
-             client_ca,
-         }| AdminTlsConfig {
-            cert,
-            key,
-            client_ca,
-        },
-    );
-    Ok(AdminConfig {
-        address: address("admin.address", file.address)?,
-        tokens,
-        advertise: file.advertise,
-        tls,
-    })
-}
-
-fn tokens(file: Vec<TokenFile>) -> Checked<Vec<AdminToken>> {
-    let mut names = BTreeSet::new();
-    let mut secrets = BTreeSet::new();
-    for (index, token) in file.iter().enumerate() {
-        if token.name.is_empty()
-            || token.name.len() > 128
-            || !token.name.bytes().all(|b| b.is_ascii_graphic())
-        {
-            let message = "must be 1 to 128 visible ASCII characters";
-            return Err(ConfigError::key(
-                format!("admin.tokens[{index}].name"),
-                message,
-            ));
-        }
-        if !names.insert(&token.name) {
-            let message = "duplicate token name; each token must have a unique name";
-            return Err(ConfigError::key(
-                format!("admin.tokens[{index}].name"),
-                message,
-            ));
-        }
-        // The node still starts, but rejects this token. See `AdminConfig::placeholder_errors`.
-        if is_placeholder(&token.token) {
-            continue;
-        }
-        let key = || format!("admin.tokens[{index}].token");
-        if token.token.is_empty()
-            || token.token.len() > 1024
-            || !token.token.bytes().all(|b| b.is_ascii_graphic())
-        {
-            return Err(ConfigError::key(
-                key(),
-                "must be 1 to 1024 visible ASCII characters",
-            ));
-        }
-        if !secrets.insert(&token.token) {
-            return Err(ConfigError::key(key(), "another caller has the same token"));
-        }
-    }
-    let tokens = file.into_iter().enumerate().map(
-        |(
-            index,
-            TokenFile {
-                name,
-                token,
-                role,
-                services,
-            },
-        )| {
-            let endpoints_of = endpoints_of(index, role.as_deref(), &services)?;
-            Ok(AdminToken {
-                name,
-                token,
-                endpoints_of,
-            })
-        },
-    );
-    tokens.collect()
-}
-
-/// Returns the services to which a token is restricted by its role, or `None` for full access.
-fn endpoints_of(
-    index: usize,
-    role: Option<&str>,
-    services: &[String],
-) -> Checked<Option<Vec<Name>>> {
-    let key_error = |key: &str, message: &str| {
-        Err(ConfigError::key(
-            format!("admin.tokens[{index}].{key}"),
-            message,
-        ))
-    };
-    match role {
-        None | Some("admin") if services.is_empty() => Ok(None),
-        None | Some("admin") => key_error(
-            "services",
-            "applies only to `role = \"endpoints\"`; this token has full access",
-        ),
-        Some("endpoints") if services.is_empty() => key_error(
-            "services",
-            "is missing: list the services whose endpoints the token may register",
-        ),
-        Some("endpoints") => match services.iter().map(|name| Name::new(name)).collect() {
-            Ok(names) => Ok(Some(names)),
-            Err(error) => key_error("services", &error.to_string()),
-        },
-        Some(_) => key_error(
-            "role",
-            "must be \"admin\" (full access, the default) or \"endpoints\"",
-        ),
-    }
-}
-
 fn listeners(file: Vec<ListenerFile>) -> Checked<Vec<ListenerConfig>> {
     if file.is_empty() {
         return Err(ConfigError::key(
@@ -506,7 +389,7 @@ fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
     })
 }
 
-fn address(key: &str, text: Option<String>) -> Checked<SocketAddr> {
+pub(super) fn address(key: &str, text: Option<String>) -> Checked<SocketAddr> {
     let text = text.ok_or_else(|| ConfigError::key(key, "is missing"))?;
     text.parse().map_err(|_| {
         ConfigError::key(
@@ -516,7 +399,7 @@ fn address(key: &str, text: Option<String>) -> Checked<SocketAddr> {
     })
 }
 
-fn host_and_port(key: &str, text: &str) -> Checked<()> {
+pub(super) fn host_and_port(key: &str, text: &str) -> Checked<()> {
     let named = || {
         let (host, port) = text.rsplit_once(':')?;
         let host_is_good = !host.is_empty()

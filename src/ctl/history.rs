@@ -1,17 +1,13 @@
-//! The `history` and `rollback` commands.
+//! The `history` command.
 
 use itertools::Itertools as _;
-use reqwest::Method;
 
-use super::apply::print_written;
-use super::arguments::Output;
+use super::arguments::{HistoryFilter, Output};
 use super::changes::change_lines;
 use super::client::Client;
 use super::print::{out, print_or_parse, table};
-use crate::api::{
-    ChangeCounts, ChangedName, Difference, Page, RevisionDetail, RevisionSummary, Rollback,
-};
-use crate::model::Revision;
+use super::stored::segment;
+use crate::api::{ChangeCounts, ChangedName, Difference, Page, RevisionDetail, RevisionSummary};
 
 /// The maximum number of changes listed in one table row. Larger revisions are summarised as
 /// counts.
@@ -22,13 +18,16 @@ pub(super) async fn run(
     client: &Client,
     revisions: Option<&str>,
     limit: u16,
+    filter: &HistoryFilter,
     output: Output,
 ) -> anyhow::Result<()> {
     let Some(revisions) = revisions else {
-        let page = client.get(&format!("/v1/revisions?limit={limit}")).await?;
+        let page = client.get(&list_path(limit, filter)).await?;
         if let Some(page) = print_or_parse::<Page<RevisionSummary>>(page, output)? {
             let rows: Vec<_> = page.items.iter().map(row).collect();
-            table(&["REVISION", "AT", "ACTOR", "CHANGES"], &rows);
+            let headings = ["REVISION", "AT", "ACTOR", "CHANGES", "MESSAGE"];
+            let count = rows.iter().map(Vec::len).max().unwrap_or(4);
+            table(&headings[..count], &rows);
         }
         return Ok(());
     };
@@ -42,27 +41,21 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// Runs `rollback REVISION`.
-pub(super) async fn roll_back(
-    client: &Client,
-    revision: u64,
-    dry_run: bool,
-    wait: bool,
-) -> anyhow::Result<()> {
-    let query = match (dry_run, wait) {
-        (true, _) => "?dryRun=true",
-        (_, true) => "?wait=live",
-        _ => "",
-    };
-    let body = Rollback {
-        to_revision: Revision(revision),
-    };
-    let response = client
-        .write(Method::POST, &format!("/v1/rollback{query}"), &body)
-        .await?;
-    print_written(&response, wait)
+fn list_path(limit: u16, filter: &HistoryFilter) -> String {
+    let (kind, name) = filter.resource.clone().unzip();
+    let parameters = [
+        Some(format!("limit={limit}")),
+        kind.map(|kind| format!("kind={kind}")),
+        name.flatten().map(|name| format!("name={name}")),
+        filter
+            .actor
+            .as_ref()
+            .map(|actor| format!("actor={}", segment(actor))),
+    ];
+    format!("/v1/revisions?{}", parameters.iter().flatten().join("&"))
 }
 
+/// Returns the cells of a revision. The last one is its message, if it has one.
 pub(super) fn row(revision: &RevisionSummary) -> Vec<String> {
     let changes = revision.changes.as_deref().unwrap_or_default();
     let summary = if changes.len() > NAMES_MAX || changes.is_empty() {
@@ -72,12 +65,13 @@ pub(super) fn row(revision: &RevisionSummary) -> Vec<String> {
             |ChangedName { kind, name, change }: &ChangedName| format!("{kind} {name} {change}");
         changes.iter().map(name).join(", ")
     };
-    vec![
+    let cells = [
         revision.revision.to_string(),
         revision.at.clone(),
         revision.actor.clone(),
         summary,
-    ]
+    ];
+    cells.into_iter().chain(revision.message.clone()).collect()
 }
 
 /// Formats the change counts, such as `12 created, 3 deleted`.
@@ -99,6 +93,11 @@ fn revision_lines(revision: RevisionDetail) -> Vec<String> {
         "revision {}, {}, by {}",
         revision.revision, revision.at, revision.actor
     )];
+    lines.extend(
+        revision
+            .message
+            .map(|message| format!("message: {message}")),
+    );
     match &revision.changes {
         Some(changes) => lines.extend(change_lines(changes, "")),
         None => lines.push(format!(

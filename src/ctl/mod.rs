@@ -10,6 +10,7 @@
 //! [`mod@print`]. [`demo`] runs three nodes as child processes and controls them through the same
 //! client. [`certs`] only writes files.
 
+mod access;
 mod apply;
 mod arguments;
 mod backup;
@@ -37,6 +38,7 @@ mod print;
 mod prompt;
 mod reading;
 mod registries;
+mod rollback;
 mod route;
 mod secret_sources;
 mod secrets;
@@ -213,18 +215,26 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::History {
             asked,
             limit,
+            filter,
             output,
-        } => history::run(&client, asked.as_deref(), limit, output).await,
+        } => history::run(&client, asked.as_deref(), limit, &filter, output).await,
         ClientCommand::Rollback {
             revision,
-            dry_run,
-            wait,
-        } => history::roll_back(&client, revision, dry_run, wait && !dry_run).await,
+            resources,
+            options,
+        } => rollback::roll_back(&client, revision, &resources, &options).await,
+        ClientCommand::Undo { revision, options } => {
+            rollback::undo(&client, revision, &options).await
+        }
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
         }
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
         ClientCommand::Cluster(command) => cluster::run(&client, &command).await,
+        ClientCommand::Access(command) => access::run(&client, &command).await,
+        ClientCommand::Account(command) => access::account::run(&client, &command).await,
+        ClientCommand::Token(command) => access::token::run(&client, &command).await,
+        ClientCommand::Whoami { output } => access::whoami(&client, output).await,
     };
     result.map(|()| ExitCode::SUCCESS)
 }

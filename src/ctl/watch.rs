@@ -32,7 +32,7 @@ pub(super) async fn run(
     let mut watch = Watch {
         last_revision: from,
         line: Vec::new(),
-        widths: vec![0; 4],
+        widths: vec![0; 5],
         output,
     };
     // A failure of the first request ends the command.

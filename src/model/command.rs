@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::access::{ANONYMOUS, AccessChange, Credential};
 use super::endpoints::EndpointChanges;
 use super::ids::{Revision, Timestamp};
-use super::limits::RESTORE_LEVEL;
-use super::resource::ResourceKey;
+use super::limits::{ACCESS_LEVEL, RESTORE_LEVEL};
+use super::resource::{Name, ResourceKey};
 use super::spec;
 use super::staging::{Activation, Chunk, UploadId};
 
@@ -19,6 +20,37 @@ pub struct Command {
     /// The author of the change, as recorded in the history: a token's name or `anonymous`.
     pub actor: String,
     /// The action to perform.
+    pub body: CommandBody,
+}
+
+impl Command {
+    /// Returns the proof with which the author was admitted.
+    pub fn credential(&self) -> &Credential {
+        match &self.body {
+            CommandBody::Attributed(attributed) => &attributed.credential,
+            // The author's node had not yet learned of the feature level.
+            _ if self.actor == ANONYMOUS => &Credential::Anonymous,
+            _ => &Credential::Node,
+        }
+    }
+
+    /// Returns the author's reason for the change.
+    pub fn message(&self) -> Option<&str> {
+        match &self.body {
+            CommandBody::Attributed(attributed) => attributed.message.as_deref(),
+            _ => None,
+        }
+    }
+}
+
+/// An action of a client of the admin API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attributed {
+    /// The proof with which the client was admitted. The action is refused if it is no longer valid.
+    pub credential: Credential,
+    /// The client's reason, which is kept in the history.
+    pub message: Option<String>,
+    /// The action.
     pub body: CommandBody,
 }
 
@@ -40,6 +72,17 @@ pub enum CommandBody {
     Discard(UploadId),
     /// Changes dynamic (registered or discovered) endpoints. Requires feature level 7.
     ChangeEndpoints(EndpointChanges),
+    /// Changes an account or its tokens. Requires feature level 15.
+    ChangeAccess {
+        /// The account to change.
+        account: Name,
+        /// The change.
+        change: AccessChange,
+        /// The key under which the outcome is stored, so that a retry is not applied twice.
+        idempotency: Option<IdempotencyKey>,
+    },
+    /// Another action, with its author's credential and reason. Requires feature level 15.
+    Attributed(Box<Attributed>),
     /// Sets the state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]
     SetNote(String),
@@ -63,12 +106,32 @@ impl CommandBody {
         })
     }
 
+    /// Returns the action without its attribution.
+    pub fn action(&self) -> &CommandBody {
+        match self {
+            CommandBody::Attributed(attributed) => attributed.body.action(),
+            action => action,
+        }
+    }
+
+    /// Returns the key under which the outcome is stored, if there is one.
+    pub fn idempotency(&self) -> Option<&IdempotencyKey> {
+        match self.action() {
+            CommandBody::Transaction(Transaction { idempotency, .. })
+            | CommandBody::Activate(Activation { idempotency, .. })
+            | CommandBody::ChangeAccess { idempotency, .. } => idempotency.as_ref(),
+            _ => None,
+        }
+    }
+
     /// Returns true if the command is idempotent, so that it can be proposed again when its outcome
     /// is unknown.
     pub fn is_repeatable(&self) -> bool {
         match self {
-            CommandBody::Transaction(transaction) => transaction.idempotency.is_some(),
-            CommandBody::Activate(activation) => activation.idempotency.is_some(),
+            CommandBody::Transaction(_)
+            | CommandBody::Activate(_)
+            | CommandBody::ChangeAccess { .. } => self.idempotency().is_some(),
+            CommandBody::Attributed(attributed) => attributed.body.is_repeatable(),
             CommandBody::RaiseFeatureLevel(_)
             | CommandBody::Stage(_)
             | CommandBody::Discard(_)
@@ -87,6 +150,10 @@ impl CommandBody {
             CommandBody::Stage(chunk) => level_of(&chunk.operations).max(1),
             CommandBody::Activate(_) | CommandBody::Discard(_) => 1,
             CommandBody::ChangeEndpoints(changes) => changes.feature_level(),
+            CommandBody::ChangeAccess { .. } => ACCESS_LEVEL,
+            CommandBody::Attributed(attributed) => {
+                attributed.body.feature_level().max(ACCESS_LEVEL)
+            }
             #[cfg(feature = "next-format")]
             CommandBody::SetNote(_) => super::limits::FEATURE_LEVEL_MAX,
         }

@@ -46,7 +46,7 @@ pub struct ChangeCounts {
 
 impl ChangeCounts {
     /// Counts one change, given whether the resource existed before and after it.
-    pub(super) fn count(&mut self, existed: bool, exists: bool) {
+    pub(crate) fn count(&mut self, existed: bool, exists: bool) {
         match (existed, exists) {
             (false, _) => self.created += 1,
             (true, false) => self.deleted += 1,
@@ -173,6 +173,8 @@ impl HistoryEntry {
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
     entries: OrdMap<Revision, std::sync::Arc<HistoryEntry>>,
+    /// The authors' reasons for some of the entries.
+    messages: OrdMap<Revision, String>,
     byte_count: usize,
     hash: super::digest::SetHash,
 }
@@ -193,7 +195,20 @@ impl History {
             self.entries.remove(&oldest);
             self.byte_count -= entry.byte_count();
             self.hash.remove(entry.digest_of_entry());
+            if let Some(message) = self.messages.remove(&oldest) {
+                self.hash.remove(digest_of_message(oldest, &message));
+            }
         }
+    }
+
+    /// Records the reason for a revision that has none yet.
+    pub(super) fn set_message(&mut self, revision: Revision, message: &str) {
+        self.hash.insert(digest_of_message(revision, message));
+        self.messages.insert(revision, message.to_owned());
+    }
+
+    pub(super) fn messages(&self) -> &OrdMap<Revision, String> {
+        &self.messages
     }
 
     pub(super) fn get(&self, revision: Revision) -> Option<&HistoryEntry> {
@@ -240,4 +255,8 @@ impl History {
     pub(super) fn hash(&self) -> Digest {
         self.hash.digest()
     }
+}
+
+fn digest_of_message(revision: Revision, message: &str) -> Digest {
+    Digest::of_parts([revision.0.to_le_bytes().as_slice(), message.as_bytes()])
 }

@@ -1,6 +1,7 @@
 //! Types for node ids, revisions and timestamps.
 
 use std::fmt;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
@@ -40,6 +41,12 @@ impl fmt::Display for Revision {
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
+    /// Converts a time of the system's clock.
+    pub fn of(time: SystemTime) -> Timestamp {
+        let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    }
+
     /// Adds `milliseconds`, saturating on overflow.
     #[must_use]
     pub fn plus_millis(self, milliseconds: u64) -> Timestamp {

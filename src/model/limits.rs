@@ -23,11 +23,15 @@ use std::time::Duration;
 /// | 12 | a token issuer's `tls` and `queryParam`; `authentication.exemptPreflights` |
 /// | 13 | endpoint `priority`; health-check `headers` and `statuses`; a `Discovery`'s `records`, `routes.tags` and `routes.metadata` |
 /// | 14 | `_` in host names; a token issuer's `secret` |
+/// | 15 | accounts, and the message of a revision |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    15
+    16
 } else {
-    14
+    15
 };
+
+/// The feature level required for accounts, and for the message of a revision.
+pub const ACCESS_LEVEL: u32 = 15;
 
 /// The feature level required for host names that contain `_`.
 pub const UNDERSCORE_LEVEL: u32 = 14;
@@ -126,3 +130,15 @@ pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// set. This prevents a proposer whose clock has jumped forward from expiring entries that are
 /// still needed.
 pub const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
+
+/// The maximum number of accounts.
+pub const ACCOUNTS_MAX: usize = 10_000;
+
+/// The maximum number of tokens of one account.
+pub const TOKENS_PER_ACCOUNT_MAX: usize = 16;
+
+/// The number of changes of accounts that are retained.
+pub const ACCESS_EVENTS_MAX: usize = 1_000;
+
+/// The maximum length of the reason for a change.
+pub const MESSAGE_BYTES_MAX: usize = 256;

@@ -10,6 +10,7 @@
 //! [`spec`]). `apply` refuses commands based only on rules that all versions share: preconditions,
 //! existence, and the limits in [`limits`].
 
+pub mod access;
 mod bulk;
 pub mod client_info;
 mod command;
@@ -31,6 +32,7 @@ mod record;
 mod resource;
 pub mod schema;
 pub mod secret_text;
+mod selection;
 pub mod spec;
 pub mod spelling;
 mod staging;
@@ -41,7 +43,9 @@ mod tests;
 pub(crate) mod typography;
 pub mod units;
 
-pub use command::{Command, CommandBody, IdempotencyKey, Operation, Precondition, Transaction};
+pub use command::{
+    Attributed, Command, CommandBody, IdempotencyKey, Operation, Precondition, Transaction,
+};
 pub use digest::{Digest, SetHash};
 pub use endpoints::{
     ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
@@ -55,5 +59,6 @@ pub use outcome::{Outcome, Refusal, ResultItem};
 pub use published::Published;
 pub use record::{DigestedRecord, RecordError, StateBuilder, StateRecord};
 pub use resource::{Name, NameError, Resource, ResourceKey};
+pub use selection::{Selection, check_prefix};
 pub use staging::{Activation, Chunk, StagedChunk, UploadId};
 pub use state::State;

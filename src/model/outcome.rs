@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::access::AccessRefusal;
 use super::ids::Revision;
 use super::resource::ResourceKey;
 
@@ -98,6 +99,8 @@ pub enum Refusal {
     },
     /// The staging area is full. Nothing was applied; retry later.
     StagingFull,
+    /// The author's credential is no longer valid, or a change of accounts is not possible.
+    Access(AccessRefusal),
 }
 
 impl Refusal {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::access::{AccessEvent, Account};
 use super::digest::Digest;
 use super::endpoints::{EndpointKey, EndpointSource};
 use super::history::{ChangeCounts, HistoryEntry};
@@ -80,6 +81,17 @@ pub enum StateRecord {
         /// The endpoint's document as canonical JSON.
         document: Bytes,
     },
+    /// The reason for a revision in the history. Requires feature level 15.
+    Message {
+        /// The revision.
+        revision: Revision,
+        /// The author's reason.
+        message: String,
+    },
+    /// An account with its tokens. Requires feature level 15.
+    Account(Account),
+    /// A change of accounts. Events are ordered oldest first. Requires feature level 15.
+    AccessEvent(AccessEvent),
     /// The state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]
     Note(String),
@@ -182,6 +194,11 @@ impl StateBuilder {
             StateRecord::Endpoint { key, document } => {
                 self.state.endpoints_mut().restore(&key, &document)
             }
+            StateRecord::Message { revision, message } => {
+                self.state.restore_message(revision, &message);
+            }
+            StateRecord::Account(account) => self.state.access_mut().insert(account),
+            StateRecord::AccessEvent(event) => self.state.access_mut().push(event),
             #[cfg(feature = "next-format")]
             StateRecord::Note(note) => self.state.restore_note(note),
             StateRecord::Footer {

@@ -76,6 +76,11 @@ impl Name {
         }
     }
 
+    /// Returns a bound for a range of names. It does not have to be a valid name.
+    pub(super) fn bound(text: &str) -> Name {
+        Name(SmolStr::new(text))
+    }
+
     /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0

@@ -37,11 +37,12 @@ pub fn is_placeholder(text: &str) -> bool {
     PATTERNS.is_match(text.trim())
 }
 
-/// Hides the secrets that have a known form: generated API keys, JWTs, private keys, and
+/// Hides the secrets that have a known form: generated tokens and API keys, JWTs, private keys, and
 /// credentials in URLs.
 pub fn masked(message: &str) -> Cow<'_, str> {
     static SECRETS: LazyLock<Regex> = LazyLock::new(|| {
         let forms = [
+            r"rgt_[0-9a-fA-F_]{24,}",
             r"rg_[A-Za-z0-9_-]{43,}",
             r"eyJ[A-Za-z0-9_-]+\.[A-Za-z0-9_-]+\.[A-Za-z0-9_-]*",
             r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/= \r\n]|\\[rn]){40,}",

@@ -38,6 +38,8 @@ pub enum KnownBug {
     /// A resumed watch skips the revisions that were published while the client was disconnected
     /// (I10).
     WatchSkipsBacklog,
+    /// A node trusts its own copy of the accounts, so a lagging node accepts a revoked token.
+    RevocationUnchecked,
 }
 
 impl KnownBug {
@@ -59,6 +61,7 @@ impl KnownBug {
             KnownBug::SilenceUnnoticed => "silence-unnoticed",
             KnownBug::RestartForgets => "restart-forgets",
             KnownBug::WatchSkipsBacklog => "watch-skips-backlog",
+            KnownBug::RevocationUnchecked => "revocation-unchecked",
         }
     }
 

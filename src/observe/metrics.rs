@@ -126,6 +126,10 @@ families! {
     log_dropped: Counter = "raftgate_log_dropped_total";
     /// Access log entries that were dropped because the reader was too slow or the disk was full.
     access_log_dropped: Counter = "raftgate_access_log_dropped_total";
+    /// Audit log entries that were dropped because the reader was too slow or the disk was full.
+    audit_log_dropped: Counter = "raftgate_audit_log_dropped_total";
+    /// Admin API calls that were refused. `status` is 401 or 403.
+    admin_refusals: CounterVec = "raftgate_admin_refusals_total" ["status"];
     /// Trace spans. `result` is exported, failed (rejected by the collector, or not reachable) or
     /// overflow (dropped before sending).
     spans: CounterVec = "raftgate_spans_total" ["result"];

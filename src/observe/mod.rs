@@ -1,10 +1,12 @@
-//! Observability: metrics, structured logs, the access log, traces and scheduling delays.
+//! Observability: metrics, structured logs, the access and audit logs, traces and scheduling delays.
 
 mod access_log;
+mod audit_log;
 mod background;
 mod counted_routes;
 mod crash_points;
 mod known_bugs;
+mod line_log;
 mod log_filter;
 mod log_throttle;
 pub mod logging;
@@ -18,10 +20,12 @@ mod whole_lines;
 pub use self::log_throttle::LogThrottle;
 pub use self::scheduling_monitor::{SchedulingGap, SchedulingMonitor};
 pub use access_log::{AccessEntry, AccessLog};
+pub use audit_log::{AuditEntry, AuditLog};
 pub use background::{Background, within_patience};
 pub use counted_routes::{COUNTED_ROUTES_MAX, CountedRoutes, OTHER_ROUTES};
 pub use crash_points::{CRASH_POINTS, arm_crash_points, crash_point};
 pub use known_bugs::{KnownBug, delay_sync};
+pub use line_log::{LineLog, LogEntry};
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
 pub use request_metrics::RequestMetrics;
 pub(crate) use route_series::RouteSeries;

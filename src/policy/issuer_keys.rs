@@ -29,6 +29,8 @@ pub struct IssuerKeys {
     /// The time of the last refresh request, keyed by source and by whether the source already had
     /// keys.
     requested_at: Mutex<HashMap<(KeySource, bool), Instant>>,
+    /// The sources that are needed although no policy names them.
+    pinned: Mutex<Vec<KeySource>>,
     asking: watch::Sender<()>,
     changes: watch::Sender<()>,
 }
@@ -147,6 +149,19 @@ impl IssuerKeys {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .retain(|(source, _), _| is_wanted(source));
+    }
+
+    /// Adds a source whose keys are needed although no policy names it. Call this before fetching
+    /// starts.
+    pub fn pin(&self, source: KeySource) {
+        let mut pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        pinned.push(source);
+    }
+
+    /// Returns the sources that were passed to [`IssuerKeys::pin`].
+    pub fn pinned(&self) -> Vec<KeySource> {
+        let pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
+        pinned.clone()
     }
 
     /// Returns a receiver that is notified when a request needs keys to be fetched.

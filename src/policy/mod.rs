@@ -26,6 +26,7 @@
 mod authentication;
 mod client;
 mod credentials;
+mod explanation;
 mod guesses;
 mod issuer_keys;
 mod passwords;
@@ -44,11 +45,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 use self::authentication::{authenticate, query_credentials};
 pub use self::client::{ClientCertificate, client_address};
 pub(crate) use self::credentials::{cookie_value, parameter_value};
+pub(crate) use self::explanation::explain_with;
+pub use self::explanation::{Step, explain};
 pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet};
 use self::passwords::Passwords;
 pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
 pub use self::refusal::{Reason, Refusal};
 pub use self::tokens::Claims;
+pub(crate) use self::tokens::TokenError;
 use self::tokens::Tokens;
 use crate::limits::Limits;
 use crate::model::spec::{
@@ -319,74 +323,6 @@ pub async fn decide(
         }
     }
     Ok(evaluation.passed)
-}
-
-/// One step of an explanation.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Step {
-    /// The index of the step's policy in the chain.
-    pub policy: usize,
-    /// The section, or `None` if the policy is missing.
-    pub section: Option<Section>,
-    /// A human-readable description of the result.
-    pub verdict: String,
-}
-
-/// Runs the same steps as [`decide`] and describes each one, including those after a rejection.
-pub async fn explain(
-    chain: &[AttachedPolicy],
-    question: &Question<'_>,
-    checks: &Checks,
-) -> Vec<Step> {
-    let refuses = |reason: &Reason| format!("refuses: {}", reason.detail());
-    let missing = chain
-        .iter()
-        .enumerate()
-        .filter(|(_, attached)| attached.is_missing());
-    let mut explanation: Vec<Step> = missing
-        .map(|(policy, _)| Step {
-            policy,
-            section: None,
-            verdict: refuses(&Reason::Missing),
-        })
-        .collect();
-    let mut is_refused = !explanation.is_empty();
-    let mut evaluation = Evaluation {
-        chain,
-        question,
-        checks,
-        services: &NoAuthService,
-        counts: false,
-        counted_at: [None; 2],
-        preflight: None,
-        passed: Passed::default(),
-    };
-    for (policy, attached, section) in steps(chain) {
-        let verdict = match is_refused {
-            true => "not reached".to_owned(),
-            false => match evaluation.ask(attached, section).await {
-                Verdict::SwitchedOff => match attached.switched_off_by {
-                    Some(filter) => format!("switched off by filter {filter} of the rule"),
-                    None => "switched off by `enabled: false` in the policy".to_owned(),
-                },
-                Verdict::Exempt(why) => format!("passes: {why}"),
-                Verdict::NotAsked => {
-                    "not asked: an authorization service decides on each request".to_owned()
-                }
-                Verdict::Passes => evaluation.passes(section, attached),
-                Verdict::Refuses(reason) => {
-                    is_refused = true;
-                    refuses(&reason)
-                }
-            },
-        };
-        explanation.push(Step {
-            policy,
-            section: Some(section),
-            verdict,
-        });
-    }
-    explanation
 }
 
 /// The state of a request's evaluation against a policy chain.

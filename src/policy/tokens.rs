@@ -17,6 +17,7 @@ use jsonwebtoken::{
 use ring::{hmac, signature as ring_signature};
 use serde_json::Value;
 
+use super::Checks;
 use super::issuer_keys::{IssuerKeys, KeySet};
 use crate::model::spec::{JwtMethod, SharedSecret, SignatureAlgorithm};
 
@@ -29,7 +30,7 @@ const CACHED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The reason that a token is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum TokenError {
+pub(crate) enum TokenError {
     /// The token is invalid.
     Refused(&'static str),
     /// The token cannot be verified, because the issuer's keys are unavailable.
@@ -80,6 +81,20 @@ impl TokenCache {
         if self.by_token.insert(token.into(), known).is_none() {
             self.bytes += token.len();
         }
+    }
+}
+
+impl Checks {
+    /// Verifies a token that is not part of a proxied request, and returns its claims.
+    pub(crate) async fn verify_token(
+        &self,
+        token: &str,
+        method: &Arc<JwtMethod>,
+    ) -> Result<Claims, TokenError> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(TokenError::Refused("the token is too long"));
+        }
+        self.tokens.verify(token, method, &self.issuers).await
     }
 }
 

@@ -19,7 +19,9 @@ mod cluster_keys;
 mod file;
 mod key;
 mod keyring;
+mod token;
 
 pub use cluster_keys::{ClusterKey, ClusterKeys, ImportedKey};
 pub use file::{KeyFileError, create_key_file};
 pub use keyring::{Keyring, OpenError, SealError, SecretLocation};
+pub use token::new_token;

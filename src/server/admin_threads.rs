@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::error;
 
 use crate::admin::{self, AdminState, BLOCKING_THREADS_MAX, Secured};
+use crate::observe::AuditLog;
 
 /// The number of admin threads. Having two keeps one slow response from delaying the quick ones.
 const ADMIN_THREADS: usize = 2;
@@ -35,6 +36,7 @@ impl AdminThreads {
         listener: TcpListener,
         secured: Option<Secured>,
         state: AdminState,
+        audit_log: Option<AuditLog>,
     ) -> io::Result<AdminThreads> {
         let mut builder = Builder::new_multi_thread();
         builder
@@ -53,7 +55,7 @@ impl AdminThreads {
             admin::serve(
                 listener,
                 secured,
-                admin::router(state),
+                admin::audited_router(state, audit_log),
                 dismissed,
                 stopped.cancelled_owned(),
             )

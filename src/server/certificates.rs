@@ -171,6 +171,7 @@ fn read_admin(
         cert,
         key,
         client_ca,
+        ..
     }: AdminTlsConfig,
 ) -> Result<Arc<AdminTls>, FileError> {
     warn_if_world_readable(ADMIN, &key);

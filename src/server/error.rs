@@ -80,6 +80,12 @@ pub enum ServerError {
     /// The access log file cannot be opened for writing.
     #[error("configuration key `access_log.path`: {0}")]
     AccessLog(#[source] io::Error),
+    /// The audit log file cannot be opened for writing.
+    #[error("configuration key `audit_log.path`: {0}")]
+    AuditLog(#[source] io::Error),
+    /// The settings of the OpenID provider are invalid.
+    #[error(transparent)]
+    Oidc(#[from] crate::admin::OidcError),
     /// The trace exporter cannot be created.
     #[error("configuration key `tracing.otlp_endpoint`: {0}")]
     Traces(#[source] TracesError),

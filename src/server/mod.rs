@@ -16,7 +16,7 @@
 //! ([`admin_threads`]), the publisher and the proxy have their own threads, so that a flood of
 //! calls or requests cannot cause an election.
 //!
-//! SIGHUP reloads the configuration and updates the listeners ([`reload`]). All other settings keep
+//! SIGHUP reloads the configuration and updates the listeners and tokens ([`reload`]). All other settings keep
 //! their startup values.
 //!
 //! Shutdown proceeds in reverse order. The node reports that it is not ready, rejects admin writes,
@@ -55,9 +55,7 @@ use self::certificates::Certificates;
 use self::error::system;
 use self::sinks::Sinks;
 use crate::admin::{self, AdminState, Callers, Phase, Secured};
-use crate::config::{
-    AdminToken, ClusterConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure,
-};
+use crate::config::{ClusterConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
 use crate::descriptors;
 use crate::discovery::{self, Discovery};
 use crate::issuers::Issuers;
@@ -130,7 +128,7 @@ fn priorities() -> impl Fn() + Send + Sync + 'static {
 pub type Reread = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>;
 
 /// Runs a node until `shutdown` completes, then stops it gracefully. On SIGHUP, updates the
-/// listeners from the configuration that `reread` returns.
+/// listeners and tokens from the configuration that `reread` returns.
 ///
 /// # Errors
 ///
@@ -200,6 +198,7 @@ struct Server {
     limits: Arc<Limits>,
     phase: watch::Sender<Phase>,
     admin: AdminThreads,
+    callers: Callers,
     publisher: Publisher,
     discovery: Discovery,
     scheduling_monitor: SchedulingMonitor,
@@ -226,6 +225,10 @@ impl Server {
         let bound = Bound::take(&config).await?;
         let addresses = bound.addresses()?;
         let keyring = keyring(&config)?;
+        let callers = Callers::of(&config.admin)?;
+        for error in config.admin.placeholder_errors() {
+            error!(%error, "an admin token will be rejected until it is replaced with a real token");
+        }
         let scheduling_monitor =
             SchedulingMonitor::start(&metrics).map_err(system("the scheduling monitor thread"))?;
         if preflight::forms_cluster(&config) {
@@ -292,6 +295,9 @@ impl Server {
         let phase = watch::Sender::new(Phase::Starting);
         let endpoints = Arc::new(EndpointRegistry::new());
         let issuer_keys = Arc::new(IssuerKeys::default());
+        if let Some(source) = callers.oidc_keys() {
+            issuer_keys.pin(source.clone());
+        }
         let limits = Arc::new(Limits::default());
         node.share_limits(Arc::clone(&limits));
         let issuers = Issuers {
@@ -308,7 +314,7 @@ impl Server {
             endpoints: Arc::clone(&endpoints),
             issuer_keys: Arc::clone(&issuer_keys),
             limits: Arc::clone(&limits),
-            callers: callers(&config),
+            callers: callers.clone(),
             listeners: admin_listeners.subscribe(),
             phase: phase.subscribe(),
         };
@@ -316,7 +322,7 @@ impl Server {
             tls,
             failures: metrics.node_tls_failures.clone(),
         });
-        let admin = AdminThreads::start(bound.admin, secured, state)
+        let admin = AdminThreads::start(bound.admin, secured, state, sinks.audit_log())
             .map_err(system("the admin API's threads"))?;
         let gate = Some(gate);
         let listeners = bound.listeners;
@@ -332,6 +338,7 @@ impl Server {
             limits,
             phase,
             admin,
+            callers,
             publisher,
             discovery,
             scheduling_monitor,
@@ -539,38 +546,6 @@ fn peers_host(config: &NodeConfig) -> Option<&str> {
         .as_ref()
         .or_else(|| initial_members.get(&config.node_id?))?;
     address.rsplit_once(':').map(|(host, _)| host)
-}
-
-fn callers(config: &NodeConfig) -> Callers {
-    for error in config.admin.placeholder_errors() {
-        error!(%error, "an admin token will be rejected until the node is restarted with a real token");
-    }
-    let tokens = config
-        .admin
-        .tokens
-        .iter()
-        .map(|caller| (caller.name.clone(), caller.token.clone()));
-    let mut callers = Callers::new(
-        tokens,
-        config
-            .admin
-            .tls
-            .as_ref()
-            .is_some_and(|tls| tls.client_ca.is_some()),
-    );
-    for AdminToken {
-        name, endpoints_of, ..
-    } in &config.admin.tokens
-    {
-        if let Some(services) = endpoints_of {
-            callers = callers.restrict(name, services.clone());
-        }
-    }
-    if config.admin.address.ip().is_loopback() {
-        callers.on_loopback()
-    } else {
-        callers
-    }
 }
 
 fn raft_settings(config: &NodeConfig) -> RaftSettings {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use super::addresses::Group;
 use super::certificates::Certificates;
 use super::{ServerError, keyring};
+use crate::admin::Callers;
 use crate::config::NodeConfig;
 use crate::observe::Metrics;
 use crate::store::IdentityFile;
@@ -19,6 +20,7 @@ pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
         .await?
         .node_id(config.node_id)?;
     keyring(config)?;
+    Callers::of(&config.admin)?;
     Group::all(&config.listeners)
         .iter()
         .try_for_each(|group| group.options().map(drop))

@@ -5,14 +5,17 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use thiserror::Error;
 
 use crate::config::NodeConfig;
+use crate::model::access::{LIFETIME_DEFAULT, Token, parse_lifetime, sha256};
 use crate::model::schema::Protection;
 use crate::model::schema::walk::sealed_secrets;
-use crate::model::{Kind, Resource, Revision};
-use crate::secrets::{ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation};
+use crate::model::secret_text::masked;
+use crate::model::{Kind, Name, Resource, Revision, Timestamp};
+use crate::secrets::{ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation, new_token};
 use crate::store::{
     self, Backup, BackupError, ClusterId, LogId, Member, Recovered, RecoveryError, Survivor,
     SurvivorReport,
@@ -73,7 +76,14 @@ where
         return Ok(Recovery::Finished(recovered));
     }
     let survivor = Survivor::examine(&config.data_dir, config.node_id, &config.cluster.name)?;
-    if !agree(&describe(survivor.report()))? {
+    let mut description = describe(survivor.report());
+    if survivor.has_accounts() {
+        description.push_str(
+            "\n- The accounts keep the tokens that this node knows. The latest revocations may be \
+             lost, so check `raftgate access history` afterwards.",
+        );
+    }
+    if !agree(&description)? {
         return Ok(Recovery::Declined);
     }
     let (peer_address, admin_address) =
@@ -107,16 +117,27 @@ pub enum RestoreError {
     /// The backup or the data directory is unusable.
     #[error(transparent)]
     Backup(#[from] BackupError),
+    /// No admin token can be created.
+    #[error(transparent)]
+    Token(#[from] std::io::Error),
 }
 
 /// A new cluster created from a backup.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Restored {
     cluster_id: ClusterId,
     revision: Revision,
     resource_count: usize,
     /// Warnings about resources whose secrets cannot be unsealed with any available key.
     unopened: Vec<String>,
+    /// An admin account and its new token, if the backup has accounts.
+    admin: Option<(Name, String)>,
+}
+
+impl fmt::Debug for Restored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&masked(&self.to_string()))
+    }
 }
 
 impl fmt::Display for Restored {
@@ -126,6 +147,7 @@ impl fmt::Display for Restored {
             revision,
             resource_count,
             unopened,
+            admin,
         } = self;
         writeln!(
             f,
@@ -134,6 +156,13 @@ impl fmt::Display for Restored {
         unopened
             .iter()
             .try_for_each(|line| writeln!(f, "warning: {line}"))?;
+        if let Some((account, token)) = admin {
+            writeln!(
+                f,
+                "a backup contains no tokens; this new one of the account {account} is valid for \
+                 {LIFETIME_DEFAULT} and is shown only once:\n{token}"
+            )?;
+        }
         f.write_str(NEXT_STEP)
     }
 }
@@ -176,7 +205,16 @@ pub fn restore(
         config.secrets.key_file.as_deref(),
         &config.secrets.previous_key_files,
     )?);
-    let backup = Backup::read(backup)?;
+    let mut backup = Backup::read(backup)?;
+    let new = new_token()?;
+    let lifetime = parse_lifetime(LIFETIME_DEFAULT).unwrap_or_default();
+    let token = Token::new(
+        &new.id,
+        sha256(&new.text),
+        Timestamp::of(SystemTime::now()),
+        lifetime,
+    );
+    let admin = backup.add_admin_token(token).map(|name| (name, new.text));
     let cluster_id = backup.restore(
         &config.data_dir,
         node_id,
@@ -202,6 +240,7 @@ pub fn restore(
         .chain(others.filter_map(|resource| unopened_secret(resource, &keyring)))
         .collect();
     Ok(Restored {
+        admin,
         unopened,
         cluster_id,
         revision: backup.state().revision(),

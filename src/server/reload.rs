@@ -1,4 +1,4 @@
-//! Updates the listeners from the configuration on SIGHUP.
+//! Updates the listeners and the admin tokens from the configuration on SIGHUP.
 //!
 //! The steps that can fail (reading, validating, binding) come first, so that an error changes
 //! nothing. Then new listeners start, changed listeners apply their options to new connections, and
@@ -10,6 +10,7 @@
 //! require a restart.
 
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use thiserror::Error;
 use tokio::task;
@@ -18,6 +19,7 @@ use tracing::{error, info, warn};
 use super::addresses::{Group, Site, by_name};
 use super::{Reread, Server, ServerError, explain, listen};
 use crate::config::{ConfigError, NodeConfig};
+use crate::model::Timestamp;
 use crate::proxy::BoundListener;
 
 /// The reason that a reloaded configuration is rejected.
@@ -29,6 +31,12 @@ enum ReloadError {
     /// A new listener cannot be bound, or a listener's TLS settings are invalid.
     #[error(transparent)]
     Listener(#[from] ServerError),
+    /// The admin API would be open, or nobody could use it.
+    #[error(
+        "configuration key `admin.tokens`: the admin API would be left without any credential; keep \
+         a token, or create an admin account with `raftgate access init`"
+    )]
+    NoCredential,
     /// The task that reads the configuration panicked.
     #[error("failed to read the configuration: {0}")]
     Read(#[from] task::JoinError),
@@ -47,7 +55,7 @@ impl Server {
             Err(error) => {
                 error!(
                     error = &error as &dyn std::error::Error,
-                    "configuration refused: the listeners stay as they are"
+                    "configuration refused: the listeners stay as they are, and so do the tokens"
                 );
                 "refused"
             }
@@ -66,6 +74,9 @@ impl Server {
             .placeholder_errors()
             .next()
             .map_or(Ok(()), Err)?;
+        if self.callers.would_lose_all(&config.admin.tokens) && !self.has_admin_account() {
+            return Err(ReloadError::NoCredential);
+        }
         let Changes {
             sites,
             added,
@@ -116,6 +127,14 @@ impl Server {
         if let Err(error) = self.addresses.write(&self.config.data_dir) {
             warn!(%error, "failed to update addresses.json in the data directory");
         }
+        if self.config.admin.tokens != config.admin.tokens {
+            self.callers.set_tokens(&config.admin.tokens);
+            self.config.admin.tokens = config.admin.tokens.clone();
+            info!(
+                count = self.config.admin.tokens.len(),
+                "admin tokens replaced"
+            );
+        }
         for key in self.config.differences(&config) {
             warn!(
                 key,
@@ -126,6 +145,16 @@ impl Server {
         let (added, changed, gone) = counts;
         info!(added, changed, gone, "listeners read again");
         Ok(())
+    }
+
+    /// Returns true if an admin account has a token that is still valid, or another identity.
+    fn has_admin_account(&self) -> bool {
+        let state = self.node.state();
+        let now = Timestamp::of(SystemTime::now());
+        state
+            .access()
+            .admins()
+            .any(|admin| admin.has_credential(now))
     }
 }
 

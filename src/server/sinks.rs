@@ -1,6 +1,8 @@
-//! The access log and trace exporter. They start with the node and are flushed at shutdown, within
+//! The access log, the audit log and the trace exporter. They start with the node and are flushed at shutdown, within
 //! a time limit.
 
+use std::io;
+use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -12,7 +14,9 @@ use super::ServerError;
 use super::signals::Rotations;
 use crate::config::NodeConfig;
 use crate::model::NodeId;
-use crate::observe::{AccessLog, Metrics, RequestSinks, TraceOptions, Traces};
+use crate::observe::{
+    AccessLog, AuditLog, Counter, LineLog, LogEntry, Metrics, RequestSinks, TraceOptions, Traces,
+};
 
 /// The maximum time that shutdown waits for the trace collector.
 const EXPORT_DEADLINE: Duration = Duration::from_secs(2);
@@ -25,40 +29,41 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub(super) struct Sinks {
     access_log: Option<(AccessLog, JoinHandle<()>)>,
+    audit_log: Option<(AuditLog, JoinHandle<()>)>,
     /// The exporter task, which sends the remaining spans once all producers are dropped.
     exporter: Option<task::JoinHandle<()>>,
     reopening: task::JoinSet<()>,
 }
 
 impl Sinks {
-    /// Opens the access log file, so that an unwritable path fails at startup.
+    /// Opens the log files, so that an unwritable path fails at startup.
     pub(super) fn open(config: &NodeConfig, metrics: &Metrics) -> Result<Sinks, ServerError> {
-        let open = |path: &std::path::PathBuf| {
-            let file = (path.as_os_str() != "-").then_some(path.as_path());
-            AccessLog::open(file, metrics.access_log_dropped.clone())
-        };
-        let access_log = config
-            .access_log
-            .path
-            .as_ref()
-            .map(open)
-            .transpose()
-            .map_err(ServerError::AccessLog)?;
+        let access_log = open(
+            config.access_log.path.as_deref(),
+            &metrics.access_log_dropped,
+        );
+        let audit_log = open(config.audit_log.path.as_deref(), &metrics.audit_log_dropped);
         Ok(Sinks {
-            access_log,
+            access_log: access_log.map_err(ServerError::AccessLog)?,
+            audit_log: audit_log.map_err(ServerError::AuditLog)?,
             exporter: None,
             reopening: task::JoinSet::new(),
         })
     }
 
-    /// Reopens the access log file after each rotation.
+    /// Returns the audit log's file, if there is one.
+    pub(super) fn audit_log(&self) -> Option<AuditLog> {
+        self.audit_log.as_ref().map(|(log, _)| log.clone())
+    }
+
+    /// Reopens the log files after each rotation.
     pub(super) fn reopen_on(&mut self, mut rotations: Rotations) {
-        let Some(log) = self.access_log.as_ref().map(|(log, _)| log.clone()) else {
-            return;
-        };
+        let access_log = self.access_log.as_ref().map(|(log, _)| log.clone());
+        let audit_log = self.audit_log();
         self.reopening.spawn(async move {
             while rotations.next().await.is_some() {
-                log.reopen();
+                access_log.iter().for_each(LineLog::reopen);
+                audit_log.iter().for_each(LineLog::reopen);
             }
         });
     }
@@ -99,24 +104,37 @@ impl Sinks {
         {
             warn!("timed out sending the last spans to the collector");
         }
-        let Some((log, writer)) = self.access_log else {
-            return;
-        };
-        drop(log);
-        let ended = async {
-            while !writer.is_finished() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        // A thread that is blocked on a full pipe cannot be stopped, so it ends with the process.
-        match timeout(WRITE_DEADLINE, ended).await {
-            Err(_) => warn!(
-                "timed out writing the final access log entries because the reader has stalled"
-            ),
-            Ok(()) if writer.join().is_err() => {
-                error!("the access log thread did not shut down cleanly")
-            }
-            Ok(()) => {}
+        tokio::join!(flush(self.access_log), flush(self.audit_log));
+    }
+}
+
+/// A log and its writer thread, if the log is enabled.
+type Opened<E> = Option<(LineLog<E>, JoinHandle<()>)>;
+
+fn open<E: LogEntry>(path: Option<&Path>, dropped: &Counter) -> io::Result<Opened<E>> {
+    let open = |path: &Path| LineLog::open((path != "-").then_some(path), dropped.clone());
+    path.map(open).transpose()
+}
+
+async fn flush<E: LogEntry>(opened: Opened<E>) {
+    let Some((log, writer)) = opened else {
+        return;
+    };
+    drop(log);
+    let ended = async {
+        while !writer.is_finished() {
+            sleep(POLL_INTERVAL).await;
         }
+    };
+    // A thread that is blocked on a full pipe cannot be stopped, so it ends with the process.
+    match timeout(WRITE_DEADLINE, ended).await {
+        Err(_) => warn!(
+            "timed out writing the final {} entries because the reader has stalled",
+            E::LOG
+        ),
+        Ok(()) if writer.join().is_err() => {
+            error!("the {} thread did not shut down cleanly", E::LOG)
+        }
+        Ok(()) => {}
     }
 }

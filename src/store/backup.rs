@@ -15,8 +15,9 @@ use super::path_error::PathError;
 use super::sidecar::{DirectoryLock, Identity};
 use super::snapshot::{SnapshotFile, write_to};
 use super::types::{ClusterId, Incarnation, LeaderId, LogId, Member, SnapshotMeta};
+use crate::model::access::{AccessChange, Token};
 use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{NodeId, State};
+use crate::model::{Command, CommandBody, Name, NodeId, State};
 
 /// An error from restoring a backup.
 #[derive(Debug, Error)]
@@ -109,6 +110,22 @@ impl Backup {
     /// Returns the initial state of a cluster restored from this backup.
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Gives the first admin account a token, because a backup contains none. Returns the account's
+    /// name, or `None` if the backup has no accounts.
+    pub fn add_admin_token(&mut self, token: Token) -> Option<Name> {
+        let account = self.state.access().admins().next()?.name.clone();
+        self.state.apply(&Command {
+            proposed_at: token.created_at,
+            actor: "restore".to_owned(),
+            body: CommandBody::ChangeAccess {
+                account: account.clone(),
+                change: AccessChange::AddToken(token),
+                idempotency: None,
+            },
+        });
+        Some(account)
     }
 
     /// Initialises `dir` as the data directory of a new cluster whose only member is `node_id`.

@@ -140,6 +140,11 @@ pub struct Recovered {
 }
 
 impl Survivor {
+    /// Returns true if the cluster has accounts.
+    pub fn has_accounts(&self) -> bool {
+        self.applied.state.access().is_initialized()
+    }
+
     /// Reads and verifies the data directory of a stopped node. Blocks.
     ///
     /// # Errors

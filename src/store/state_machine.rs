@@ -115,10 +115,8 @@ impl Decoded {
     fn is_long(&self) -> bool {
         matches!(
             &self.payload,
-            DecodedPayload::Command(Command {
-                body: CommandBody::Activate(_),
-                ..
-            })
+            DecodedPayload::Command(command)
+                if matches!(command.body.action(), CommandBody::Activate(_))
         )
     }
 }

@@ -16,6 +16,7 @@
 //! - 12: TLS and query parameters for tokens, and exempt preflights
 //! - 13: priorities, and options for health checks and registries
 //! - 14: `_` in host names, and shared secrets for tokens
+//! - 15: accounts, and the message of a revision
 
 use std::fs;
 use std::io::Read as _;
@@ -348,4 +349,32 @@ async fn a_data_directory_of_level_14_opens_with_its_shared_secret() {
     let response = request.bearer_auth(token).send().await.unwrap();
     // The rule redirects the requests that pass its policy.
     assert_eq!(response.status(), 302);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_level_15_opens_with_its_accounts_and_messages() {
+    let (mut cluster, expected) = unpack("level-15.tar.gz");
+    let client = |name: &str| {
+        let token = format!("Bearer {}", expected["tokens"][name].as_str().unwrap());
+        let headers = [(reqwest::header::AUTHORIZATION, token.parse().unwrap())];
+        let builder = reqwest::Client::builder().no_proxy();
+        builder
+            .default_headers(headers.into_iter().collect())
+            .build()
+            .unwrap()
+    };
+    cluster.client = client("admin");
+    check(&mut cluster, &expected).await;
+    for (path, field) in [
+        ("/v1/accounts", "accounts"),
+        ("/v1/access", "access"),
+        ("/v1/revisions", "history"),
+    ] {
+        assert_eq!(cluster.get(0, path).await.unwrap(), expected[field]);
+    }
+    cluster.client = client("shop");
+    let identity = cluster.get(0, "/v1/whoami").await.unwrap();
+    assert_eq!(identity["scope"]["prefixes"], json!(["shop-"]));
+    cluster.client = client("revoked");
+    assert_eq!(cluster.get(0, "/v1/whoami").await, None);
 }

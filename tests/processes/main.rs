@@ -55,6 +55,7 @@ mod snapshots;
 mod spellings;
 mod start;
 mod targets;
+mod teams;
 mod uploads;
 mod versions;
 mod writer;

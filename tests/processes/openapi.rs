@@ -4,7 +4,6 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use reqwest::Method;
 use serde_json::json;
 
 use crate::counterparts::node_packages;
@@ -51,7 +50,7 @@ async fn a_generated_client_creates_reads_and_deletes_a_route() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: five minutes; needs schemathesis, ip and unshare"]
+#[ignore = "slow: five minutes for each of seven clients; needs schemathesis, ip and unshare"]
 async fn schemathesis_finds_no_internal_error_and_no_undescribed_response() {
     if env::var_os(ISOLATED).is_none() {
         return rerun_isolated();
@@ -71,37 +70,52 @@ async fn schemathesis_finds_no_internal_error_and_no_undescribed_response() {
         include_str!("../fixtures/schemathesis.toml"),
     );
     let follower = (cluster.leader(0).await + 1) % 3;
-    let mut command =
-        tokio::process::Command::new(in_project("target/schemathesis/bin/schemathesis"));
-    command
-        .current_dir(cluster.path())
-        .env("PYTHONPATH", in_project("target/schemathesis"))
-        .env("PYTHONDONTWRITEBYTECODE", "1")
-        .env(
-            "SCHEMATHESIS_HOOKS",
-            in_project("tests/fixtures/schemathesis_hooks.py"),
-        )
-        .env("no_proxy", "*")
-        .args(["run", &cluster.nodes[follower].admin("/openapi.json")])
-        .args(["--max-time", "300"]);
-    assert!(command.status().await.unwrap().success());
+    let fuzz = async |client: &str, token: Option<&str>| {
+        eprintln!("== {client}");
+        let seconds = env::var("RAFTGATE_FUZZ_SECONDS").unwrap_or("300".to_owned());
+        let mut command =
+            tokio::process::Command::new(in_project("target/schemathesis/bin/schemathesis"));
+        command
+            .current_dir(cluster.path())
+            .env("PYTHONPATH", in_project("target/schemathesis"))
+            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .env(
+                "SCHEMATHESIS_HOOKS",
+                in_project("tests/fixtures/schemathesis_hooks.py"),
+            )
+            .env("no_proxy", "*")
+            .args(["run", &cluster.nodes[follower].admin("/openapi.json")])
+            .args(["--max-time", &seconds]);
+        match token {
+            Some(token) => command.args(["--header", &format!("Authorization: Bearer {token}")]),
+            // A random first account would lock out the rest of the test.
+            None => command.args(["--exclude-operation-id", "initializeAccess"]),
+        };
+        assert!(command.status().await.unwrap().success(), "{client}");
+    };
+    fuzz("anonymous", None).await;
 
-    let (_, written) = cluster
-        .call(
-            0,
-            Method::PUT,
-            "/v1/routes/last?wait=live",
-            &route("/last", "a"),
-        )
-        .await
-        .unwrap();
-    eprintln!(
-        "the fuzzer's writes ended at revision {}",
-        written["revision"]
-    );
-    assert!(written["revision"].as_u64() > Some(20), "{written}");
-    assert_eq!(written["live"], true, "{written}");
-    assert_eq!(written["members"].as_array().unwrap().len(), 3, "{written}");
+    let accounts = "set -e; export RAFTGATE_TOKEN=$(raftgate access init 2> /dev/null | tee admin.token)
+        for role in metrics endpoints viewer editor; do raftgate account set $role --role $role; done
+        raftgate account set scoped --role editor --prefix a --host '*.example.com' --network 127.0.0.0/8
+        for name in metrics endpoints viewer editor scoped; do raftgate token create $name > $name.token; done";
+    cluster.expect(accounts, 0, &[]).await;
+    for client in [
+        "metrics",
+        "endpoints",
+        "viewer",
+        "scoped",
+        "editor",
+        "admin",
+    ] {
+        let token = std::fs::read_to_string(cluster.path().join(format!("{client}.token")));
+        fuzz(client, Some(token.unwrap().trim())).await;
+    }
+
+    let last = "export RAFTGATE_TOKEN=$(< admin.token)
+        raftgate route set last --path /last --to 127.0.0.1:9001 --wait &&
+        raftgate history 20 > /dev/null && raftgate cluster status";
+    cluster.expect(last, 0, &["!unreachable"]).await;
 }
 
 /// Runs the fuzzing test in a network namespace that has only a loopback interface, because the

@@ -1,8 +1,9 @@
 //! The table of calls, from which both the router and the OpenAPI document are built.
 //!
-//! The table also enforces two parts of each description: the required role, and the names of the
+//! The table also enforces two parts of each description: the required right, and the names of the
 //! query parameters. The tests check the responses against the document.
 
+mod access;
 mod parameters;
 mod table;
 
@@ -16,20 +17,20 @@ use axum::{Extension, Router};
 use http::{Method, header};
 use schemars::JsonSchema;
 
-use self::parameters::{CALL_OPTIONS, DRY_RUN, IDEMPOTENCY_KEY, STRICT, WAIT};
+use self::parameters::{CALL_OPTIONS, DRY_RUN, IDEMPOTENCY_KEY, MESSAGE, STRICT, WAIT};
 use super::Shared;
 use super::protocol::call::{admit, begin};
-use crate::api::openapi::{self, Body, Description, Location, Parameter, Reply, Role};
+use crate::api::openapi::{self, Body, Description, Location, Parameter, Reply, Right};
 use crate::model::Kind;
 use crate::model::schema::json::file_schema;
 
 const JSON: &str = "application/json";
 
-/// Builds a router with the calls whose role satisfies `is_wanted`.
-pub(super) fn routes(shared: &Arc<Shared>, is_wanted: fn(Role) -> bool) -> Router<Arc<Shared>> {
+/// Builds a router with the calls whose right satisfies `is_wanted`.
+pub(super) fn routes(shared: &Arc<Shared>, is_wanted: fn(Right) -> bool) -> Router<Arc<Shared>> {
     let mut router = Router::new();
     for Entry { call, mut handler } in table::entries() {
-        if !is_wanted(call.role) {
+        if !is_wanted(call.right) {
             continue;
         }
         if is_versioned(&call.path) {
@@ -40,8 +41,8 @@ pub(super) fn routes(shared: &Arc<Shared>, is_wanted: fn(Role) -> bool) -> Route
             let names = query.map(|parameter| parameter.name).collect();
             handler = handler.route_layer(from_fn_with_state((Arc::clone(shared), names), begin));
         }
-        if call.role != Role::Public {
-            let state = (Arc::clone(shared), call.role);
+        if call.right != Right::Public {
+            let state = (Arc::clone(shared), call.right);
             handler = handler.route_layer(from_fn_with_state(state, admit));
         }
         router = router.route(&call.path, handler);
@@ -82,15 +83,20 @@ struct Entry {
     handler: MethodRouter<Arc<Shared>>,
 }
 
-/// Calls that are listed together and require the same role.
+/// Calls that are listed together and require the same right.
 #[derive(Clone, Copy)]
 struct Group {
     tag: &'static str,
-    role: Role,
+    right: Right,
 }
 
 impl Group {
-    /// Starts an entry, with the parameters and problems that follow from its role and path.
+    /// Returns the same group for a call that requires another right.
+    fn needing(self, right: Right) -> Group {
+        Group { right, ..self }
+    }
+
+    /// Starts an entry, with the parameters and problems that follow from its right and path.
     fn call<T: 'static>(
         self,
         method: Method,
@@ -108,7 +114,7 @@ impl Group {
                 id: id.to_owned(),
                 tag: self.tag,
                 summary: summary.to_owned(),
-                role: self.role,
+                right: self.right,
                 parameters: Vec::new(),
                 request: Vec::new(),
                 replies: Vec::new(),
@@ -116,8 +122,15 @@ impl Group {
             },
             handler: on(filter, handler),
         };
-        if self.role != Role::Public {
+        if self.right != Right::Public {
             entry = entry.fails(&[401, 403, 503]);
+        }
+        if matches!(
+            self.right,
+            Right::Register | Right::Write | Right::Administer
+        ) && entry.call.method != Method::GET
+        {
+            entry = entry.accepts(&[MESSAGE]);
         }
         if is_versioned(path) {
             entry = entry.accepts(&CALL_OPTIONS).fails(&[400, 409, 500]);

@@ -34,6 +34,12 @@ pub(super) const ENDPOINT_ID: Parameter = path(
     Values::Pattern("^[!-~]{1,255}$"),
     "The ID that the endpoint chooses for its registration.",
 );
+pub(super) const ACCOUNT: Parameter = path("name", Values::Name, "The account's name.");
+pub(super) const TOKEN_ID: Parameter = path(
+    "id",
+    Values::Pattern("^[0-9a-f]{16}$"),
+    "The 16 digits after `rgt_` in the token.",
+);
 pub(super) const MEMBER_ID: Parameter = path("id", Values::AtLeast(1), "The member's ID.");
 pub(super) const REVISIONS: Parameter = path(
     "revision",
@@ -108,8 +114,33 @@ pub(super) const STRICT: Parameter = query(
 pub(super) const PRUNE: Parameter = query(
     "prune",
     Values::Flag,
-    "Deletes the resources that the body does not list.",
+    "Deletes the selected resources that the body does not list.",
 );
+pub(super) const SELECTION: [Parameter; 2] = [
+    query(
+        "prefix",
+        Values::Text,
+        "Selects only the resources whose name starts with one of these comma-separated texts.",
+    ),
+    query(
+        "kind",
+        Values::Text,
+        "Selects only the resources of these comma-separated kinds.",
+    ),
+];
+pub(super) const HISTORY_FILTERS: [Parameter; 3] = [
+    KIND,
+    query(
+        "name",
+        Values::Name,
+        "Reports only the changes of resources with this name.",
+    ),
+    query(
+        "actor",
+        Values::Text,
+        "Lists only the revisions by this account, token or `ACCOUNT/SUBJECT`.",
+    ),
+];
 
 /// The headers that every call under `/v1` accepts.
 pub(super) const CALL_OPTIONS: [Parameter; 3] = [
@@ -134,6 +165,15 @@ pub(super) const IDEMPOTENCY_KEY: Parameter = header(
     Values::Pattern("^[ -~]{1,255}$"),
     "Makes the write safe to retry: a repeated write returns the original result.",
 );
+pub(super) const MESSAGE: Parameter = header(
+    "Raftgate-Message",
+    Values::Text,
+    "The reason for the change, for the history and the audit log: up to 256 bytes of UTF-8.",
+);
+pub(super) const IF_ACCOUNT_MATCHES: Parameter = Parameter {
+    description: "Writes only if the account has this `ETag`.",
+    ..IF_CONFIG_MATCHES
+};
 pub(super) const IF_RESOURCE_MATCHES: Parameter = header(
     "If-Match",
     Values::Pattern(r#"^(\*|"[0-9]+")$"#),

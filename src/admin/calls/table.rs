@@ -3,12 +3,12 @@
 use http::Method;
 
 use super::parameters::*;
-use super::{Entry, Group, JSON, openapi_document, schema_document};
+use super::{Entry, Group, JSON, access, openapi_document, schema_document};
 use crate::admin::handlers::{
     backup, config_document, config_upload, endpoints, explain, health, members, reads,
     registration, registries, resources, revisions, rollback, transaction, watch,
 };
-use crate::api::openapi::{Body, Role};
+use crate::api::openapi::{Body, Right};
 use crate::api::{self, WriteResult};
 use crate::model::Kind;
 
@@ -19,21 +19,30 @@ const CURRENT: &str = "The client's copy is current.";
 
 pub(super) fn entries() -> Vec<Entry> {
     let mut entries: Vec<Entry> = Kind::SERVED.into_iter().flat_map(of_kind).collect();
-    for group in [configuration, history, of_endpoints, cluster, node, public] {
-        entries.extend(group());
+    for calls in [
+        configuration,
+        history,
+        of_endpoints,
+        access::entries,
+        cluster,
+        node,
+        public,
+    ] {
+        entries.extend(calls());
     }
     entries
 }
 
-fn admin(tag: &'static str) -> Group {
+/// Returns a group whose calls read, unless they state another right.
+fn group(tag: &'static str) -> Group {
     Group {
         tag,
-        role: Role::Admin,
+        right: Right::Read,
     }
 }
 
 fn of_kind(kind: Kind) -> [Entry; 4] {
-    let group = admin(kind.plural());
+    let group = group(kind.plural());
     let all = format!("/v1/{}", kind.plural());
     let one = format!("{all}/{{name}}");
     // The plural is lowercase, so its capitals are copied from the singular.
@@ -73,6 +82,7 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
             .header(ETAG)
             .fails(&[404, 422]),
         group
+            .needing(Right::Write)
             .call(
                 Method::PUT,
                 &one,
@@ -88,6 +98,7 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
             .returns::<WriteResult>(201, "The resource was created.")
             .header(ETAG),
         group
+            .needing(Right::Write)
             .call(
                 Method::DELETE,
                 &one,
@@ -104,9 +115,10 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
 }
 
 fn configuration() -> Vec<Entry> {
-    let group = admin("configuration");
+    let group = group("configuration");
     vec![
         group
+            .needing(Right::Write)
             .call(
                 Method::POST,
                 "/v1/transactions",
@@ -127,6 +139,7 @@ fn configuration() -> Vec<Entry> {
                 "Read all resources",
             )
             .accepts(&[CONSISTENCY, IF_CHANGED])
+            .accepts(&SELECTION)
             .returns::<api::Config>(
                 200,
                 "All resources. In YAML, each item is a separate document.",
@@ -136,6 +149,7 @@ fn configuration() -> Vec<Entry> {
             .status(304, CURRENT)
             .header(ETAG),
         group
+            .needing(Right::Write)
             .call(
                 Method::PUT,
                 "/v1/config",
@@ -145,10 +159,12 @@ fn configuration() -> Vec<Entry> {
             )
             .writes()
             .accepts(&[PRUNE, IF_CONFIG_MATCHES])
+            .accepts(&SELECTION)
             .body::<api::Config>()
             .body_as(YAML, Body::of::<api::Config>())
             .returns::<WriteResult>(200, WRITTEN),
         group
+            .needing(Right::Administer)
             .call(
                 Method::GET,
                 "/v1/backup",
@@ -164,7 +180,7 @@ fn configuration() -> Vec<Entry> {
 }
 
 fn history() -> Vec<Entry> {
-    let group = admin("history");
+    let group = group("history");
     vec![
         group
             .call(
@@ -175,6 +191,7 @@ fn history() -> Vec<Entry> {
                 "List revisions, newest first",
             )
             .accepts(&[LIMIT, CONTINUE, CONSISTENCY])
+            .accepts(&HISTORY_FILTERS)
             .returns::<api::Page<api::RevisionSummary>>(200, "One page of revisions."),
         group
             .call(
@@ -188,12 +205,13 @@ fn history() -> Vec<Entry> {
             .returns::<api::RevisionOrDifference>(200, "The changes.")
             .fails(&[404, 410]),
         group
+            .needing(Right::Write)
             .call(
                 Method::POST,
                 "/v1/rollback",
                 rollback::post,
                 "rollBack",
-                "Restore the resources of an earlier revision",
+                "Restore resources of an earlier revision, or undo one revision",
             )
             .writes()
             .accepts(&[IF_CONFIG_MATCHES])
@@ -221,13 +239,11 @@ fn history() -> Vec<Entry> {
 }
 
 fn of_endpoints() -> Vec<Entry> {
-    let group = Group {
-        tag: "endpoints",
-        role: Role::Endpoints,
-    };
+    let group = group("endpoints");
     let one = "/v1/services/{service}/endpoints/{id}";
     vec![
         group
+            .needing(Right::ListEndpoints)
             .call(
                 Method::GET,
                 "/v1/services/{service}/endpoints",
@@ -239,6 +255,7 @@ fn of_endpoints() -> Vec<Entry> {
             .returns::<api::ServiceEndpoints>(200, "The endpoints.")
             .fails(&[404]),
         group
+            .needing(Right::Register)
             .call(
                 Method::PUT,
                 one,
@@ -252,6 +269,7 @@ fn of_endpoints() -> Vec<Entry> {
             .returns::<api::RegistrationResult>(201, "The endpoint was registered.")
             .fails(&[404, 504]),
         group
+            .needing(Right::Register)
             .call(
                 Method::DELETE,
                 one,
@@ -262,7 +280,7 @@ fn of_endpoints() -> Vec<Entry> {
             .accepts(&[SERVICE, ENDPOINT_ID, WAIT])
             .returns::<api::RegistrationResult>(200, "The registration no longer exists.")
             .fails(&[404, 504]),
-        admin(group.tag)
+        group
             .call(
                 Method::GET,
                 "/v1/registries",
@@ -276,7 +294,7 @@ fn of_endpoints() -> Vec<Entry> {
 }
 
 fn cluster() -> Vec<Entry> {
-    let group = admin("cluster");
+    let group = group("cluster");
     let member = "/v1/cluster/members/{id}";
     vec![
         group
@@ -290,6 +308,7 @@ fn cluster() -> Vec<Entry> {
             .accepts(&[ONLY_LOCAL])
             .returns::<api::ClusterStatus>(200, "The cluster as the node sees it."),
         group
+            .needing(Right::Administer)
             .call(
                 Method::POST,
                 "/v1/cluster/members",
@@ -301,6 +320,7 @@ fn cluster() -> Vec<Entry> {
             .returns::<api::Membership>(201, "The node is a member.")
             .fails(&[404, 504]),
         group
+            .needing(Right::Administer)
             .call(
                 Method::PATCH,
                 member,
@@ -313,6 +333,7 @@ fn cluster() -> Vec<Entry> {
             .returns::<api::Membership>(200, "The member has the role.")
             .fails(&[404, 504]),
         group
+            .needing(Right::Administer)
             .call(
                 Method::DELETE,
                 member,
@@ -324,6 +345,7 @@ fn cluster() -> Vec<Entry> {
             .returns::<api::Membership>(200, "The member was removed.")
             .fails(&[404, 422, 504]),
         group
+            .needing(Right::Administer)
             .call(
                 Method::POST,
                 "/v1/cluster/leader",
@@ -335,6 +357,7 @@ fn cluster() -> Vec<Entry> {
             .returns::<api::Membership>(200, "The member is the leader.")
             .fails(&[404, 504]),
         group
+            .needing(Right::Administer)
             .call(
                 Method::POST,
                 "/v1/cluster/feature-level",
@@ -347,6 +370,7 @@ fn cluster() -> Vec<Entry> {
             .fails(&[504]),
         #[cfg(feature = "next-format")]
         group
+            .needing(Right::Administer)
             .call(
                 Method::PUT,
                 "/v1/note",
@@ -361,7 +385,7 @@ fn cluster() -> Vec<Entry> {
 }
 
 fn node() -> Vec<Entry> {
-    let group = admin("node");
+    let group = group("node");
     vec![
         group
             .call(
@@ -395,6 +419,7 @@ fn node() -> Vec<Entry> {
             .accepts(&[FIRST_REVISION, PUBLICATIONS_LIMIT])
             .returns::<api::Publications>(200, "The publications."),
         group
+            .needing(Right::Metrics)
             .call(
                 Method::GET,
                 "/metrics",
@@ -410,11 +435,11 @@ fn node() -> Vec<Entry> {
 fn public() -> Vec<Entry> {
     let probes = Group {
         tag: "health",
-        role: Role::Public,
+        right: Right::Public,
     };
     let documents = Group {
         tag: "descriptions",
-        role: Role::Public,
+        right: Right::Public,
     };
     vec![
         probes

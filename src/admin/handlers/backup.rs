@@ -21,6 +21,8 @@ use tokio::time::{Instant, timeout_at};
 
 use super::reads::state_for;
 use crate::admin::Shared;
+use crate::admin::access::Principal;
+use crate::admin::access::accounts::is_current;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::REVISION;
 use crate::admin::protocol::problem::Problem;
@@ -48,6 +50,7 @@ pub(crate) async fn get(
             "too many backups are in progress on this node; retry later",
         ));
     };
+    call.confirm(&shared).await?;
     let state = state_for(&shared, &call).await?;
     let revision = state.revision();
     let (pieces, receiver) = mpsc::channel(PIECES_MAX);
@@ -55,6 +58,8 @@ pub(crate) async fn get(
         pieces,
         runtime: Handle::current(),
         end: Instant::now() + TIME_MAX,
+        shared,
+        client: call.principal,
     };
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
@@ -103,10 +108,17 @@ struct PieceWriter {
     pieces: mpsc::Sender<Piece>,
     runtime: Handle,
     end: Instant,
+    shared: Arc<Shared>,
+    client: Arc<Principal>,
 }
 
 impl PieceWriter {
     fn send(&self, piece: Piece) -> io::Result<()> {
+        if !is_current(&self.shared, &self.client) {
+            return Err(io::Error::other(
+                "the client's credential is no longer valid",
+            ));
+        }
         let deadline = self.end.min(Instant::now() + STALL_TIME_MAX);
         match self
             .runtime

@@ -24,9 +24,9 @@ use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::Format;
 use crate::admin::protocol::headers::{REVISION, already_has, response_format, tag_of};
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::render::{append, shown, shown_value};
+use crate::admin::protocol::render::{Detail, append, shown, shown_value};
 use crate::api::ConfigItem;
-use crate::model::{Kind, Resource, ResourceKey, State};
+use crate::model::{Kind, Resource, ResourceKey, Selection, State};
 
 /// `GET /v1/config`
 pub(crate) async fn get(
@@ -34,13 +34,19 @@ pub(crate) async fn get(
     Extension(call): Extension<Call>,
     request: Request,
 ) -> Result<Response, Problem> {
+    let selection = call.principal.visible(call.parameters.selection()?);
     let state = state_for(&shared, &call).await?;
     let revision = state.revision();
     let tag = tag_of(revision);
     let mut response = if already_has(request.headers(), &tag) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        stream_config(state, response_format(request.headers()))
+        stream_config(
+            state,
+            selection,
+            call.principal.detail(),
+            response_format(request.headers()),
+        )
     };
     response.headers_mut().insert(header::ETAG, tag);
     response
@@ -52,11 +58,13 @@ pub(crate) async fn get(
     Ok(response)
 }
 
-/// Streams the whole state in chunks, so that a large configuration is never held in memory as a
+/// Streams the selected resources in chunks, so that a large configuration is never held in memory as a
 /// single string.
-fn stream_config(state: State, format: Format) -> Response {
+fn stream_config(state: State, selection: Selection, detail: Detail, format: Format) -> Response {
     let start = Cursor {
         state,
+        selection,
+        detail,
         format,
         kinds: Kind::SERVED.into(),
         after: None,
@@ -80,6 +88,8 @@ const CHUNK_ITEMS: usize = 64;
 /// The current position in a configuration that is being streamed.
 struct Cursor {
     state: State,
+    selection: Selection,
+    detail: Detail,
     format: Format,
     /// The current kind, followed by the remaining kinds. Empty when the stream is complete.
     kinds: VecDeque<Kind>,
@@ -95,7 +105,9 @@ impl Cursor {
         let mut chunk = Vec::new();
         let after = self.after.take();
         let state = self.state.clone();
-        let mut resources = state.resources_after(kind, after.as_ref().map(|key| &key.name));
+        let selection = self.selection.clone();
+        let mut resources =
+            selection.resources_after(&state, kind, after.as_ref().map(|key| &key.name));
         for resource in resources.by_ref().take(CHUNK_ITEMS) {
             self.write(resource, &mut chunk);
             self.after = Some(resource.key.clone());
@@ -122,11 +134,11 @@ impl Cursor {
                     "{\"items\":[\n"
                 };
                 chunk.extend_from_slice(separator.as_bytes());
-                let spec = shown(key.kind, &resource.spec);
+                let spec = shown(key.kind, &resource.spec, self.detail);
                 append(chunk, &ConfigItem { kind, name, spec });
             }
             Format::Yaml => {
-                let spec = shown_value(key.kind, &resource.spec);
+                let spec = shown_value(key.kind, &resource.spec, self.detail);
                 let item = serde_norway::to_string(&ConfigItem { kind, name, spec });
                 chunk.extend_from_slice(b"---\n");
                 chunk.extend_from_slice(item.unwrap_or_default().as_bytes());

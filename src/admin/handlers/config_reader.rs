@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
@@ -19,11 +18,15 @@ use crate::admin::protocol::document::Format;
 use crate::admin::protocol::problem::{ERRORS_MAX, Problem};
 use crate::admin::write::content::{Draft, Fields, at, is_referred_to, type_of};
 use crate::admin::write::findings::Findings;
+use crate::admin::write::risks::{self, Present};
+use crate::admin::write::scoped::check_replaced;
 use crate::admin::write::sealing::Sealer;
+use crate::admin::write::warnings::Warnings;
 use crate::documents::{self, Form, Limits, ReadError, ResourceLocation, Sink};
+use crate::model::access::Scope;
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::spec::FieldError;
-use crate::model::{Digest, Kind, Operation, ResourceKey, State};
+use crate::model::{Digest, Operation, ResourceKey, Selection, State};
 use crate::table::Live;
 
 /// The size limits for a single resource and a single YAML document.
@@ -44,8 +47,12 @@ pub(crate) struct Reading {
     pub(crate) live: Arc<Live>,
     /// This node's listeners.
     pub(crate) listeners: Arc<[Listener]>,
-    /// Whether to delete resources that the configuration does not list.
-    pub(crate) prune: bool,
+    /// The resources that the configuration may list.
+    pub(crate) requested: Selection,
+    /// The resources to delete unless the configuration lists them.
+    pub(crate) pruned: Option<Selection>,
+    /// The client's scope.
+    pub(crate) scope: Option<Arc<Scope>>,
     /// Whether this is a dry run. A dry run keeps the first batch and only counts the remaining
     /// operations.
     pub(crate) dry_run: bool,
@@ -57,7 +64,8 @@ pub(crate) struct Reading {
 #[derive(Debug)]
 pub(crate) struct DesiredConfig {
     base: State,
-    prune: bool,
+    pruned: Option<Selection>,
+    scope: Option<Arc<Scope>>,
     named: ListedResources,
     /// The operations that have not been sent yet.
     pub(crate) pending: Batch,
@@ -67,12 +75,26 @@ pub(crate) struct DesiredConfig {
     pub(crate) findings: Findings,
     /// The resources that will be deleted and that other resources may refer to.
     pub(crate) gone: BTreeSet<ResourceKey>,
+    /// The resources that will be deleted, or `None` if only the listed resources remain.
+    pub(crate) removed: Option<Vec<ResourceKey>>,
+    /// The warnings about pruned and replaced resources.
+    pub(crate) warnings: Warnings,
 }
 
 impl DesiredConfig {
     /// Returns true if the configuration lists this resource.
     pub(crate) fn names(&self, key: &ResourceKey) -> bool {
         self.named.get(key).is_some()
+    }
+
+    /// Returns true if an operation changes or deletes this resource.
+    pub(crate) fn changes(&self, key: &ResourceKey) -> bool {
+        self.named.get(key) == Some(true)
+    }
+
+    /// Returns true if unlisted resources are deleted.
+    pub(crate) fn is_pruning(&self) -> bool {
+        self.pruned.is_some()
     }
 
     /// Returns the number of listed resources that needed no change.
@@ -86,7 +108,7 @@ impl DesiredConfig {
 
     /// Returns the extra operations that are needed now that concurrent writes have advanced the
     /// base state to `state`.
-    pub(crate) fn catch_up(&mut self, state: &State) -> Vec<Operation> {
+    pub(crate) fn catch_up(&mut self, state: &State) -> Result<Vec<Operation>, Problem> {
         let mut operations = Vec::new();
         for (before, after) in state.changes_since(&self.base) {
             let Some(key) = after.or(before).map(|resource| &resource.key) else {
@@ -101,17 +123,24 @@ impl DesiredConfig {
                     key: key.clone(),
                     spec: wanted.spec.clone(),
                 }),
-                None if self.prune && after.is_some() => {
+                None if after.is_some()
+                    && self.pruned.as_ref().is_some_and(|it| it.contains(key)) =>
+                {
                     Some(Operation::Delete { key: key.clone() })
                 }
                 None => None,
             };
+            if let Some(scope) = &self.scope
+                && (operation.is_some() || self.changes(key))
+            {
+                check_replaced(scope, state, key)?;
+            }
             operations.extend(operation);
         }
         operations
             .iter()
             .for_each(|operation| self.named.change(operation.key()));
-        operations
+        Ok(operations)
     }
 }
 
@@ -185,6 +214,8 @@ enum Halt {
     TooManyErrors,
     /// The receiver of the batches was dropped.
     Abandoned,
+    /// A stored resource exceeds the client's scope.
+    Forbidden(Box<Problem>),
 }
 
 struct Reader {
@@ -194,29 +225,34 @@ struct Reader {
     resource_count: usize,
     /// The number of regular expressions in the table that the new resources replace.
     replaced_patterns: usize,
+    /// The operations of a prune that may deserve a confirmation.
+    risky: Vec<Operation>,
 }
 
 impl Reading {
     /// Reads `text` to the end, blocking the thread.
     pub(crate) fn run(self, text: impl Read, format: Format) -> Result<DesiredConfig, Problem> {
         let base = self.base.clone();
-        let prune = self.prune;
         let wanted = DesiredConfig {
             base,
-            prune,
+            pruned: self.pruned.clone(),
+            scope: self.scope.clone(),
             named: ListedResources::default(),
             pending: Batch::default(),
             omitted: 0,
             findings: Findings::default(),
             gone: BTreeSet::new(),
+            removed: (!self.pruned.as_ref().is_some_and(Selection::is_all)).then(Vec::new),
+            warnings: Warnings::default(),
         };
         let sealer = Sealer::new(self.live.keyring(), self.base.clone());
         let mut reader = Reader {
+            draft: Draft::naming(sealer).within(self.scope.clone()),
             reading: self,
-            draft: Draft::naming(sealer),
             wanted,
             resource_count: 0,
             replaced_patterns: 0,
+            risky: Vec::new(),
         };
         let (language, read) = match format {
             Format::Json => ("JSON", documents::read_json(text, &mut reader, &LIMITS)),
@@ -224,10 +260,7 @@ impl Reading {
         };
         match read {
             Ok(count) => reader.finish(count),
-            Err(ReadError::Sink(Halt::TooManyErrors)) => Err(reader.into_problem()),
-            Err(ReadError::Sink(Halt::Abandoned)) => {
-                Err(Problem::unavailable("the upload was cancelled"))
-            }
+            Err(ReadError::Sink(halt)) => Err(reader.halted(halt)),
             Err(ReadError::Io(error)) => Err(Problem::malformed(format!(
                 "the request body was interrupted: {error}"
             ))),
@@ -252,7 +285,7 @@ impl Sink for Reader {
         }
         self.resource_count += 1;
         if self.resource_count.is_multiple_of(SETTLE_INTERVAL) {
-            let present = (!self.wanted.prune).then_some(&self.wanted.base);
+            let present = (!self.wanted.is_pruning()).then_some(&self.wanted.base);
             self.draft
                 .content()
                 .findings
@@ -313,6 +346,11 @@ impl Reader {
         let fields = Fields::read(value, pointer, &["kind", "name", "spec"])?;
         let key = fields.key()?;
         let spec = fields.required("spec").map_err(|error| vec![error])?;
+        let requested = &self.reading.requested;
+        if !requested.contains(&key) {
+            let message = format!("{key} is outside the selection: {requested}");
+            return Err(vec![at(fields.path("name"), message)]);
+        }
         if !self.wanted.named.add(&key) {
             return Err(vec![at(pointer, format!("{key} is defined twice"))]);
         }
@@ -333,7 +371,14 @@ impl Reader {
         {
             return Ok(());
         }
+        if let Some(scope) = &self.wanted.scope {
+            let checked = check_replaced(scope, &self.wanted.base, key);
+            checked.map_err(|problem| Halt::Forbidden(Box::new(problem)))?;
+        }
         self.wanted.named.change(key);
+        if self.wanted.is_pruning() && risks::is_relevant(key) {
+            self.risky.push(operation.clone());
+        }
         if self.draft.error_count() > 0 {
             return Ok(());
         }
@@ -372,8 +417,10 @@ impl Reader {
         if self.draft.error_count() > 0 {
             return Err(self.into_problem());
         }
-        if self.wanted.prune && self.delete_unlisted().is_break() {
-            return Err(Problem::unavailable("the upload was cancelled"));
+        if let Some(pruned) = self.wanted.pruned.clone()
+            && let Err(halt) = self.prune(&pruned)
+        {
+            return Err(self.halted(halt));
         }
         let findings = std::mem::take(&mut self.draft.content().findings);
         findings.check_patterns(&self.reading.live.load(), self.replaced_patterns)?;
@@ -383,24 +430,42 @@ impl Reader {
         })
     }
 
-    fn delete_unlisted(&mut self) -> ControlFlow<()> {
+    /// Deletes the resources of `pruned` that the configuration does not list.
+    fn prune(&mut self, pruned: &Selection) -> Result<(), Halt> {
         let base = self.wanted.base.clone();
-        for key in Kind::SERVED
-            .into_iter()
-            .flat_map(|kind| base.resources_after(kind, None))
-            .map(|resource| &resource.key)
-        {
-            if self.wanted.named.get(key).is_some() {
+        for key in pruned.resources(&base).map(|resource| &resource.key) {
+            if self.wanted.names(key) {
                 continue;
             }
             if is_referred_to(key.kind) {
                 self.wanted.gone.insert(key.clone());
             }
-            if self.queue(Operation::Delete { key: key.clone() }).is_err() {
-                return ControlFlow::Break(());
+            if let Some(removed) = &mut self.wanted.removed {
+                removed.push(key.clone());
             }
+            self.queue(Operation::Delete { key: key.clone() })?;
         }
-        ControlFlow::Continue(())
+        let wanted = &self.wanted;
+        let present = Present {
+            state: &base,
+            table: &self.reading.live.load(),
+            listeners: &self.reading.listeners,
+        };
+        let mut warnings = present.risks(&self.risky, |key| wanted.changes(key));
+        if !pruned.is_all() {
+            // The listed resources get their own warnings.
+            warnings.add(present.dangling(wanted.gone.clone(), |key| wanted.names(key)));
+        }
+        self.wanted.warnings = warnings;
+        Ok(())
+    }
+
+    fn halted(self, halt: Halt) -> Problem {
+        match halt {
+            Halt::TooManyErrors => self.into_problem(),
+            Halt::Abandoned => Problem::unavailable("the upload was cancelled"),
+            Halt::Forbidden(problem) => *problem,
+        }
     }
 
     fn into_problem(self) -> Problem {

@@ -3,7 +3,8 @@
 //!
 //! The body is the document described in [`super::config_document`], in JSON or YAML. A YAML body
 //! may also be a stream of such documents or of single `{kind, name, spec}` documents. Unless
-//! `prune` is set, resources that the document does not list are kept.
+//! `prune` is set, resources that the document does not list are kept. `prefix`, `kind` and the
+//! client's scope limit both the resources that the document may list and those that are pruned.
 //!
 //! The body is parsed as it arrives ([`super::config_reader`]) and compared with the state from a
 //! linearizable read. Only the differences are proposed, so a large file with one change results in
@@ -37,13 +38,16 @@ use crate::admin::protocol::body::discard;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::Format;
 use crate::admin::protocol::headers::{body_format, state_condition};
-use crate::admin::protocol::problem::{Problem, unreadable};
+use crate::admin::protocol::problem::Problem;
+use crate::admin::write::risks::Present;
 use crate::admin::write::write_result::{WriteResult, deleted};
 use crate::admin::write::write_warnings::{OtherResources, WriteWarnings, warnings};
-use crate::admin::write::{Shape, WriteOptions, await_live, dry_run, propose, refused, result_of};
+use crate::admin::write::{
+    Shape, WriteOptions, attempt_key, await_live, dry_run, propose, refused, result_of,
+};
 use crate::model::{
     Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal,
-    Revision, State, Transaction, UploadId,
+    Revision, Selection, State, Transaction, UploadId,
 };
 
 /// The maximum number of concurrent uploads on a node. Each upload keeps a few batches in memory.
@@ -69,19 +73,16 @@ pub(crate) async fn put(
     let prune = call.parameters.flag("prune")?;
     let expected = state_condition(&parts.headers)?;
     let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
-    let options = WriteOptions::without_key(&call.parameters)?;
+    let options = WriteOptions::without_key(&call)?;
+    let requested = call.parameters.selection()?;
+    let pruned = prune.then(|| prunable(&call, &requested)).transpose()?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
         return Err(Problem::unavailable(
             "too many configuration uploads are in progress on this node; retry later",
         ));
     };
     let mut pace = StepDeadlines::new(&call);
-    let base = shared
-        .admin
-        .cluster
-        .read(call.deadline)
-        .await
-        .map_err(|error| unreadable(&error))?;
+    let base = call.read(&shared).await?;
     let mut upload = Upload::new(&shared, &call);
     let (batches, received) = mpsc::channel(1);
     let live = Arc::clone(&shared.admin.live);
@@ -90,23 +91,31 @@ pub(crate) async fn put(
         base: base.clone(),
         live,
         listeners,
-        prune,
+        requested,
+        pruned,
+        scope: call.principal.scope.clone(),
         dry_run: options.dry_run,
         batches,
     };
     let (mut desired, body_sha256) =
         read_and_stage(body, format, reading, received, &mut upload, &mut pace).await?;
     let options = options
-        .keyed(&parts, &call.actor, body_sha256)?
+        .keyed(&parts, body_sha256)?
         .guarded(&shared, desired.findings.had_plain_secret);
-    let removed = (!prune).then(Vec::new);
     let rest = OtherResources {
         state: base.clone(),
         gone: std::mem::take(&mut desired.gone),
-        removed,
+        removed: desired.removed.take(),
     };
     let write_warnings = WriteWarnings::of(&shared, &desired.findings);
-    let mut all_warnings = warnings(&shared, std::mem::take(&mut desired.findings), rest).await?;
+    if write_warnings.is_some() {
+        call.principal.check_unscoped(
+            "write more than 10,000 routes at a time in a cluster with GRPCRoutes",
+        )?;
+    }
+    let findings = std::mem::take(&mut desired.findings);
+    let mut all_warnings = warnings(&shared, &call, findings, rest).await?;
+    all_warnings.append(std::mem::take(&mut desired.warnings));
     if options.strict && write_warnings.is_some() {
         let warning = "conflicts between Routes and GRPCRoutes cannot be checked before a write of more than 10,000 routes: \
                        write fewer at a time, or without strict";
@@ -123,6 +132,7 @@ pub(crate) async fn put(
         &options,
     )
     .await?;
+    all_warnings.append(std::mem::take(&mut desired.warnings));
     // The results may come from an earlier call with the same idempotency key. Resources deleted by
     // that call appear neither in the document nor among the pending operations.
     let deleted = deleted(desired.pending.operations());
@@ -138,7 +148,21 @@ pub(crate) async fn put(
         conflict_warnings.append(all_warnings);
         all_warnings = conflict_warnings;
     }
-    Ok(result.response(StatusCode::OK, &all_warnings.lines()))
+    Ok(result.response(StatusCode::OK, all_warnings, &call.principal))
+}
+
+/// Returns the part of `requested` that the client may prune.
+fn prunable(call: &Call, requested: &Selection) -> Result<Selection, Problem> {
+    if call.principal.scope.is_none() {
+        return Ok(requested.clone());
+    }
+    let visible = call.principal.visible(requested.clone());
+    let writable = visible.with_kinds(|kind| kind.info().is_delegable);
+    if writable.is_empty() {
+        call.principal
+            .check_unscoped(&format!("prune resources with {requested}"))?;
+    }
+    Ok(writable)
 }
 
 /// The per-step and overall deadlines of an upload.
@@ -494,18 +518,22 @@ async fn apply_config(
         if Instant::now() >= last.max(pace.call.deadline) {
             break;
         }
-        let state = shared
-            .admin
-            .cluster
-            .read(pace.call.deadline)
-            .await
-            .map_err(|error| unreadable(&error))?;
-        for full in desired
-            .catch_up(&state)
+        let state = pace.call.read(shared).await?;
+        let operations = desired.catch_up(&state)?;
+        if desired.is_pruning() {
+            let present = Present {
+                state: &state,
+                table: &shared.admin.live.load(),
+                listeners: &shared.admin.listeners(),
+            };
+            let risks = present.risks(&operations, |key| desired.changes(key));
+            options.check_warnings(&risks)?;
+            desired.warnings.append(risks);
+        }
+        let batches = operations
             .into_iter()
-            .filter_map(|operation| desired.pending.push(operation))
-            .collect::<Vec<_>>()
-        {
+            .filter_map(|it| desired.pending.push(it));
+        for full in batches.collect::<Vec<_>>() {
             upload.stage(full, pace).await?;
         }
         present = state.revision();
@@ -514,14 +542,4 @@ async fn apply_config(
         "concurrent writes changed the configuration before every attempt to apply this one; \
          retry later",
     ))
-}
-
-/// Returns the idempotency key for one attempt. Rejected attempts are also recorded, so if all
-/// attempts shared a key, every later attempt would get the same rejection. A retried request
-/// replays the same sequence of attempts and stops at the attempt that was applied.
-fn attempt_key(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey {
-    IdempotencyKey {
-        scoped_key: format!("{}\0{attempt}", key.scoped_key),
-        request_sha256: key.request_sha256,
-    }
 }

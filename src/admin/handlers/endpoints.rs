@@ -17,7 +17,7 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, system_time};
 use crate::api;
 use crate::model::spec::{Endpoint, Instance, InstanceStatus};
-use crate::model::{Name, State as Resources};
+use crate::model::{Kind, Name, State as Resources};
 use crate::table::{Service, has_instances, instances_of, missing_instances, registrations_of};
 use crate::upstream::{EndpointStatus, Exclusion};
 
@@ -28,6 +28,7 @@ pub(crate) async fn list(
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
     only_local(&call)?;
+    call.principal.check_name(Kind::Service, &service)?;
     let table = shared.admin.live.load();
     let found = Name::in_effect(&service)
         .ok()

@@ -9,12 +9,14 @@
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use http::request::Parts;
 use http::{HeaderValue, StatusCode, header};
 
 use super::registries;
 use crate::admin::Shared;
+use crate::admin::access::accounts::{Refresh, authenticate};
 use crate::admin::cluster::{Listener, Phase};
 use crate::admin::protocol::render::json_at;
 use crate::api::Readiness;
@@ -38,7 +40,8 @@ pub(crate) async fn livez() -> &'static str {
 }
 
 /// `GET /readyz`
-pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) -> Response {
+pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> Response {
+    let may_read = may_read(&shared, &parts).await;
     let mut reasons = match *shared.admin.phase.borrow() {
         Phase::Serving if shared.admin.endpoints.awaits_first_checks() => {
             vec!["starting: the initial endpoint health checks are in progress".to_owned()]
@@ -55,7 +58,6 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) 
             .iter()
             .map(|reason| format!("removed: {reason}")),
     );
-    let may_read = may_read(&shared, &request);
     let mut warnings = visible(
         control_reasons(&status, shared.admin.live.divergence()),
         may_read,
@@ -108,11 +110,15 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, request: Request) 
     report(&shared, visible(reasons, may_read), warnings)
 }
 
-fn may_read(shared: &Shared, request: &Request) -> bool {
-    shared
-        .admin
-        .callers
-        .may_read(request.headers(), request.extensions().get())
+async fn may_read(shared: &Shared, parts: &Parts) -> bool {
+    let client = authenticate(
+        shared,
+        &parts.headers,
+        parts.extensions.get(),
+        Refresh::Never,
+    )
+    .await;
+    client.is_ok_and(|client| client.sees_all())
 }
 
 /// Removes the details after the colon unless the client has read permission, because the details
@@ -125,10 +131,7 @@ fn visible(mut reasons: Vec<String>, may_read: bool) -> Vec<String> {
 }
 
 /// `GET /readyz/control`
-pub(crate) async fn readyz_control(
-    State(shared): State<Arc<Shared>>,
-    request: Request,
-) -> Response {
+pub(crate) async fn readyz_control(State(shared): State<Arc<Shared>>, parts: Parts) -> Response {
     let mut reasons = control_reasons(
         &shared.admin.cluster.status(),
         shared.admin.live.divergence(),
@@ -142,7 +145,7 @@ pub(crate) async fn readyz_control(
     }
     report(
         &shared,
-        visible(reasons, may_read(&shared, &request)),
+        visible(reasons, may_read(&shared, &parts).await),
         Vec::new(),
     )
 }

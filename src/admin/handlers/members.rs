@@ -51,6 +51,7 @@ pub(crate) async fn add(
         .map(|id| node_id(id, "/id"))
         .transpose()
         .map_err(invalid)?;
+    call.confirm(&shared).await?;
     let added = shared
         .admin
         .cluster
@@ -126,6 +127,7 @@ pub(crate) async fn raise_feature_level(
     let level = level.as_u64().and_then(|level| u32::try_from(level).ok());
     let level =
         level.ok_or_else(|| Problem::invalid_at("/level", "expected a non-negative integer"))?;
+    call.confirm(&shared).await?;
     shared
         .admin
         .cluster
@@ -163,6 +165,7 @@ async fn apply_change(
     change: MemberChange,
     about: Option<NodeId>,
 ) -> Result<Response, Problem> {
+    call.confirm(shared).await?;
     shared
         .admin
         .cluster

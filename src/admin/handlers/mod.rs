@@ -1,6 +1,7 @@
 //! The request handlers, with one module per group of API calls. [`crate::admin::calls`] maps
 //! paths to these handlers.
 
+pub(super) mod accounts;
 pub(super) mod backup;
 pub(super) mod config_document;
 pub(super) mod config_reader;
@@ -16,6 +17,7 @@ pub(super) mod registries;
 pub(super) mod resources;
 pub(super) mod revisions;
 pub(super) mod rollback;
+mod rollback_plan;
 mod target;
 pub(super) mod transaction;
 pub(super) mod watch;

@@ -14,14 +14,13 @@ use serde::Deserialize;
 use crate::admin::Shared;
 use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::Call;
-use crate::admin::protocol::problem::{Problem, unreadable};
+use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::{
-    Verbatim, json_at, resource_text, system_time, text, text_at,
+    Detail, Verbatim, json_at, resource_text, system_time, text, text_at,
 };
 use crate::api;
-use crate::model::limits::NAME_CHARS_MAX;
-use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, State};
+use crate::model::{Digest, Kind, Name, Resource, ResourceKey, Revision, Selection, State};
 use crate::raft::MemberStatus;
 use crate::table::PUBLICATIONS_MAX;
 
@@ -46,12 +45,7 @@ pub(crate) async fn state_for(shared: &Shared, call: &Call) -> Result<State, Pro
     {
         return Ok(shared.admin.cluster.state());
     }
-    shared
-        .admin
-        .cluster
-        .read(call.deadline)
-        .await
-        .map_err(|error| unreadable(&error))
+    call.read(shared).await
 }
 
 /// `GET /v1/{kind-plural}?limit=&continue=&prefix=&hostname=`
@@ -60,11 +54,15 @@ pub(crate) async fn list(
     Extension(call): Extension<Call>,
     Extension(kind): Extension<Kind>,
 ) -> Result<Response, Problem> {
-    let list_query = ListQuery::read(kind, &call.parameters)?;
+    let mut list_query = ListQuery::read(kind, &call.parameters)?;
+    list_query.selection = call.principal.visible(list_query.selection);
+    list_query.detail = call.principal.detail();
     let state = state_for(&shared, &call).await?;
     let revision = state.revision();
     // Parsing hostnames or redacting secrets is too slow for the async workers.
-    let reads_documents = list_query.hostname.is_some() || !kind.secret_fields().is_empty();
+    let reads_documents = list_query.hostname.is_some()
+        || !kind.secret_fields().is_empty()
+        || list_query.detail == Detail::Masked;
     let cost = if reads_documents { usize::MAX } else { 0 };
     let body = offload(cost, move || Ok(list_query.page(&state))).await?;
     Ok(text_at(StatusCode::OK, revision, body))
@@ -75,8 +73,8 @@ pub(crate) async fn list(
 struct ListQuery {
     kind: Kind,
     limit: usize,
-    /// Whether this is the first page.
-    first: bool,
+    selection: Selection,
+    detail: Detail,
     /// The name after which the page starts.
     after: Option<Name>,
     prefix: String,
@@ -89,13 +87,13 @@ impl ListQuery {
         let mut list_query = ListQuery {
             kind,
             limit: parameters.number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?,
-            first: true,
-            after: first_with(&prefix),
+            selection: Selection::default().with_prefixes(&[&prefix]),
+            detail: Detail::Full,
+            after: None,
             prefix,
             hostname: parameters.get("hostname").map(str::to_ascii_lowercase),
         };
         if let Some(token) = parameters.get("continue") {
-            list_query.first = false;
             list_query.after = Some(list_query.name_in(token)?);
         }
         Ok(list_query)
@@ -131,10 +129,13 @@ impl ListQuery {
         let mut items = Vec::new();
         let mut last = None;
         let mut bytes = 0;
-        let mut candidates = self.candidates(state).enumerate().peekable();
+        let candidates = self
+            .selection
+            .resources_after(state, self.kind, self.after.as_ref());
+        let mut candidates = candidates.enumerate().peekable();
         while let Some((scanned, resource)) = candidates.next() {
             if self.matches_hostname(resource) {
-                let item = resource_text(resource);
+                let item = resource_text(resource, self.detail);
                 bytes += item.len();
                 items.push(Verbatim(item.into()));
             }
@@ -150,20 +151,6 @@ impl ListQuery {
             items,
             r#continue: last.map(|name| self.token(name)),
         })
-    }
-
-    /// Returns the resources that have the prefix and follow the previous page, in name order.
-    fn candidates<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Resource>> {
-        // The range includes neither a name equal to the prefix nor the range's own lower bound, so
-        // the first page looks up those two names separately.
-        let bounds = [Name::new(&self.prefix).ok(), self.after.clone()]
-            .into_iter()
-            .flatten()
-            .filter(|_| self.first);
-        let exact = bounds.filter_map(|name| state.get(&ResourceKey::new(self.kind, name)));
-        let rest = state.resources_after(self.kind, self.after.as_ref());
-        exact
-            .chain(rest.take_while(|resource| resource.key.name.as_str().starts_with(&self.prefix)))
     }
 
     fn matches_hostname(&self, resource: &Resource) -> bool {
@@ -185,17 +172,6 @@ struct Hosts {
     hostnames: Vec<String>,
 }
 
-/// Returns the smallest name that starts with `prefix` and is longer than it, or `None` if the
-/// prefix is empty. `-` sorts before all other valid characters, but a name cannot end with `-`.
-fn first_with(prefix: &str) -> Option<Name> {
-    if prefix.is_empty() {
-        return None;
-    }
-    // An invalid prefix cannot match any name, so in that case the start of the range does not
-    // matter.
-    Name::new(&format!("{prefix:-<width$}0", width = NAME_CHARS_MAX - 1)).ok()
-}
-
 /// `GET /v1/table`: describes the routing table that this node serves.
 pub(crate) async fn table(
     Shares(shared): Shares<Arc<Shared>>,
@@ -212,7 +188,7 @@ pub(crate) async fn table(
     let with_reason = |key: &ResourceKey, reason: &str| api::NotCompiled {
         kind: key.kind.to_string(),
         name: key.name.to_string(),
-        reason: reason.to_owned(),
+        reason: call.principal.censor(reason),
     };
     let elsewhere = snapshot
         .bound_elsewhere(&listeners)
@@ -230,7 +206,12 @@ pub(crate) async fn table(
         .map(|(key, reason)| with_reason(key, reason))
         .chain(waiting)
         .chain(elsewhere);
-    let not_compiled_count = counts.not_compiled + snapshot.bound_elsewhere(&listeners).count();
+    let mut not_compiled = not_compiled.filter(|resource| call.principal.sees(&resource.name));
+    let listed: Vec<_> = not_compiled.by_ref().take(PAGE_ITEMS_MAX).collect();
+    let not_compiled_count = match call.principal.scope {
+        None => counts.not_compiled + snapshot.bound_elsewhere(&listeners).count(),
+        Some(_) => listed.len() + not_compiled.count(),
+    };
     let endpoints_from = if snapshot.has_local_endpoints {
         "local"
     } else {
@@ -247,7 +228,7 @@ pub(crate) async fn table(
         published_at: snapshot.published_at().map(system_time),
         listeners: listeners.iter().map(|&name| name.to_owned()).collect(),
         not_compiled_count,
-        not_compiled: not_compiled.take(PAGE_ITEMS_MAX).collect(),
+        not_compiled: listed,
     };
     Ok(json_at(StatusCode::OK, snapshot.revision, &body))
 }

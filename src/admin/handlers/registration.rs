@@ -37,6 +37,7 @@ pub(crate) async fn put(
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let waits = waits_for_all(&call)?;
+    call.principal.check_name(Kind::Service, &service)?;
     check_id(&id)?;
     let (document, _) = Received::read(&parts, body, &shared.bodies, call.deadline)
         .await?
@@ -45,6 +46,9 @@ pub(crate) async fn put(
     let registration = parse_registration(&document)
         .map_err(Problem::invalid)?
         .spec;
+    if let Some(scope) = &call.principal.scope {
+        scope.check_address(&registration.address)?;
+    }
     let document =
         canonical(&registration.document()).map_err(|error| Problem::invalid(vec![error]))?;
     let (mut state, source) = source_of(&shared, &call, &service).await?;
@@ -100,6 +104,7 @@ pub(crate) async fn delete(
     Segments((service, id)): Segments<(String, String)>,
 ) -> Result<Response, Problem> {
     let waits = waits_for_all(&call)?;
+    call.principal.check_name(Kind::Service, &service)?;
     check_id(&id)?;
     let (_, source) = source_of(&shared, &call, &service).await?;
     // The local state may not yet reflect a recent registration made through another node.
@@ -176,7 +181,9 @@ async fn source_of(
         .await
         .map_err(not_read)?;
     let Some(source) = source(&state) else {
-        let suggestion = suggested_resource(&name, Kind::Service, &state);
+        let suggestion = call
+            .principal
+            .censor(&suggested_resource(&name, Kind::Service, &state));
         let advice = if suggestion.is_empty() {
             ": create the service first (it does not need any endpoints)"
         } else {

@@ -40,6 +40,7 @@ pub(crate) async fn list(
     let body = api::Registries {
         node_id,
         registries: registries
+            .filter(|status| call.principal.sees(&status.name))
             .map(|status| registry(status, &table, &state))
             .collect(),
     };

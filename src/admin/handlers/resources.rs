@@ -16,12 +16,12 @@ use crate::admin::protocol::document::read_json;
 use crate::admin::protocol::headers::{already_has, conditions, tag_of};
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{resource_text, text_at};
-use crate::admin::write::content::{Content, Draft, check_limits};
+use crate::admin::write::content::{Draft, check_limits};
 use crate::admin::write::sealing::{Sealer, SecretUse};
 use crate::admin::write::write_warnings::check_against_table;
 use crate::admin::write::{Shape, WriteOptions, perform};
+use crate::model::Transaction;
 use crate::model::spelling::suggested_resource;
-use crate::model::{Operation, Transaction};
 
 /// `GET /v1/{kind-plural}/{name}`
 pub(crate) async fn get(
@@ -30,9 +30,12 @@ pub(crate) async fn get(
     Target(key): Target,
     request: Request,
 ) -> Result<Response, Problem> {
+    call.principal.check_name(key.kind, key.name.as_str())?;
     let state = state_for(&shared, &call).await?;
     let Some(resource) = state.get(&key) else {
-        let suggestion = suggested_resource(&key.name, key.kind, &state);
+        let suggestion = call
+            .principal
+            .censor(&suggested_resource(&key.name, key.kind, &state));
         return Err(
             Problem::not_found(format!("{key} does not exist{suggestion}")).at(state.revision()),
         );
@@ -41,7 +44,11 @@ pub(crate) async fn get(
     let mut response = if already_has(request.headers(), &tag) {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        text_at(StatusCode::OK, state.revision(), resource_text(resource))
+        text_at(
+            StatusCode::OK,
+            state.revision(),
+            resource_text(resource, call.principal.detail()),
+        )
     };
     response.headers_mut().insert(header::ETAG, tag);
     Ok(response)
@@ -57,7 +64,7 @@ pub(crate) async fn put(
     let (parts, body) = request.into_parts();
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let options = WriteOptions::read(&parts, &call.parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &call, &received.bytes)?;
     let secrets = SecretUse::of_body(key.kind, &received.bytes).await?;
     let sealer = Sealer::of_call(&shared, &call, secrets).await?;
     let Received {
@@ -70,16 +77,17 @@ pub(crate) async fn put(
     } else {
         bytes.len()
     };
+    let scope = call.principal.scope.clone();
     let content = offload(cost, move || {
         let spec = read_json(&bytes)?;
-        let mut draft = Draft::new(sealer);
+        let mut draft = Draft::new(sealer).within(scope);
         draft.put(key, &spec, "");
         draft.finish()
     })
     .await?;
     check_limits(&content.operations)?;
     let options = options.guarded(&shared, content.findings.had_plain_secret);
-    let (content, warnings) = check_against_table(&shared, content).await?;
+    let (content, warnings) = check_against_table(&shared, &call, content).await?;
     options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
@@ -87,7 +95,7 @@ pub(crate) async fn put(
         idempotency: options.idempotency.clone(),
     };
     let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
-    Ok(result.single_response(true, &warnings.lines()))
+    Ok(result.single_response(true, warnings, &call.principal))
 }
 
 /// `DELETE /v1/{kind-plural}/{name}`
@@ -99,12 +107,11 @@ pub(crate) async fn delete(
 ) -> Result<Response, Problem> {
     let (parts, _) = request.into_parts();
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
-    let options = WriteOptions::read(&parts, &call.parameters, &call.actor, &[])?;
-    let content = Content {
-        operations: vec![Operation::Delete { key }],
-        ..Content::default()
-    };
-    let (content, warnings) = check_against_table(&shared, content).await?;
+    let options = WriteOptions::read(&parts, &call, &[])?;
+    let mut draft = Draft::default().within(call.principal.scope.clone());
+    draft.delete(key);
+    let content = draft.finish()?;
+    let (content, warnings) = check_against_table(&shared, &call, content).await?;
     options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
@@ -112,5 +119,5 @@ pub(crate) async fn delete(
         idempotency: options.idempotency.clone(),
     };
     let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
-    Ok(result.single_response(false, &warnings.lines()))
+    Ok(result.single_response(false, warnings, &call.principal))
 }

@@ -18,19 +18,21 @@ use http::{HeaderValue, StatusCode, header};
 use super::reads::{PAGE_BYTES_MAX, PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
 use super::target::Segments;
 use crate::admin::Shared;
+use crate::admin::access::Principal;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::{REVISION, number};
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{
-    Verbatim, change_word, created_change, shown, text, text_at, time,
+    Detail, Verbatim, change_word, created_change, shown, text, text_at, time,
 };
 use crate::api;
-use crate::model::{Change, HistoryEntry, Kind, Revision, State, Version};
+use crate::model::secret_text::HIDDEN;
+use crate::model::{Change, HistoryEntry, Kind, Name, Revision, State, Version};
 
 /// The number of changes per response chunk.
 const CHUNK_CHANGES: usize = 64;
 
-/// `GET /v1/revisions?limit=&continue=`: lists revisions, newest first, with the names of the
+/// `GET /v1/revisions?limit=&continue=&kind=&name=&actor=`: lists revisions, newest first, with the names of the
 /// changed resources.
 pub(crate) async fn list(
     Shares(shared): Shares<Arc<Shared>>,
@@ -39,36 +41,34 @@ pub(crate) async fn list(
     let limit = call
         .parameters
         .number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
-    let end = call.parameters.get("continue").map(|token| {
-        let malformed = || {
-            Problem::malformed(
-                "query parameter \"continue\" is not a value that an earlier page returned",
-            )
-        };
-        number(token).map(Revision).ok_or_else(malformed)
-    });
-    let end = end.transpose()?;
+    let end = call.parameters.get("continue").map(number);
+    let end = end
+        .map(|end| end.map(Revision).ok_or_else(Problem::foreign_continue))
+        .transpose()?;
+    let filter = Filter::of(&call)?;
     let state = state_for(&shared, &call).await?;
     Ok(text_at(
         StatusCode::OK,
         state.revision(),
-        page(&state, end, limit),
+        page(&state, &filter, end, limit),
     ))
 }
 
-fn page(state: &State, end: Option<Revision>, limit: usize) -> String {
+fn page(state: &State, filter: &Filter, end: Option<Revision>, limit: usize) -> String {
     let mut items = Vec::new();
     let mut bytes = 0;
     let mut r#continue = None;
-    let mut entries = state.history_before(end).rev().peekable();
-    while let Some(entry) = entries.next() {
-        let summary: api::RevisionSummary =
-            revision_of(entry, entry.changes.iter().map(changed_name).collect());
+    let mut entries = state
+        .history_before(end)
+        .rev()
+        .filter_map(|entry| filter.revision(state, entry, changed_name))
+        .peekable();
+    while let Some(summary) = entries.next() {
         let item = text(&summary);
         bytes += item.len();
         items.push(Verbatim(item.into()));
         if (items.len() == limit || bytes >= PAGE_BYTES_MAX) && entries.peek().is_some() {
-            r#continue = Some(entry.revision.to_string());
+            r#continue = Some(summary.revision.to_string());
             break;
         }
     }
@@ -96,31 +96,55 @@ pub(crate) async fn get(
         )
     };
     let (first, second) = range.ok_or_else(wrong)?;
+    let filter = Filter::of(&call)?;
     let state = state_for(&shared, &call).await?;
     let found = match second {
-        None => one(&state, first),
+        None => one(&state, first, &filter),
         Some(second) => between(&state, first, second),
     };
-    let (empty, changes) = found.map_err(|problem| problem.at(state.revision()))?;
-    Ok(stream_changes(state.revision(), empty, changes))
+    let (empty, mut changes) = found.map_err(|problem| problem.at(state.revision()))?;
+    changes
+        .iter_mut()
+        .for_each(|changes| changes.retain(|change| filter.keeps(change)));
+    Ok(stream_changes(
+        state.revision(),
+        empty,
+        changes,
+        call.principal.detail(),
+    ))
 }
 
 /// Returns a revision rendered with an empty list of changes, and the changes if the history
 /// contains them.
-fn one(state: &State, revision: Revision) -> Result<(String, Option<Vec<Change>>), Problem> {
+fn one(
+    state: &State,
+    revision: Revision,
+    filter: &Filter,
+) -> Result<(String, Option<Vec<Change>>), Problem> {
+    let entry = kept_entry(state, revision)?;
+    let mut summary = filter.revision(state, entry, |_| ()).ok_or_else(|| {
+        Problem::forbidden(format!(
+            "revision {revision} changed no resource in `scope.prefixes`"
+        ))
+    })?;
+    summary.changes.iter_mut().for_each(Vec::clear);
+    Ok((
+        text(&summary),
+        entry.omitted.is_none().then(|| entry.changes.clone()),
+    ))
+}
+
+/// Returns the history's entry for a revision, or the reason why there is none.
+pub(super) fn kept_entry(state: &State, revision: Revision) -> Result<&HistoryEntry, Problem> {
     check_present(state, revision)?;
     if revision == Revision::ZERO {
         return Err(Problem::not_found(
             "revision 0 is the empty configuration of a new cluster, so it has no author",
         ));
     }
-    let entry = state
+    state
         .history_at(revision)
-        .ok_or_else(|| no_longer_kept(state))?;
-    Ok((
-        text(&revision_of::<api::Change>(entry, Vec::new())),
-        entry.omitted.is_none().then(|| entry.changes.clone()),
-    ))
+        .ok_or_else(|| no_longer_kept(state))
 }
 
 fn between(
@@ -167,20 +191,90 @@ pub(crate) fn no_longer_kept(state: &State) -> Problem {
     ))
 }
 
-/// Describes a revision. `changes` is ignored if the history has only the revision's counts.
-fn revision_of<C>(entry: &HistoryEntry, changes: Vec<C>) -> api::RevisionOf<C> {
-    let counts = entry.counts();
-    api::RevisionOf {
-        revision: entry.revision,
-        at: time(entry.at),
-        actor: entry.actor.clone(),
-        digest: entry.digest.to_string(),
-        counts: api::ChangeCounts {
-            created: counts.created,
-            deleted: counts.deleted,
-            updated: counts.updated,
-        },
-        changes: entry.omitted.is_none().then_some(changes),
+/// The part of the history that a client requests and may see.
+#[derive(Debug)]
+pub(super) struct Filter {
+    kind: Option<Kind>,
+    name: Option<Name>,
+    actor: Option<String>,
+    client: Arc<Principal>,
+}
+
+impl Filter {
+    /// Reads the parameters `kind`, `name` and `actor`.
+    pub(super) fn of(call: &Call) -> Result<Filter, Problem> {
+        let name = call.parameters.get("name").map(Name::new).transpose();
+        Ok(Filter {
+            kind: call.parameters.kind()?,
+            name: name
+                .map_err(|why| Problem::malformed(format!("query parameter \"name\": {why}")))?,
+            actor: call.parameters.get("actor").map(str::to_owned),
+            client: Arc::clone(&call.principal),
+        })
+    }
+
+    fn keeps(&self, Change { key, .. }: &Change) -> bool {
+        self.kind.is_none_or(|kind| kind == key.kind)
+            && self.name.as_ref().is_none_or(|name| *name == key.name)
+            && self.client.sees(key.name.as_str())
+    }
+
+    /// Describes a revision with the changes that pass the filter, or returns `None` if there are
+    /// none. A revision that is kept only as counts may have changed any resource, so it passes. A
+    /// client with a scope then learns only that the revision exists, unless it is the author.
+    fn revision<'a, C>(
+        &self,
+        state: &State,
+        entry: &'a HistoryEntry,
+        describe: impl Fn(&'a Change) -> C,
+    ) -> Option<api::RevisionOf<C>> {
+        let is_by = |actor: &str| {
+            let rest = entry.actor.strip_prefix(actor);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        let is_scoped = self.client.scope.is_some();
+        let is_foreign = is_scoped && entry.omitted.is_some() && !is_by(&self.client.name);
+        if self
+            .actor
+            .as_ref()
+            .is_some_and(|actor| is_foreign || !is_by(actor))
+        {
+            return None;
+        }
+        let changes = entry.changes.iter().filter(|change| self.keeps(change));
+        let changes: Vec<C> = changes.map(describe).collect();
+        if changes.is_empty() && entry.omitted.is_none() {
+            return None;
+        }
+        let mut counts = entry.omitted.filter(|_| !is_foreign).unwrap_or_default();
+        for change in entry
+            .changes
+            .iter()
+            .filter(|it| self.client.sees(it.key.name.as_str()))
+        {
+            counts.count(change.before.is_some(), change.after.is_some());
+        }
+        let message = state.message_at(entry.revision).filter(|_| !is_foreign);
+        Some(api::RevisionOf {
+            revision: entry.revision,
+            at: time(entry.at),
+            actor: if is_foreign { HIDDEN } else { &entry.actor }.to_owned(),
+            message: message.map(str::to_owned),
+            digest: entry.digest.to_string(),
+            counts: api::ChangeCounts {
+                created: counts.created,
+                deleted: counts.deleted,
+                updated: counts.updated,
+            },
+            changes: entry.omitted.is_none().then_some(changes),
+        })
+    }
+
+    /// Renders a revision on one line, in the format of [`get`], unless it does not pass.
+    pub(super) fn line(&self, state: &State, entry: &HistoryEntry) -> Option<String> {
+        let detail = self.client.detail();
+        let revision = self.revision(state, entry, |change| with_specs(change, detail))?;
+        Some(text(&revision))
     }
 }
 
@@ -192,7 +286,7 @@ fn changed_name(change: &Change) -> api::ChangedName {
     }
 }
 
-fn with_specs(change: &Change) -> api::Change<Verbatim<'_>> {
+fn with_specs(change: &Change, detail: Detail) -> api::Change<Verbatim<'_>> {
     let named = changed_name(change);
     let before = change.before.as_ref();
     let after = change.after.as_ref();
@@ -202,25 +296,19 @@ fn with_specs(change: &Change) -> api::Change<Verbatim<'_>> {
         name: named.name,
         change: named.change,
         created_revision: created_change(before.map(created), after.map(created)),
-        before: before.map(|version| shown(change.key.kind, &version.spec)),
-        after: after.map(|version| shown(change.key.kind, &version.spec)),
+        before: before.map(|version| shown(change.key.kind, &version.spec, detail)),
+        after: after.map(|version| shown(change.key.kind, &version.spec, detail)),
     }
-}
-
-/// Renders a revision on one line, in the format of [`get`]. If `kind` is given, includes only
-/// changes of that kind and returns `None` if there are none.
-pub(crate) fn line(entry: &HistoryEntry, kind: Option<Kind>) -> Option<String> {
-    let changes = entry
-        .changes
-        .iter()
-        .filter(|change| kind.is_none_or(|kind| change.key.kind == kind));
-    let changes: Vec<_> = changes.map(with_specs).collect();
-    (entry.omitted.is_some() || !changes.is_empty()).then(|| text(&revision_of(entry, changes)))
 }
 
 /// Streams `empty`, a body that ends with an empty list, with the changes inserted into that list.
 /// The changes are rendered in chunks, because they may be as large as the whole history.
-fn stream_changes(revision: Revision, empty: String, changes: Option<Vec<Change>>) -> Response {
+fn stream_changes(
+    revision: Revision,
+    empty: String,
+    changes: Option<Vec<Change>>,
+    detail: Detail,
+) -> Response {
     let Some((start, changes)) = empty.strip_suffix("]}").zip(changes) else {
         return text_at(StatusCode::OK, revision, empty);
     };
@@ -230,7 +318,7 @@ fn stream_changes(revision: Revision, empty: String, changes: Option<Vec<Change>
         let mut chunk = String::new();
         for change in changes.by_ref().take(CHUNK_CHANGES) {
             chunk.push_str(std::mem::replace(&mut separator, ",\n"));
-            chunk.push_str(&text(&with_specs(&change)));
+            chunk.push_str(&text(&with_specs(&change, detail)));
         }
         (!chunk.is_empty()).then_some(chunk)
     });

@@ -1,14 +1,8 @@
-//! `POST /v1/rollback`: creates a new revision with the resources of an earlier revision.
+//! `POST /v1/rollback`: creates a new revision with earlier versions of resources.
 //!
-//! The differences are copied from the history. They were validated when first written, so they are
-//! not parsed or checked again, and secrets stay sealed. The proposal succeeds only if there were
-//! no concurrent writes, and is recomputed otherwise. A rollback that does not fit in one
-//! transaction is staged like a configuration upload ([`super::config_upload`]).
-//!
-//! If a resource has since been deleted, or deleted and recreated, its original `createdRevision`
-//! is restored. This matters because the oldest of several equally specific routes wins, and a
-//! rollback should restore the same winner. A cluster below feature level [`RESTORE_LEVEL`] cannot
-//! restore `createdRevision`, so the response includes a warning in that case.
+//! [`super::rollback_plan`] computes the operations. The proposal succeeds only if there were no
+//! concurrent writes, and is recomputed otherwise. A rollback that does not fit in one transaction
+//! is staged like a configuration upload ([`super::config_upload`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,27 +11,21 @@ use axum::Extension;
 use axum::extract::{Request, State as Shares};
 use axum::response::Response;
 use http::StatusCode;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::config_reader::Batch;
 use super::config_upload::{StepDeadlines, Upload};
-use super::revisions::{check_present, no_longer_kept};
+use super::rollback_plan::{Plan, Target};
 use crate::admin::Shared;
-use crate::admin::protocol::body::Received;
+use crate::admin::protocol::body::{Received, offload};
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::state_condition;
-use crate::admin::protocol::problem::{Problem, unreadable};
+use crate::admin::protocol::problem::Problem;
+use crate::admin::write::risks::Present;
 use crate::admin::write::warnings::Warnings;
 use crate::admin::write::write_result::WriteResult;
 use crate::admin::write::{Shape, WriteOptions, dry_run};
-use crate::model::limits::RESTORE_LEVEL;
-use crate::model::{
-    Change, Kind, Operation, Precondition, ResourceKey, Revision, State, Transaction, Version,
-};
-
-/// The maximum number of resources named in a warning.
-const NAMES_MAX: usize = 5;
+use crate::model::{Operation, Precondition, ResourceKey, Revision, State, Transaction};
 
 /// `POST /v1/rollback`
 pub(crate) async fn post(
@@ -48,55 +36,33 @@ pub(crate) async fn post(
     let (parts, body) = request.into_parts();
     let expected = state_condition(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let options = WriteOptions::read(&parts, &call.parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &call, &received.bytes)?;
     let (body, _share) = received.json().await?;
-    let to = target(&body)?;
+    let target = Target::read(&body).map_err(Problem::invalid)?;
     let Ok(_permit) = shared.configurations.try_acquire() else {
         return Err(Problem::unavailable(
             "too many configuration uploads are in progress on this node; retry later",
         ));
     };
-    let (result, warnings) = roll_back(&shared, &call, to, expected, &options).await?;
-    Ok(result.response(StatusCode::OK, &warnings.lines()))
-}
-
-/// `{"toRevision": n}`
-fn target(body: &Value) -> Result<Revision, Problem> {
-    let fields = body
-        .as_object()
-        .ok_or_else(|| Problem::invalid_at("", "expected an object: {\"toRevision\": 42}"))?;
-    if let Some(unknown) = fields.keys().find(|name| *name != "toRevision") {
-        return Err(Problem::invalid_at(
-            format!("/{unknown}"),
-            "unknown field; the only valid field is toRevision",
-        ));
-    }
-    let revision = fields
-        .get("toRevision")
-        .and_then(Value::as_u64)
-        .map(Revision);
-    revision.ok_or_else(|| Problem::invalid_at("/toRevision", "expected a revision (a number)"))
+    let (result, warnings) = roll_back(&shared, &call, &target, expected, &options).await?;
+    Ok(result.response(StatusCode::OK, warnings, &call.principal))
 }
 
 async fn roll_back(
     shared: &Arc<Shared>,
     call: &Call,
-    to: Revision,
+    target: &Target,
     expected: Option<Revision>,
     options: &WriteOptions,
 ) -> Result<(WriteResult, Warnings), Problem> {
     let mut pace = StepDeadlines::new(call);
     for attempt in 0_u64.. {
-        let state = shared
-            .admin
-            .cluster
-            .read(pace.step(Duration::ZERO).deadline)
-            .await;
-        let state = state.map_err(|error| unreadable(&error))?;
-        let RollbackPlan {
+        let state = pace.step(Duration::ZERO).read(shared).await?;
+        let planned = plan(shared, call, target.clone(), state.clone()).await;
+        let Plan {
             operations,
             warnings,
-        } = plan_rollback(&state, to).map_err(|problem| problem.at(state.revision()))?;
+        } = planned.map_err(|problem| problem.at(state.revision()))?;
         options.check_warnings(&warnings)?;
         if options.dry_run {
             return Ok((
@@ -141,86 +107,19 @@ async fn roll_back(
     ))
 }
 
-/// The operations that restore the resources of an earlier revision.
-struct RollbackPlan {
-    /// The operations, sorted by kind and name.
-    operations: Vec<Operation>,
-    warnings: Warnings,
-}
-
-fn plan_rollback(state: &State, to: Revision) -> Result<RollbackPlan, Problem> {
-    check_present(state, to)?;
-    let changes = state
-        .difference(to, state.revision())
-        .ok_or_else(|| no_longer_kept(state))?;
-    let can_restore = state.feature_level() >= RESTORE_LEVEL;
-    let mut operations = Vec::with_capacity(changes.len());
-    let mut younger = Vec::new();
-    for Change { key, before, after } in changes {
-        operations.push(match before {
-            None => Operation::Delete { key },
-            Some(before) if is_same_resource(&before, after.as_ref()) => Operation::Put {
-                key,
-                spec: before.spec,
-            },
-            Some(Version {
-                created_revision,
-                spec,
-                ..
-            }) if can_restore => Operation::Restore {
-                key,
-                spec,
-                created_revision,
-            },
-            Some(before) => {
-                younger.push(key.clone());
-                Operation::Put {
-                    key,
-                    spec: before.spec,
-                }
-            }
-        });
-    }
-    let mut warnings = Warnings::default();
-    let consumers = operations
-        .iter()
-        .map(Operation::key)
-        .filter(|key| key.kind == Kind::Consumer)
-        .take(NAMES_MAX);
-    let revived = |key: &ResourceKey| {
-        format!(
-            "{key}: this restores its credentials from revision {to}, including any that were \
-             revoked since"
-        )
-    };
-    warnings.add(consumers.map(revived).collect::<Vec<_>>());
-    warnings.add((!younger.is_empty()).then(|| not_restored(&younger, state.feature_level(), to)));
-    Ok(RollbackPlan {
-        operations,
-        warnings,
+async fn plan(shared: &Shared, call: &Call, target: Target, state: State) -> Result<Plan, Problem> {
+    let table = shared.admin.live.load();
+    let listeners = shared.admin.listeners();
+    let client = Arc::clone(&call.principal);
+    offload(usize::MAX, move || {
+        let present = Present {
+            state: &state,
+            table: &table,
+            listeners: &listeners,
+        };
+        target.plan(&present, &client)
     })
-}
-
-/// Returns true if the resource has not been deleted or recreated since `before`.
-fn is_same_resource(before: &Version, present: Option<&Version>) -> bool {
-    present.is_some_and(|present| present.created_revision == before.created_revision)
-}
-
-fn not_restored(younger: &[ResourceKey], level: u32, to: Revision) -> String {
-    let mut names: Vec<String> = younger
-        .iter()
-        .take(NAMES_MAX)
-        .map(ToString::to_string)
-        .collect();
-    names
-        .extend((younger.len() > NAMES_MAX).then(|| format!("{} more", younger.len() - NAMES_MAX)));
-    format!(
-        "createdRevision is not restored, because the cluster is at feature level {level}: {}; \
-         if several routes match a request equally, the oldest one wins, which may not be the \
-         same route as at revision {to}. Raise the level (raftgate cluster raise-feature-level \
-         {RESTORE_LEVEL}) and roll back again",
-        names.join(", ")
-    )
+    .await
 }
 
 /// Returns true if the rollback deleted a resource listed in its results. The results may come from

@@ -20,6 +20,7 @@ use crate::admin::write::sealing::{Sealer, SecretUse, secret_use};
 use crate::admin::write::write_warnings::check_against_table;
 use crate::admin::write::{Shape, WriteOptions, perform};
 use crate::api::{self, field_names};
+use crate::model::access::Scope;
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 use crate::model::spec::FieldError;
 use crate::model::{Precondition, Revision, Transaction};
@@ -33,22 +34,24 @@ pub(crate) async fn post(
     let (parts, body) = request.into_parts();
     no_conditions(&parts.headers)?;
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let options = WriteOptions::read(&parts, &call.parameters, &call.actor, &received.bytes)?;
+    let options = WriteOptions::read(&parts, &call, &received.bytes)?;
     let Received {
         bytes,
         share: _share,
     } = received;
-    let (preconditions, content) = match offload(bytes.len(), move || parse(&bytes)).await? {
+    let scope = call.principal.scope.clone();
+    let (preconditions, content) = match offload(bytes.len(), move || parse(&bytes, scope)).await? {
         Parsed::Whole(parts) => *parts,
         Parsed::Unsealed { body, secrets } => {
             let sealer = Sealer::of_call(&shared, &call, secrets).await?;
+            let draft = Draft::new(sealer).within(call.principal.scope.clone());
             // Password hashing is slow regardless of the size of the body.
-            offload(usize::MAX, move || read(&body, sealer)).await?
+            offload(usize::MAX, move || read(&body, draft)).await?
         }
     };
     check_limits(&content.operations)?;
     let options = options.guarded(&shared, content.findings.had_plain_secret);
-    let (content, warnings) = check_against_table(&shared, content).await?;
+    let (content, warnings) = check_against_table(&shared, &call, content).await?;
     options.check_warnings(&warnings)?;
     let transaction = Transaction {
         preconditions,
@@ -56,7 +59,7 @@ pub(crate) async fn post(
         idempotency: options.idempotency.clone(),
     };
     let result = perform(&shared, &call, transaction, &options, Shape::Transaction).await?;
-    Ok(result.response(StatusCode::OK, &warnings.lines()))
+    Ok(result.response(StatusCode::OK, warnings, &call.principal))
 }
 
 /// The result of the first pass over a body.
@@ -72,16 +75,16 @@ enum Parsed {
 /// Parses a body, and finishes the parsing immediately if the body contains no secrets. Parsed JSON
 /// values use much more memory than their text, so finishing here frees them before the offload
 /// permit is released.
-fn parse(bytes: &Bytes) -> Result<Parsed, Problem> {
+fn parse(bytes: &Bytes, scope: Option<Arc<Scope>>) -> Result<Parsed, Problem> {
     let body = read_json(bytes)?;
     let secrets = secret_use(&body);
     if secrets != SecretUse::Nothing {
         return Ok(Parsed::Unsealed { body, secrets });
     }
-    read(&body, Sealer::default()).map(|read| Parsed::Whole(Box::new(read)))
+    read(&body, Draft::default().within(scope)).map(|read| Parsed::Whole(Box::new(read)))
 }
 
-fn read(body: &Value, sealer: Sealer) -> Result<(Vec<Precondition>, Content), Problem> {
+fn read(body: &Value, mut draft: Draft) -> Result<(Vec<Precondition>, Content), Problem> {
     let fields =
         Fields::read(body, "", field_names::<api::Transaction>()).map_err(Problem::invalid)?;
     let lists = fields
@@ -106,7 +109,6 @@ fn read(body: &Value, sealer: Sealer) -> Result<(Vec<Precondition>, Content), Pr
             return Err(Problem::too_large(detail));
         }
     }
-    let mut draft = Draft::new(sealer);
     let mut read_preconditions = Vec::with_capacity(preconditions.len());
     for (index, value) in preconditions.iter().enumerate() {
         match precondition(value, &format!("/preconditions/{index}")) {
@@ -216,7 +218,7 @@ mod tests {
                 "/preconditions/0/revision: expected a revision",
             ),
         ] {
-            let problem = read(&body, Sealer::default()).expect_err(place);
+            let problem = read(&body, Draft::default()).expect_err(place);
             assert!(problem.detail().contains(place), "{problem:?}");
         }
     }
@@ -227,7 +229,7 @@ mod tests {
             "preconditions": [{"kind": "Route", "name": "a", "revision": 0}],
             "operations": [{"op": "delete", "kind": "Route", "name": "b"}, {"op": "delete", "kind": "Route", "name": "a"}],
         });
-        let (preconditions, content) = read(&body, Sealer::default()).expect("a transaction");
+        let (preconditions, content) = read(&body, Draft::default()).expect("a transaction");
         assert!(matches!(
             preconditions.as_slice(),
             [Precondition::Revision {

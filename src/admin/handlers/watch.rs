@@ -2,7 +2,8 @@
 //!
 //! Revisions are read from the history, so a reconnecting client can resume with `fromRevision`, or
 //! with the `Last-Event-ID` header that browsers send (HTML, "Server-sent events"). A client that
-//! falls behind the history is notified and must read all resources again.
+//! falls behind the history is notified and must read all resources again. The stream ends if the
+//! client's credential is revoked or its rights change.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,10 +16,12 @@ use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use tokio::sync::{OwnedSemaphorePermit, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
-use super::revisions::{line, no_longer_kept};
+use super::revisions::{Filter, no_longer_kept};
 use crate::admin::Shared;
+use crate::admin::access::Principal;
+use crate::admin::access::accounts::is_current;
 use crate::admin::cluster::Phase;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::headers::number;
@@ -26,7 +29,7 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::query::Parameters;
 use crate::admin::protocol::render::text;
 use crate::api::{WatchEvent, WatchGone};
-use crate::model::{Kind, Published, Revision, State};
+use crate::model::{Published, Revision, State};
 use crate::observe::KnownBug;
 
 /// The maximum number of concurrent watches on a node.
@@ -35,6 +38,9 @@ pub(crate) const WATCHES_MAX: usize = 1024;
 /// The idle time after which a keep-alive line is sent, so that either side can detect a dead
 /// connection.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// The interval at which an idle watch checks that its credential is still valid.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The size threshold for one piece of the stream, in bytes. No more revisions are added once it is
 /// reached.
@@ -48,7 +54,7 @@ pub(crate) async fn get(
     Extension(call): Extension<Call>,
     request: Request,
 ) -> Result<Response, Problem> {
-    let kind = call.parameters.get("kind").map(kind).transpose()?;
+    let filter = Filter::of(&call)?;
     let published = shared.admin.live.published();
     let seen =
         seen(&call.parameters, request.headers())?.unwrap_or_else(|| published.borrow().revision);
@@ -74,7 +80,8 @@ pub(crate) async fn get(
         published,
         phase,
         seen,
-        kind,
+        filter,
+        client: call.principal,
         form,
         _permit: permit,
     };
@@ -86,18 +93,6 @@ pub(crate) async fn get(
     );
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
-}
-
-/// Parses a kind in singular or plural form, such as `Route` or `routes`.
-fn kind(text: &str) -> Result<Kind, Problem> {
-    let known = text.parse().ok().or_else(|| Kind::from_plural(text));
-    let names = || Kind::SERVED.map(Kind::as_str).join(", ");
-    known.ok_or_else(|| {
-        Problem::malformed(format!(
-            "query parameter \"kind\" must be one of {}, not {text:?}",
-            names()
-        ))
-    })
 }
 
 /// Returns the last revision that the client has seen, if the request specifies it.
@@ -186,7 +181,8 @@ struct Watch {
     phase: watch::Receiver<Phase>,
     /// The last revision that was sent to the client or filtered out.
     seen: Revision,
-    kind: Option<Kind>,
+    filter: Filter,
+    client: Arc<Principal>,
     form: Form,
     _permit: OwnedSemaphorePermit,
 }
@@ -195,7 +191,11 @@ impl Watch {
     /// Returns the next piece of the stream. Also returns the watch, unless this is the last piece.
     async fn next(watch: Option<Watch>) -> Option<(Result<String, Infallible>, Option<Watch>)> {
         let mut watch = watch?;
+        let keep_alive_at = Instant::now() + KEEP_ALIVE_INTERVAL;
         loop {
+            if !is_current(&watch.shared, &watch.client) {
+                return None;
+            }
             let published = watch.published.borrow_and_update().revision;
             if watch.seen < published {
                 let state = watch.shared.admin.cluster.state();
@@ -217,7 +217,8 @@ impl Watch {
                 changed = watch.published.changed() => changed.is_ok(),
                 // The client can resume at another node.
                 _ = watch.phase.wait_for(|phase| *phase == Phase::Draining) => return None,
-                () = sleep(KEEP_ALIVE_INTERVAL) => false,
+                () = sleep_until(keep_alive_at) => false,
+                () = sleep(RECHECK_INTERVAL) => true,
             };
             if !has_changed {
                 return Some((Ok(watch.form.keep_alive().to_owned()), Some(watch)));
@@ -234,7 +235,9 @@ impl Watch {
         {
             self.seen = entry.revision;
             piece.extend(
-                line(entry, self.kind).map(|text| self.form.revision(entry.revision, &text)),
+                self.filter
+                    .line(state, entry)
+                    .map(|text| self.form.revision(entry.revision, &text)),
             );
         }
         piece

@@ -4,7 +4,7 @@
 //! The layers, from outermost to innermost:
 //!
 //! 1. [`finish`] adds `Raftgate-Revision` and `Raftgate-Cluster` to every response. If a write
-//!    fails, it also adds the outcome to the problem details.
+//!    fails, it also adds the outcome to the problem details. It then writes the audit line.
 //! 2. [`admit`] authenticates the client, checks its role and limits the number of in-flight calls.
 //! 3. [`begin`] reads the call options and the query, waits for the minimum revision and passes a
 //!    [`Call`] to the handler.
@@ -18,41 +18,61 @@ use http::{HeaderValue, Method};
 use tokio::time::{Instant, timeout_at};
 
 use super::headers::{CLUSTER, CallOptions, REVISION};
-use super::problem::Problem;
+use super::problem::{Problem, unreadable};
 use super::query::Parameters;
 use crate::admin::Shared;
+use crate::admin::access::Principal;
+use crate::admin::access::accounts::{self, Refresh};
+use crate::admin::access::audit::Trail;
 use crate::admin::cluster::Phase;
-use crate::api::openapi::Role;
-use crate::model::Revision;
-use crate::tls::CallerName;
+use crate::api::openapi::Right;
+use crate::model::{Revision, State as Resources};
 
 /// The context that a handler receives for a call.
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
-    /// The name of the authenticated client.
-    pub(crate) actor: Arc<str>,
+    /// The authenticated client.
+    pub(crate) principal: Arc<Principal>,
+    /// The client's reason for a write.
+    pub(crate) message: Option<String>,
+    /// The call's entry in the audit log.
+    pub(crate) trail: Trail,
     /// The deadline for the response.
     pub(crate) deadline: Instant,
     /// The query parameters, which all have names that the call accepts.
     pub(crate) parameters: Arc<Parameters>,
 }
 
-/// The client's name, passed from [`admit`] to [`begin`].
-#[derive(Debug, Clone)]
-struct Caller(Arc<str>);
+impl Call {
+    /// Returns a state that includes every acknowledged write, if the client's credential is still
+    /// valid in it.
+    pub(crate) async fn read(&self, shared: &Shared) -> Result<Resources, Problem> {
+        let state = shared.admin.cluster.read(self.deadline).await;
+        let state = state.map_err(|error| unreadable(&error))?;
+        accounts::check(&self.principal, &state)?;
+        Ok(state)
+    }
+
+    /// Checks that the client's credential is still valid, for a call that is not a command.
+    pub(crate) async fn confirm(&self, shared: &Shared) -> Result<(), Problem> {
+        accounts::confirm(shared, &self.principal, self.deadline).await
+    }
+}
 
 /// Adds the common headers to every response. If a write fails, also adds the outcome to the
 /// problem details.
 pub(crate) async fn finish(
     State(shared): State<Arc<Shared>>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let write = is_write(&request);
+    let recording = shared.audit.begin(&request);
+    request.extensions_mut().insert(recording.trail.clone());
     let mut response = next.run(request).await;
     let problem = response.extensions_mut().remove::<Problem>();
     let revision = problem.as_ref().and_then(|problem| problem.revision);
-    if let Some(problem) = problem
+    if let Some(problem) = problem.clone()
         && write
     {
         let allow = response.headers_mut().remove(http::header::ALLOW);
@@ -74,11 +94,12 @@ pub(crate) async fn finish(
     {
         headers.insert(CLUSTER, id);
     }
+    recording.end(&response, problem.as_ref());
     response
 }
 
 /// Returns true if a request may modify state. `POST /v1/explain` is read-only.
-fn is_write(request: &Request) -> bool {
+pub(crate) fn is_write(request: &Request) -> bool {
     let reads = matches!(
         *request.method(),
         Method::GET | Method::HEAD | Method::OPTIONS
@@ -86,27 +107,27 @@ fn is_write(request: &Request) -> bool {
     !reads && request.uri().path() != "/v1/explain"
 }
 
-/// Authenticates the client, requires `role`, rejects writes while the node is stopping, and limits
+/// Authenticates the client, requires `right`, rejects writes while the node is stopping, and limits
 /// in-flight calls.
 pub(crate) async fn admit(
-    State((shared, role)): State<(Arc<Shared>, Role)>,
+    State((shared, right)): State<(Arc<Shared>, Right)>,
     mut request: Request,
     next: Next,
 ) -> Response {
-    let certificate_name = request.extensions().get::<CallerName>();
-    let caller = match shared
-        .admin
-        .callers
-        .caller(request.headers(), certificate_name)
-    {
-        Ok(caller) => caller,
+    let refresh = match right {
+        Right::Metrics | Right::Register => Refresh::IfUnknown,
+        _ => Refresh::Always,
+    };
+    let certificate = request.extensions().get();
+    let found = accounts::authenticate(&shared, request.headers(), certificate, refresh).await;
+    let principal = match found {
+        Ok(principal) => principal,
         Err(problem) => return problem.into_response(),
     };
-    if let Err(problem) = shared
-        .admin
-        .callers
-        .check(&caller, role, request.uri().path())
-    {
+    if let Some(trail) = request.extensions().get::<Trail>() {
+        trail.client(&principal);
+    }
+    if let Err(problem) = principal.check(right, request.uri().path()) {
         return problem.into_response();
     }
     if is_write(&request) && *shared.admin.phase.borrow() == Phase::Draining {
@@ -115,7 +136,7 @@ pub(crate) async fn admit(
     let Ok(_permit) = shared.calls.try_acquire() else {
         return Problem::unavailable("too many calls are in progress; retry later").into_response();
     };
-    request.extensions_mut().insert(Caller(caller));
+    request.extensions_mut().insert(Arc::new(principal));
     next.run(request).await
 }
 
@@ -126,7 +147,8 @@ pub(crate) async fn begin(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let caller = request.extensions().get::<Caller>().cloned();
+    let caller = request.extensions().get::<Arc<Principal>>().cloned();
+    let caller = caller.zip(request.extensions().get::<Trail>().cloned());
     let options = CallOptions::read(request.headers());
     let parameters = Parameters::read(request.uri(), &known);
     match prepare_call(&shared, options, parameters, caller).await {
@@ -142,7 +164,7 @@ async fn prepare_call(
     shared: &Shared,
     options: Result<CallOptions, Problem>,
     parameters: Result<Parameters, Problem>,
-    caller: Option<Caller>,
+    caller: Option<(Arc<Principal>, Trail)>,
 ) -> Result<Call, Problem> {
     let arrived = Instant::now();
     let options = options?;
@@ -151,12 +173,16 @@ async fn prepare_call(
     if let Some(revision) = options.min_revision {
         wait_published(shared, revision, deadline).await?;
     }
-    let Caller(actor) =
+    let (principal, trail) =
         caller.ok_or_else(|| Problem::internal("the call has no authenticated client"))?;
+    let parameters = parameters?;
+    trail.options(options.message.as_deref(), parameters.flag("dryRun")?);
     Ok(Call {
-        actor,
+        principal,
+        message: options.message,
+        trail,
         deadline,
-        parameters: Arc::new(parameters?),
+        parameters: Arc::new(parameters),
     })
 }
 

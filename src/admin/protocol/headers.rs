@@ -9,6 +9,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::document::Format;
 use super::problem::Problem;
+use crate::model::limits::MESSAGE_BYTES_MAX;
+use crate::model::secret_text::masked;
 use crate::model::spec::parse_duration;
 use crate::model::{Precondition, ResourceKey, Revision};
 
@@ -17,6 +19,7 @@ pub(crate) const REVISION: HeaderName = HeaderName::from_static("raftgate-revisi
 /// The cluster's id.
 pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("raftgate-cluster");
 const MIN_REVISION: HeaderName = HeaderName::from_static("raftgate-min-revision");
+const MESSAGE: HeaderName = HeaderName::from_static("raftgate-message");
 const TIMEOUT: HeaderName = HeaderName::from_static("raftgate-timeout");
 /// The header that identifies a write, so that a retry is not applied twice.
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -36,6 +39,8 @@ pub(crate) struct CallOptions {
     pub(crate) min_revision: Option<Revision>,
     /// The id of the cluster that the client expects.
     pub(crate) cluster: Option<String>,
+    /// The reason for a write.
+    pub(crate) message: Option<String>,
 }
 
 impl CallOptions {
@@ -45,6 +50,7 @@ impl CallOptions {
             timeout: timeout(headers)?,
             min_revision: min_revision(headers)?,
             cluster: cluster(headers)?,
+            message: message(headers)?,
         })
     }
 }
@@ -71,6 +77,40 @@ fn min_revision(headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
 
 fn cluster(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     Ok(text(headers, &CLUSTER)?.map(str::to_owned))
+}
+
+/// Reads `Raftgate-Message`. Unlike the other headers, it may contain UTF-8.
+fn message(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+    let Some(value) = only(headers, &MESSAGE)? else {
+        return Ok(None);
+    };
+    let text = str::from_utf8(value.as_bytes()).map_err(|_| "must be UTF-8".to_owned());
+    let message = text.and_then(check_note);
+    let message = message.map_err(|why| Problem::malformed(format!("header {MESSAGE} {why}")))?;
+    Ok((!message.is_empty()).then_some(message))
+}
+
+/// Checks a person's note that is stored for others to read, and hides any secrets in it.
+pub(crate) fn check_note(text: &str) -> Result<String, String> {
+    let note = text.trim().replace('\t', " ");
+    match note.len() {
+        _ if note.contains(char::is_control) => Err("must be one line of text".to_owned()),
+        ..=MESSAGE_BYTES_MAX => Ok(masked(&note).into_owned()),
+        bytes => Err(format!(
+            "has {bytes} bytes, but the limit is {MESSAGE_BYTES_MAX}"
+        )),
+    }
+}
+
+/// Returns the version that an account must have: the one in `If-Match`, or 0 for
+/// `If-None-Match: *`.
+pub(crate) fn version_condition(headers: &HeaderMap) -> Result<Option<u64>, Problem> {
+    if text(headers, &header::IF_NONE_MATCH)? == Some("*")
+        && !headers.contains_key(header::IF_MATCH)
+    {
+        return Ok(Some(0));
+    }
+    Ok(state_condition(headers)?.map(|version| version.0))
 }
 
 /// Returns the `Idempotency-Key` header, if present.
@@ -248,17 +288,21 @@ fn format_of(essence: &str) -> Option<Format> {
 
 /// Returns the value of a header that may appear only once.
 fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, Problem> {
-    let mut values = headers.get_all(name).iter();
-    let Some(value) = values.next() else {
+    let Some(value) = only(headers, name)? else {
         return Ok(None);
     };
-    if values.next().is_some() {
-        return Err(Problem::malformed(format!("duplicate header {name}")));
-    }
     value
         .to_str()
         .map(|text| Some(text.trim()))
         .map_err(|_| Problem::malformed(format!("header {name} is not plain text")))
+}
+
+fn only<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a HeaderValue>, Problem> {
+    let mut values = headers.get_all(name).iter();
+    match (values.next(), values.next()) {
+        (first, None) => Ok(first),
+        _ => Err(Problem::malformed(format!("duplicate header {name}"))),
+    }
 }
 
 /// Parses a number that consists only of digits, unlike `u64::from_str`, which accepts a plus sign.
@@ -299,6 +343,7 @@ mod tests {
         assert_eq!(
             options,
             CallOptions {
+                message: None,
                 timeout: TIMEOUT_DEFAULT,
                 min_revision: None,
                 cluster: None

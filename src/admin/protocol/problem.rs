@@ -11,6 +11,7 @@ use serde_json::Value;
 use super::render::sorted;
 use crate::api::{self, PROBLEM_TYPE_PREFIX, WriteOutcome};
 use crate::model::Revision;
+use crate::model::access::{AccessRefusal, ScopeError};
 use crate::model::secret_text::masked;
 use crate::model::spec::FieldError;
 use crate::raft::ReadError;
@@ -34,6 +35,8 @@ pub(crate) struct Problem {
     present: Option<Option<Revision>>,
     /// The revision on which the response is based, if known.
     pub(crate) revision: Option<Revision>,
+    /// The name of the credential that was not accepted, for the audit log.
+    pub(crate) credential: Option<Box<str>>,
 }
 
 impl Problem {
@@ -53,6 +56,7 @@ impl Problem {
             outcome: None,
             present: None,
             revision: None,
+            credential: None,
         }
     }
 
@@ -63,6 +67,13 @@ impl Problem {
             "malformed",
             "The request is malformed",
             detail,
+        )
+    }
+
+    /// 400: the position in a list is invalid.
+    pub(crate) fn foreign_continue() -> Problem {
+        Problem::malformed(
+            "query parameter \"continue\" is not a value that an earlier page returned",
         )
     }
 
@@ -261,6 +272,18 @@ impl Problem {
         self
     }
 
+    /// Sets the name of the credential that was not accepted.
+    pub(crate) fn about(mut self, credential: String) -> Problem {
+        self.credential = Some(credential.into());
+        self
+    }
+
+    /// Appends a remark to the explanation.
+    pub(crate) fn with_note(mut self, note: &str) -> Problem {
+        self.detail = format!("{}; {note}", self.detail);
+        self
+    }
+
     /// Adds the location of the error in the request, if known.
     pub(crate) fn with_error(mut self, error: Option<FieldError>) -> Problem {
         self.errors.extend(error);
@@ -286,7 +309,6 @@ impl Problem {
     }
 
     /// Returns the human-readable explanation.
-    #[cfg(test)]
     pub(crate) fn detail(&self) -> &str {
         &self.detail
     }
@@ -305,6 +327,33 @@ impl Problem {
             present_revision: self.present,
             outcome: self.outcome,
         })
+    }
+}
+
+impl From<ScopeError> for Problem {
+    fn from(error: ScopeError) -> Problem {
+        Problem::forbidden(error.to_string())
+    }
+}
+
+impl From<AccessRefusal> for Problem {
+    fn from(refusal: AccessRefusal) -> Problem {
+        let detail = refusal.to_string();
+        match refusal {
+            AccessRefusal::Closed | AccessRefusal::Revoked => Problem::unauthorized(detail),
+            AccessRefusal::AccountChanged => Problem::unavailable(detail),
+            AccessRefusal::NoSuchAccount | AccessRefusal::NoSuchToken => Problem::not_found(detail),
+            AccessRefusal::WrongVersion => Problem {
+                present: None,
+                ..Problem::precondition(detail, None)
+            },
+            AccessRefusal::NotInitialized
+            | AccessRefusal::AlreadyInitialized
+            | AccessRefusal::TokenIdInUse
+            | AccessRefusal::TooManyAccounts
+            | AccessRefusal::TooManyTokens
+            | AccessRefusal::LastAdmin => Problem::conflict(detail),
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use axum::extract::Query;
 use http::Uri;
 
 use super::problem::Problem;
+use crate::model::{Kind, Selection, check_prefix};
 
 /// The parameters of one request.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -66,6 +67,28 @@ impl Parameters {
         }
     }
 
+    /// Parses `kind`, in singular or plural form.
+    pub(crate) fn kind(&self) -> Result<Option<Kind>, Problem> {
+        self.get("kind").map(kind).transpose()
+    }
+
+    /// Parses the comma-separated lists in `prefix` and `kind`.
+    pub(crate) fn selection(&self) -> Result<Selection, Problem> {
+        let mut selection = Selection::default();
+        if let Some(list) = self.get("prefix") {
+            let prefixes: Vec<&str> = list.split(',').collect();
+            let checked = prefixes.iter().try_for_each(|prefix| check_prefix(prefix));
+            checked
+                .map_err(|why| Problem::malformed(format!("query parameter \"prefix\": {why}")))?;
+            selection = selection.with_prefixes(&prefixes);
+        }
+        if let Some(list) = self.get("kind") {
+            let kinds = list.split(',').map(kind).collect::<Result<Vec<_>, _>>()?;
+            selection = selection.with_kinds(|kind| kinds.contains(&kind));
+        }
+        Ok(selection)
+    }
+
     /// Parses a number from 1 to `max`, or returns `default` if the parameter is absent.
     pub(crate) fn number(&self, name: &str, default: usize, max: usize) -> Result<usize, Problem> {
         let Some(text) = self.get(name) else {
@@ -81,6 +104,15 @@ impl Parameters {
             ))
         })
     }
+}
+
+fn kind(text: &str) -> Result<Kind, Problem> {
+    Kind::from_typed(text).ok_or_else(|| {
+        let names = Kind::SERVED.map(Kind::as_str).join(", ");
+        Problem::malformed(format!(
+            "query parameter \"kind\" must be one of {names}, not {text:?}"
+        ))
+    })
 }
 
 #[cfg(test)]

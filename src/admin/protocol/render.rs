@@ -12,7 +12,7 @@ use serde_json::ser::Formatter;
 
 use super::headers::REVISION;
 use crate::api;
-use crate::model::spec::redact;
+use crate::model::schema::walk::{mask, redact};
 use crate::model::{Kind, Resource, Revision, Timestamp};
 
 /// Builds a JSON response with `revision` in its `Raftgate-Revision` header.
@@ -76,19 +76,30 @@ pub(crate) fn text_at(status: StatusCode, revision: Revision, body: String) -> R
     response
 }
 
-/// Returns a spec for display, with secrets replaced by their digests. If the kind has no secret
-/// fields, the spec is returned exactly as stored, without being reserialized.
-pub(crate) fn shown(kind: Kind, spec: &[u8]) -> Verbatim<'_> {
-    Verbatim(match kind.secret_fields() {
-        [] => String::from_utf8_lossy(spec),
-        _ => Cow::Owned(shown_value(kind, spec).to_string()),
+/// The part of a spec that a client sees. Secrets are always replaced by their digests.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Detail {
+    Full,
+    /// The values that often contain credentials are hidden too.
+    Masked,
+}
+
+/// Returns a spec for display. If nothing has to be hidden in its kind, the spec is returned exactly
+/// as stored, without being reserialized.
+pub(crate) fn shown(kind: Kind, spec: &[u8], detail: Detail) -> Verbatim<'_> {
+    Verbatim(match (kind.secret_fields(), detail) {
+        ([], Detail::Full) => String::from_utf8_lossy(spec),
+        _ => Cow::Owned(shown_value(kind, spec, detail).to_string()),
     })
 }
 
 /// Like [`shown`], but returns a JSON value.
-pub(crate) fn shown_value(kind: Kind, spec: &[u8]) -> Value {
+pub(crate) fn shown_value(kind: Kind, spec: &[u8], detail: Detail) -> Value {
     let mut document = serde_json::from_slice(spec).unwrap_or_default();
     redact(kind, &mut document);
+    if detail == Detail::Masked {
+        mask(kind, &mut document);
+    }
     document
 }
 
@@ -114,14 +125,14 @@ pub(crate) fn created_change(
 }
 
 /// Renders a resource as JSON.
-pub(crate) fn resource_text(resource: &Resource) -> String {
+pub(crate) fn resource_text(resource: &Resource, detail: Detail) -> String {
     text(&api::Resource {
         kind: resource.key.kind.as_str().to_owned(),
         name: resource.key.name.as_str().to_owned(),
         created_revision: resource.created_revision,
         revision: resource.revision,
         updated_at: time(resource.updated_at),
-        spec: shown(resource.key.kind, &resource.spec),
+        spec: shown(resource.key.kind, &resource.spec, detail),
     })
 }
 
@@ -139,10 +150,7 @@ pub(crate) fn system_time(at: SystemTime) -> String {
 
 /// Returns this node's wall-clock time.
 pub(crate) fn now() -> Timestamp {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    Timestamp::of(SystemTime::now())
 }
 
 #[cfg(test)]
@@ -162,7 +170,8 @@ mod tests {
             updated_at: Timestamp(u64::MAX),
             spec: Bytes::from_static(b"{\"rules\":[]}"),
         };
-        let value: Value = serde_json::from_str(&resource_text(&resource)).expect("JSON");
+        let value: Value =
+            serde_json::from_str(&resource_text(&resource, Detail::Full)).expect("JSON");
         assert_eq!(value["updatedAt"], "9999-12-31T23:59:59.000Z");
         assert_eq!(value["spec"], json!({"rules": []}));
         assert_eq!(

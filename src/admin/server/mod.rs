@@ -1,10 +1,9 @@
 //! Accepts and serves admin API connections, with limits on their number and idle time.
 //!
 //! Each TLS handshake runs in its connection's task, so it does not delay other connections. If too
-//! many handshakes are in progress, the oldest is aborted ([`HandshakeLimit`]). The name in the
-//! client certificate is attached to each request for use by [`super::protocol::call`].
+//! many handshakes are in progress, the oldest is aborted ([`HandshakeLimit`]). The address and the name in the
+//! client certificate are attached to each request for use by [`super::protocol::call`].
 
-pub(super) mod auth;
 pub(super) mod connections;
 pub(super) mod origin;
 
@@ -15,7 +14,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use http::Request;
+use http::{Extensions, Request};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -31,9 +30,10 @@ use tower::{Service as _, service_fn};
 use tracing::{debug, info, warn};
 
 use self::connections::{Activity, Connections, NEXT_CALL_TIMEOUT, TrackedBody};
+use super::access::audit::ClientAddress;
 use crate::descriptors;
 use crate::observe::{Counter, CounterVec};
-use crate::tls::{AdminTls, CallerName, HandshakeLimit, HandshakePermit};
+use crate::tls::{AdminTls, HandshakeLimit, HandshakePermit};
 
 /// The maximum number of open connections. The effective limit is also capped at half of the file
 /// descriptors that remain after the proxy's share.
@@ -156,8 +156,12 @@ async fn connection(
     activity: Arc<Activity>,
     stopping: CancellationToken,
 ) {
+    let mut client = Extensions::new();
+    if let Ok(address) = stream.peer_addr() {
+        client.insert(ClientAddress(address));
+    }
     let Some((Secured { tls, failures }, handshake_permit)) = secured else {
-        return calls(stream, false, None, router, activity, stopping).await;
+        return calls(stream, false, client, router, activity, stopping).await;
     };
     let handshake = tokio::select! {
         handshake = handshake_permit.hold(tls.accept(stream, HANDSHAKE_TIMEOUT)) => handshake,
@@ -168,7 +172,10 @@ async fn connection(
         Ok((stream, caller)) => {
             activity.is_ready();
             let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-            calls(stream, is_http2, caller, router, activity, stopping).await;
+            if let Some(name) = caller {
+                client.insert(name);
+            }
+            calls(stream, is_http2, client, router, activity, stopping).await;
         }
         Err(error) => {
             failures.with_label_values(&["admin", error.reason()]).inc();
@@ -177,11 +184,11 @@ async fn connection(
     }
 }
 
-/// Serves the calls on one connection. `caller` is the name in the client certificate, if any.
+/// Serves the calls on one connection. `client` is attached to each request.
 async fn calls(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     is_http2: bool,
-    caller: Option<CallerName>,
+    client: Extensions,
     router: Router,
     activity: Arc<Activity>,
     stopping: CancellationToken,
@@ -206,9 +213,7 @@ async fn calls(
         .max_header_list_size(HEADER_BYTES_MAX);
     let calls = Arc::clone(&activity);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        if let Some(caller) = &caller {
-            request.extensions_mut().insert(caller.clone());
-        }
+        request.extensions_mut().extend(client.clone());
         let call = calls.begin();
         let response = router.clone().call(request);
         async move {

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
@@ -14,17 +15,18 @@ use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use serde_json::{Value, json};
+use tempfile::NamedTempFile;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::conformance::{self, Seen};
-use crate::admin::{AdminState, Callers, Cluster, Listener, Phase, router};
+use crate::admin::{AdminState, Callers, Cluster, Listener, Phase, audited_router};
 use crate::model::path::EscapedSlashes;
 use crate::model::{
     Command, CommandBody, Kind, Name, NodeId, Operation, Outcome, ResourceKey, Revision, State,
     Timestamp, Transaction,
 };
-use crate::observe::Metrics;
+use crate::observe::{AuditLog, Metrics};
 use crate::raft::{
     ClusterStatus, MemberChange, MemberError, MemberLive, MemberStatus, NotAppliedKind,
     ProposeError, ReadError, RegistryStatus, Role,
@@ -268,6 +270,7 @@ pub(super) struct Api {
     pub(super) cluster: Arc<FakeCluster>,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) seen: Seen,
+    audit_file: NamedTempFile,
 }
 
 #[derive(Debug)]
@@ -307,10 +310,13 @@ impl Api {
             is_late: AtomicBool::new(false),
         });
         let (phase, phase_receiver) = watch::channel(Phase::Serving);
-        let router = router(AdminState {
+        let metrics = Metrics::new();
+        let audit_file = NamedTempFile::new().expect("a file");
+        let audit_log = AuditLog::open(Some(audit_file.path()), metrics.audit_log_dropped.clone());
+        let state = AdminState {
             cluster: Arc::clone(&cluster) as Arc<dyn Cluster>,
             live: Arc::clone(&live),
-            metrics: Metrics::new(),
+            metrics,
             endpoints: Arc::default(),
             issuer_keys: Arc::default(),
             limits: Arc::default(),
@@ -324,7 +330,8 @@ impl Api {
             )
             .1,
             phase: phase_receiver,
-        });
+        };
+        let router = audited_router(state, Some(audit_log.expect("a log").0));
         let seen = Seen::default();
         let router = router.layer(from_fn_with_state(Arc::clone(&seen), conformance::check));
         Api {
@@ -334,6 +341,23 @@ impl Api {
             cluster,
             phase,
             seen,
+            audit_file,
+        }
+    }
+
+    /// Waits for an audit line that has the `expected` fields, and returns all lines so far.
+    pub(super) async fn expect_audit(&self, expected: &Value) -> Vec<Value> {
+        let fields = expected.as_object().expect("an object");
+        let deadline = Instant::now() + Duration::from_secs(30);
+        loop {
+            let text = std::fs::read_to_string(self.audit_file.path()).expect("the log");
+            let lines: Vec<Value> = text.lines().flat_map(serde_json::from_str).collect();
+            let is_expected = |line: &Value| fields.iter().all(|(name, it)| line[name] == *it);
+            if lines.iter().any(is_expected) {
+                return lines;
+            }
+            assert!(Instant::now() < deadline, "no line has {expected}: {text}");
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 

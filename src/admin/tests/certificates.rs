@@ -17,7 +17,10 @@ impl TestCertificate {
         TestCertificate::with(hosts, |_| ())
     }
 
-    fn with(hosts: &[&str], change: impl FnOnce(&mut CertificateParams)) -> TestCertificate {
+    pub(super) fn with(
+        hosts: &[&str],
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> TestCertificate {
         let key = KeyPair::generate().expect("a key");
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut parameters = CertificateParams::new(hosts).expect("hosts");

@@ -1,5 +1,6 @@
 //! Tests of the admin API's bodies, statuses and headers, on an in-memory cluster.
 
+mod access;
 mod api;
 mod certificates;
 mod configuration;

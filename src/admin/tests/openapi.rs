@@ -9,7 +9,8 @@ use super::certificates::{TestCertificate, raise};
 use super::conformance::{Checker, STRICT};
 use super::*;
 use crate::admin::calls::descriptions;
-use crate::api::openapi::{Location, Role, document};
+use crate::api::openapi::{Location, Right, document};
+use crate::model::access::token_id;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Kind, Name};
 
@@ -93,6 +94,23 @@ async fn every_described_response_of_every_call_occurs() {
         api.get(path).await;
     }
 
+    let teams = super::access::Teams::new().await;
+    let token = teams.account("a", &json!({"role": "viewer"})).await;
+    let token = format!("/v1/accounts/a/tokens/{}", token_id(&token).unwrap());
+    for call in [
+        "GET /v1/whoami",
+        "GET /v1/access",
+        "GET /v1/accounts",
+        "GET /v1/accounts/a",
+        &format!("GET {token}"),
+        &format!("DELETE {token}"),
+        "DELETE /v1/accounts/a",
+    ] {
+        teams.ok(&teams.admin, call, &json!({})).await;
+    }
+    let with_accounts = teams.api.seen.lock().unwrap().clone();
+    api.seen.lock().unwrap().extend(with_accounts);
+
     let mut described = BTreeSet::new();
     for call in descriptions() {
         assert!(!call.replies.is_empty(), "{} has no response", call.id);
@@ -148,7 +166,7 @@ async fn the_checker_rejects_undescribed_fields_statuses_headers_and_calls() {
 }
 
 #[tokio::test]
-async fn every_call_requires_its_described_role() {
+async fn a_token_for_endpoints_in_the_file_may_call_nothing_else() {
     let tokens = [("registrar".to_owned(), "s3cret".to_owned())];
     let callers = Callers::new(tokens, false).restrict("registrar", vec![Name::new("a").unwrap()]);
     let api = Api::new(callers);
@@ -156,9 +174,15 @@ async fn every_call_requires_its_described_role() {
     for call in descriptions() {
         let line = format!("{} {}", call.method, filled(&call.path, "a"));
         let anonymous = api.send(&line, &[], "").await;
-        assert_eq!(anonymous.status == 401, call.role != Role::Public, "{line}");
+        assert_eq!(
+            anonymous.status == 401,
+            call.right != Right::Public,
+            "{line}"
+        );
         let registrar = api.send(&line, &token, "").await;
-        assert_eq!(registrar.status == 403, call.role == Role::Admin, "{line}");
+        let is_allowed =
+            matches!(call.right, Right::Public | Right::Identity) || line.contains("/endpoints");
+        assert_eq!(registrar.status != 403, is_allowed, "{line}");
     }
 }
 
@@ -173,7 +197,7 @@ async fn a_path_that_is_not_utf8_is_a_problem() {
 }
 
 /// Replaces each parameter of a path with `value`.
-fn filled(path: &str, value: &str) -> String {
+pub(super) fn filled(path: &str, value: &str) -> String {
     let segment = |segment| {
         if str::starts_with(segment, '{') {
             value

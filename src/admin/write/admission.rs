@@ -15,7 +15,7 @@ use super::issuer_keys::check_issuer_keys;
 use super::limit_captures::LimitCaptures;
 use super::missing_backends::MissingBackends;
 use super::missing_ports::MissingPorts;
-use super::placeholders::check_placeholders;
+use super::placeholders::{check_placeholders, check_unmasked};
 use super::sealing::Sealer;
 use crate::model::schema::respell::respelled;
 use crate::model::schema::walk::{FoundReference, references, secrets};
@@ -153,6 +153,7 @@ fn admit(
         protected = Some(sealer.seal_all(key, spec, &secrets)?);
     }
     document.bytes = canonical(protected.as_ref().unwrap_or(spec)).map_err(|error| vec![error])?;
+    check_unmasked(key.kind, &borrowed, &document.bytes)?;
     document.references = references(key.kind, &borrowed);
     for reference in &mut document.references {
         reference.pointer.insert_str(0, pointer);

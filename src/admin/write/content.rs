@@ -1,6 +1,7 @@
 //! Validates the documents in a write and converts them into operations.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde_json::Value;
 
@@ -8,6 +9,7 @@ use super::admission::document;
 use super::findings::Findings;
 use super::sealing::Sealer;
 use crate::admin::protocol::problem::Problem;
+use crate::model::access::{Scope, ScopeError};
 use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::schema::escaped;
 use crate::model::spec::FieldError;
@@ -32,6 +34,9 @@ pub(crate) struct Draft {
     /// would not identify the resource clearly.
     naming: bool,
     sealer: Sealer,
+    scope: Option<Arc<Scope>>,
+    /// The first operation that exceeds the scope.
+    forbidden: Option<ScopeError>,
 }
 
 /// The validated result of a [`Draft`].
@@ -61,8 +66,25 @@ impl Draft {
         }
     }
 
+    /// Allows only the operations and documents that `scope` covers.
+    pub(crate) fn within(self, scope: Option<Arc<Scope>>) -> Draft {
+        Draft { scope, ..self }
+    }
+
+    /// Returns true if there is no scope, or if `check` passes.
+    fn allows(&mut self, check: impl FnOnce(&Scope) -> Result<(), ScopeError>) -> bool {
+        let error = self.scope.as_deref().and_then(|scope| check(scope).err());
+        let is_allowed = error.is_none();
+        self.forbidden = self.forbidden.take().or(error);
+        is_allowed
+    }
+
     /// Validates `spec` and adds an operation that creates or replaces the resource.
     pub(crate) fn put(&mut self, key: ResourceKey, spec: &Value, pointer: &str) {
+        // Validation errors can reveal facts about the stored resource.
+        if !self.allows(|scope| scope.check_key(&key)) {
+            return;
+        }
         match document(&self.sealer, &key, spec, pointer) {
             Err(errors) if self.naming => {
                 self.errors.extend(
@@ -72,6 +94,7 @@ impl Draft {
                 );
             }
             Err(errors) => self.errors.extend(errors),
+            Ok(document) if !self.allows(|scope| scope.check_document(&key, &document.bytes)) => {}
             Ok(document) => {
                 if document.bytes.len() > DOCUMENT_BYTES_MAX {
                     let bytes = document.bytes.len();
@@ -88,7 +111,9 @@ impl Draft {
 
     /// Adds an operation that deletes the resource.
     pub(crate) fn delete(&mut self, key: ResourceKey) {
-        self.content.operations.push(Operation::Delete { key });
+        if self.allows(|scope| scope.check_key(&key)) {
+            self.content.operations.push(Operation::Delete { key });
+        }
     }
 
     /// Records validation errors.
@@ -98,7 +123,7 @@ impl Draft {
 
     /// Returns the number of errors so far.
     pub(crate) fn error_count(&self) -> usize {
-        self.errors.len() + usize::from(self.too_large.is_some())
+        self.errors.len() + usize::from(self.too_large.is_some() || self.forbidden.is_some())
     }
 
     /// Returns the content collected so far, so the caller can drain it incrementally.
@@ -108,6 +133,9 @@ impl Draft {
 
     /// Returns the content, or a problem that lists all errors.
     pub(crate) fn finish(self) -> Result<Content, Problem> {
+        if let Some(error) = self.forbidden {
+            return Err(error.into());
+        }
         if !self.errors.is_empty() {
             return Err(Problem::invalid(self.errors));
         }

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use super::admission::document;
 use super::findings::Findings;
 use super::sealing::Sealer;
-use crate::admin::protocol::render::{shown, shown_value};
+use crate::admin::protocol::render::{Detail, shown, shown_value};
 use crate::model::schema::json::spec_schema;
 use crate::model::spec::feature_level;
 use crate::model::{Kind, Name, ResourceKey, State};
@@ -114,7 +114,7 @@ fn result(sealer: &Sealer, kind: Kind, spec: &Value) -> Result<String, String> {
         feature_level(kind, &stored),
         json!(findings.own_warnings().lines()),
         String::from_utf8_lossy(&stored),
-        shown(kind, &stored).0
+        shown(kind, &stored, Detail::Full).0
     );
     Ok(RANDOM.replace_all(&described, "RANDOM").into_owned())
 }
@@ -150,7 +150,7 @@ fn the_schemas_accept_every_stored_document() {
     for (kind, spec) in documents() {
         let key = ResourceKey::new(kind, Name::new("a").unwrap());
         if let Ok(stored) = document(&sealer, &key, &spec, "") {
-            let shown = shown_value(kind, &stored.bytes);
+            let shown = shown_value(kind, &stored.bytes, Detail::Full);
             let result = schemas.validate(&shown, by_kind[&kind]);
             result.unwrap_or_else(|error| panic!("{shown}: {error:#}"));
             count += 1;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::admin::Shared;
+use crate::admin::protocol::call::Call;
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::raft::MemberLive;
 
@@ -21,12 +22,14 @@ const WARNINGS_MAX: usize = 20;
 /// responded.
 pub(super) async fn await_with_instances(
     shared: &Shared,
+    call: &Call,
     revision: Revision,
-    deadline: Instant,
 ) -> (Vec<MemberLive>, Vec<String>) {
+    let deadline = call.deadline;
     let cluster = &shared.admin.cluster;
     let mut members = cluster.wait_live(revision, deadline).await;
-    let changed = changed_services(shared, revision);
+    let mut changed = changed_services(shared, revision);
+    changed.retain(|(service, _)| call.principal.sees(service.as_str()));
     if changed.is_empty() {
         return (members, Vec::new());
     }

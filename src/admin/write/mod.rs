@@ -22,6 +22,8 @@ mod missing_ports;
 pub(super) mod offline;
 mod placeholders;
 mod references;
+pub(super) mod risks;
+pub(super) mod scoped;
 pub(super) mod sealing;
 pub(super) mod warnings;
 pub(super) mod write_result;
@@ -36,18 +38,21 @@ use sha2::{Digest as _, Sha256};
 use self::warnings::Warnings;
 use self::write_result::{Served, WriteResult, deleted};
 use super::Shared;
+use super::access::Principal;
 use super::protocol::body::offload;
 use super::protocol::call::{Call, wait_published};
 use super::protocol::headers::idempotency_key;
-use super::protocol::problem::{Problem, unreadable};
-use super::protocol::query::Parameters;
-use super::protocol::render::{change_word, created_change, now, shown_value};
+use super::protocol::problem::Problem;
+use super::protocol::render::{Detail, change_word, created_change, now, shown_value};
 use crate::api;
+use crate::model::access::Credential;
+use crate::model::limits::ACCESS_LEVEL;
 use crate::model::spec::FieldError;
 use crate::model::{
-    Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusal, Resource, ResourceKey,
-    Revision, State, Transaction,
+    Attributed, Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusal, Resource,
+    ResourceKey, Revision, State, Transaction,
 };
+use crate::observe::KnownBug;
 use crate::raft::{NotAppliedKind, ProposeError};
 
 /// The options of a write request.
@@ -61,21 +66,18 @@ pub(crate) struct WriteOptions {
     pub(crate) strict: bool,
     /// The key that prevents a retried write from being applied twice.
     pub(crate) idempotency: Option<IdempotencyKey>,
+    client: Arc<Principal>,
 }
 
 impl WriteOptions {
     /// Parses the options of a request, given its body.
-    pub(crate) fn read(
-        parts: &Parts,
-        parameters: &Parameters,
-        actor: &str,
-        body: &[u8],
-    ) -> Result<WriteOptions, Problem> {
-        WriteOptions::without_key(parameters)?.keyed(parts, actor, Sha256::digest(body).into())
+    pub(crate) fn read(parts: &Parts, call: &Call, body: &[u8]) -> Result<WriteOptions, Problem> {
+        WriteOptions::without_key(call)?.keyed(parts, Sha256::digest(body).into())
     }
 
     /// Parses the options that do not depend on the body.
-    pub(crate) fn without_key(parameters: &Parameters) -> Result<WriteOptions, Problem> {
+    pub(crate) fn without_key(call: &Call) -> Result<WriteOptions, Problem> {
+        let parameters = &call.parameters;
         let dry_run = parameters.flag("dryRun")?;
         let wait_live = parameters.choice("wait", "live", "commit")?;
         if dry_run && wait_live {
@@ -88,13 +90,14 @@ impl WriteOptions {
             wait_live,
             strict: parameters.flag("strict")?,
             idempotency: None,
+            client: Arc::clone(&call.principal),
         })
     }
 
     /// Rejects a strict write that has warnings. Each warning becomes an error without a path.
     pub(crate) fn check_warnings(&self, warnings: &Warnings) -> Result<(), Problem> {
         let lines = if self.strict {
-            warnings.clone().lines()
+            warnings.clone().lines_for(&self.client)
         } else {
             Vec::new()
         };
@@ -113,13 +116,12 @@ impl WriteOptions {
     pub(crate) fn keyed(
         self,
         parts: &Parts,
-        actor: &str,
         body_sha256: [u8; 32],
     ) -> Result<WriteOptions, Problem> {
         let key = idempotency_key(&parts.headers)?;
         let request_sha256 = || fingerprint(parts, &body_sha256);
         let idempotency = key.map(|key| IdempotencyKey {
-            scoped_key: format!("{actor}\0{key}"),
+            scoped_key: format!("{}\0{key}", self.client.actor()),
             request_sha256: request_sha256(),
         });
         Ok(WriteOptions {
@@ -191,19 +193,18 @@ pub(crate) async fn perform(
     shape: Shape,
 ) -> Result<WriteResult, Problem> {
     if options.dry_run {
-        let state = shared
-            .admin
-            .cluster
-            .read(call.deadline)
-            .await
-            .map_err(|error| unreadable(&error))?;
+        let state = call.read(shared).await?;
+        if let Some(scope) = &call.principal.scope {
+            scoped::check_transaction(scope, &state, &transaction)?;
+        }
         return dry_run(call, transaction, state, shape).await;
     }
     let deleted = deleted(&transaction.operations);
-    let result = result_of(
-        propose(shared, call, CommandBody::Transaction(transaction)).await?,
-        shape,
-    )?;
+    let outcome = match &call.principal.scope {
+        Some(scope) => scoped::commit(shared, call, scope, transaction).await?,
+        None => propose(shared, call, CommandBody::Transaction(transaction)).await?,
+    };
+    let result = result_of(outcome, shape)?;
     Ok(await_live(
         shared,
         call,
@@ -238,8 +239,7 @@ pub(crate) async fn await_live(
     let deadline = call.deadline;
     let has_table = || shared.admin.live.load().published_at().is_some();
     if options.wait_live {
-        let (members, warnings) =
-            first_reports::await_with_instances(shared, revision, deadline).await;
+        let (members, warnings) = first_reports::await_with_instances(shared, call, revision).await;
         return result
             .with_served(Served::By(members))
             .with_warnings(warnings);
@@ -258,19 +258,47 @@ pub(crate) async fn propose(
     call: &Call,
     body: CommandBody,
 ) -> Result<Outcome, Problem> {
-    shared
-        .admin
-        .cluster
-        .propose(command(call, body), call.deadline)
-        .await
-        .map_err(|error| not_proposed(&error))
+    call.trail.proposal(&body);
+    let cluster = &shared.admin.cluster;
+    let command = command(call, body, cluster.state().feature_level());
+    let outcome = cluster.propose(command, call.deadline).await;
+    match outcome.map_err(|error| not_proposed(&error))? {
+        Outcome::Refused {
+            revision,
+            refusal: Refusal::Access(refusal),
+        } => Err(Problem::from(refusal).at(revision)),
+        outcome => Ok(outcome),
+    }
 }
 
-fn command(call: &Call, body: CommandBody) -> Command {
+/// Builds the client's command for a cluster at feature `level`. Below [`ACCESS_LEVEL`] there are no
+/// accounts, and a command with a message is refused.
+fn command(call: &Call, mut body: CommandBody, level: u32) -> Command {
+    if level >= ACCESS_LEVEL || call.message.is_some() {
+        let credential = match KnownBug::RevocationUnchecked.is_on() {
+            true => Credential::Node,
+            false => call.principal.credential.clone(),
+        };
+        body = CommandBody::Attributed(Box::new(Attributed {
+            credential,
+            message: call.message.clone(),
+            body,
+        }));
+    }
     Command {
         proposed_at: now(),
-        actor: call.actor.to_string(),
+        actor: call.principal.actor(),
         body,
+    }
+}
+
+/// Returns the idempotency key for one attempt. Rejected attempts are also recorded, so if all
+/// attempts shared a key, every later attempt would get the same rejection. A retried request
+/// replays the same sequence of attempts and stops at the attempt that was applied.
+pub(crate) fn attempt_key(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey {
+    IdempotencyKey {
+        scoped_key: format!("{}\0{attempt}", key.scoped_key),
+        request_sha256: key.request_sha256,
     }
 }
 
@@ -289,7 +317,11 @@ pub(crate) async fn dry_run(
         .iter()
         .map(crate::model::Operation::byte_count)
         .sum();
-    let command = command(call, CommandBody::Transaction(transaction));
+    let command = command(
+        call,
+        CommandBody::Transaction(transaction),
+        state.feature_level(),
+    );
     if let Some(reason) = command.body.refused_at(state.feature_level()) {
         return Err(Problem::conflict(reason));
     }
@@ -313,7 +345,8 @@ pub(crate) async fn dry_run(
 
 /// Lists the resources that differ between `before` and `after`.
 fn difference(before: &State, after: &State) -> Vec<api::Change> {
-    let spec = |resource: &Arc<Resource>| shown_value(resource.key.kind, &resource.spec);
+    let spec =
+        |resource: &Arc<Resource>| shown_value(resource.key.kind, &resource.spec, Detail::Full);
     let created = |resource: &Arc<Resource>| resource.created_revision;
     let changes = after.changes_since(before).filter_map(|(old, new)| {
         let key = &new.or(old)?.key;
@@ -397,6 +430,7 @@ pub(crate) fn refused(revision: Revision, refusal: &Refusal, shape: Shape) -> Pr
         Refusal::StagingFull => {
             Problem::unavailable("too many large uploads are in progress; retry later")
         }
+        Refusal::Access(refusal) => Problem::from(*refusal),
         Refusal::Upload { .. } => {
             Problem::unavailable("the upload took too long, and the cluster has discarded it")
         }

@@ -5,9 +5,29 @@ use serde_json::Value;
 
 use super::content::at;
 use crate::model::Kind;
-use crate::model::schema::walk::secrets;
-use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
-use crate::model::spec::FieldError;
+use crate::model::schema::walk::{confidential, secrets};
+use crate::model::secret_text::{HIDDEN, PLACEHOLDER_ERROR, is_placeholder};
+use crate::model::spec::{Document, FieldError};
+
+/// Rejects the values that a viewer's copy has in place of the real ones.
+pub(super) fn check_unmasked(
+    kind: Kind,
+    spec: &Document<'_>,
+    stored: &[u8],
+) -> Result<(), Vec<FieldError>> {
+    // Most documents need no walk.
+    if memchr::memmem::find(stored, HIDDEN.as_bytes()).is_none() {
+        return Ok(());
+    }
+    let message = "this value was hidden when a viewer read the resource; read it as an editor";
+    match confidential(kind, spec)
+        .into_iter()
+        .find(|(_, text)| *text == HIDDEN)
+    {
+        Some((pointer, _)) => Err(vec![at(pointer, message)]),
+        None => Ok(()),
+    }
+}
 
 /// Checks every secret field of `spec`.
 pub(super) fn check_placeholders(kind: Kind, spec: &Value) -> Result<(), Vec<FieldError>> {

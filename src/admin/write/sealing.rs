@@ -19,7 +19,7 @@ use crate::admin::Shared;
 use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::document::read_json;
-use crate::admin::protocol::problem::{Problem, unreadable};
+use crate::admin::protocol::problem::Problem;
 use crate::model::schema::Protection;
 use crate::model::schema::walk::{FoundSecret, sealed_secrets, secrets};
 use crate::model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate};
@@ -117,12 +117,7 @@ impl Sealer {
         if secrets == SecretUse::Nothing {
             return Ok(Sealer::default());
         }
-        let state = shared
-            .admin
-            .cluster
-            .read(call.deadline)
-            .await
-            .map_err(|error| unreadable(&error))?;
+        let state = call.read(shared).await?;
         let keyring = shared.admin.live.keyring();
         // A new cluster starts accepting writes shortly before its members have agreed on a key.
         if secrets == SecretUse::Seals {

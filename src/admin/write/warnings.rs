@@ -1,5 +1,6 @@
 //! The warnings in a response: a bounded list and a count of the rest.
 
+use crate::admin::access::Principal;
 use crate::model::secret_text::masked;
 
 /// The maximum number of warnings listed in a response.
@@ -9,6 +10,8 @@ const LISTED_MAX: usize = 100;
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Warnings {
     listed: Vec<String>,
+    /// The warnings that deserve a confirmation. They are shown first.
+    risks: Vec<String>,
     /// The number of warnings beyond [`LISTED_MAX`].
     omitted: usize,
     /// Whether there may be further warnings that were not counted.
@@ -16,6 +19,26 @@ pub(crate) struct Warnings {
 }
 
 impl Warnings {
+    /// Creates a collector of warnings that deserve a confirmation.
+    pub(crate) fn of_risks(mut risks: Vec<String>) -> Warnings {
+        let omitted = risks.len().saturating_sub(LISTED_MAX);
+        risks.truncate(LISTED_MAX);
+        risks
+            .extend((omitted > 0).then(|| format!("and {omitted} more certificates or consumers")));
+        Warnings {
+            risks,
+            ..Warnings::default()
+        }
+    }
+
+    /// Returns the warnings that deserve a confirmation.
+    pub(crate) fn risks(&self) -> Vec<String> {
+        self.risks
+            .iter()
+            .map(|risk| masked(risk).into_owned())
+            .collect()
+    }
+
     /// Adds warnings.
     pub(crate) fn add(&mut self, warnings: impl IntoIterator<Item = String>) {
         self.add_with(warnings.into_iter(), Some);
@@ -38,6 +61,7 @@ impl Warnings {
     /// Adds all of `others`.
     pub(crate) fn append(&mut self, others: Warnings) {
         self.add(others.listed);
+        self.risks.extend(others.risks);
         self.omitted += others.omitted;
         self.is_truncated |= others.is_truncated;
     }
@@ -57,9 +81,15 @@ impl Warnings {
             (more, true) => Some(format!("and at least {more} more warnings")),
         };
         self.listed.extend(more);
-        self.listed
+        let all = self.risks.iter().chain(&self.listed);
+        all.map(|warning| masked(warning).into_owned()).collect()
+    }
+
+    /// Like [`Warnings::lines`], but without the names that `client` may not see.
+    pub(crate) fn lines_for(self, client: &Principal) -> Vec<String> {
+        self.lines()
             .iter()
-            .map(|warning| masked(warning).into_owned())
+            .map(|line| client.censor(line))
             .collect()
     }
 }

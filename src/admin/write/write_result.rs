@@ -5,6 +5,8 @@ use std::collections::HashSet;
 use axum::response::Response;
 use http::{StatusCode, header};
 
+use super::warnings::Warnings;
+use crate::admin::access::Principal;
 use crate::admin::protocol::headers::tag_of;
 use crate::admin::protocol::render::{change_word, json_at};
 use crate::api;
@@ -180,13 +182,20 @@ impl WriteResult {
     }
 
     /// Builds the response.
-    pub(crate) fn response(&self, status: StatusCode, warnings: &[String]) -> Response {
+    pub(crate) fn response(
+        &self,
+        status: StatusCode,
+        warnings: Warnings,
+        client: &Principal,
+    ) -> Response {
+        let risks = warnings.risks();
         let is_dry_run = self.difference.is_some();
         let body = api::WriteResult {
             revision: self.revision,
             changed: self.changed,
             results: self.results.iter().map(Written::result).collect(),
-            warnings: [warnings, &self.warnings].concat(),
+            warnings: [warnings.lines_for(client), self.warnings.clone()].concat(),
+            risks,
             dry_run: is_dry_run.then_some(true),
             changes: self.difference.clone(),
             changes_omitted: is_dry_run.then_some(self.omitted),
@@ -201,8 +210,13 @@ impl WriteResult {
     }
 
     /// Builds the response to a write of a single resource, with an `ETag` after a committed put.
-    pub(crate) fn single_response(&self, is_put: bool, warnings: &[String]) -> Response {
-        let mut response = self.response(self.status(), warnings);
+    pub(crate) fn single_response(
+        &self,
+        is_put: bool,
+        warnings: Warnings,
+        client: &Principal,
+    ) -> Response {
+        let mut response = self.response(self.status(), warnings, client);
         if let [only] = self.results.as_slice()
             && is_put
             && self.difference.is_none()

@@ -9,11 +9,12 @@ use tokio::time::Instant;
 
 use super::content::{Content, gone};
 use super::findings::Findings;
+use super::scoped::check_displaced;
 use super::warnings::Warnings;
 use crate::admin::Shared;
 use crate::admin::cluster::Listener;
 use crate::admin::protocol::body::offload;
-use crate::admin::protocol::call::wait_published;
+use crate::admin::protocol::call::{Call, wait_published};
 use crate::admin::protocol::problem::Problem;
 use crate::model::{Kind, Operation, ResourceKey, Revision, State, hostname};
 use crate::table::{Certificate, Others, References, RouteOutline, Snapshot};
@@ -37,6 +38,7 @@ pub(crate) struct OtherResources {
 /// Runs the checks that need the whole table, and returns `content` with its warnings.
 pub(crate) async fn check_against_table(
     shared: &Arc<Shared>,
+    call: &Call,
     mut content: Content,
 ) -> Result<(Content, Warnings), Problem> {
     content.check_patterns(&shared.admin.live.load())?;
@@ -55,7 +57,7 @@ pub(crate) async fn check_against_table(
         removed: Some(removed.collect()),
     };
     let mut collected = dangling_references(shared, &content, &rest.gone).await?;
-    collected.append(warnings(shared, std::mem::take(&mut content.findings), rest).await?);
+    collected.append(warnings(shared, call, std::mem::take(&mut content.findings), rest).await?);
     Ok((content, collected))
 }
 
@@ -76,10 +78,9 @@ async fn dangling_references(
     // the deleted ones.
     if content.findings.certificates.is_empty() {
         let listeners = shared.admin.listeners();
-        collected.add(
-            gone.iter()
-                .filter_map(|key| served_certificate(key, &table, &listeners, &gone)),
-        );
+        collected.add(gone.iter().filter_map(|key| {
+            served_certificate(key, &table, &listeners, &gone, &BTreeSet::new())
+        }));
     }
     let changed: BTreeSet<ResourceKey> = content
         .operations
@@ -99,12 +100,13 @@ async fn dangling_references(
 }
 
 /// Returns a warning if `key` is the only remaining certificate that TLS listeners can use for some
-/// hosts.
-fn served_certificate(
+/// hosts. The write adds certificates for the hosts in `covered`.
+pub(super) fn served_certificate(
     key: &ResourceKey,
     table: &Snapshot,
     listeners: &[Listener],
     gone: &BTreeSet<ResourceKey>,
+    covered: &BTreeSet<String>,
 ) -> Option<String> {
     let certificate = table
         .certificate(&key.name)
@@ -115,7 +117,7 @@ fn served_certificate(
     let hosts = certificate
         .hosts
         .iter()
-        .filter(|host| table.certificates_of(host).all(is_gone))
+        .filter(|host| !covered.contains(*host) && table.certificates_of(host).all(is_gone))
         .map(String::as_str);
     let is_last_default = certificate.is_default && table.default_certificates().all(is_gone);
     let hosts = hosts
@@ -130,7 +132,8 @@ fn served_certificate(
         .then(|| format!("{key}: listener {listeners} uses it for {hosts}"))
 }
 
-fn dangling_warning(gone: &ResourceKey, users: &References) -> String {
+/// Returns the warning that `users` still refer to a deleted resource.
+pub(super) fn dangling_warning(gone: &ResourceKey, users: &References) -> String {
     let mut names: Vec<String> = users.named.iter().map(ToString::to_string).collect();
     match users.count - names.len() {
         0 => {}
@@ -148,6 +151,7 @@ fn dangling_warning(gone: &ResourceKey, users: &References) -> String {
 /// Returns the warnings for the documents of a write.
 pub(crate) async fn warnings(
     shared: &Arc<Shared>,
+    call: &Call,
     mut findings: Findings,
     rest: OtherResources,
 ) -> Result<Warnings, Problem> {
@@ -157,7 +161,12 @@ pub(crate) async fn warnings(
         true => usize::MAX,
         false => findings.outlines().len() * OUTLINE_BYTES + findings.route_bytes,
     };
+    let scope = call.principal.scope.clone();
     offload(cost, move || {
+        if let Some(scope) = &scope {
+            let removed = rest.removed.as_deref().unwrap_or_default();
+            check_displaced(scope, &table, findings.outlines(), removed)?;
+        }
         let mut collected = findings.of_routes(&table, rest.removed.as_deref());
         if !findings.certificates.is_empty() {
             collected.extend(

@@ -4,6 +4,7 @@ use http::Method;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 
 use crate::model::Kind;
+use crate::model::access::Role;
 
 /// Everything that a client needs to know about a call.
 #[derive(Debug, Clone)]
@@ -16,7 +17,7 @@ pub(crate) struct Description {
     /// The group in which the call is listed.
     pub(crate) tag: &'static str,
     pub(crate) summary: String,
-    pub(crate) role: Role,
+    pub(crate) right: Right,
     pub(crate) parameters: Vec<Parameter>,
     /// The accepted forms of the request body. Empty if the call has no body.
     pub(crate) request: Vec<Content>,
@@ -26,15 +27,35 @@ pub(crate) struct Description {
     pub(crate) problems: Vec<u16>,
 }
 
-/// The role that a call requires.
+/// The right that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub(crate) enum Right {
     /// No authentication is required.
     Public,
-    /// An administrator, or a token that may register endpoints for the service in the path.
-    Endpoints,
-    /// An administrator.
-    Admin,
+    /// Any credential is enough.
+    Identity,
+    Metrics,
+    ListEndpoints,
+    Register,
+    Read,
+    Write,
+    Administer,
+}
+
+impl Right {
+    /// Returns the roles that have the right.
+    pub(crate) fn roles(self) -> &'static [Role] {
+        use Role::{Admin, Editor, Endpoints, Metrics, Viewer};
+        match self {
+            Right::Public | Right::Identity => &Role::ALL,
+            Right::Metrics => &[Metrics, Viewer, Editor, Admin],
+            Right::ListEndpoints => &[Endpoints, Viewer, Editor, Admin],
+            Right::Register => &[Endpoints, Editor, Admin],
+            Right::Read => &[Viewer, Editor, Admin],
+            Right::Write => &[Editor, Admin],
+            Right::Administer => &[Admin],
+        }
+    }
 }
 
 /// A value in the path, the query or a header.

@@ -11,7 +11,9 @@ use std::collections::BTreeMap;
 use itertools::Itertools as _;
 use serde_json::{Map, Value, json};
 
-pub(crate) use self::call::{Body, Content, Description, Location, Parameter, Reply, Role, Values};
+pub(crate) use self::call::{
+    Body, Content, Description, Location, Parameter, Reply, Right, Values,
+};
 use self::schemas::Schemas;
 #[cfg(test)]
 pub(crate) use self::schemas::for_each_schema;
@@ -21,7 +23,7 @@ use crate::model::Name;
 const OVERVIEW: &str = "Any node accepts any call, and forwards writes to the leader. Unknown \
     query parameters and unknown fields in requests are rejected. Later versions may add fields to \
     responses, and values to their strings. A node without tokens and client certificates requires \
-    no authentication.";
+    no authentication until the cluster has accounts.";
 
 /// The status, component name and description of each problem response.
 const PROBLEMS: [(u16, &str, &str); 14] = [
@@ -34,7 +36,7 @@ const PROBLEMS: [(u16, &str, &str); 14] = [
     (
         403,
         "Forbidden",
-        "The role does not allow the call, or the request is cross-origin.",
+        "The role or scope does not allow the call, or the request is cross-origin.",
     ),
     (
         404,
@@ -119,11 +121,11 @@ pub(crate) fn document(calls: &[Description]) -> Value {
                 "token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "A token from `admin.tokens`.",
+                    "description": "A token of an account, from `admin.tokens`, or of the provider in `admin.oidc`.",
                 },
                 "clientCertificate": {
                     "type": "mutualTLS",
-                    "description": "A client certificate, which has the role `admin`.",
+                    "description": "A client certificate, which has the role `admin` unless `admin.tls.clients` is `accounts`.",
                 },
             },
         },
@@ -141,12 +143,11 @@ fn operation(call: &Description, schemas: &mut Schemas) -> Value {
     for reply in &call.replies {
         responses.insert(reply.status.to_string(), response(reply, schemas));
     }
-    let security = match call.role {
-        Role::Public => json!([]),
-        Role::Endpoints => {
-            json!([{"token": ["admin"]}, {"token": ["endpoints"]}, {"clientCertificate": []}])
-        }
-        Role::Admin => json!([{"token": ["admin"]}, {"clientCertificate": []}]),
+    let roles = call.right.roles().iter();
+    let by_token = roles.map(|role| json!({"token": [role]}));
+    let security = match call.right {
+        Right::Public => json!([]),
+        _ => by_token.chain([json!({"clientCertificate": []})]).collect(),
     };
     let parameters = call.parameters.iter().map(|one| parameter(one, schemas));
     let mut operation = json!({

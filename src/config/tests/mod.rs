@@ -372,6 +372,7 @@ fn every_tls_file_can_be_set_in_the_environment() {
     };
     assert_eq!(config.cluster.tls, Some(peer));
     let admin = AdminTlsConfig {
+        clients_need_account: false,
         cert: "admin.pem".into(),
         key: "admin-key.pem".into(),
         client_ca: Some("callers.pem".into()),

@@ -24,10 +24,13 @@ pub(super) use output::{check_live, print_written};
 
 use super::arguments::{ApplyArguments, DiffArguments};
 use super::changes::change_lines;
-use super::client::{CallError, Client, RESPONSE_TIME_MAX, RETRY_ADVICE, UPLOAD_ABORTED};
+use super::client::{
+    CallError, Client, RESPONSE_TIME_MAX, RETRY_ADVICE, UPLOAD_ABORTED, with_query,
+};
 use super::documents::{DocumentError, Files, Item};
 use super::node_warning::reworded;
 use super::print::{out, warning};
+use super::prompt::{confirm_warnings, should_prompt};
 use super::reading::{Reading, lock};
 use crate::api::{FieldError, WriteOutcome, WriteResult};
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
@@ -50,6 +53,7 @@ pub(super) async fn diff(
         files,
         gateways,
         prune,
+        selection,
     }: DiffArguments,
 ) -> anyhow::Result<bool> {
     let reading = Reading::of(files.clone(), gateways.clone());
@@ -57,6 +61,8 @@ pub(super) async fn diff(
         files,
         gateways,
         prune,
+        selection,
+        yes: false,
         dry_run: true,
         wait: false,
         strict: false,
@@ -81,7 +87,15 @@ async fn send(
 ) -> anyhow::Result<WriteResult> {
     let mut items = Vec::new();
     let is_complete = fill(&mut reading, &mut items).await?;
-    if is_complete {
+    let asks =
+        arguments.prune && !arguments.dry_run && should_prompt(arguments.yes || arguments.strict);
+    let preview = ApplyArguments {
+        dry_run: true,
+        wait: false,
+        ..arguments.clone()
+    };
+    let mut shown = Vec::new();
+    let mut response = if is_complete {
         ensure!(
             !(items.is_empty() && arguments.prune),
             "the files contain no resources, so --prune would delete everything; nothing was \
@@ -93,9 +107,31 @@ async fn send(
         check(client, arguments.prune, arguments.strict, &reading.files())
             .await
             .map_err(|error| anyhow!("{error}\n  nothing was applied"))?;
-        return Ok(transact(client, arguments, &items, &reading.files()).await?);
-    }
-    upload(client, arguments, items, reading).await
+        if asks {
+            shown = transact(client, &preview, &items, &reading.files())
+                .await?
+                .risks;
+            confirm_warnings(&shown, arguments.yes)?;
+        }
+        transact(client, arguments, &items, &reading.files()).await?
+    } else if asks {
+        // The input is too large to keep, so it is read twice.
+        ensure!(
+            arguments
+                .files
+                .iter()
+                .all(|path| path.is_file() || path.is_dir()),
+            "a large input from a pipe cannot be previewed; pass --yes or --strict"
+        );
+        shown = upload(client, &preview, items, reading).await?.risks;
+        confirm_warnings(&shown, arguments.yes)?;
+        let reading = Reading::of(arguments.files.clone(), arguments.gateways.clone());
+        upload(client, arguments, Vec::new(), reading).await?
+    } else {
+        upload(client, arguments, items, reading).await?
+    };
+    response.warnings.retain(|text| !shown.contains(text));
+    Ok(response)
 }
 
 /// Reads resources until they exceed the limits of one transaction. Returns true if the input ended
@@ -120,16 +156,7 @@ fn path_of(path: &str, arguments: &ApplyArguments) -> String {
         (arguments.wait, "wait=live"),
         (arguments.strict, "strict=true"),
     ];
-    let query: Vec<&str> = flags
-        .iter()
-        .filter(|(is_set, _)| *is_set)
-        .map(|(_, parameter)| *parameter)
-        .collect();
-    if query.is_empty() {
-        path.to_owned()
-    } else {
-        format!("{path}?{}", query.join("&"))
-    }
+    with_query(path, &flags, &arguments.selection.query())
 }
 
 async fn transact(
@@ -138,18 +165,20 @@ async fn transact(
     items: &[Item],
     files: &Mutex<Files>,
 ) -> Result<WriteResult, CallError> {
-    let (method, path, begin, before, extra_time) = if arguments.prune || items.is_empty() {
-        // Pruning may delete far more resources than the files contain, so allow extra time.
-        (Method::PUT, "/v1/config", BEGIN, "", RESPONSE_TIME_MAX)
-    } else {
-        (
-            Method::POST,
-            "/v1/transactions",
-            r#"{"operations":["#,
-            r#""op":"put","#,
-            Duration::ZERO,
-        )
-    };
+    let is_selective = !arguments.selection.query().is_empty();
+    let (method, path, begin, before, extra_time) =
+        if arguments.prune || is_selective || items.is_empty() {
+            // Pruning may delete far more resources than the files contain, so allow extra time.
+            (Method::PUT, "/v1/config", BEGIN, "", RESPONSE_TIME_MAX)
+        } else {
+            (
+                Method::POST,
+                "/v1/transactions",
+                r#"{"operations":["#,
+                r#""op":"put","#,
+                Duration::ZERO,
+            )
+        };
     let mut body = begin.to_owned();
     write(items, before, &mut true, &mut body);
     body.push_str(END);

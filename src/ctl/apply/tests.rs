@@ -90,12 +90,15 @@ pub(in crate::ctl) fn client(servers: &[&str]) -> Client {
         cert,
         key,
         timeout: Duration::from_secs(5),
+        message: None,
     })
     .unwrap()
 }
 
 fn arguments() -> ApplyArguments {
     ApplyArguments {
+        selection: Default::default(),
+        yes: true,
         files: Vec::new(),
         gateways: Vec::new(),
         dry_run: false,

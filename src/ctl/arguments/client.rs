@@ -6,10 +6,13 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
+use super::access::{AccessCommand, AccountCommand, TokenCommand};
+use super::entries::{ConsumerCommand, EndpointCommand};
 use super::gateway::{GatewayArgument, gateway};
+use super::reach::{HistoryFilter, RollbackOptions, SelectionArguments, message, resource};
 use crate::model::spec::{format_duration, parse_duration};
 use crate::model::spelling::suggestion;
-use crate::model::{Kind, units};
+use crate::model::{Kind, ResourceKey, units};
 
 /// Commands that use the admin API of a running node.
 #[derive(Debug, Subcommand)]
@@ -83,20 +86,31 @@ pub enum ClientCommand {
         /// Maximum number of revisions to show
         #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
         limit: u16,
+        /// The filters
+        #[command(flatten)]
+        filter: HistoryFilter,
         /// Output format
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
-    /// Restore all resources to an earlier revision, creating a single new revision
+    /// Restore resources to an earlier revision, creating a single new revision
     Rollback {
         /// Revision to restore
         revision: u64,
-        /// Dry run: validate and show the changes
-        #[arg(long)]
-        dry_run: bool,
-        /// Wait until all nodes serve the change; a dry run has nothing to wait for
-        #[arg(long)]
-        wait: bool,
+        /// Resources to restore [default: all resources]
+        #[arg(value_name = "KIND/NAME", value_parser = resource)]
+        resources: Vec<ResourceKey>,
+        /// The flags
+        #[command(flatten)]
+        options: RollbackOptions,
+    },
+    /// Revert the changes of one revision, and keep all others
+    Undo {
+        /// Revision to revert
+        revision: u64,
+        /// The flags
+        #[command(flatten)]
+        options: RollbackOptions,
     },
     /// Print each revision as soon as a node serves it, until Ctrl-C
     Watch {
@@ -121,6 +135,41 @@ pub enum ClientCommand {
     /// Show cluster status and manage members
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Switch on accounts, and show their changes
+    #[command(subcommand)]
+    Access(AccessCommand),
+    /// Manage the accounts of the admin API, with their roles and scopes
+    #[command(subcommand)]
+    Account(AccountCommand),
+    /// Create and revoke the tokens of accounts
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Show the name, role and scope of your credential
+    Whoami {
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+}
+
+impl ClientCommand {
+    /// Returns true if the command can change the cluster.
+    pub(super) fn writes(&self) -> bool {
+        !matches!(
+            self,
+            ClientCommand::Diff(_)
+                | ClientCommand::Get { .. }
+                | ClientCommand::Explain { .. }
+                | ClientCommand::History { .. }
+                | ClientCommand::Watch { .. }
+                | ClientCommand::Backup { .. }
+                | ClientCommand::Whoami { .. }
+                | ClientCommand::Cluster(ClusterCommand::Status { .. })
+                | ClientCommand::Access(AccessCommand::History { .. })
+                | ClientCommand::Account(AccountCommand::List { .. })
+                | ClientCommand::Token(TokenCommand::List { .. })
+        )
+    }
 }
 
 /// Commands under `route`.
@@ -183,8 +232,8 @@ pub enum ClusterCommand {
 }
 
 /// The clap IDs of the options in [`Connection`].
-pub(super) const CONNECTION_OPTIONS: [&str; 6] =
-    ["server", "token", "timeout", "ca", "cert", "key"];
+pub(super) const CONNECTION_OPTIONS: [&str; 7] =
+    ["server", "token", "timeout", "ca", "cert", "key", "message"];
 
 /// Options for connecting to a node. They may appear before or after the command name.
 #[derive(Debug, Clone, Args)]
@@ -217,10 +266,13 @@ pub struct Connection {
     /// Request timeout, at most 30s
     #[arg(long, global = true, value_name = "DURATION", value_parser = timeout, default_value = "5s")]
     pub timeout: Duration,
+    /// Reason for a change, kept in the history and the audit log
+    #[arg(long, short, global = true, value_name = "TEXT", value_parser = message)]
+    pub message: Option<String>,
 }
 
 /// Flags of `apply`.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct ApplyArguments {
     /// File or directory of YAML or JSON documents, either {kind, name, spec} or unmodified
     /// Kubernetes HTTPRoutes and GRPCRoutes; `-` reads from stdin; may be repeated
@@ -237,6 +289,12 @@ pub struct ApplyArguments {
     /// Delete resources that are not in the files
     #[arg(long)]
     pub prune: bool,
+    /// The resources that the files stand for
+    #[command(flatten)]
+    pub selection: SelectionArguments,
+    /// Do not prompt before --prune deletes a certificate or consumer, or restores an older one
+    #[arg(long, short)]
+    pub yes: bool,
     /// Wait until all nodes serve the change; a dry run has nothing to wait for
     #[arg(long)]
     pub wait: bool,
@@ -260,6 +318,9 @@ pub struct DiffArguments {
     /// Treat resources that are not in the files as deleted
     #[arg(long)]
     pub prune: bool,
+    /// The resources that the files stand for
+    #[command(flatten)]
+    pub selection: SelectionArguments,
 }
 
 /// Arguments of `delete`.
@@ -395,7 +456,7 @@ const DURATION_EXPECTED: &str =
     "expected a number with the unit ms, s, m, h or d, such as 30s or 1h30m";
 
 /// Converts a duration to a spelling that nodes of every version accept.
-fn stored_duration(text: &str) -> Result<String, String> {
+pub(super) fn stored_duration(text: &str) -> Result<String, String> {
     if parse_duration(text).is_ok() {
         return Ok(text.to_owned());
     }
@@ -464,66 +525,4 @@ mod tests {
             assert!(stored_duration(text).is_err(), "{text}");
         }
     }
-}
-
-/// Commands under `consumer`.
-#[derive(Debug, Subcommand)]
-pub enum ConsumerCommand {
-    /// Create an API key and show it once; also creates the consumer if it does not exist
-    Key {
-        /// Consumer name
-        consumer: String,
-        /// Key name, as shown in logs [default: key-1, key-2 ...]
-        #[arg(long)]
-        name: Option<String>,
-    },
-    /// Revoke an API key
-    Revoke {
-        /// Consumer name
-        consumer: String,
-        /// The key's name
-        name: String,
-    },
-}
-
-/// Commands under `endpoint`.
-#[derive(Debug, Subcommand)]
-pub enum EndpointCommand {
-    /// Register an endpoint or renew its registration; services can do the same over HTTP
-    Set {
-        /// Service name
-        service: String,
-        /// Endpoint ID, unique within the service
-        id: String,
-        /// Address that the endpoint listens on
-        #[arg(long, value_name = "HOST:PORT")]
-        address: String,
-        /// Time until the registration expires unless it is renewed
-        #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = stored_duration)]
-        ttl: String,
-        /// Relative share of requests
-        #[arg(long, value_name = "N", default_value_t = 1)]
-        weight: u32,
-        /// Send no new requests to the endpoint
-        #[arg(long)]
-        drain: bool,
-        /// Wait until all nodes serve the change
-        #[arg(long)]
-        wait: bool,
-    },
-    /// Remove a registration
-    Delete {
-        /// Service name
-        service: String,
-        /// Endpoint ID
-        id: String,
-        /// Wait until no node sends new requests to the endpoint
-        #[arg(long)]
-        wait: bool,
-    },
-    /// Show all endpoints of a service, as seen by the node
-    List {
-        /// Service name
-        service: String,
-    },
 }

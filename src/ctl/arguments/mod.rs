@@ -1,8 +1,11 @@
 //! The command-line arguments and their help texts.
 
+mod access;
 mod certs;
 mod client;
+mod entries;
 mod gateway;
+mod reach;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -13,6 +16,9 @@ use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
+pub(super) use self::access::{
+    AccessCommand, AccountArguments, AccountCommand, TokenCommand, TokenSettings,
+};
 pub use self::certs::CertsCommand;
 pub(super) use self::certs::{CA_DAYS, CERTIFICATE_DAYS, CertsArguments};
 use self::client::CONNECTION_OPTIONS;
@@ -20,8 +26,10 @@ pub(super) use self::client::{
     ApplyArguments, CertificateCommand, ClusterCommand, DeleteArguments, DiffArguments, Kinds,
     Output, RouteArguments, RouteCommand, kind,
 };
-pub use self::client::{ClientCommand, Connection, ConsumerCommand, EndpointCommand};
+pub use self::client::{ClientCommand, Connection};
+pub use self::entries::{ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;
+pub(super) use self::reach::{HistoryFilter, RollbackOptions};
 use crate::config::Overrides;
 use crate::model::secret_text::HIDDEN;
 
@@ -93,6 +101,13 @@ impl Arguments {
             let message = format!(
                 "--{option} cannot be used with `{name}`, which does not connect to a node"
             );
+            return Err(command.error(ErrorKind::ArgumentConflict, message));
+        }
+        if let Command::Client(client) = &arguments.command
+            && arguments.connection.message.is_some()
+            && !client.writes()
+        {
+            let message = "--message cannot be used with a command that changes nothing";
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
         Ok(arguments)

@@ -14,7 +14,7 @@ mod upload;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::header::CONTENT_TYPE;
+use reqwest::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,7 +23,7 @@ use thiserror::Error;
 use uuid::Uuid;
 
 use super::arguments::Connection;
-use crate::api::{Problem, WriteResult};
+use crate::api::{AccessResult, Problem, WriteResult};
 use crate::tls::{ClientFiles, advice, client_config};
 pub(super) use upload::RESPONSE_TIME_MAX;
 
@@ -93,6 +93,8 @@ pub(super) struct Client {
     http: reqwest::Client,
     servers: Vec<String>,
     token: Option<String>,
+    /// The reason that is sent with each write.
+    message: Option<String>,
     timeout: Duration,
 }
 
@@ -102,6 +104,8 @@ struct Call<'a> {
     path: &'a str,
     body: Option<Bytes>,
     key: Option<String>,
+    /// The version for `If-Match`.
+    expected: Option<u64>,
     /// The extra time that the node may need beyond the request timeout.
     extra_time: Duration,
 }
@@ -113,6 +117,7 @@ impl<'a> Call<'a> {
             path,
             body,
             key: None,
+            expected: None,
             extra_time: Duration::ZERO,
         }
     }
@@ -150,9 +155,22 @@ impl Client {
         Ok(Client {
             http,
             servers,
-            token: connection.token.clone(),
+            // A secret from a file or a CI system often ends with a line break.
+            token: connection
+                .token
+                .as_ref()
+                .map(|token| token.trim().to_owned()),
+            message: connection.message.clone(),
             timeout: connection.timeout,
         })
+    }
+
+    /// Returns a client for the same servers with another token.
+    pub(super) fn with_token(&self, token: &str) -> Client {
+        Client {
+            token: Some(token.to_owned()),
+            ..self.clone()
+        }
     }
 
     /// Sends a `GET` request. `path` may include a query.
@@ -177,7 +195,25 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<WriteResult, CallError> {
-        self.call(&Call::new(&method, path, Some(json(body))).keyed())
+        self.write_if(method, path, body, None).await
+    }
+
+    /// Like [`write`](Client::write), but for any response, and only if the target has the
+    /// `expected` version.
+    pub(super) async fn write_if<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &impl Serialize,
+        expected: Option<u64>,
+    ) -> Result<T, CallError> {
+        let call = Call::new(&method, path, Some(json(body))).keyed();
+        self.call(&Call { expected, ..call }).await
+    }
+
+    /// Deletes an account or a token. It takes effect only once, even if it has to be resent.
+    pub(super) async fn revoke(&self, path: &str) -> Result<AccessResult, CallError> {
+        self.call(&Call::new(&Method::DELETE, path, None).keyed())
             .await
     }
 
@@ -246,6 +282,11 @@ impl Client {
         if let Some(key) = &call.key {
             request = request.header("idempotency-key", key);
         }
+        request = match call.expected {
+            None => request,
+            Some(0) => request.header(IF_NONE_MATCH, "*"),
+            Some(version) => request.header(IF_MATCH, format!("\"{version}\"")),
+        };
         if let Some(body) = &call.body {
             request = request
                 .header(CONTENT_TYPE, "application/json")
@@ -272,7 +313,10 @@ impl Client {
         timeout: Duration,
     ) -> RequestBuilder {
         let request = self.http.request(method.clone(), format!("{server}{path}"));
-        let request = request.header("raftgate-timeout", format!("{}ms", timeout.as_millis()));
+        let mut request = request.header("raftgate-timeout", format!("{}ms", timeout.as_millis()));
+        if let Some(message) = self.message.as_ref().filter(|_| method != Method::GET) {
+            request = request.header("raftgate-message", message.as_bytes());
+        }
         match &self.token {
             Some(token) => request.bearer_auth(token),
             None => request,
@@ -299,6 +343,17 @@ impl Attempt {
                 "received {status} without a JSON body; is this an admin address?"
             ))),
         }
+    }
+}
+
+/// Returns `path` with the parameters of the `flags` that are set, and with `others`.
+pub(super) fn with_query(path: &str, flags: &[(bool, &str)], others: &[String]) -> String {
+    let set = flags.iter().filter(|(is_set, _)| *is_set);
+    let set = set.map(|(_, parameter)| *parameter);
+    let query: Vec<&str> = set.chain(others.iter().map(String::as_str)).collect();
+    match query.is_empty() {
+        true => path.to_owned(),
+        false => format!("{path}?{}", query.join("&")),
     }
 }
 
@@ -411,6 +466,7 @@ mod tests {
             cert,
             key,
             timeout: Duration::from_secs(1),
+            message: None,
         }
     }
 

@@ -60,6 +60,7 @@ impl Node {
             cert,
             key,
             timeout: Duration::from_secs(10),
+            message: None,
         };
         Client::new(&connection)
     }

@@ -68,6 +68,9 @@ pub struct KindInfo {
     /// The effect of a deletion on the resources that refer to the deleted one, or `None` if no
     /// field refers to this kind.
     pub if_deleted: Option<&'static str>,
+    /// Whether accounts with a scope may write the kind. Its fields then need their
+    /// [`Reach`](super::schema::Reach).
+    pub is_delegable: bool,
     /// The columns of `raftgate get`, after the name, revision and time.
     pub columns: &'static [Column],
     /// Checks a spec without keys or a clock, and returns its warnings.
@@ -107,6 +110,7 @@ static UNKNOWN: KindInfo = KindInfo {
     doc: "A kind from a later version.",
     since: 0,
     if_deleted: None,
+    is_delegable: false,
     columns: &[],
     validate: |_| {
         Err(vec![FieldError {

@@ -105,8 +105,29 @@ pub struct Field {
     since_for: Option<(&'static str, u32)>,
     /// Whether the field's text contains a host name, as a URL does.
     contains_host: bool,
+    /// The rule for accounts with a scope. A reference needs none, because its type is the rule.
+    pub reach: Option<Reach>,
+    /// Whether the value often contains a credential, although it is stored as plain text.
+    is_confidential: bool,
     /// Whether the field is invalid here, and is only declared so that the parser can explain why.
     is_misplaced: bool,
+}
+
+/// The effect of a field beyond its own resource, which [`Scope`](super::access::Scope) limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// The field names a host or a listener, but neither takes requests nor connects anywhere.
+    Harmless,
+    /// The route takes the requests for this host.
+    MatchedHost,
+    /// The gateway connects to this address.
+    Endpoint,
+    /// The gateway connects to the addresses that a registry has for this name.
+    Registry,
+    /// The gateway fetches this issuer's keys, unless they are in the document.
+    Issuer,
+    /// The field has this effect, which no scope can contain.
+    Cluster(&'static str),
 }
 
 /// The valid strings of a [`Type::Choice`].
@@ -324,6 +345,8 @@ impl Field {
             only_for: &[],
             since_for: None,
             contains_host: false,
+            reach: None,
+            is_confidential: false,
             is_misplaced: false,
         }
     }
@@ -365,8 +388,24 @@ impl Field {
         }
     }
 
+    /// Sets the rule for accounts with a scope.
+    pub(super) fn reach(self, reach: Reach) -> Field {
+        Field {
+            reach: Some(reach),
+            ..self
+        }
+    }
+
+    /// Declares that viewers must not see the field's value.
+    pub(super) fn confidential(self) -> Field {
+        Field {
+            is_confidential: true,
+            ..self
+        }
+    }
+
     /// Returns true if the field's values are host names or contain them.
-    fn has_hosts(&self) -> bool {
+    pub(super) fn has_hosts(&self) -> bool {
         self.contains_host || matches!(self.ty.element(), Type::Host | Type::Address)
     }
 

@@ -12,15 +12,16 @@ use super::document::{Document, Fields};
 use super::secret::{SealedSecret, Secret};
 use super::{Field, Protection, Reference, Type};
 use crate::model::limits::UNDERSCORE_LEVEL;
+use crate::model::secret_text::HIDDEN;
 use crate::model::{Kind, Name, ResourceKey};
 
 /// A declared value in a document.
 #[derive(Clone, Copy)]
-struct Visit<'v, 'd> {
-    ty: &'static Type,
-    value: &'d Document<'d>,
+pub(in crate::model) struct Visit<'v, 'd> {
+    pub(in crate::model) ty: &'static Type,
+    pub(in crate::model) value: &'d Document<'d>,
     /// The innermost field that contains the value, and the object that has this field.
-    owner: Option<(&'static Field, &'d Fields<'d>)>,
+    pub(in crate::model) owner: Option<(&'static Field, &'d Fields<'d>)>,
     /// The value that contains this one, and the step from there to here.
     parent: Option<(&'v Visit<'v, 'd>, Step<'d>)>,
 }
@@ -71,7 +72,7 @@ impl<'d> Visit<'_, 'd> {
     }
 
     /// Returns the JSON pointer (RFC 6901) of the value.
-    fn pointer(&self) -> String {
+    pub(in crate::model) fn pointer(&self) -> String {
         let Some((parent, step)) = self.parent else {
             return String::new();
         };
@@ -102,6 +103,20 @@ impl<'d> Visit<'_, 'd> {
         self.owner?.1.get(name)
     }
 
+    /// Returns a field of the value, unless it is absent or null.
+    pub(in crate::model) fn child(&self, name: &str) -> Option<&'d Document<'d>> {
+        match self.value {
+            Document::Object(fields) => fields.get(name).filter(|it| **it != Document::Null),
+            _ => None,
+        }
+    }
+
+    /// Returns true if the value is the name in a reference of the form `{name, enabled: false}`.
+    pub(in crate::model) fn is_switched_off(&self) -> bool {
+        matches!(self.parent, Some((_, Step::Field("name"))))
+            && self.sibling("enabled") == Some(&Document::Bool(false))
+    }
+
     fn level(&self) -> u32 {
         let of_field = self.owner.map_or(0, |(field, _)| match field.since_for {
             Some((ty, level)) if self.sibling("type").and_then(Document::as_str) == Some(ty) => {
@@ -125,7 +140,12 @@ impl<'d> Visit<'_, 'd> {
     }
 }
 
-fn walk<'d>(kind: Kind, spec: &'d Document<'d>, mut visitor: impl FnMut(&Visit<'_, 'd>)) {
+/// Calls `visitor` with every declared value of a spec, parents first.
+pub(in crate::model) fn walk<'d>(
+    kind: Kind,
+    spec: &'d Document<'d>,
+    mut visitor: impl FnMut(&Visit<'_, 'd>),
+) {
     let root = Visit {
         ty: kind.info().spec(),
         value: spec,
@@ -219,11 +239,7 @@ pub fn references(kind: Kind, spec: &Document<'_>) -> Vec<FoundReference> {
             return;
         };
         let place = match visit.parent {
-            Some((_, Step::Field("name")))
-                if visit.sibling("enabled") == Some(&Document::Bool(false)) =>
-            {
-                return;
-            }
+            _ if visit.is_switched_off() => return,
             Some((object, Step::Field("name"))) => object,
             _ => visit,
         };
@@ -281,6 +297,27 @@ pub fn redact(kind: Kind, document: &mut Value) {
     for found in secrets(kind, document) {
         if let Some(secret) = document.pointer_mut(&found.pointer) {
             *secret = json!({"secretDigest": secret["secretDigest"].as_str()});
+        }
+    }
+}
+
+/// Returns the JSON pointers of the confidential fields in a spec, with their values.
+pub fn confidential<'d>(kind: Kind, spec: &'d Document<'d>) -> Vec<(String, &'d str)> {
+    let mut found = Vec::new();
+    walk(kind, spec, |visit| {
+        if visit.owner.is_some_and(|(field, _)| field.is_confidential) {
+            found.push((visit.pointer(), visit.value.as_str().unwrap_or_default()));
+        }
+    });
+    found
+}
+
+/// Replaces each confidential value in a document of `kind` with [`HIDDEN`].
+pub fn mask(kind: Kind, document: &mut Value) {
+    let original = document.clone();
+    for (pointer, _) in confidential(kind, &(&original).into()) {
+        if let Some(value) = document.pointer_mut(&pointer) {
+            *value = HIDDEN.into();
         }
     }
 }

@@ -27,7 +27,32 @@ impl State {
         self.advance_clock(command.proposed_at);
         self.idempotency.expire(self.clock);
         self.staging.expire(self.clock);
-        match &command.body {
+        // The node must be able to discard the upload of a client whose token was just revoked.
+        let is_cleanup = matches!(command.body.action(), CommandBody::Discard(_));
+        if !is_cleanup && let Err(refusal) = self.access.check(command.credential()) {
+            // A repeated proposal must not report that an applied write was refused.
+            let key = command.body.idempotency();
+            return match key.map(|key| self.idempotency.look_up(key)) {
+                Some(Lookup::Same(outcome)) => outcome,
+                _ => self.refused(Refusal::Access(refusal)),
+            };
+        }
+        self.apply_body(command, &command.body)
+    }
+
+    fn apply_body(&mut self, command: &Command, body: &CommandBody) -> Outcome {
+        match body {
+            CommandBody::Attributed(attributed) => self.apply_body(command, &attributed.body),
+            CommandBody::ChangeAccess {
+                account,
+                change,
+                idempotency,
+            } => self.once(idempotency.as_ref(), |state| {
+                match state.access.apply(account, change, command) {
+                    Ok(changed) => state.applied_without_revision(changed),
+                    Err(refusal) => state.refused(Refusal::Access(refusal)),
+                }
+            }),
             CommandBody::Transaction(transaction) => self
                 .once(transaction.idempotency.as_ref(), |state| {
                     state.apply_transaction(command, transaction)
@@ -55,11 +80,7 @@ impl State {
             }
             CommandBody::ChangeEndpoints(changes) => {
                 let changed = self.endpoints.apply(changes);
-                Outcome::Applied {
-                    revision: self.revision,
-                    changed,
-                    results: Vec::new(),
-                }
+                self.applied_without_revision(changed)
             }
             #[cfg(feature = "next-format")]
             CommandBody::SetNote(note) => {
@@ -160,6 +181,9 @@ impl State {
             digest,
             omitted,
         });
+        if let Some(message) = command.message() {
+            self.history.set_message(revision, message);
+        }
     }
 
     /// Applies a staged upload as one transaction. Deleting a missing resource is not an error.
@@ -402,6 +426,14 @@ impl State {
         &mut self.hash
     }
 
+    fn applied_without_revision(&self, changed: bool) -> Outcome {
+        Outcome::Applied {
+            revision: self.revision,
+            changed,
+            results: Vec::new(),
+        }
+    }
+
     fn unchanged(&self, results: Vec<ResultItem>) -> Outcome {
         Outcome::Applied {
             revision: self.revision,
@@ -420,7 +452,7 @@ impl State {
     /// Changes the state without a command, to simulate corruption.
     #[cfg(test)]
     pub(crate) fn tamper(&mut self) {
-        let key = super::first_key(crate::model::Kind::Route).unwrap();
+        let key = ResourceKey::new(crate::model::Kind::Route, crate::model::Name::bound("0"));
         let spec = b"{}".as_slice().into();
         self.apply_operation(&Operation::Put { key, spec }, self.revision, self.clock);
     }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use super::access::Access;
 use super::digest::{Digest, SetHash};
 use super::endpoints::Endpoints;
 use super::history::{Change, History, HistoryEntry};
@@ -40,6 +41,8 @@ pub struct State {
     removed_members: OrdMap<NodeId, [u8; 16]>,
     /// The dynamic endpoints, which are not part of the configuration.
     endpoints: Endpoints,
+    /// The accounts, which are not part of the configuration either.
+    access: Access,
     #[cfg(feature = "next-format")]
     note: String,
 }
@@ -84,6 +87,10 @@ impl State {
             true => digest,
             false => Digest::of_parts([digest.0.as_slice(), self.endpoints.digest().0.as_slice()]),
         };
+        let digest = match self.access.is_initialized() {
+            true => Digest::of_parts([digest.0.as_slice(), self.access.digest().0.as_slice()]),
+            false => digest,
+        };
         #[cfg(feature = "next-format")]
         if !self.note.is_empty() {
             return Digest::of_parts([digest.0.as_slice(), self.note.as_bytes()]);
@@ -127,6 +134,15 @@ impl State {
         &mut self.endpoints
     }
 
+    /// Returns the accounts of the admin API.
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    pub(super) fn access_mut(&mut self) -> &mut Access {
+        &mut self.access
+    }
+
     /// Returns the number of resources.
     pub fn len(&self) -> usize {
         self.resources.len()
@@ -166,14 +182,24 @@ impl State {
         kind: Kind,
         after: Option<&Name>,
     ) -> impl Iterator<Item = &Arc<Resource>> {
-        let start = match after {
+        self.resources_with_prefix(kind, "", after)
+    }
+
+    /// Like [`State::resources_after`], but only for the names that start with `prefix`.
+    pub(super) fn resources_with_prefix<'a>(
+        &'a self,
+        kind: Kind,
+        prefix: &'a str,
+        after: Option<&Name>,
+    ) -> impl Iterator<Item = &'a Arc<Resource>> + use<'a> {
+        let start = match after.filter(|after| after.as_str() >= prefix) {
             Some(name) => Bound::Excluded(ResourceKey::new(kind, name.clone())),
-            None => first_key(kind).map_or(Bound::Unbounded, Bound::Included),
+            None => Bound::Included(ResourceKey::new(kind, Name::bound(prefix))),
         };
         self.resources
             .range((start, Bound::Unbounded))
             .map(|(_, resource)| resource)
-            .take_while(move |r| r.key.kind == kind)
+            .take_while(move |it| it.key.kind == kind && it.key.name.as_str().starts_with(prefix))
     }
 
     /// Returns the number of operations in uploads that have not been activated yet.
@@ -189,6 +215,11 @@ impl State {
     /// Returns the history entry for `revision`, if it is still retained.
     pub fn history_at(&self, revision: Revision) -> Option<&HistoryEntry> {
         self.history.get(revision)
+    }
+
+    /// Returns the author's reason for `revision`, if there is one and it is still retained.
+    pub fn message_at(&self, revision: Revision) -> Option<&str> {
+        self.history.messages().get(&revision).map(String::as_str)
     }
 
     /// Returns the history entries before `end` (or all entries), oldest first.
@@ -216,8 +247,8 @@ impl State {
         }
     }
 
-    /// Returns the part of the state that can seed a new cluster: the resources and the history.
-    /// The rest is specific to this cluster's members, requests and clocks.
+    /// Returns the part of the state that can seed a new cluster: the resources, the history, and
+    /// the accounts without their tokens. The rest is specific to this cluster's members, requests and clocks.
     pub fn backup(&self) -> State {
         State {
             revision: self.revision,
@@ -225,6 +256,7 @@ impl State {
             resources: self.resources.clone(),
             hash: self.hash,
             history: self.history.clone(),
+            access: self.access.without_tokens(),
             ..State::default()
         }
     }
@@ -333,6 +365,7 @@ impl State {
                     }),
             )
             .chain(self.endpoint_records())
+            .chain(self.access_records())
             .chain(self.later_records())
             .chain(std::iter::once(footer))
     }
@@ -353,6 +386,19 @@ impl State {
                 key: key.clone(),
                 document: document.clone(),
             }))
+    }
+
+    /// Returns the records of feature level 15.
+    fn access_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
+        let messages = self.history.messages().iter();
+        let messages = messages.map(|(revision, message)| StateRecord::Message {
+            revision: *revision,
+            message: message.clone(),
+        });
+        let accounts = self.access.accounts_after(None).cloned();
+        messages
+            .chain(accounts.map(StateRecord::Account))
+            .chain(self.access.events().cloned().map(StateRecord::AccessEvent))
     }
 
     /// Returns the records of unreleased feature levels.
@@ -410,6 +456,10 @@ impl State {
         self.history.push(entry);
     }
 
+    pub(super) fn restore_message(&mut self, revision: Revision, message: &str) {
+        self.history.set_message(revision, message);
+    }
+
     pub(super) fn restore_staged(&mut self, upload: UploadId, chunk: StagedChunk) {
         self.staging.restore(upload, chunk);
     }
@@ -417,11 +467,6 @@ impl State {
     pub(super) fn restore_remembered(&mut self, remembered: Remembered) {
         self.idempotency.restore(remembered);
     }
-}
-
-fn first_key(kind: Kind) -> Option<ResourceKey> {
-    // "0" sorts before every other valid name.
-    Name::new("0").ok().map(|name| ResourceKey::new(kind, name))
 }
 
 pub(super) fn digest_of_resource(resource: &Resource) -> Digest {

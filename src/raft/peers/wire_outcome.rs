@@ -1,6 +1,7 @@
 //! Encodes and decodes the outcomes and errors that the leader returns for forwarded commands.
 
 use super::wire::WireError;
+use crate::model::access::AccessRefusal;
 use crate::model::{Kind, Name, Outcome, Refusal, ResourceKey, ResultItem, Revision};
 use crate::pb::peer as pb;
 use crate::pb::peer::refused::{self, Refusal as Message};
@@ -80,6 +81,7 @@ fn refusal_message(refusal: Refusal) -> Message {
         Refusal::IdempotencyMemoryFull => Message::IdempotencyMemoryFull(true),
         Refusal::Upload { chunks } => Message::Upload(refused::Upload { chunks }),
         Refusal::StagingFull => Message::StagingFull(true),
+        Refusal::Access(reason) => Message::Access(reason as u32),
     }
 }
 
@@ -143,6 +145,10 @@ fn read_refusal(message: &Message) -> Result<Refusal, WireError> {
             chunks: found.chunks,
         },
         Message::StagingFull(_) => Refusal::StagingFull,
+        Message::Access(number) => {
+            let reason = AccessRefusal::ALL.get(*number as usize);
+            Refusal::Access(*reason.ok_or(WireError("unknown refusal of access"))?)
+        }
     })
 }
 
@@ -281,6 +287,7 @@ mod tests {
             Refusal::Upload { chunks: None },
             Refusal::Upload { chunks: Some(0) },
             Refusal::StagingFull,
+            Refusal::Access(AccessRefusal::WrongVersion),
         ];
         let mut outcomes: Vec<Outcome> = refusals
             .into_iter()

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::model::spec::{RouteSpec, Rule};
+use crate::model::spec::{RouteSpec, Rule, read_grpc_route, read_route};
 use crate::model::{Kind, Resource, ResourceKey, Timestamp};
 use crate::table::compile::compile_route;
 use crate::table::conflicts::RouteConflicts;
@@ -26,6 +26,24 @@ pub struct RouteOutline {
     pub hostnames: Vec<String>,
     /// The listeners from the route's spec.
     pub listeners: Vec<String>,
+}
+
+impl RouteOutline {
+    /// Returns the outline of a stored document, or `None` if it is not a valid route.
+    pub fn of_document(key: &ResourceKey, document: &[u8]) -> Option<RouteOutline> {
+        let document = serde_json::from_slice(document).ok()?;
+        let parsed = match key.kind {
+            Kind::Route => read_route(&document),
+            Kind::GrpcRoute => read_grpc_route(&document),
+            _ => return None,
+        };
+        let spec = parsed.ok()?.spec;
+        Some(RouteOutline {
+            key: key.clone(),
+            hostnames: spec.hostnames,
+            listeners: spec.listeners,
+        })
+    }
 }
 
 /// The effect of a write on the routes that it does not create or replace.

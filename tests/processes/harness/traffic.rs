@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use raftgate::tls::ClientFiles;
-use reqwest::{Method, RequestBuilder, StatusCode};
+use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use tokio::task::JoinHandle;
 
 use super::eventually;
@@ -37,10 +37,32 @@ impl Traffic {
         Traffic::start_with(Method::GET, url, pause, check)
     }
 
+    /// Works like `start`, with the given `Host` header.
+    pub(crate) fn start_for_host(
+        host: &'static str,
+        url: String,
+        check: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
+    ) -> Traffic {
+        let request = move |client: &Client| client.get(&url).header("host", host);
+        Traffic::repeat(request, Duration::from_millis(5), check)
+    }
+
     /// Works like `start_paced`, with the given method.
     pub(crate) fn start_with(
         method: Method,
         url: String,
+        pause: Duration,
+        check: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
+    ) -> Traffic {
+        Traffic::repeat(
+            move |client| client.request(method.clone(), &url),
+            pause,
+            check,
+        )
+    }
+
+    fn repeat(
+        request: impl Fn(&Client) -> RequestBuilder + Send + 'static,
         pause: Duration,
         check: impl Fn(StatusCode, Option<u64>, &str) -> Result<(), String> + Send + 'static,
     ) -> Traffic {
@@ -55,7 +77,7 @@ impl Traffic {
                 .unwrap();
             let mut failures = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
-                match one_request(client.request(method.clone(), &url))
+                match one_request(request(&client))
                     .await
                     .and_then(|(status, revision, body)| check(status, revision, &body))
                 {

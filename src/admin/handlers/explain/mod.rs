@@ -5,6 +5,8 @@
 //! a validation error. If the proxy does not forward the request's method, no rule matches, and the
 //! status and reason are reported in `refused`.
 
+mod censor;
+
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -17,12 +19,14 @@ use serde_json::Value;
 
 use super::endpoints::endpoint;
 use crate::admin::Shared;
+use crate::admin::access::Principal;
 use crate::admin::cluster::Listener;
 use crate::admin::protocol::body::{Received, offload};
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{json_at, sorted, system_time};
 use crate::admin::write::content::{Fields, at, type_of};
+use crate::api::openapi::Right;
 use crate::api::{self, field_names};
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{escaped_for_clients, is_whole_server, normalize};
@@ -45,6 +49,9 @@ pub(crate) async fn post(
     let (question, _share) = received.json().await?;
     let question =
         Question::read(&question, &shared.admin.listeners()).map_err(Problem::invalid)?;
+    if let Some(scope) = &call.principal.scope {
+        scope.check_request(&question.host, &question.path)?;
+    }
     let snapshot = snapshot_at(&shared, question.revision).await?;
     let view = question.view();
     let refusal = question.refusal();
@@ -91,7 +98,10 @@ pub(crate) async fn post(
     if let Some(matched) = matched.filter(|_| report.refused.is_none() && !is_preflight) {
         report.backends = backends(&shared, &snapshot, &matched);
         report.mirrors = mirrors(&shared, &snapshot, &matched);
-        report.policies = policies(&shared, &snapshot, &matched, &question).await;
+        report.policies = policies(&shared, &snapshot, &matched, &question, &call.principal).await;
+    }
+    if let Some(scope) = &call.principal.scope {
+        censor::censor(&mut report, &call.principal, scope);
     }
     Ok(json_at(StatusCode::OK, snapshot.revision, &report))
 }
@@ -193,6 +203,7 @@ async fn policies(
     snapshot: &Snapshot,
     matched: &Matched,
     question: &Question,
+    client: &Principal,
 ) -> Vec<api::PolicyStep> {
     let service = matched
         .rule
@@ -212,7 +223,8 @@ async fn policies(
         certificate: None,
         consumers: snapshot.consumers(),
     };
-    let steps = policy::explain(&chain, &policy_request, &shared.checks).await;
+    let may_test = client.scope.is_none() && Right::Write.roles().contains(&client.role);
+    let steps = policy::explain_with(&chain, &policy_request, &shared.checks, may_test).await;
     let steps = steps.into_iter().filter_map(|step| {
         let attached = chain.get(step.policy)?;
         let from = match attached.from {

@@ -29,6 +29,7 @@ pub(super) static KIND: KindInfo = KindInfo {
           name, and services can present one to their endpoints.",
     since: TLS_LEVEL,
     if_deleted: Some("their requests get a 500 response"),
+    is_delegable: false,
     columns: &[
         Column::new("HOSTNAMES", hostnames),
         Column::new("EXPIRES", expiry),

@@ -21,6 +21,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     doc: "A caller and its credentials, which the `authentication` section of a policy checks.",
     since: POLICY_LEVEL,
     if_deleted: Some("no client is allowed under its name"),
+    is_delegable: false,
     columns: &[
         Column::new("GROUPS", |spec| or_dash(names(&spec["groups"], ""))),
         Column::new("CREDENTIALS", credentials),

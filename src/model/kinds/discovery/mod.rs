@@ -24,6 +24,7 @@ pub(super) static KIND: KindInfo = KindInfo {
           can get routes automatically.",
     since: DISCOVERY_LEVEL,
     if_deleted: Some("they have no endpoints from it"),
+    is_delegable: false,
     columns: &[
         Column::new("TYPE", |spec| {
             or_dash(spec["type"].as_str().map(str::to_owned))

@@ -20,6 +20,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     doc: "Rules that match gRPC calls and send them to services, as in Gateway API's GRPCRoute.",
     since: GRPC_LEVEL,
     if_deleted: None,
+    is_delegable: true,
     columns: route::COLUMNS,
     validate: |spec| parse_grpc_route(spec).map(|parsed| parsed.warnings),
     declaration: Declaration::new(fields::spec),

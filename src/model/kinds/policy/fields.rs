@@ -12,7 +12,7 @@ use crate::model::kinds::service::fields::tls;
 use crate::model::limits::{
     LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SHARED_SECRET_LEVEL,
 };
-use crate::model::schema::{Field, Protection, Type};
+use crate::model::schema::{Field, Protection, Reach, Type};
 
 /// The maximum number of entries in a list, except in lists of networks.
 const ENTRIES_MAX: usize = 64;
@@ -32,7 +32,10 @@ pub(super) fn spec() -> Type {
             "listeners",
             TEXT.list(ENTRIES_MAX),
             "The listeners to whose requests the policy applies; `*` means all.",
-        ),
+        )
+        .reach(Reach::Cluster(
+            "the policy would apply to the requests of all teams",
+        )),
         Field::new(
             "addresses",
             addresses(),
@@ -157,7 +160,8 @@ fn authentication() -> Type {
             "jwt",
             issuer().list(16),
             "Accepts the tokens of these issuers.",
-        ),
+        )
+        .reach(Reach::Issuer),
         Field::new(
             "certificate",
             Type::object([]),
@@ -238,7 +242,8 @@ fn issuer() -> Type {
             LONG_TEXT,
             "The URL of the issuer's keys, for issuers that do not support OpenID Connect \
              Discovery.",
-        ),
+        )
+        .reach(Reach::Cluster("the gateway would connect to any address")),
         Field::new(
             "keys",
             Type::object([key_list]),

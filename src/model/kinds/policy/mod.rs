@@ -27,6 +27,7 @@ pub(super) static KIND: KindInfo = KindInfo {
           listeners: authentication, access control, rate limits, CORS and more.",
     since: POLICY_LEVEL,
     if_deleted: Some("their requests get a 500 response"),
+    is_delegable: true,
     columns: &[
         Column::new("SECTIONS", sections),
         Column::new("LISTENERS", |spec| or_dash(names(&spec["listeners"], ""))),

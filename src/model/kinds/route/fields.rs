@@ -9,7 +9,7 @@ use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SC
 use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
 use crate::model::kinds::policy;
 use crate::model::limits::{BACKEND_REDIRECT_LEVEL, POLICY_LEVEL};
-use crate::model::schema::{Field, Type};
+use crate::model::schema::{Field, Reach, Type};
 use crate::model::{Kind, units};
 
 /// The maximum number of entries in most lists of a route, as in Gateway API.
@@ -69,12 +69,14 @@ pub(crate) fn route(rules: Field) -> Type {
             "The hosts to match, each either exact or a wildcard that starts with `*.`. A name \
              such as `bücher.example` is stored as `xn--bcher-kva.example`. Defaults to all \
              hosts.",
-        ),
+        )
+        .reach(Reach::MatchedHost),
         Field::new(
             "listeners",
             Type::Name.list(32),
             "The listeners that serve the route. Defaults to all listeners.",
-        ),
+        )
+        .reach(Reach::Harmless),
         policy::fields::policies("The policies that apply to all rules of the route."),
         rules,
     ])
@@ -247,7 +249,7 @@ fn condition(value: Type) -> Type {
 pub(crate) fn header() -> Type {
     Type::object([
         Field::required("name", HEADER_NAME, "The header's name."),
-        Field::required("value", HEADER_VALUE, "The header's value."),
+        Field::required("value", HEADER_VALUE, "The header's value.").confidential(),
     ])
 }
 
@@ -272,7 +274,7 @@ fn modifier() -> Type {
 }
 
 fn new_hostname() -> Field {
-    Field::new("hostname", Type::Host, "The new host name.")
+    Field::new("hostname", Type::Host, "The new host name.").reach(Reach::Harmless)
 }
 
 fn new_path() -> Field {
@@ -329,7 +331,8 @@ pub(crate) fn cors() -> Type {
             "The allowed origins, such as `https://app.example.com` or `https://*.example.com`, \
              or `*`.",
         )
-        .containing_host(),
+        .containing_host()
+        .reach(Reach::Harmless),
         Field::new(
             "allowCredentials",
             Type::Bool,

@@ -26,6 +26,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     doc: "Rules that match HTTP requests and send them to services, as in Gateway API's HTTPRoute.",
     since: 0,
     if_deleted: None,
+    is_delegable: true,
     columns: COLUMNS,
     validate: |spec| parse_route(spec).map(|parsed| parsed.warnings),
     declaration: Declaration::new(fields::spec),

@@ -14,7 +14,7 @@ use crate::model::limits::{
     DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, HEALTH_CHECK_LEVEL, OVERLOAD_LEVEL, TLS_LEVEL,
 };
 use crate::model::schema::duration::format_duration;
-use crate::model::schema::{Field, Type};
+use crate::model::schema::{Field, Reach, Type};
 
 const ENDPOINTS_MAX: usize = 10_000;
 /// The maximum size of a CA bundle, enough for a list of all public CAs.
@@ -83,6 +83,7 @@ pub(crate) fn spec() -> Type {
             discovery::fields::selector(),
             "The instances in a service registry that become endpoints.",
         )
+        .reach(Reach::Registry)
         .since(DISCOVERY_LEVEL),
         policy::fields::policies("The policies that apply to all requests to the service."),
     ])
@@ -96,7 +97,8 @@ fn endpoint() -> Type {
             Type::Address,
             "The endpoint's address. A URL such as `http://web:8080` is also accepted if its \
              scheme agrees with `protocol`.",
-        ),
+        )
+        .reach(Reach::Endpoint),
         weight(),
         // The range is the same as in SRV records.
         Field::new(
@@ -141,7 +143,8 @@ pub(crate) fn tls(if_missing: &'static str) -> Type {
             Type::Host,
             "The name that is sent via SNI and must appear in the server's certificate. Defaults \
              to the host in the server's address.",
-        ),
+        )
+        .reach(Reach::Harmless),
         Field::new(
             "caCertificates",
             Type::text(BUNDLE_BYTES_MAX),
@@ -210,6 +213,7 @@ fn active_check() -> Type {
             Type::Host,
             "The `Host` header. Defaults to the endpoint's address.",
         )
+        .reach(Reach::Harmless)
         .only_for(HTTP),
         Field::new(
             "expectedStatuses",
@@ -228,8 +232,7 @@ fn active_check() -> Type {
         Field::new(
             "headers",
             header().list(16),
-            "Headers to send with `HTTP` and `GRPC` checks. The values are stored and displayed in \
-             plain text.",
+            "Headers to send with `HTTP` and `GRPC` checks. The values are stored in plain text.",
         )
         .since(DEPLOY_OPTIONS_LEVEL),
         Field::new(

@@ -33,6 +33,7 @@ pub(super) static KIND: KindInfo = KindInfo {
         "their share of requests gets a 500 response, or UNAVAILABLE over gRPC, and nothing is \
          mirrored to it,",
     ),
+    is_delegable: true,
     columns: &[
         Column::new("PROTOCOL", protocol),
         Column::new("ENDPOINTS", endpoints),

@@ -1,0 +1,63 @@
+//! The `rollback` and `undo` commands.
+
+use reqwest::Method;
+
+use super::apply::print_written;
+use super::arguments::RollbackOptions;
+use super::client::{Client, with_query};
+use super::prompt::{confirm_warnings, should_prompt};
+use crate::api::{ResourceName, Rollback};
+use crate::model::{ResourceKey, Revision};
+
+/// Runs `rollback REVISION [KIND/NAME...]`.
+pub(super) async fn roll_back(
+    client: &Client,
+    revision: u64,
+    resources: &[ResourceKey],
+    options: &RollbackOptions,
+) -> anyhow::Result<()> {
+    let name = |key: &ResourceKey| ResourceName {
+        kind: key.kind.to_string(),
+        name: key.name.to_string(),
+    };
+    let body = Rollback {
+        to_revision: Some(Revision(revision)),
+        resources: (!resources.is_empty()).then(|| resources.iter().map(name).collect()),
+        revert: None,
+    };
+    send(client, &body, options).await
+}
+
+/// Runs `undo REVISION`.
+pub(super) async fn undo(
+    client: &Client,
+    revision: u64,
+    options: &RollbackOptions,
+) -> anyhow::Result<()> {
+    let body = Rollback {
+        revert: Some(Revision(revision)),
+        ..Rollback::default()
+    };
+    send(client, &body, options).await
+}
+
+async fn send(client: &Client, body: &Rollback, options: &RollbackOptions) -> anyhow::Result<()> {
+    let waits = options.wait && !options.dry_run;
+    let write = async |is_dry_run: bool| {
+        let flags = [
+            (is_dry_run, "dryRun=true"),
+            (waits && !is_dry_run, "wait=live"),
+            (options.strict, "strict=true"),
+        ];
+        let path = with_query("/v1/rollback", &flags, &[]);
+        client.write(Method::POST, &path, body).await
+    };
+    let mut shown = Vec::new();
+    if !options.dry_run && should_prompt(options.yes) {
+        shown = write(true).await?.risks;
+        confirm_warnings(&shown, options.yes)?;
+    }
+    let mut response = write(options.dry_run).await?;
+    response.warnings.retain(|text| !shown.contains(text));
+    print_written(&response, waits)
+}
