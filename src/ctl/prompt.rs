@@ -1,21 +1,32 @@
 //! Prompts for confirmation before actions that cannot be undone or that interrupt traffic.
 
-use std::io::{BufRead as _, IsTerminal as _, stderr, stdin};
+use std::fs::File;
+use std::io::{BufRead, BufReader, IsTerminal as _, Write as _, stderr, stdin};
 
 use super::print::{WARN, note, out, styled, warning};
 
+const QUESTION: &str = "Type \"yes\" to continue:";
+
 /// Returns true if the command runs on a terminal without `--yes`. Scripts are never prompted.
 pub(super) fn should_prompt(yes: bool) -> bool {
-    !yes && stdin().is_terminal() && stderr().is_terminal()
+    !yes && terminal().is_some()
+}
+
+/// Opens the terminal if stdin or stderr is one. The other may be a pipe, as in `apply -f -` or
+/// `2>&1 | tee`.
+fn terminal() -> Option<File> {
+    let is_interactive = stdin().is_terminal() || stderr().is_terminal();
+    let open = || File::options().read(true).write(true).open("/dev/tty");
+    is_interactive.then(open)?.ok()
 }
 
 /// Prints `warnings` and, if there are any, prompts an interactive user for confirmation.
 pub(super) fn confirm_warnings(warnings: &[String], yes: bool) -> anyhow::Result<()> {
     warnings.iter().for_each(|text| warning(text));
-    anyhow::ensure!(
-        warnings.is_empty() || !should_prompt(yes) || read_confirmation()?,
-        "nothing was changed"
-    );
+    if let Some(mut terminal) = terminal().filter(|_| !yes && !warnings.is_empty()) {
+        writeln!(terminal, "{QUESTION}")?;
+        anyhow::ensure!(is_yes(BufReader::new(terminal))?, "nothing was changed");
+    }
     Ok(())
 }
 
@@ -27,14 +38,16 @@ pub(super) fn confirm_warnings(warnings: &[String], yes: bool) -> anyhow::Result
 /// Returns an error if stdin cannot be read.
 pub fn confirm(report: &str, yes: bool) -> anyhow::Result<bool> {
     out(report);
-    Ok(yes || read_confirmation()?)
+    if !yes {
+        note(styled(WARN, QUESTION));
+    }
+    Ok(yes || is_yes(stdin().lock())?)
 }
 
-fn read_confirmation() -> anyhow::Result<bool> {
-    note(styled(WARN, "Type \"yes\" to continue:"));
-    let mut input = String::new();
-    stdin().lock().read_line(&mut input)?;
-    Ok(input.trim() == "yes")
+fn is_yes(mut input: impl BufRead) -> anyhow::Result<bool> {
+    let mut line = String::new();
+    input.read_line(&mut line)?;
+    Ok(line.trim() == "yes")
 }
 
 /// Prints the outcome of a confirmed or cancelled action.

@@ -20,6 +20,8 @@ pub struct AuditEntry {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     pub resources: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub deleted: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more_resources: Option<usize>,
     pub status: Option<u16>,

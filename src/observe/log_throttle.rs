@@ -76,6 +76,13 @@ impl<K: Eq + Hash> LogThrottle<K> {
         })
     }
 
+    /// Returns true if the event `key` is tracked, or could be added at `now`.
+    pub fn has_room(&self, key: &K, now: Instant) -> bool {
+        let tracked = self.tracked();
+        let is_old = |last: &LastLogged| now.saturating_duration_since(last.at) >= LOG_INTERVAL;
+        tracked.len() < TRACKED_MAX || tracked.contains_key(key) || tracked.values().any(is_old)
+    }
+
     /// Forgets the event `key`, so that its next occurrence is logged immediately. Returns true if
     /// it had been logged.
     pub fn end(&self, key: &K) -> bool {

@@ -154,7 +154,7 @@ impl Server {
         state
             .access()
             .admins()
-            .any(|admin| admin.has_credential(now))
+            .any(|admin| self.callers.can_reach(admin, now))
     }
 }
 

@@ -37,6 +37,10 @@ pub(crate) struct Audit {
     refusals: CounterVec,
     /// The refusals of unknown clients, by address, credential and status.
     strangers: LogThrottle<(Option<IpAddr>, Option<String>, Option<u16>)>,
+    /// The refusals for which `strangers` has no room.
+    addresses: LogThrottle<Option<IpAddr>>,
+    /// The refusals for which `addresses` has no room either.
+    others: LogThrottle<()>,
 }
 
 /// The facts about one call. Clones share them.
@@ -65,6 +69,8 @@ impl Audit {
             file,
             refusals,
             strangers: LogThrottle::default(),
+            addresses: LogThrottle::default(),
+            others: LogThrottle::default(),
         }
     }
 
@@ -139,6 +145,7 @@ impl Trail {
             CommandBody::Transaction(transaction) => {
                 // A later attempt replaces the earlier one.
                 entry.resources.clear();
+                entry.deleted.clear();
                 entry.more_resources = None;
                 &transaction.operations
             }
@@ -155,9 +162,14 @@ impl Trail {
             _ => &[],
         };
         let room = RESOURCES_MAX.saturating_sub(entry.resources.len());
-        let named = operations.iter().take(room).map(Operation::key);
-        let named = named.map(|key| format!("{}/{}", key.kind, key.name));
-        entry.resources.extend(named);
+        for operation in operations.iter().take(room) {
+            let key = operation.key();
+            let name = format!("{}/{}", key.kind, key.name);
+            if operation.spec().is_none() {
+                entry.deleted.push(name.clone());
+            }
+            entry.resources.push(name);
+        }
         if operations.len() > room {
             *entry.more_resources.get_or_insert(0) += operations.len() - room;
         }
@@ -193,8 +205,16 @@ impl Drop for Recording<'_> {
             let refusals = &self.audit.refusals;
             refusals.with_label_values(&[status.to_string()]).inc();
             if entry.account.is_none() {
+                let now = Instant::now();
                 let key = (self.address, entry.credential.clone(), entry.status);
-                entry.count = self.audit.strangers.note(key, Instant::now());
+                // A client chooses its credentials, so it could hide others by filling a throttle.
+                entry.count = if self.audit.strangers.has_room(&key, now) {
+                    self.audit.strangers.note(key, now)
+                } else if self.audit.addresses.has_room(&self.address, now) {
+                    self.audit.addresses.note(self.address, now)
+                } else {
+                    self.audit.others.note((), now)
+                };
                 if entry.count.is_none() {
                     return;
                 }

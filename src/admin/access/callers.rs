@@ -19,10 +19,10 @@ use super::oidc::{OidcError, Provider};
 use super::{Principal, Proof};
 use crate::admin::protocol::problem::Problem;
 use crate::config::{AdminConfig, AdminToken};
-use crate::model::access::{Role, sha256, token_id};
+use crate::model::access::{Account, AccountSpec, Role, sha256, token_id};
 use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use crate::model::spec::KeySource;
-use crate::model::{Digest, Name};
+use crate::model::{Digest, Name, Timestamp};
 use crate::tls::CallerName;
 
 /// The clients that may call this node's admin API, in addition to the cluster's accounts.
@@ -111,6 +111,16 @@ impl Callers {
         self
     }
 
+    /// Returns true if a client can use `account` at this node at the time `now`.
+    pub(crate) fn can_reach(&self, account: &Account, now: Timestamp) -> bool {
+        let lists_identity = |spec: &AccountSpec| {
+            let has_subject = !spec.subjects.is_empty() || !spec.groups.is_empty();
+            (self.provider.is_some() && has_subject)
+                || (self.certificates_need_account && !spec.certificates.is_empty())
+        };
+        account.has_token(now) || account.spec().is_some_and(lists_identity)
+    }
+
     /// Replaces the tokens, also in all clones.
     pub fn set_tokens(&self, tokens: &[AdminToken]) {
         let owner = |token: &AdminToken| Principal {
@@ -171,9 +181,8 @@ impl Callers {
         if let Some(given) = headers.get(header::AUTHORIZATION) {
             match self.identify_token(headers, given) {
                 Ok(identified) => return Ok(identified),
-                // A node without tokens has always ignored this header.
-                Err(_) if is_open || (!has_tokens && certificate.is_some()) => {}
                 Err(problem) if has_tokens || has_accounts => return Err(problem),
+                // Without tokens and accounts, this header has no meaning.
                 Err(_) => {}
             }
         }
@@ -372,6 +381,16 @@ mod tests {
             );
         }
         assert!(open.on_loopback().caller(&HeaderMap::new(), None).is_ok());
+    }
+
+    #[test]
+    fn with_accounts_a_bad_token_does_not_fall_back_to_the_certificate() {
+        let callers = Callers::new([], true);
+        let name = CallerName(Arc::from("admin"));
+        let token = HeaderValue::from_static("Bearer ${TOKEN}");
+        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, token)]);
+        assert!(callers.identify(&headers, Some(&name), false).is_ok());
+        assert!(callers.identify(&headers, Some(&name), true).is_err());
     }
 
     #[test]

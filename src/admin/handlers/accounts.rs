@@ -20,11 +20,11 @@ use crate::admin::protocol::render::{json_at, now, sorted, time};
 use crate::admin::write::{Shape, WriteOptions, propose, refused};
 use crate::api;
 use crate::model::access::{
-    AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountSpec,
+    AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountSpec, Credential,
     LIFETIME_DEFAULT, Token, account_name, deserialize, is_token_id, parse_lifetime, parse_sha256,
 };
 use crate::model::spec::FieldError;
-use crate::model::{CommandBody, Name, Outcome, Revision, State};
+use crate::model::{Command, CommandBody, Name, Outcome, Revision, State};
 
 type Handled = Result<Response, Problem>;
 
@@ -232,6 +232,7 @@ impl<'a> Write<'a> {
             change,
             idempotency: self.options.idempotency,
         };
+        check_lockout(self.shared, self.call, &body)?;
         let (revision, changed) = match propose(self.shared, self.call, body).await? {
             Outcome::Applied {
                 revision, changed, ..
@@ -251,6 +252,28 @@ impl<'a> Write<'a> {
         };
         Ok(json_at(StatusCode::OK, revision, &body))
     }
+}
+
+/// Rejects a change by an account after which no client could use an admin account at this node.
+fn check_lockout(shared: &Shared, call: &Call, body: &CommandBody) -> Result<(), Problem> {
+    let before = shared.admin.cluster.state();
+    let (_, after) = before.preview(&Command {
+        proposed_at: now(),
+        actor: call.principal.actor(),
+        body: body.clone(),
+    });
+    let has_admin = |state: &State| {
+        let mut admins = state.access().admins();
+        admins.any(|admin| shared.admin.callers.can_reach(admin, now()))
+    };
+    let is_account = matches!(call.principal.credential, Credential::Account { .. });
+    if is_account && has_admin(&before) && !has_admin(&after) {
+        return Err(Problem::conflict(
+            "no admin account would have a valid credential afterwards; first run `raftgate token \
+             create` for an admin account that stays",
+        ));
+    }
+    Ok(())
 }
 
 /// Returns warnings about entries that have no effect on this node, or more effect than they seem.

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
+use bytes::Bytes;
 use http::StatusCode;
+use serde_json::Value;
 use tokio::time::timeout_at;
 
 use super::target::Segments;
@@ -63,6 +65,7 @@ pub(crate) async fn put(
     }
     let key = (source.clone(), id.clone());
     let present = state.endpoints().get(&key);
+    check_replaced(&call, present)?;
     let mut status = StatusCode::OK;
     let mut change = Change::none(&state);
     if present != Some(&document) {
@@ -114,17 +117,24 @@ pub(crate) async fn delete(
         .read(call.deadline)
         .await
         .map_err(not_read)?;
-    let exists = state
-        .endpoints()
-        .get(&(source.clone(), id.clone()))
-        .is_some();
-    let change = if exists {
+    let present = state.endpoints().get(&(source.clone(), id.clone()));
+    check_replaced(&call, present)?;
+    let change = if present.is_some() {
         write(&shared, &call, source, Vec::new(), vec![id]).await?
     } else {
         Change::none(&state)
     };
     let body = RegistrationResult::default();
     Ok(respond(&shared, &call, change, waits, StatusCode::OK, body).await)
+}
+
+/// Rejects a change to a `stored` registration that the client's scope could not have made.
+fn check_replaced(call: &Call, stored: Option<&Bytes>) -> Result<(), Problem> {
+    let Some((scope, stored)) = call.principal.scope.as_ref().zip(stored) else {
+        return Ok(());
+    };
+    let stored: Value = serde_json::from_slice(stored).unwrap_or_default();
+    Ok(scope.check_address(stored["address"].as_str().unwrap_or_default())?)
 }
 
 fn waits_for_all(call: &Call) -> Result<bool, Problem> {

@@ -139,7 +139,7 @@ pub(super) fn kept_entry(state: &State, revision: Revision) -> Result<&HistoryEn
     check_present(state, revision)?;
     if revision == Revision::ZERO {
         return Err(Problem::not_found(
-            "revision 0 is the empty configuration of a new cluster, so it has no author",
+            "revision 0 is the empty configuration of a new cluster, not a change",
         ));
     }
     state

@@ -56,13 +56,16 @@ async fn roll_back(
     options: &WriteOptions,
 ) -> Result<(WriteResult, Warnings), Problem> {
     let mut pace = StepDeadlines::new(call);
+    let mut searched = None;
     for attempt in 0_u64.. {
         let state = pace.step(Duration::ZERO).read(shared).await?;
-        let planned = plan(shared, call, target.clone(), state.clone()).await;
+        let planned = plan(shared, call, target.clone(), state.clone(), searched).await;
         let Plan {
             operations,
             warnings,
+            dangling,
         } = planned.map_err(|problem| problem.at(state.revision()))?;
+        searched = dangling;
         options.check_warnings(&warnings)?;
         if options.dry_run {
             return Ok((
@@ -107,7 +110,13 @@ async fn roll_back(
     ))
 }
 
-async fn plan(shared: &Shared, call: &Call, target: Target, state: State) -> Result<Plan, Problem> {
+async fn plan(
+    shared: &Shared,
+    call: &Call,
+    target: Target,
+    state: State,
+    dangling: Option<Vec<String>>,
+) -> Result<Plan, Problem> {
     let table = shared.admin.live.load();
     let listeners = shared.admin.listeners();
     let client = Arc::clone(&call.principal);
@@ -117,7 +126,7 @@ async fn plan(shared: &Shared, call: &Call, target: Target, state: State) -> Res
             table: &table,
             listeners: &listeners,
         };
-        target.plan(&present, &client)
+        target.plan(&present, &client, dangling)
     })
     .await
 }

@@ -47,6 +47,8 @@ pub(super) struct Plan {
     /// The operations, sorted by kind and name.
     pub(super) operations: Vec<Operation>,
     pub(super) warnings: Warnings,
+    /// The warnings about references to deleted resources, which may take long to find.
+    pub(super) dangling: Option<Vec<String>>,
 }
 
 impl Target {
@@ -79,8 +81,14 @@ impl Target {
         }
     }
 
-    /// Computes the operations and their warnings.
-    pub(super) fn plan(&self, present: &Present<'_>, client: &Principal) -> Result<Plan, Problem> {
+    /// Computes the operations and their warnings. A retry passes the `dangling` of the first plan,
+    /// because a search of all routes could lose against concurrent writes every time.
+    pub(super) fn plan(
+        &self,
+        present: &Present<'_>,
+        client: &Principal,
+        mut dangling: Option<Vec<String>>,
+    ) -> Result<Plan, Problem> {
         let state = present.state;
         let changes = match self {
             Target::All(to) => {
@@ -124,12 +132,14 @@ impl Target {
         };
         let mut warnings = present.risks(&operations, is_changed);
         if !matches!(self, Target::All(_)) {
-            warnings.add(present.dangling(gone(&operations), is_changed));
+            let search = || present.dangling(gone(&operations), is_changed);
+            warnings.add(dangling.get_or_insert_with(search).clone());
         }
         warnings.add((!younger.is_empty()).then(|| not_restored(&younger, state.feature_level())));
         Ok(Plan {
             operations,
             warnings,
+            dangling,
         })
     }
 }

@@ -43,6 +43,9 @@ impl Present<'_> {
         operations: &[Operation],
         is_changed: impl Fn(&ResourceKey) -> bool,
     ) -> Warnings {
+        if !operations.iter().any(|it| is_relevant(it.key())) {
+            return Warnings::default();
+        }
         let of_kind = |kind| operations.iter().filter(move |it| it.key().kind == kind);
         let mut risks = self.lost_certificates(of_kind(Kind::Certificate).collect(), is_changed);
         risks.extend(of_kind(Kind::Certificate).filter_map(|it| self.older_certificate(it)));

@@ -76,8 +76,8 @@ async fn dangling_references(
     let gone = gone.clone();
     // Skip this check if the write contains certificates, because they may cover the same hosts as
     // the deleted ones.
-    if content.findings.certificates.is_empty() {
-        let listeners = shared.admin.listeners();
+    let listeners = shared.admin.listeners();
+    if content.findings.certificates.is_empty() && listeners.iter().any(|it| it.tls) {
         collected.add(gone.iter().filter_map(|key| {
             served_certificate(key, &table, &listeners, &gone, &BTreeSet::new())
         }));
@@ -128,8 +128,10 @@ pub(super) fn served_certificate(
         .filter(|listener| listener.tls)
         .map(|listener| &listener.name)
         .join(", ");
-    (!hosts.is_empty() && !listeners.is_empty())
-        .then(|| format!("{key}: listener {listeners} uses it for {hosts}"))
+    (!hosts.is_empty()).then(|| match listeners.as_str() {
+        "" => format!("{key}: the HTTPS listeners of other nodes may use it for {hosts}"),
+        _ => format!("{key}: listener {listeners} uses it for {hosts}"),
+    })
 }
 
 /// Returns the warning that `users` still refer to a deleted resource.

@@ -40,6 +40,9 @@ impl fmt::Display for Problem {
                 path => write!(f, "\n  {path}: {message}")?,
             }
         }
+        if self.status == 401 && self.detail.contains("header authorization") {
+            write!(f, "\n  set RAFTGATE_TOKEN or --token to a valid token")?;
+        }
         match self.outcome {
             Some(WriteOutcome::Unknown) => write!(f, "\n  it may have been applied anyway"),
             Some(WriteOutcome::NotApplied) => write!(f, "\n  nothing was applied"),

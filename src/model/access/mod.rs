@@ -138,14 +138,9 @@ impl Account {
         self.spec().is_some_and(|spec| spec.role == Role::Admin)
     }
 
-    /// Returns true if the account has a token that is valid at `now`, or lists another identity.
-    pub fn has_credential(&self, now: Timestamp) -> bool {
-        let lists_identity = |spec: &AccountSpec| {
-            let lists = [&spec.subjects, &spec.groups, &spec.certificates];
-            lists.iter().any(|list| !list.is_empty())
-        };
+    /// Returns true if the account has a token that is valid at `now`.
+    pub fn has_token(&self, now: Timestamp) -> bool {
         self.tokens.iter().any(|token| !token.is_expired(now))
-            || self.spec().is_some_and(lists_identity)
     }
 
     /// Returns the token with this ID.

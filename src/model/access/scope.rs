@@ -134,7 +134,9 @@ impl Scope {
                 checked = result.map_err(|error| error.at(visit.pointer()));
             }
         });
-        let checked = checked.and_then(|()| self.check_matches(key.kind, &spec));
+        let checked = checked
+            .and_then(|()| self.check_shared_services(key.kind, &spec))
+            .and_then(|()| self.check_matches(key.kind, &spec));
         checked.map_err(|error| error.at(key))
     }
 
@@ -184,21 +186,11 @@ impl Scope {
         let text_of = |name| visit.child(name).and_then(Document::as_str);
         match field.and_then(|field| field.reach) {
             None if field.is_some_and(|field| field.has_hosts()) => Err(unreadable()),
-            None | Some(Reach::Harmless | Reach::MatchedHost) => Ok(()),
+            None | Some(Reach::Harmless | Reach::MatchedHost | Reach::PastGuards) => Ok(()),
             Some(Reach::Endpoint) => self.check_address(text),
             Some(Reach::Cluster(effect)) => Err(ScopeError(format!(
                 "only an account without a scope may set this field, because {effect}"
             ))),
-            Some(Reach::Issuer) => {
-                let has_keys = ["keys", "secret"]
-                    .iter()
-                    .any(|it| visit.child(it).is_some());
-                require(has_keys, || {
-                    "only an account without a scope may make the gateway fetch an issuer's keys; \
-                     set `keys`, or refer to a shared policy"
-                        .to_owned()
-                })
-            }
             Some(Reach::Registry) => self.check_registry_name(
                 text_of("source").unwrap_or_default(),
                 text_of("service").unwrap_or(key.name.as_str()),
@@ -208,9 +200,11 @@ impl Scope {
 
     fn check_reference(&self, kind: Kind, name: &str, visit: &Visit<'_, '_>) -> Checked {
         if visit.is_switched_off() {
-            return require(self.owns(name), || {
-                format!("only an account without a scope may switch off the shared {kind} {name:?}")
-            });
+            // An admin may have attached even one of the team's own policies to a listener.
+            return Err(ScopeError(format!(
+                "only an account without a scope may switch off the {kind} {name:?}; attach it \
+                 only to the rules that need it"
+            )));
         }
         require(self.knows(kind, name), || {
             format!(
@@ -218,6 +212,30 @@ impl Scope {
                  \"{kind}/{name}\"",
                 self.prefixes
             )
+        })
+    }
+
+    /// Checks that a shared service gets requests only as its own guards have seen them. The team's
+    /// policies count as changes, because their identity headers apply to all routes of a service.
+    fn check_shared_services(&self, kind: Kind, spec: &Document<'_>) -> Checked {
+        let mut shared = None;
+        let mut change = None;
+        walk(kind, spec, |visit| {
+            let name = visit.value.as_str().unwrap_or_default();
+            let refers_to = |kind| matches!(visit.ty, Type::Reference(it) if it.kind == kind);
+            if refers_to(Kind::Service) && !self.owns(name) {
+                shared.get_or_insert_with(|| name.to_owned());
+            }
+            let reach = visit.owner.and_then(|(field, _)| field.reach);
+            if reach == Some(Reach::PastGuards) || (refers_to(Kind::Policy) && self.owns(name)) {
+                change.get_or_insert_with(|| visit.pointer());
+            }
+        });
+        shared.zip(change).map_or(Ok(()), |(name, pointer)| {
+            Err(ScopeError(format!(
+                "{pointer}: only an account without a scope may combine this with the shared \
+                 Service {name:?}, because it could get around that service's policies"
+            )))
         })
     }
 

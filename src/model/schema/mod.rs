@@ -124,8 +124,8 @@ pub enum Reach {
     Endpoint,
     /// The gateway connects to the addresses that a registry has for this name.
     Registry,
-    /// The gateway fetches this issuer's keys, unless they are in the document.
-    Issuer,
+    /// The field changes requests after their checks, or sends copies that skip a service's checks.
+    PastGuards,
     /// The field has this effect, which no scope can contain.
     Cluster(&'static str),
 }

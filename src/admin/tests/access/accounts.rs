@@ -241,3 +241,33 @@ async fn the_audit_log_has_writes_and_backups_but_no_reads_or_renewals() {
     assert_eq!(lines[1]["resources"], json!(["Service/a"]));
     assert_eq!(lines[1]["revision"], 1);
 }
+
+#[tokio::test]
+async fn an_admin_cannot_lock_everybody_out() {
+    let teams = Teams::new().await;
+    teams
+        .put("accounts/second", &json!({"role": "admin"}))
+        .await;
+    let call = "DELETE /v1/accounts/admin";
+    let response = teams.call(&teams.admin, call, &json!({})).await;
+    assert_problem(&response, 409, "token create");
+    teams.account("second", &json!({"role": "admin"})).await;
+    teams.ok(&teams.admin, call, &json!({})).await;
+}
+
+#[tokio::test]
+async fn a_flood_of_invented_tokens_does_not_silence_the_audit_log() {
+    let teams = Teams::new().await;
+    for _ in 0..300 {
+        let token = crate::secrets::new_token().unwrap().text;
+        teams.call(&token, "GET /v1/routes", &json!({})).await;
+    }
+    teams.put("services/last", &service(1)).await;
+    teams
+        .ok(&teams.admin, "DELETE /v1/services/last", &json!({}))
+        .await;
+    let deletion = json!({"deleted": ["Service/last"]});
+    let lines = teams.api.expect_audit(&deletion).await;
+    // The last refusal stands for all that exceed the 256 tracked credentials.
+    assert_eq!(lines.iter().filter(|it| it["status"] == 401).count(), 257);
+}

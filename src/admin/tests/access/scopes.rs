@@ -13,7 +13,58 @@ fn excesses() -> Vec<(&'static str, &'static str, Value, &'static str)> {
     let from = |source: &str, name: &str| json!({"discovery": {"source": source, "service": name, "port": 80}});
     let jwt = |issuer: Value| json!({"authentication": {"jwt": [issuer]}});
     let lacks_billing = "`scope.use` lacks \"Service/billing\"";
+    let to_shared =
+        |filter: Value| own(json!({"filters": [filter], "backendRefs": [{"name": "auth"}]}));
+    let forged = json!({"set": [{"name": "X-Consumer", "value": "bank"}]});
+    let rewrite = json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/admin"}});
+    let past_guards = "the shared Service \"auth\"";
     vec![
+        (
+            "Policy",
+            "shop-x",
+            jwt(json!({"issuer": "https://login.example", "secret": "a".repeat(40)})),
+            "rules of all teams",
+        ),
+        (
+            "Policy",
+            "shop-x",
+            json!({"externalAuth": {"backendRef": "auth"}}),
+            past_guards,
+        ),
+        (
+            "Route",
+            "shop-x",
+            to_shared(json!({"type": "Policy", "policy": {"name": "shop-p"}})),
+            past_guards,
+        ),
+        (
+            "Route",
+            "shop-x",
+            to_shared(json!({"type": "RequestHeaderModifier", "requestHeaderModifier": forged})),
+            past_guards,
+        ),
+        (
+            "Route",
+            "shop-x",
+            to_shared(json!({"type": "URLRewrite", "urlRewrite": rewrite})),
+            past_guards,
+        ),
+        (
+            "Route",
+            "shop-x",
+            own(
+                json!({"filters": [{"type": "RequestMirror", "requestMirror": {"backendRef": "auth"}}]}),
+            ),
+            past_guards,
+        ),
+        (
+            "Route",
+            "shop-x",
+            own(
+                json!({"filters": [{"type": "Policy", "policy": {"name": "shop-p", "enabled": false}}]}),
+            ),
+            "switch off",
+        ),
         (
             "Route",
             "billing",
@@ -132,13 +183,13 @@ fn excesses() -> Vec<(&'static str, &'static str, Value, &'static str)> {
             "Policy",
             "shop-x",
             jwt(json!({"issuer": "http://127.0.0.1:9081"})),
-            "fetch an issuer's keys",
+            "rules of all teams",
         ),
         (
             "Policy",
             "shop-x",
             jwt(json!({"issuer": "a", "jwksUrl": "http://127.0.0.1:9081/"})),
-            "fetch an issuer's keys",
+            "rules of all teams",
         ),
         (
             "Consumer",
@@ -270,8 +321,9 @@ async fn every_rule_applies_to_new_and_stored_documents_in_every_kind_of_write()
 async fn a_team_can_do_its_own_work() {
     let teams = Teams::new().await;
     let shop = teams.shop("editor").await;
-    let secret = json!({"issuer": "shop", "secret": "a secret that is long enough for HS256"});
-    let mut guarded = route_at("a.shop.example", "/", "auth");
+    let mut shared = route_at("b.shop.example", "/", "auth");
+    shared["policies"] = json!(["login"]);
+    let mut guarded = route_at("a.shop.example", "/", "shop-a");
     guarded["policies"] = json!(["login", "shop-p"]);
     let template = json!({"type": "PathTemplate", "value": "/shop/{id}"});
     let items = [
@@ -289,9 +341,10 @@ async fn a_team_can_do_its_own_work() {
         item(
             "Policy",
             "shop-p",
-            &json!({"authentication": {"jwt": [secret]}, "externalAuth": {"backendRef": "auth"}}),
+            &json!({"authentication": {"apiKey": {}}, "externalAuth": {"backendRef": "shop-a"}}),
         ),
         item("Route", "shop-a", &guarded),
+        item("Route", "shop-shared", &shared),
         item(
             "Route",
             "shop-b",
@@ -328,9 +381,23 @@ async fn other_calls_stay_inside_the_scope() {
     let shop = teams.shop("editor").await;
     teams.put("services/billing", &service(1)).await;
     teams.put("services/shop-a", &shop_service(1)).await;
+    let foreign = json!({"address": "10.9.9.9:80"});
+    teams
+        .put("services/shop-a/endpoints/admins", &foreign)
+        .await;
     let own = put_operation("Service", "shop-a", &shop_service(2));
     let probe = json!({"kind": "Service", "name": "billing", "revision": 0});
     for (call, body, part) in [
+        (
+            "PUT /v1/services/shop-a/endpoints/admins",
+            json!({"address": "10.4.2.1:80"}),
+            "`scope.networks`",
+        ),
+        (
+            "DELETE /v1/services/shop-a/endpoints/admins",
+            json!({}),
+            "`scope.networks`",
+        ),
         (
             "PUT /v1/services/billing/endpoints/1",
             json!({"address": "10.4.2.1:80"}),

@@ -61,7 +61,8 @@ pub(super) fn spec() -> Type {
             "externalAuth",
             external_auth(),
             "A service that decides whether to allow each request.",
-        ),
+        )
+        .reach(Reach::PastGuards),
         Field::new("access", access(), "The callers that are allowed."),
         Field::new(
             "cors",
@@ -161,7 +162,10 @@ fn authentication() -> Type {
             issuer().list(16),
             "Accepts the tokens of these issuers.",
         )
-        .reach(Reach::Issuer),
+        .reach(Reach::Cluster(
+            "the issuer's tokens would pass the `access` rules of all teams; refer to a shared \
+             policy",
+        )),
         Field::new(
             "certificate",
             Type::object([]),

@@ -146,7 +146,13 @@ impl RuleParts {
         );
         let settings = TYPES.map(|(_, filter, field)| {
             let (ty, doc) = self.settings(filter);
-            Field::new(field, ty, doc)
+            let field = Field::new(field, ty, doc);
+            match filter {
+                FilterType::RequestHeaderModifier
+                | FilterType::UrlRewrite
+                | FilterType::RequestMirror => field.reach(Reach::PastGuards),
+                _ => field,
+            }
         });
         let is_allowed = |name: &str| allowed.clone().any(|(_, _, field)| *field == name);
         Type::object([tag].into_iter().chain(settings))
