@@ -24,8 +24,9 @@ impl Cluster {
     async fn script(&self, script: &str, parts: &[&str]) {
         let nodes = self.nodes.iter().map(|node| node.admin(""));
         let nodes = nodes.collect::<Vec<_>>().join(" ");
-        self.expect(&format!("{HELPERS}nodes=({nodes})\n{script}"), 0, parts)
-            .await;
+        // The trap must not see the shell's own cleanup.
+        let script = format!("{HELPERS}nodes=({nodes})\n{script}\ntrap - ERR");
+        self.expect(&script, 0, parts).await;
     }
 
     /// Replaces the first node's settings after `[admin]`, which are `old` so far.

@@ -550,7 +550,9 @@ async fn likely_mistakes_produce_warnings() {
     );
     let items = json!({"items": [item("x", &first), item("y", &first)]});
     let reported = warnings(&api.put("/v1/config?prune=true", &items).await);
-    assert_eq!(reported.len(), 4, "{reported:?}");
+    let is_loss = |warning: &&Value| warning.to_string().contains("this deletes it");
+    let losses = reported.iter().filter(is_loss).count();
+    assert_eq!((losses, reported.len() - losses), (5, 4), "{reported:?}");
 }
 
 #[tokio::test]

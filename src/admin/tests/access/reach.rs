@@ -171,6 +171,7 @@ async fn risks_of_a_prune_or_rollback_are_named_and_refused_if_strict() {
             "PUT /v1/config?prune&",
             json!({"items": [service]}),
             vec![
+                "Certificate \"site\": this deletes it, although the HTTPS listeners of other nodes",
                 "Certificate \"site\": Service \"s\" refers",
                 deleted,
                 "Consumer \"partner\": this deletes",
