@@ -55,7 +55,7 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 14] = [
+const CASES: [Case; 15] = [
     case(
         "flush-without-sync",
         "I1",
@@ -152,6 +152,14 @@ const CASES: [Case; 14] = [
         "limits",
         "kill-follower",
         &["I11"],
+        0,
+    ),
+    case(
+        "revocation-unchecked",
+        "I12",
+        "tokens",
+        "partition-leader-minority",
+        &["I12"],
         0,
     ),
 ];

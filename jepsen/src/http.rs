@@ -7,16 +7,24 @@
 
 use std::time::Duration;
 
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Client, ClientBuilder};
 
+/// The admin token in every node's configuration file. It works without a quorum.
+pub(crate) const ADMIN_TOKEN: &str = "token-of-the-fault-suite";
+
 /// Returns a client builder with the given connect and response timeouts, and no HTTP proxy.
+/// Requests carry [`ADMIN_TOKEN`] unless they set their own `Authorization` header.
 pub(crate) fn builder(connect: Duration, response: Duration) -> ClientBuilder {
     // An error only means that an earlier call installed the provider.
     let _ = rustls::crypto::ring::default_provider().install_default();
+    let bearer = HeaderValue::try_from(format!("Bearer {ADMIN_TOKEN}"));
+    let headers = HeaderMap::from_iter(bearer.map(|bearer| (AUTHORIZATION, bearer)));
     // The suite never verifies certificates, so do not require or load the system's root
     // certificates.
     Client::builder()
         .no_proxy()
+        .default_headers(headers)
         .tls_certs_only([])
         .connect_timeout(connect)
         .timeout(response)

@@ -142,7 +142,7 @@ impl fmt::Display for Totals {
 }
 
 /// The workloads. Each is also run with `none` and with `mix`.
-const WORKLOADS: [&str; 8] = [
+const WORKLOADS: [&str; 9] = [
     "register",
     "txn",
     "set",
@@ -151,6 +151,7 @@ const WORKLOADS: [&str; 8] = [
     "membership",
     "endpoints",
     "limits",
+    "tokens",
 ];
 
 /// The number of columns in the table of tests.
@@ -459,7 +460,7 @@ mod tests {
             requests.iter().map(Request::name).collect();
         assert_eq!(
             (names.len(), requests.len()),
-            (16 + Fault::ALL.len(), 16 + Fault::ALL.len())
+            (18 + Fault::ALL.len(), 18 + Fault::ALL.len())
         );
         assert!(
             requests

@@ -21,7 +21,7 @@ pub(crate) const TIME_MAX: u64 = 24 * 3600;
 /// The parameters of one test.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(crate) struct Request {
-    /// The workload: register, txn, set, watch, traffic, membership, endpoints or limits.
+    /// The workload: register, txn, set, watch, traffic, membership, endpoints, limits or tokens.
     #[arg(long, default_value = "register", value_parser = |text: &str| workload(text).map(|_| text.to_owned()))]
     pub(crate) workload: String,
     /// The faults to inject, separated by commas. `none` injects nothing, and `mix` runs two to
@@ -155,6 +155,7 @@ pub(crate) fn workload(name: &str) -> Result<Workload, String> {
         ("membership", Workload::Membership),
         ("endpoints", Workload::Endpoints),
         ("limits", Workload::Limits),
+        ("tokens", Workload::Tokens),
     ];
     let found = known
         .iter()

@@ -182,7 +182,7 @@ pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow
     }
     let mut verdicts = vec![played.verdict(), played.nodes(), phases.verdict()];
     verdicts.extend(played.membership(test.workload, &recorder.events()));
-    verdicts.extend(played.limits.clone());
+    verdicts.extend(played.invariant.clone());
     recorder.finish(|before| Op::End {
         verdicts,
         stalls: monitor.stalls(),
@@ -217,8 +217,8 @@ struct Played {
     not_injectable: Vec<(Fault, String)>,
     /// The reason why the membership workload could not make changes.
     no_changes: Option<String>,
-    /// The I11 verdict, if the workload tests rate limits.
-    limits: Option<Verdict>,
+    /// The verdict on I11 or I12, if the workload tests one of them.
+    invariant: Option<Verdict>,
 }
 
 impl Played {
@@ -392,11 +392,11 @@ async fn set_up(
         put_service(cluster, &backend.name, &backend.address.to_string()).await?;
         backends.push(backend);
     }
-    if workload == Workload::Endpoints {
-        workload::endpoints::set_up(cluster).await?;
-    }
-    if workload == Workload::Limits {
-        workload::limits::set_up(cluster).await?;
+    match workload {
+        Workload::Endpoints => workload::endpoints::set_up(cluster).await?,
+        Workload::Limits => workload::limits::set_up(cluster).await?,
+        Workload::Tokens => workload::tokens::set_up(cluster).await?,
+        _ => {}
     }
     let changes = match workload {
         Workload::Membership => workload::membership::refusal(cluster).await,
@@ -418,6 +418,7 @@ async fn set_up(
         added: Arc::default(),
         endpoints: Arc::default(),
         limits: Arc::default(),
+        tokens: Arc::default(),
         stop,
     };
     Ok(match workload::initial_writes(&context).await? {
@@ -476,9 +477,11 @@ async fn conclude(
         if context.workload == Workload::Watch {
             wrong.extend(workload::watches::conclude(context).await?);
         }
-        if context.workload == Workload::Limits {
-            played.limits = Some(workload::limits::conclude(context).await?);
-        }
+        played.invariant = match context.workload {
+            Workload::Limits => Some(workload::limits::conclude(context).await?),
+            Workload::Tokens => Some(workload::tokens::conclude(context).await),
+            _ => None,
+        };
         anyhow::Ok(wrong)
     });
     if let Some(wrong) = finals.await.transpose()? {

@@ -69,7 +69,9 @@ pub(crate) fn own_verdicts(test: &Test, history: &[Event]) -> Vec<Verdict> {
     let mut own = verdicts.clone();
     let membership = (test.workload == Workload::Membership).then_some(report::MEMBERSHIP);
     let limits = (test.workload == Workload::Limits).then_some(report::LIMITS);
-    for name in REQUIRED.into_iter().chain(membership).chain(limits) {
+    let tokens = (test.workload == Workload::Tokens).then_some(report::TOKENS);
+    let of_workload = membership.or(limits).or(tokens);
+    for name in REQUIRED.into_iter().chain(of_workload) {
         let recorded = verdicts.iter().find(|verdict| verdict.name == name);
         if recorded.is_none_or(|recorded| {
             recorded.outcome == Outcome::NotTested && REQUIRED.contains(&name)
@@ -241,6 +243,16 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn the_workload_tokens_is_unknown_without_its_verdict() {
+        let test = Test {
+            workload: Workload::Tokens,
+            ..register()
+        };
+        let results = crate::check::judge(&test, &sound().over().events);
+        assert_eq!(verdict(&results, report::TOKENS).0, Outcome::Unknown);
     }
 
     #[test]

@@ -31,6 +31,7 @@ mod set;
 mod simulation;
 mod table;
 mod timeline;
+pub(crate) mod tokens;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -208,6 +209,7 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         // This verdict covers the endpoints, and fails if no endpoint list was checked.
         Workload::Endpoints => report::FINAL,
         Workload::Limits => report::LIMITS,
+        Workload::Tokens => report::TOKENS,
     };
     for verdict in verdicts
         .iter_mut()

@@ -419,6 +419,8 @@ fn configuration(
         writeln!(text, "initial_members = {{ {} }}", members.join(", "))?;
     }
     writeln!(text, "[admin]\naddress = \"{}\"", node.admin)?;
+    let token = http::ADMIN_TOKEN;
+    writeln!(text, "tokens = [{{ name = \"suite\", token = {token:?} }}]")?;
     writeln!(
         text,
         "[[listener]]\nname = \"public\"\naddress = \"{}\"\ndebug_headers = true\nmin_revision = true",

@@ -63,6 +63,7 @@ pub(super) fn context(cluster: Cluster, is_over: bool) -> FaultContext {
         added: Arc::default(),
         endpoints: Arc::default(),
         limits: Arc::default(),
+        tokens: Arc::default(),
         stop,
     })
 }

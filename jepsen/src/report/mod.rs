@@ -33,6 +33,8 @@ pub(crate) const PHASES: &str = "phases";
 pub(crate) const MEMBERSHIP: &str = "membership";
 /// The name of the rate-limit verdict.
 pub(crate) const LIMITS: &str = "I11";
+/// The name of the verdict on revoked tokens.
+pub(crate) const TOKENS: &str = "I12";
 pub(crate) const INJECTABLE: &str = "injectable";
 
 /// The name of the history file.

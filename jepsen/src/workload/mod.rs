@@ -11,6 +11,7 @@ pub(crate) mod limits;
 pub(crate) mod membership;
 mod register;
 mod set;
+pub(crate) mod tokens;
 mod traffic;
 mod txn;
 pub(crate) mod watches;
@@ -23,6 +24,7 @@ use tokio::task::JoinSet;
 
 use crate::backend::Backend;
 use crate::check::limits::Sample;
+use crate::check::tokens::TokenLog;
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::history::{Key, Value};
@@ -63,6 +65,8 @@ pub(crate) struct TestContext {
     pub(crate) endpoints: Arc<endpoints::EndpointLog>,
     /// The responses to rate-limited requests.
     pub(crate) limits: Arc<Mutex<Vec<Sample>>>,
+    /// The calls and revocations of the `tokens` workload.
+    pub(crate) tokens: Arc<Mutex<TokenLog>>,
     /// The signal that tells the clients to stop.
     pub(crate) stop: watch::Receiver<bool>,
 }
@@ -132,7 +136,7 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
             }
             Workload::Txn => clients.spawn(txn::run(context, client, choice)),
             Workload::Set => clients.spawn(set::run(context, client, choice)),
-            Workload::Traffic | Workload::Limits => {
+            Workload::Traffic | Workload::Limits | Workload::Tokens => {
                 clients.spawn(traffic::write(context, client, choice))
             }
         };
@@ -154,6 +158,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     }
     if context.workload == Workload::Limits {
         limits::start(context, &mut clients)?;
+    }
+    if context.workload == Workload::Tokens {
+        tokens::start(context, &mut clients)?;
     }
     for node in 1..=context.nodes + context.spares {
         clients.spawn(traffic::run(context.clone(), node));

@@ -310,6 +310,7 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         Workload::Membership,
         Workload::Endpoints,
         Workload::Limits,
+        Workload::Tokens,
     ];
     let requested = keyword(map, "workload")?;
     Ok(Test {

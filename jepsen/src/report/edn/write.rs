@@ -292,5 +292,6 @@ pub(crate) fn workload_name(workload: Workload) -> &'static str {
         Workload::Membership => "membership",
         Workload::Endpoints => "endpoints",
         Workload::Limits => "limits",
+        Workload::Tokens => "tokens",
     }
 }
