@@ -9,13 +9,14 @@ use syn::visit::{self, Visit};
 use syn::{Attribute, ItemMod, ItemUse, Macro, UseTree};
 
 /// The layer of each module. A module may import only from lower layers, and from `model`.
-const LAYERS: [(&str, u8); 24] = [
+const LAYERS: [(&str, u8); 25] = [
     ("server", 4),
     ("ctl", 4),
     ("admin", 3),
     ("proxy", 3),
     ("discovery", 3),
-    ("issuers", 3),
+    ("jwks", 3),
+    ("acme", 3),
     ("raft", 2),
     ("upstream", 2),
     ("policy", 2),
@@ -45,7 +46,7 @@ const NEVER: [(&str, &str); 4] = [
 ];
 
 /// External crates, each with the only modules that may use it.
-const OWNED: [(&str, &[&str]); 23] = [
+const OWNED: [(&str, &[&str]); 24] = [
     ("openraft", &["store", "raft"]),
     ("sled", &["store"]),
     ("bincode", &["store"]),
@@ -64,6 +65,7 @@ const OWNED: [(&str, &[&str]); 23] = [
     ("clap", &["ctl"]),
     ("clap_complete", &["ctl"]),
     ("reqwest", &["ctl"]),
+    ("instant_acme", &["acme"]),
     ("rcgen", &["tls"]),
     ("httparse", &["upstream"]),
     ("h2", &["wire", "upstream", "proxy"]),

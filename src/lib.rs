@@ -40,7 +40,7 @@
 //! |---|---|
 //! | 5 | `main`: dispatches to `serve`, `demo`, `recover`, `restore`, `secrets`, `certs` or a client command |
 //! | 4 | [`server`]: assembles a node; [`ctl`]: the command line, a client of the admin API |
-//! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher; [`discovery`]: endpoints from service registries; [`issuers`]: token issuers' keys |
+//! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher; [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates |
 //! | 2 | [`raft`]: proposals, linearizable reads, peers; [`upstream`]: endpoints, load balancing, connections; [`policy`]: access control |
 //! | 1 | [`store`]: the data directory; [`table`]: the state compiled for matching; [`limits`]: rate limit buckets; `controller`: the runner for work that only the leader does, and leases |
 //! | 0 | [`model`]: resources, commands, State; `api`: the admin API's requests and responses; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
@@ -53,6 +53,7 @@
 //! nodes with a simulated network, clock and disk, through [`raft::Transport`], [`store::LogFile`]
 //! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 
+mod acme;
 pub mod admin;
 mod api;
 pub mod config;
@@ -64,7 +65,7 @@ mod dns;
 #[cfg(test)]
 mod docs;
 mod documents;
-pub mod issuers;
+pub mod jwks;
 #[cfg(test)]
 mod layers;
 pub mod limits;
@@ -81,3 +82,7 @@ pub mod table;
 pub mod tls;
 pub mod upstream;
 pub mod wire;
+
+/// The former name of [`jwks`].
+#[doc(hidden)]
+pub use self::jwks as issuers;

@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::model::path::EscapedSlashes;
+use crate::model::redirect::HttpsRedirect;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use crate::raft::{
     ClusterStatus, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError,
@@ -40,6 +41,8 @@ pub struct Listener {
     pub hostname: Option<String>,
     /// Whether the listener uses TLS.
     pub tls: bool,
+    /// The redirect of all requests to HTTPS.
+    pub redirect_to_https: Option<HttpsRedirect>,
     /// The networks whose forwarding headers are trusted.
     pub trusted_proxies: Vec<(IpAddr, u8)>,
     /// How `%2f` in a path is handled.

@@ -23,7 +23,7 @@ pub(crate) struct ExplainRequest {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) headers: BTreeMap<String, HeaderValues>,
     /// The listener that receives the request. The default is the listener on the URL's port, or
-    /// else the first listener.
+    /// else the first listener with the URL's scheme.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) listener: Option<String>,
     /// The client's IP address. The default is `127.0.0.1`.
@@ -77,6 +77,35 @@ pub(crate) struct Explanation {
     pub(crate) policies: Vec<PolicyStep>,
     /// The error response, if the gateway rejects the request regardless of policies.
     pub(crate) refused: Option<Refusal>,
+    /// The handshake, if the listener uses TLS.
+    pub(crate) tls: Option<Handshake>,
+    /// The redirect with which the rule responds, or the listener if `outcome` is null.
+    pub(crate) redirect: Option<Redirect>,
+}
+
+/// The certificate that a listener presents for a host.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Handshake {
+    /// The certificate's name, or null if there is none and the handshake fails.
+    pub(crate) certificate: Option<String>,
+    /// Whether the certificate lists the host. Otherwise it is only the default.
+    pub(crate) covers_host: bool,
+    /// `Valid`, `Expired` or `NotYetValid`.
+    pub(crate) state: Option<String>,
+    /// The certificate's expiry.
+    #[schemars(extend("format" = "date-time"))]
+    pub(crate) expires_at: Option<String>,
+}
+
+/// A redirect of the gateway.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Redirect {
+    /// The HTTP status.
+    pub(crate) status: u16,
+    /// The `Location` header.
+    pub(crate) location: String,
 }
 
 /// A request as it is matched.

@@ -13,6 +13,7 @@
 //! [`field_names`].
 
 mod access;
+mod certificates;
 mod cluster;
 mod endpoints;
 mod explain;
@@ -33,6 +34,7 @@ use serde::de::{DeserializeOwned, Error as _, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 
 pub(crate) use self::access::*;
+pub(crate) use self::certificates::*;
 pub(crate) use self::cluster::*;
 pub(crate) use self::endpoints::*;
 pub(crate) use self::explain::*;

@@ -129,6 +129,7 @@ pub(super) struct ListenerFile {
     pub(super) connections_per_address_max: Option<usize>,
     pub(super) hostname: Option<String>,
     pub(super) tls: Option<ListenerTlsFile>,
+    pub(super) redirect_to_https: Option<toml::Value>,
     pub(super) http2: Option<bool>,
     #[serde(default)]
     pub(super) proxy_protocol: bool,

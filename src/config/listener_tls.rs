@@ -8,7 +8,41 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::{ClientAuth, ConfigError, ListenerTlsConfig, TlsVersion};
+use super::{ClientAuth, ConfigError, ListenerConfig, ListenerTlsConfig, TlsVersion};
+use crate::model::redirect::HttpsRedirect;
+
+/// Resolves a listener's `redirect_to_https`. The port for `true` is set by [`aim_redirects`].
+pub(super) fn redirect(
+    key: String,
+    value: Option<toml::Value>,
+    has_tls: bool,
+) -> Result<Option<HttpsRedirect>, ConfigError> {
+    let redirect = match value {
+        None | Some(toml::Value::Boolean(false)) => return Ok(None),
+        Some(toml::Value::Boolean(true)) => Some(HttpsRedirect::Matching(443)),
+        Some(toml::Value::Integer(port @ 1..)) => port.try_into().ok().map(HttpsRedirect::Port),
+        Some(_) => None,
+    };
+    let message = match redirect {
+        None => "must be true, false, or the port that clients use for HTTPS",
+        Some(_) if has_tls => "belongs to a listener without `tls`; move it there",
+        Some(_) => return Ok(redirect),
+    };
+    Err(ConfigError::key(key, message))
+}
+
+/// Points the redirects without a port to the first HTTPS listener, if there is one.
+pub(super) fn aim_redirects(listeners: &mut [ListenerConfig]) {
+    let secured = listeners.iter().filter(|listener| listener.tls.is_some());
+    let Some(https) = secured.map(|it| it.address.port()).find(|port| *port != 0) else {
+        return;
+    };
+    for listener in listeners {
+        if let Some(HttpsRedirect::Matching(port)) = &mut listener.redirect_to_https {
+            *port = https;
+        }
+    }
+}
 
 /// A listener's `tls` key: `true`, `false`, or a section with settings.
 #[derive(Debug)]

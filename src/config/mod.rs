@@ -40,6 +40,7 @@ pub use source::Overrides;
 pub(crate) use source::gives_key;
 
 pub use crate::model::path::EscapedSlashes;
+use crate::model::redirect::HttpsRedirect;
 
 /// A node's complete configuration. The file's keys have the same names as the fields, except that
 /// `listeners` is written `[[listener]]`.
@@ -218,6 +219,9 @@ pub struct ListenerConfig {
     /// resources. `tls = true` enables TLS with the default settings, and a `[listener.tls]`
     /// section overrides those defaults. Default `false` (cleartext).
     pub tls: Option<ListenerTlsConfig>,
+    /// The redirect of all requests to HTTPS, except ACME challenges: `true`, or the port that
+    /// clients use for HTTPS. Default `false`.
+    pub redirect_to_https: Option<HttpsRedirect>,
     /// Whether HTTP/2 is offered in addition to HTTP/1.1. It is selected via ALPN on TLS
     /// connections and via prior knowledge on cleartext connections (RFC 9113 §3.3). Default true.
     pub http2: bool,

@@ -288,11 +288,12 @@ fn listeners(file: Vec<ListenerFile>) -> Checked<Vec<ListenerConfig>> {
             "is missing; the proxy needs at least one [[listener]]",
         ));
     }
-    let listeners: Vec<_> = file
+    let mut listeners: Vec<_> = file
         .into_iter()
         .enumerate()
         .map(|(index, file)| listener(index, file))
         .collect::<Checked<_>>()?;
+    listener_tls::aim_redirects(&mut listeners);
     let mut names = BTreeSet::new();
     for (index, listener) in listeners.iter().enumerate() {
         if !names.insert(&listener.name) {
@@ -349,10 +350,16 @@ fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
     let timeout = |name: &str, value: Option<Duration>, seconds| {
         span(&key(name), value, Duration::from_secs(seconds), short)
     };
+    let tls = listener_tls::resolve(&key("tls"), file.tls)?;
     Ok(ListenerConfig {
+        redirect_to_https: listener_tls::redirect(
+            key("redirect_to_https"),
+            file.redirect_to_https,
+            tls.is_some(),
+        )?,
         address: address(&key("address"), file.address)?,
         hostname,
-        tls: listener_tls::resolve(&key("tls"), file.tls)?,
+        tls,
         http2: file.http2.unwrap_or(true),
         proxy_protocol: file.proxy_protocol,
         debug_headers: file.debug_headers,

@@ -2,13 +2,16 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ProposalFailure, Replica};
-use crate::model::{Command, CommandBody, EndpointChange, EndpointChanges, State, Timestamp};
+use crate::model::{
+    Command, CommandBody, EndpointChange, EndpointChanges, State, StatusChanges, Timestamp,
+};
 
 /// The actor that is recorded for the writes of controllers.
 const ACTOR: &str = "raftgate";
@@ -64,19 +67,55 @@ impl Leadership {
         changes: Vec<EndpointChange>,
         timeout: Duration,
     ) -> Result<(), WriteError> {
+        let term = Some(self.term);
+        let body = CommandBody::ChangeEndpoints(EndpointChanges { term, changes });
+        self.write(body, timeout).await
+    }
+
+    /// Writes status documents with this term, and waits up to `timeout` until this node's state
+    /// has them. After a success, no earlier leader can change a document.
+    pub(crate) async fn write_status(
+        &self,
+        documents: Vec<(String, Option<Bytes>)>,
+        timeout: Duration,
+    ) -> Result<(), WriteError> {
+        let changes = StatusChanges {
+            term: Some(self.term),
+            documents: documents.clone(),
+        };
+        self.write(CommandBody::ChangeStatus(changes), timeout)
+            .await?;
+        let is_applied = |state: &State| {
+            let status = state.status();
+            let has =
+                |(key, document): &(String, Option<Bytes>)| status.get(key) == document.as_ref();
+            status.term() == self.term && documents.iter().all(has)
+        };
+        let mut states = self.states();
+        match tokio::time::timeout(timeout, states.wait_for(is_applied)).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(WriteError::Unconfirmed(
+                "the write has had no effect".into(),
+            )),
+        }
+    }
+
+    /// Waits up to `timeout` until every responsive member serves this node's status documents.
+    pub(crate) async fn wait_status_live(&self, timeout: Duration) {
+        let version = self.states().borrow().status().version();
+        self.replica
+            .wait_status_live(version, Instant::now() + timeout)
+            .await;
+    }
+
+    async fn write(&self, body: CommandBody, timeout: Duration) -> Result<(), WriteError> {
         if self.replica.term() != Some(self.term) {
             return Err(WriteError::TermEnded(self.term));
         }
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |now| now.as_millis() as u64);
         let command = Command {
-            proposed_at: Timestamp(now),
+            proposed_at: Timestamp::of(SystemTime::now()),
             actor: ACTOR.to_owned(),
-            body: CommandBody::ChangeEndpoints(EndpointChanges {
-                term: Some(self.term),
-                changes,
-            }),
+            body,
         };
         let committed = self.replica.commit(command, Instant::now() + timeout);
         committed.await.map_err(WriteError::Unconfirmed)

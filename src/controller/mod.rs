@@ -1,7 +1,7 @@
 //! Work that only the leader does, and the one runner that starts and cancels it.
 //!
 //! ```text
-//! Replica::role -> run -> Controller::run(Leadership) -> write_endpoints (with the term) -> log
+//! Replica::role -> run -> Controller::run(Leadership) -> write_* (with the term)         -> log
 //!                                                     -> report (by controller name)     -> Reports
 //! ```
 //!
@@ -22,6 +22,7 @@ mod reports;
 mod runner;
 #[cfg(test)]
 mod tests;
+mod thread;
 
 use std::error::Error;
 
@@ -31,9 +32,10 @@ use tokio::time::Instant;
 
 use crate::model::{Command, State};
 
-pub(crate) use leadership::Leadership;
+pub(crate) use leadership::{Leadership, WriteError};
 pub(crate) use reports::Reports;
 pub(crate) use runner::run;
+pub(crate) use thread::ControllerThread;
 
 /// Work that one node does on behalf of the cluster.
 ///
@@ -83,6 +85,9 @@ pub(crate) trait Replica: Send + Sync + 'static {
         command: Command,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), ProposalFailure>>;
+
+    /// Waits until every responsive member serves `version` of the status documents.
+    fn wait_status_live(&self, version: u64, deadline: Instant) -> BoxFuture<'_, ()>;
 
     /// Returns the reports of the node's controllers.
     fn reports(&self) -> &Reports;

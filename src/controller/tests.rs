@@ -147,6 +147,10 @@ impl Replica for Unaware {
         self.node.commit(command, deadline)
     }
 
+    fn wait_status_live(&self, version: u64, deadline: Instant) -> BoxFuture<'_, ()> {
+        self.node.wait_status_live(version, deadline)
+    }
+
     fn reports(&self) -> &Reports {
         self.node.reports()
     }

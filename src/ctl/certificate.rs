@@ -1,4 +1,4 @@
-//! The `certificate set` command, which builds a `Certificate` resource from two PEM files.
+//! The `certificate` commands, which store PEM files or switch on automatic certificates.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -9,21 +9,96 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::apply::print_written;
-use super::arguments::CertificateCommand;
+use super::arguments::{AutoArguments, CertificateCommand};
 use super::client::Client;
 use super::node_warning::in_flags;
-use super::stored::{find, put};
-use crate::api::Transaction;
+use super::print::{out, warning};
+use super::stored::{add_if_unchanged, find, put};
+use crate::api::{Renewal, RenewalResult, Transaction};
+use crate::model::Kind;
 use crate::model::limits::DOCUMENT_BYTES_MAX;
 
 pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow::Result<()> {
-    let CertificateCommand::Set {
-        name,
-        chain,
-        private_key,
-        default,
-        wait,
-    } = command;
+    match command {
+        CertificateCommand::Auto(arguments) => auto(client, arguments).await,
+        CertificateCommand::Renew { name } => {
+            let body = Renewal { name: name.clone() };
+            let result: RenewalResult = client.ask("/v1/renewals", &body).await?;
+            let RenewalResult {
+                name,
+                next_attempt_at,
+            } = result;
+            out(format!(
+                "certificate {name} is due at {next_attempt_at}; see `raftgate get certificate {name}`"
+            ));
+            Ok(())
+        }
+        CertificateCommand::Set {
+            name,
+            chain,
+            private_key,
+            default,
+            wait,
+        } => set(client, name, [chain, private_key], *default, *wait).await,
+    }
+}
+
+/// Creates an issuer for the hosts of routes, or changes the given fields of the stored one.
+async fn auto(client: &Client, arguments: &AutoArguments) -> anyhow::Result<()> {
+    let kind = Kind::AcmeIssuer;
+    let stored = find(client, kind.plural(), &arguments.name).await?;
+    let mut spec = stored
+        .as_ref()
+        .map_or_else(|| json!({}), |it| it.spec.clone());
+    if spec["server"] != arguments.directory
+        && let Some(fields) = spec.as_object_mut()
+    {
+        for name in ["tls", "externalAccountBinding"] {
+            if fields.remove(name).is_some() && !(name == "tls" && arguments.root.is_some()) {
+                warning(&format!("`{name}` of the former CA is removed"));
+            }
+        }
+    }
+    spec["server"] = json!(arguments.directory);
+    spec["agreeToTerms"] = json!(arguments.agree_to_terms);
+    if spec.get("routes").is_none() {
+        spec["routes"] = json!({});
+    }
+    if !arguments.hosts.is_empty() {
+        spec["routes"]["hostnames"] = json!(arguments.hosts);
+    }
+    if let Some(email) = &arguments.email {
+        spec["email"] = json!(email);
+    }
+    if let Some(path) = &arguments.root {
+        let root = read_pem(path).with_context(|| format!("--root {}", path.display()))?;
+        spec["tls"]["caCertificates"] = json!(root);
+    }
+    let mut body = Transaction::default();
+    add_if_unchanged(
+        &mut body,
+        put(kind.as_str(), &arguments.name, spec),
+        stored.as_ref(),
+    );
+    let outcome = client.write(Method::POST, "/v1/transactions", &body).await;
+    let flags = [
+        ("/server", "CA"),
+        ("/email", "--email"),
+        ("/hostnames", "--host"),
+        ("/tls", "--root"),
+    ];
+    print_written(&in_flags(outcome, &flags)?, false)?;
+    out("`raftgate get certificates` shows the progress, and the reason for any failure");
+    Ok(())
+}
+
+async fn set(
+    client: &Client,
+    name: &str,
+    [chain, private_key]: [&Path; 2],
+    default: Option<bool>,
+    wait: bool,
+) -> anyhow::Result<()> {
     let read =
         |flag, path: &Path| read_pem(path).with_context(|| format!("{flag} {}", path.display()));
     let mut spec =
@@ -39,7 +114,7 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
         preconditions: Vec::new(),
         operations: vec![put("Certificate", name, spec)],
     };
-    let path = if *wait {
+    let path = if wait {
         "/v1/transactions?wait=live"
     } else {
         "/v1/transactions"
@@ -50,7 +125,7 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             outcome,
             &[("/certificate", "--cert"), ("/privateKey", "--key")],
         )?,
-        *wait,
+        wait,
     )
 }
 

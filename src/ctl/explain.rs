@@ -9,8 +9,8 @@ use super::client::Client;
 use super::endpoint::endpoint_name;
 use super::print::{BAD, DIM, GOOD, STRONG, WARN, out, print_or_parse, styled};
 use crate::api::{
-    Backend, Candidate, EndpointHealth, ExplainRequest, Explanation, Fraction, HeaderValues,
-    Mirror, PolicyStep, ReferencedService, Refusal,
+    Backend, Candidate, EndpointHealth, ExplainRequest, Explanation, Fraction, Handshake,
+    HeaderValues, Mirror, PolicyStep, ReferencedService, Refusal,
 };
 use crate::model::hostname::to_ascii;
 
@@ -71,7 +71,21 @@ pub(super) async fn explain(
         explanation.request.listener,
         explanation.revision
     ));
+    if let Some(handshake) = &explanation.tls {
+        out(handshake_line(handshake, &explanation.request.host));
+    } else if request.url.starts_with("https://") {
+        out(styled(
+            WARN,
+            "this node reports no HTTPS listener for the URL",
+        ));
+    }
     out(verdict(&explanation));
+    if let Some(redirect) = &explanation.redirect {
+        out(format!(
+            "  responds with {}, Location: {}",
+            redirect.status, redirect.location
+        ));
+    }
     for step in &explanation.policies {
         out(format!("  policy {}", policy_line(step)));
     }
@@ -98,6 +112,27 @@ pub(super) async fn explain(
     Ok(())
 }
 
+fn handshake_line(handshake: &Handshake, host: &str) -> String {
+    let Some(name) = &handshake.certificate else {
+        let problem = styled(BAD, format!("no certificate covers {host}"));
+        return format!("{problem}: the handshake fails; see `raftgate get certificates`");
+    };
+    let name = styled(STRONG, name);
+    let expiry = handshake.expires_at.as_deref().unwrap_or_default();
+    let validity = match handshake.state.as_deref() {
+        Some("Expired") => styled(BAD, format!("expired at {expiry}")),
+        Some("NotYetValid") => styled(BAD, "not valid yet"),
+        _ => format!("valid until {expiry}"),
+    };
+    match handshake.covers_host {
+        true => format!("certificate {name}, {validity}"),
+        false => {
+            let problem = styled(WARN, format!("no certificate covers {host}"));
+            format!("{problem}: clients get the default certificate {name}, {validity}")
+        }
+    }
+}
+
 /// Describes how the proxy handles the request.
 fn verdict(explanation: &Explanation) -> String {
     if let Some(Refusal { status, detail }) = &explanation.refused {
@@ -116,6 +151,12 @@ fn verdict(explanation: &Explanation) -> String {
         ("404", "500")
     };
     let Some(outcome) = &explanation.outcome else {
+        if explanation.redirect.is_some() {
+            return format!(
+                "{} the listener's redirect_to_https",
+                styled(GOOD, "handled by")
+            );
+        }
         let reason = explanation
             .unmatched
             .as_ref()

@@ -275,10 +275,12 @@ address = "{admin}"
 
 [[listener]]
 address = "{http}"
+# Redirects all requests to HTTPS, except ACME challenges.
+{off}redirect_to_https = true
 # Load balancers whose X-Forwarded-For is trusted.
 # trusted_proxies = ["10.0.0.0/8"]
 
-# An HTTPS listener. Add its certificates with `raftgate certificate set`.
+# An HTTPS listener. Add its certificates with `raftgate certificate auto` or `set`.
 {off}[[listener]]
 {off}name = "https"
 {off}address = "{https}"
@@ -342,7 +344,10 @@ address = "{http}"
             path("client.env")
         ));
         if self.tls {
-            out("  raftgate certificate set app --cert FILE --key FILE");
+            out(
+                "  raftgate certificate auto letsencrypt --agree-to-terms    # for the hosts of routes",
+            );
+            out("  raftgate certificate set app --cert FILE --key FILE       # or your own");
             out(format!(
                 "Keep {} private, because it signs the certificates of new nodes. Node \
                  certificates are valid for {CERTIFICATE_DAYS} days.",

@@ -15,6 +15,7 @@ mod apply;
 mod arguments;
 mod backup;
 mod certificate;
+mod certificate_states;
 mod certs;
 mod changes;
 mod check;

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::arguments::Output;
+use super::certificate_states::print_states;
 use super::client::Client;
 use super::endpoint::print_endpoints;
 use super::pages::Pages;
@@ -23,6 +24,12 @@ pub(super) async fn get(
     local: bool,
     output: Output,
 ) -> anyhow::Result<()> {
+    if kind == Kind::Certificate
+        && output == Output::Table
+        && print_states(client, name, local).await?
+    {
+        return Ok(());
+    }
     if let Some(name) = name {
         if let ("services" | "routes", Some((discovery, _))) = (kind.plural(), name.split_once(':'))
         {

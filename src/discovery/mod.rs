@@ -23,11 +23,9 @@ mod target;
 
 use std::io;
 use std::sync::Arc;
-use std::thread::JoinHandle;
-
-use tokio::sync::oneshot;
 
 use self::controller::DiscoveryController;
+use crate::controller::ControllerThread;
 use crate::observe::Metrics;
 use crate::raft::Node;
 use crate::table::Live;
@@ -50,8 +48,7 @@ pub struct Options {
 /// Discovery runs on its own thread, so that parsing large responses does not delay other work.
 #[derive(Debug)]
 pub struct Discovery {
-    stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
+    _thread: ControllerThread,
 }
 
 impl Discovery {
@@ -61,40 +58,8 @@ impl Discovery {
     ///
     /// Returns an error if the thread or its runtime cannot be created.
     pub fn start(options: Options) -> io::Result<Discovery> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let (stop, stopped) = oneshot::channel::<()>();
-        let run = move || {
-            runtime.block_on(async {
-                let node = options.node.clone();
-                let controller = DiscoveryController::new(options);
-                tokio::select! {
-                    _ = stopped => {}
-                    () = crate::controller::run(node, &controller) => {}
-                }
-            });
-            // Do not wait for shutdown, because a hostname lookup may block a thread for a long
-            // time.
-            runtime.shutdown_background();
-        };
-        let thread = std::thread::Builder::new()
-            .name("discovery".into())
-            .spawn(run)?;
-        Ok(Discovery {
-            stop: Some(stop),
-            thread: Some(thread),
-        })
-    }
-}
-
-impl Drop for Discovery {
-    fn drop(&mut self) {
-        drop(self.stop.take());
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            tracing::error!("the service discovery thread panicked");
-        }
+        let node = options.node.clone();
+        let _thread = ControllerThread::start(node, || DiscoveryController::new(options))?;
+        Ok(Discovery { _thread })
     }
 }

@@ -11,6 +11,7 @@
 
 mod records;
 mod servers;
+pub(crate) mod signed;
 #[cfg(test)]
 mod tests;
 

@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 use super::access::{ANONYMOUS, AccessChange, Credential};
 use super::endpoints::EndpointChanges;
 use super::ids::{Revision, Timestamp};
-use super::limits::{ACCESS_LEVEL, RESTORE_LEVEL};
+use super::limits::{ACCESS_LEVEL, ACME_LEVEL, RESTORE_LEVEL};
 use super::resource::{Name, ResourceKey};
 use super::spec;
 use super::staging::{Activation, Chunk, UploadId};
+use super::status::StatusChanges;
 
 /// One entry of the log. `store` wraps it in a versioned envelope. A node stops if it reads an
 /// unknown command or envelope.
@@ -83,6 +84,8 @@ pub enum CommandBody {
     },
     /// Another action, with its author's credential and reason. Requires feature level 15.
     Attributed(Box<Attributed>),
+    /// Changes status documents. Requires feature level 16.
+    ChangeStatus(StatusChanges),
     /// Sets the state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]
     SetNote(String),
@@ -136,6 +139,8 @@ impl CommandBody {
             | CommandBody::Stage(_)
             | CommandBody::Discard(_)
             | CommandBody::ChangeEndpoints(_) => true,
+            // A repetition could overwrite a later change.
+            CommandBody::ChangeStatus(_) => false,
             #[cfg(feature = "next-format")]
             CommandBody::SetNote(_) => false,
         }
@@ -151,6 +156,7 @@ impl CommandBody {
             CommandBody::Activate(_) | CommandBody::Discard(_) => 1,
             CommandBody::ChangeEndpoints(changes) => changes.feature_level(),
             CommandBody::ChangeAccess { .. } => ACCESS_LEVEL,
+            CommandBody::ChangeStatus(_) => ACME_LEVEL,
             CommandBody::Attributed(attributed) => {
                 attributed.body.feature_level().max(ACCESS_LEVEL)
             }

@@ -47,6 +47,16 @@ impl Timestamp {
         Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
     }
 
+    /// Converts seconds since the Unix epoch, as in a certificate.
+    pub fn of_seconds(seconds: i64) -> Timestamp {
+        Timestamp(seconds.max(0).cast_unsigned().saturating_mul(1000))
+    }
+
+    /// Returns the whole seconds since the Unix epoch.
+    pub fn seconds(self) -> i64 {
+        (self.0 / 1000).cast_signed()
+    }
+
     /// Adds `milliseconds`, saturating on overflow.
     #[must_use]
     pub fn plus_millis(self, milliseconds: u64) -> Timestamp {

@@ -24,11 +24,15 @@ use std::time::Duration;
 /// | 13 | endpoint `priority`; health-check `headers` and `statuses`; a `Discovery`'s `records`, `routes.tags` and `routes.metadata` |
 /// | 14 | `_` in host names; a token issuer's `secret` |
 /// | 15 | accounts, and the message of a revision |
+/// | 16 | `ACMEIssuer`, a certificate's `acme`, and status documents |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    16
+    17
 } else {
-    15
+    16
 };
+
+/// The feature level required for ACME, and for [`super::CommandBody::ChangeStatus`].
+pub const ACME_LEVEL: u32 = 16;
 
 /// The feature level required for accounts, and for the message of a revision.
 pub const ACCESS_LEVEL: u32 = 15;

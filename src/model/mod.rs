@@ -11,6 +11,7 @@
 //! existence, and the limits in [`limits`].
 
 pub mod access;
+pub(crate) mod acme;
 mod bulk;
 pub mod client_info;
 mod command;
@@ -29,6 +30,7 @@ pub mod path;
 pub mod pem;
 mod published;
 mod record;
+pub mod redirect;
 mod resource;
 pub mod schema;
 pub mod secret_text;
@@ -37,6 +39,7 @@ pub mod spec;
 pub mod spelling;
 mod staging;
 mod state;
+mod status;
 pub mod template;
 #[cfg(test)]
 mod tests;
@@ -62,3 +65,4 @@ pub use resource::{Name, NameError, Resource, ResourceKey};
 pub use selection::{Selection, check_prefix};
 pub use staging::{Activation, Chunk, StagedChunk, UploadId};
 pub use state::State;
+pub use status::{Status, StatusChanges, TRANSIENT};

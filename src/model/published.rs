@@ -14,4 +14,6 @@ pub struct Published {
     /// The version of the replicated endpoints being served. This is zero while the node is serving
     /// endpoints that it read directly from registries.
     pub endpoints_version: u64,
+    /// The version of the status documents being served.
+    pub status_version: u64,
 }

@@ -92,6 +92,20 @@ pub enum StateRecord {
     Account(Account),
     /// A change of accounts. Events are ordered oldest first. Requires feature level 15.
     AccessEvent(AccessEvent),
+    /// The data shared by all status documents. Requires feature level 16.
+    StatusHeader {
+        /// The version of the documents.
+        version: u64,
+        /// The term of the last leader that wrote.
+        term: u64,
+    },
+    /// A status document. Requires feature level 16.
+    Status {
+        /// The document's key.
+        key: String,
+        /// The document.
+        document: Bytes,
+    },
     /// The state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]
     Note(String),
@@ -199,6 +213,12 @@ impl StateBuilder {
             }
             StateRecord::Account(account) => self.state.access_mut().insert(account),
             StateRecord::AccessEvent(event) => self.state.access_mut().push(event),
+            StateRecord::StatusHeader { version, term } => {
+                self.state.status_mut().restore_header(version, term);
+            }
+            StateRecord::Status { key, document } => {
+                self.state.status_mut().set(&key, Some(document));
+            }
             #[cfg(feature = "next-format")]
             StateRecord::Note(note) => self.state.restore_note(note),
             StateRecord::Footer {

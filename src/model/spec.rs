@@ -9,9 +9,11 @@
 //!
 //! The items are defined in [`kinds`](super::kinds) and [`schema`](super::schema).
 
+pub use super::kinds::acme_issuer::parse_acme_issuer;
+pub use super::kinds::acme_issuer::spec::*;
 pub use super::kinds::certificate::chain::{CertificateError, Chain};
-pub use super::kinds::certificate::parse_certificate;
 pub use super::kinds::certificate::spec::*;
+pub use super::kinds::certificate::{parse_certificate, parse_certificate_resource};
 pub use super::kinds::consumer::parse_consumer;
 pub use super::kinds::consumer::spec::*;
 pub use super::kinds::discovery::instance::{Instance, InstanceStatus};

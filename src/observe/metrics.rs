@@ -180,6 +180,10 @@ families! {
     table_services: Gauge = "raftgate_table_services";
     /// Expiry of each served certificate, as Unix time in seconds.
     certificate_expiry: GaugeVec = "raftgate_certificate_expiry_seconds" ["certificate"];
+    /// Expiry of each certificate that ACME should keep valid, as Unix time in seconds; 0 if there is none.
+    acme_certificate_expiry: GaugeVec = "raftgate_acme_certificate_expiry_seconds" ["certificate"];
+    /// Attempts of this node to obtain a certificate, by result: issued, refused or interrupted.
+    acme_attempts: CounterVec = "raftgate_acme_attempts_total" ["result"];
     /// Resources that this node cannot serve; `/v1/table` gives the reasons.
     table_not_compiled: Gauge = "raftgate_table_not_compiled";
     /// Time from a committed change to the published routing table.
@@ -249,6 +253,7 @@ impl Metrics {
         // Without the lock, one scrape could reset the gauges while another renders them.
         let _one_at_a_time = self.sampling.lock().unwrap_or_else(PoisonError::into_inner);
         for family in [
+            &self.acme_certificate_expiry,
             &self.endpoint_excluded,
             &self.rate_limit_keys,
             &self.rate_limit_exhausted_keys,

@@ -297,6 +297,7 @@ impl PublisherTask {
         let is_same = old.revision == state.revision()
             && old.digest == state.digest()
             && old.endpoints_version == state.endpoints().version()
+            && old.status().version() == state.status().version()
             && old.has_local_endpoints == has_local_endpoints;
         if !is_first && is_same {
             return 0;

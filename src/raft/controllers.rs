@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::node::Node;
+use super::proposals::wait_live::Awaited;
 use crate::controller::{self, ProposalFailure, Replica, Reports, Role};
 use crate::model::{Command, State};
 
@@ -45,6 +46,14 @@ impl Replica for Node {
             self.propose(command, deadline).await?;
             Ok(())
         })
+    }
+
+    fn wait_status_live(&self, version: u64, deadline: Instant) -> BoxFuture<'_, ()> {
+        let awaited = Awaited {
+            status_version: version,
+            ..Awaited::default()
+        };
+        Box::pin(async move { drop(self.shared.wait_live(awaited, deadline).await) })
     }
 
     fn reports(&self) -> &Reports {

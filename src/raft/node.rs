@@ -353,29 +353,21 @@ impl Node {
     /// Waits until every member has published `revision` or has been unresponsive for a second, or
     /// until `deadline`.
     pub async fn wait_live(&self, revision: Revision, deadline: Instant) -> Vec<MemberLive> {
-        self.shared
-            .wait_live(
-                Awaited {
-                    revision,
-                    endpoints_version: 0,
-                },
-                deadline,
-            )
-            .await
+        let awaited = Awaited {
+            revision,
+            ..Awaited::default()
+        };
+        self.shared.wait_live(awaited, deadline).await
     }
 
     /// Like [`Node::wait_live`], but waits until every member serves the given `version` of the
     /// endpoints.
     pub async fn wait_endpoints_live(&self, version: u64, deadline: Instant) -> Vec<MemberLive> {
-        self.shared
-            .wait_live(
-                Awaited {
-                    revision: Revision::ZERO,
-                    endpoints_version: version,
-                },
-                deadline,
-            )
-            .await
+        let awaited = Awaited {
+            endpoints_version: version,
+            ..Awaited::default()
+        };
+        self.shared.wait_live(awaited, deadline).await
     }
 
     /// Transfers leadership to a responsive voter that is caught up, and waits until `deadline` for

@@ -441,6 +441,7 @@ impl Peer for PeerService {
         let awaited = Awaited {
             revision: Revision(request.revision),
             endpoints_version: request.endpoints_version,
+            status_version: request.status_version,
         };
         let published = self.shared.await_published(awaited, deadline).await;
         let digest = Bytes::copy_from_slice(&published.digest.0);
@@ -448,6 +449,7 @@ impl Peer for PeerService {
             revision: published.revision.0,
             digest,
             endpoints_version: Some(published.endpoints_version),
+            status_version: published.status_version,
         }))
     }
 

@@ -240,6 +240,7 @@ fn options(index: usize, config: &ListenerConfig) -> Result<ListenerOptions, Ser
         tls,
         name: config.name.clone(),
         hostname: config.hostname.clone(),
+        redirect_to_https: config.redirect_to_https,
         http2: config.http2,
         proxy_protocol: config.proxy_protocol,
         debug_headers: config.debug_headers,

@@ -54,11 +54,13 @@ use self::admin_threads::AdminThreads;
 use self::certificates::Certificates;
 use self::error::system;
 use self::sinks::Sinks;
+use crate::acme;
 use crate::admin::{self, AdminState, Callers, Phase, Secured};
 use crate::config::{ClusterConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
+use crate::controller::ControllerThread;
 use crate::descriptors;
 use crate::discovery::{self, Discovery};
-use crate::issuers::Issuers;
+use crate::jwks::Issuers;
 use crate::limits::Limits;
 use crate::model::NodeId;
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -201,6 +203,7 @@ struct Server {
     callers: Callers,
     publisher: Publisher,
     discovery: Discovery,
+    acme: ControllerThread,
     scheduling_monitor: SchedulingMonitor,
     gate: Option<oneshot::Sender<()>>,
     /// The bound sockets, which reserve their ports but refuse clients until the proxy starts.
@@ -287,6 +290,8 @@ impl Server {
             metrics: metrics.clone(),
         };
         let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
+        let acme = acme::start(node.clone(), Arc::clone(&live), metrics.clone());
+        let acme = acme.map_err(system("the ACME thread"))?;
         tasks.spawn(series::free_unused(
             node.clone(),
             Arc::clone(&live),
@@ -341,6 +346,7 @@ impl Server {
             callers,
             publisher,
             discovery,
+            acme,
             scheduling_monitor,
             gate,
             listeners,
@@ -466,7 +472,12 @@ impl Server {
         let node = self.node.node_id();
         self.node.shutdown().await;
         // Dropping each of these blocks until its thread has ended.
-        let threads = (self.publisher, self.scheduling_monitor, self.discovery);
+        let threads = (
+            self.publisher,
+            self.scheduling_monitor,
+            self.discovery,
+            self.acme,
+        );
         let joined = task::spawn_blocking(move || drop(threads));
         if let Err(error) = joined.await {
             error!(%error, "a thread did not shut down cleanly");
@@ -563,6 +574,7 @@ fn explain(listener: &ListenerConfig) -> admin::Listener {
         address: listener.address,
         hostname: listener.hostname.clone(),
         tls: listener.tls.is_some(),
+        redirect_to_https: listener.redirect_to_https,
         trusted_proxies: addresses::trusted_proxies(listener),
         escaped_slashes: listener.escaped_slashes,
     }

@@ -32,6 +32,13 @@ pub struct Certificate {
     pub(super) spec: Bytes,
 }
 
+impl Certificate {
+    /// Returns true if the leaf is valid at `now`, in seconds since the Unix epoch.
+    pub fn is_valid_at(&self, now: i64) -> bool {
+        (self.not_before..=self.not_after).contains(&now)
+    }
+}
+
 /// Compares the source resources and documents, because private keys cannot be compared.
 impl PartialEq for Certificate {
     fn eq(&self, other: &Certificate) -> bool {

@@ -2,23 +2,28 @@
 //!
 //! An exact name is preferred, then a single-label wildcard (RFC 6125 §6.4.3), then the default.
 //! Ties go to the oldest certificate, then to the first by name. As with routes, a later write
-//! therefore cannot take over a host.
+//! therefore cannot take over a host. A certificate that is not valid now is used only if no valid
+//! one covers the host.
 //!
 //! The maps are persistent, like the rest of the table. An update costs time in proportion to the
 //! change, and open connections keep their original certificate.
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use super::acme::{DEFAULT, Request};
 use super::certificate::Certificate;
+use super::compile::{Compilation, Compiled, reason};
 use super::index::key::{TextMap, text_map};
 use super::snapshot::Snapshot;
+use crate::model::hostname::wildcard_of;
 use crate::model::spec::Chain;
-use crate::model::spec::{Secret, parse_certificate};
-use crate::model::{Kind, Name, Resource, Revision};
+use crate::model::spec::{CertificateSpec, Secret, parse_certificate_resource};
+use crate::model::{Kind, Name, Resource, Revision, Timestamp};
 use crate::secrets::{Keyring, SecretLocation};
 
 /// The certificates for one host, in order of precedence.
@@ -96,27 +101,13 @@ impl Certificates {
         self.all.get(name)
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.all.len()
-    }
-
     /// Returns the certificates that list exactly this hostname or wildcard.
     fn of_host(&self, host: &str) -> Option<&Ranked> {
         match host.strip_prefix("*.") {
+            _ if host == DEFAULT => Some(&self.defaults),
             Some(suffix) => self.wildcard.get(suffix),
             None => self.exact.get(host),
         }
-    }
-
-    fn choose(&self, host: &str) -> Option<&Arc<Certificate>> {
-        let wildcard = || {
-            self.wildcard.get(
-                host.split_once('.')
-                    .filter(|(label, _)| !label.is_empty())?
-                    .1,
-            )
-        };
-        first(self.exact.get(host).or_else(wildcard)?)
     }
 
     /// Returns true if the certificate is indexed under all its hosts, and is among the defaults
@@ -137,14 +128,34 @@ fn rank(certificate: &Certificate) -> (Revision, Name) {
     (certificate.created_revision, certificate.name.clone())
 }
 
-fn first(ranked: &Ranked) -> Option<&Arc<Certificate>> {
-    ranked.get_min().map(|(_, certificate)| certificate)
+/// Returns the first candidate that is valid now, or else the first one.
+pub(super) fn best<'a>(
+    candidates: impl IntoIterator<Item = &'a Arc<Certificate>>,
+) -> Option<&'a Arc<Certificate>> {
+    let now = now();
+    let mut first = None;
+    let mut candidates = candidates
+        .into_iter()
+        .inspect(|it| _ = first.get_or_insert(*it));
+    let valid = candidates.find(|certificate| certificate.is_valid_at(now));
+    drop(candidates);
+    valid.or(first)
+}
+
+/// Returns the time in seconds since the Unix epoch.
+fn now() -> i64 {
+    Timestamp::of(SystemTime::now()).seconds()
 }
 
 impl Snapshot {
-    /// Returns the certificate with the given name.
+    /// Returns the certificate of the resource with the given name.
     pub fn certificate(&self, name: &Name) -> Option<&Arc<Certificate>> {
-        self.certificates.get(name)
+        let own = self.certificates.get(name);
+        let Some(request) = self.acme.requests.get(name) else {
+            return own;
+        };
+        let issued = self.acme.issued_for(request, DEFAULT);
+        best(issued.into_iter().chain(own))
     }
 
     /// Returns the certificate for a client that sent the server name `sni`, or the default
@@ -157,13 +168,88 @@ impl Snapshot {
             } else {
                 Cow::Owned(host.to_ascii_lowercase())
             };
-            self.certificates.choose(&host)
+            self.certificate_covering(&host)
         });
-        of_host.or_else(|| first(&self.certificates.defaults))
+        of_host.or_else(|| best(self.candidates(DEFAULT)))
     }
 
-    /// Returns the certificates that list exactly this hostname or wildcard, with the active
-    /// certificate first.
+    /// Works like [`Snapshot::certificate_for`] for a lowercase host, but ignores the defaults.
+    pub(crate) fn certificate_covering(&self, host: &str) -> Option<&Arc<Certificate>> {
+        // The usual case needs no allocation.
+        if self.acme.requests_of(host).is_empty()
+            && let Some(exact) = self
+                .certificates_of(host)
+                .next()
+                .filter(|it| it.is_valid_at(now()))
+        {
+            return Some(exact);
+        }
+        let wildcard = wildcard_of(host);
+        let patterns = || [Some(host), wildcard.as_deref()].into_iter().flatten();
+        let of_resources = patterns().flat_map(|pattern| self.candidates(pattern));
+        let of_routes = patterns()
+            .filter(|pattern| self.index.hosts().contains(pattern))
+            .flat_map(|pattern| self.acme.issued_for_routes(pattern));
+        best(of_resources.chain(of_routes))
+    }
+
+    /// Returns the certificates of the resources that list `pattern`, in order of precedence. Within
+    /// a resource, an issued certificate precedes the one in the document.
+    fn candidates(&self, pattern: &str) -> Vec<&Arc<Certificate>> {
+        let requests = self.acme.requests_of(pattern).iter();
+        let issued = requests.flat_map(|request| {
+            let rank = (request.created_revision, &request.name);
+            let issued = self.acme.issued_for(request, pattern);
+            issued.into_iter().map(move |it| (rank, it))
+        });
+        let own = self
+            .certificates_of(pattern)
+            .map(|it| ((it.created_revision, &it.name), it));
+        let mut ranked: Vec<_> = issued.chain(own).collect();
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked
+            .into_iter()
+            .map(|(_, certificate)| certificate)
+            .collect()
+    }
+
+    /// Returns true if a `Certificate` covers `host`, or will once it is issued.
+    pub(super) fn has_certificate_resource(&self, host: &str) -> bool {
+        self.lists(host) || wildcard_of(host).is_some_and(|wildcard| self.lists(&wildcard))
+    }
+
+    fn lists(&self, pattern: &str) -> bool {
+        self.resources_listing(pattern).next().is_some()
+    }
+
+    /// Returns the names of the `Certificate`s that list exactly this host, wildcard or [`DEFAULT`].
+    /// A name may occur twice.
+    pub(crate) fn resources_listing<'a>(&'a self, pattern: &str) -> impl Iterator<Item = &'a Name> {
+        let own = self.certificates_of(pattern).map(|it| &it.name);
+        own.chain(self.acme.requests_of(pattern).iter().map(|it| &it.name))
+    }
+
+    /// Returns true if a handshake for a route's `host` gets a certificate, now or once it is issued.
+    pub(crate) fn provides_certificate(&self, host: &str) -> bool {
+        let issuer = self.acme.issuer_of_routes(host);
+        self.has_certificate_resource(host)
+            || self.lists(DEFAULT)
+            || issuer.is_some_and(|it| it.spec.dns.is_some() || !host.starts_with('*'))
+    }
+
+    /// Returns true if any handshake can get a certificate.
+    pub(crate) fn has_certificates(&self) -> bool {
+        !self.certificates.all.is_empty() || self.acme.has_issued()
+    }
+
+    /// Returns the number of `Certificate` resources.
+    pub(super) fn certificate_count(&self) -> usize {
+        let is_only_request = |name: &&Name| !self.certificates.all.contains_key(*name);
+        self.certificates.all.len() + self.acme.requests.keys().filter(is_only_request).count()
+    }
+
+    /// Returns the certificates that list exactly this hostname or wildcard, oldest first. Issued
+    /// certificates are not included.
     pub fn certificates_of<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Arc<Certificate>> {
         self.certificates
             .of_host(host)
@@ -171,7 +257,7 @@ impl Snapshot {
             .flat_map(OrdMap::values)
     }
 
-    /// Returns the certificates that are marked as default, with the active certificate first.
+    /// Returns the certificates that are marked as default, oldest first.
     pub fn default_certificates(&self) -> impl Iterator<Item = &Arc<Certificate>> {
         self.certificates.defaults.values()
     }
@@ -196,15 +282,39 @@ impl Snapshot {
     }
 }
 
-/// Compiles a certificate, or returns a human-readable error.
+/// Compiles a `Certificate`. Its request stays in effect if its own key cannot be used.
 pub(super) fn compile_certificate(
     resource: &Resource,
     document: &serde_json::Value,
     keyring: &Keyring,
+) -> Compilation {
+    let spec = match parse_certificate_resource(document) {
+        Ok(parsed) => parsed.spec,
+        Err(errors) => return (Compiled::Nothing, Some(reason(&errors).into())),
+    };
+    let request = spec.acme.map(|acme| {
+        Arc::new(Request {
+            name: resource.key.name.clone(),
+            created_revision: resource.created_revision,
+            is_default: spec.is_default,
+            acme,
+        })
+    });
+    match spec
+        .own
+        .map(|own| compile_own(resource, &own, keyring))
+        .transpose()
+    {
+        Ok(own) => (Compiled::Certificate(own, request), None),
+        Err(reason) => (Compiled::Certificate(None, request), Some(reason.into())),
+    }
+}
+
+fn compile_own(
+    resource: &Resource,
+    spec: &CertificateSpec,
+    keyring: &Keyring,
 ) -> Result<Certificate, String> {
-    let spec = parse_certificate(document)
-        .map_err(|errors| super::compile::reason(&errors))?
-        .spec;
     let Secret::Sealed(sealed) = &spec.private_key else {
         return Err("/privateKey: it is not sealed".to_owned());
     };

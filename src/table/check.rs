@@ -45,7 +45,7 @@ impl Snapshot {
 
     fn check_resource(&self, resource: &Resource, state: &State) -> Result<(), &'static str> {
         if resource.key.kind == Kind::Certificate
-            && let Some(present) = self.certificate(&resource.key.name)
+            && let Some(present) = self.certificates.get(&resource.key.name)
         {
             return self.check_certificate(resource, present);
         }
@@ -63,7 +63,17 @@ impl Snapshot {
                 Some(present) if *present == consumer => Ok(()),
                 _ => Err("the consumer is missing or differs from its resource"),
             },
-            Compiled::Certificate(_) => Err("the certificate is missing"),
+            Compiled::Certificate(Some(_), _) => Err("the certificate is missing"),
+            Compiled::Certificate(None, request) => {
+                let is_same = self.acme.requests.get(&resource.key.name) == request.as_ref();
+                is_same
+                    .then_some(())
+                    .ok_or("the request differs from its resource")
+            }
+            Compiled::AcmeIssuer(issuer) => match self.acme_issuer(&issuer.name) {
+                Some(present) if *present == issuer => Ok(()),
+                _ => Err("the issuer is missing or differs from its resource"),
+            },
             Compiled::Service(service) => match self.service(&resource.key.name) {
                 Some(present) if *present == with_endpoints(&service, state) => Ok(()),
                 Some(_) => Err("the service differs from its resource"),

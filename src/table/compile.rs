@@ -16,6 +16,7 @@ use std::thread;
 use serde_json::{Value, json};
 use smol_str::SmolStr;
 
+use super::acme::{Issuer, Request};
 use super::certificate::Certificate;
 use super::certificates::compile_certificate;
 use super::consumers::Consumer;
@@ -25,8 +26,8 @@ use super::index::rule::{CompiledRoute, CompiledRule, Scope, Service, ServiceId,
 use super::policies::Policy;
 use crate::model::spec::{
     Document, FieldError, Filter, MostlyOne, Parsed, PathMatch, PathMatchType, PolicyRef,
-    RouteMatch, RouteSpec, Rule, parse_consumer, parse_discovery, parse_policy, parse_route,
-    parse_service, read_grpc_route, read_route,
+    RouteMatch, RouteSpec, Rule, parse_acme_issuer, parse_consumer, parse_discovery, parse_policy,
+    parse_route, parse_service, read_grpc_route, read_route,
 };
 use crate::model::{Kind, Name, Resource};
 use crate::secrets::Keyring;
@@ -36,7 +37,9 @@ use crate::secrets::Keyring;
 pub(super) enum Compiled {
     Route(Arc<CompiledRoute>),
     Service(Arc<Service>),
-    Certificate(Certificate),
+    /// The chain that a `Certificate` contains, and the certificate that it requests.
+    Certificate(Option<Certificate>, Option<Arc<Request>>),
+    AcmeIssuer(Arc<Issuer>),
     /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
     Policy(Arc<Policy>),
@@ -131,9 +134,17 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
-        Kind::Certificate => match compile_certificate(resource, &document, keyring) {
-            Ok(certificate) => (Compiled::Certificate(certificate), None),
-            Err(reason) => (Compiled::Nothing, Some(reason.into())),
+        Kind::Certificate => compile_certificate(resource, &document, keyring),
+        Kind::AcmeIssuer => match parse_acme_issuer(&document) {
+            Ok(parsed) => {
+                let issuer = Issuer {
+                    name: resource.key.name.clone(),
+                    revision: resource.revision,
+                    spec: parsed.spec,
+                };
+                (Compiled::AcmeIssuer(Arc::new(issuer)), None)
+            }
+            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
         Kind::Discovery => match parse_discovery(&document) {
             Ok(_) => (Compiled::Discovery, None),

@@ -4,8 +4,8 @@
 //! services that they name. The rules are indexed so that a request finds its rule without scanning
 //! the others. A snapshot is immutable and consists of persistent (structurally shared) maps. The
 //! next snapshot is built by applying the changes ([`Snapshot::updated`]), which costs the same
-//! with a thousand routes as with a million. Nothing here does I/O, and only [`Live`], which
-//! publishes snapshots, reads a clock.
+//! with a thousand routes as with a million. Nothing here does I/O, and only publishing ([`Live`])
+//! and the choice of a certificate read a clock.
 //!
 //! # How a request finds its rule
 //!
@@ -36,6 +36,7 @@
 //! | `index` | finds candidates; `index::conditions` tests them |
 //! | `conflicts` | decides which of two conflicting routes is active |
 //! | `policies`, `consumers` | finds the policies and the consumer of a request |
+//! | `acme` | joins issued certificates with the resources that request them |
 //! | `guards`, `bypass` | refuses other spellings of a guarded path |
 //! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |
@@ -45,6 +46,7 @@
 //! path's text. Host patterns are compared by ID. There is deliberately no mutable hash map,
 //! because every change would have to copy it.
 
+pub(crate) mod acme;
 mod bypass;
 mod certificate;
 mod certificates;
@@ -62,6 +64,7 @@ mod monitored;
 mod policies;
 mod preflight;
 mod request;
+pub(crate) mod rewrite;
 mod snapshot;
 
 #[cfg(test)]

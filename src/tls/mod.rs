@@ -21,6 +21,7 @@
 //! | `handshake_limit` | limits pending handshakes |
 //! | `files` | reads the configured files |
 //! | `names` | reads names and validity periods from certificates |
+//! | `acme` | creates keys, signing requests and challenge certificates |
 //! | `authority` | creates certificates, for `raftgate certs` and for tests |
 //!
 //! All code explicitly uses ring as its cryptography provider, so nothing depends on a process-wide
@@ -28,6 +29,7 @@
 //! rotation serve the same purpose. Session resumption between peers is also omitted, because their
 //! connections are long-lived.
 
+pub(crate) mod acme;
 mod admin;
 mod authority;
 mod client;

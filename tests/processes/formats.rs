@@ -17,6 +17,7 @@
 //! - 13: priorities, and options for health checks and registries
 //! - 14: `_` in host names, and shared secrets for tokens
 //! - 15: accounts, and the message of a revision
+//! - 16: ACME issuers and status documents
 
 use std::fs;
 use std::io::Read as _;
@@ -377,4 +378,20 @@ async fn a_data_directory_of_level_15_opens_with_its_accounts_and_messages() {
     assert_eq!(identity["scope"]["prefixes"], json!(["shop-"]));
     cluster.client = client("revoked");
     assert_eq!(cluster.get(0, "/v1/whoami").await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_level_16_opens_with_its_issued_certificates() {
+    let (mut cluster, expected) = unpack("level-16.tar.gz");
+    check(&mut cluster, &expected).await;
+    // An expiry is reported only if the chain is in the table and its key was decrypted.
+    let expiries = |states: &Value| -> Vec<Value> {
+        let items = states["items"].as_array().unwrap().iter();
+        items
+            .map(|it| json!([it["name"], it["expiresAt"].as_str().unwrap()]))
+            .collect()
+    };
+    let states = cluster.get(0, "/v1/certificate-states").await.unwrap();
+    assert_eq!(expiries(&states), expiries(&expected["certificates"]));
+    assert_eq!(expiries(&states).len(), 2);
 }

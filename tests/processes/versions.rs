@@ -56,7 +56,7 @@ async fn wait_for_same_state(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs raftgate-next"]
+#[ignore = "slow: needs raftgate-next, a second build"]
 async fn two_versions_agree_until_all_support_the_next_level() {
     let next = next_version();
     let mut cluster = Cluster::start().await;

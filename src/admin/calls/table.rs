@@ -3,7 +3,7 @@
 use http::Method;
 
 use super::parameters::*;
-use super::{Entry, Group, JSON, access, openapi_document, schema_document};
+use super::{Entry, Group, JSON, access, certificates, openapi_document, schema_document};
 use crate::admin::handlers::{
     backup, config_document, config_upload, endpoints, explain, health, members, reads,
     registration, registries, resources, revisions, rollback, transaction, watch,
@@ -23,6 +23,7 @@ pub(super) fn entries() -> Vec<Entry> {
         configuration,
         history,
         of_endpoints,
+        certificates::entries,
         access::entries,
         cluster,
         node,

@@ -18,6 +18,7 @@ use super::registries;
 use crate::admin::Shared;
 use crate::admin::access::accounts::{Refresh, authenticate};
 use crate::admin::cluster::{Listener, Phase};
+use crate::admin::protocol::body::offload;
 use crate::admin::protocol::render::json_at;
 use crate::api::Readiness;
 use crate::model::{Kind, Name};
@@ -177,7 +178,7 @@ fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterato
     {
         _ if !listener.tls => false,
         Some(host) => table.certificate_for(Some(host)).is_none(),
-        None => table.counts().certificates == 0,
+        None => !table.has_certificates(),
     };
     listeners.iter().filter(lacks_certificate).map(|listener| {
         let host = listener
@@ -282,6 +283,9 @@ fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<Strin
 /// `GET /metrics`: the Prometheus text format.
 pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
     let table = shared.admin.live.load();
+    let of_routes = Arc::clone(&table);
+    let cost = if table.uses_acme() { usize::MAX } else { 0 };
+    let certificates = offload(cost, move || Ok(of_routes.wanted_certificates())).await;
     let rendered = shared.admin.metrics.render_sampled(|metrics| {
         for (service, endpoint, report) in shared
             .admin
@@ -303,6 +307,13 @@ pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
                 .endpoint_excluded
                 .with_label_values(&labels)
                 .set(since as i64);
+        }
+        for wanted in certificates.iter().flatten() {
+            let expiry = table.certificate_of(wanted).map_or(0, |it| it.not_after);
+            let family = &metrics.acme_certificate_expiry;
+            family
+                .with_label_values(&[wanted.name.as_str()])
+                .set(expiry);
         }
         for (policy, usage) in limit_usage(&shared.admin.limits, &table) {
             let labels = [policy.as_str()];
@@ -382,6 +393,7 @@ mod tests {
             address: SocketAddr::from(([127, 0, 0, 1], 443)),
             hostname: hostname.map(str::to_owned),
             tls,
+            redirect_to_https: None,
             trusted_proxies: Vec::new(),
             escaped_slashes: EscapedSlashes::Refuse,
         };

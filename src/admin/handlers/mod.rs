@@ -3,6 +3,7 @@
 
 pub(super) mod accounts;
 pub(super) mod backup;
+pub(super) mod certificates;
 pub(super) mod config_document;
 pub(super) mod config_reader;
 pub(super) mod config_upload;

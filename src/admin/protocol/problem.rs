@@ -27,8 +27,8 @@ pub(crate) struct Problem {
     /// The last part of the `type` URI, which identifies the kind of problem.
     slug: &'static str,
     title: &'static str,
-    detail: String,
-    errors: Vec<FieldError>,
+    detail: Box<str>,
+    errors: Box<[FieldError]>,
     outcome: Option<WriteOutcome>,
     /// The resource's current revision after a failed precondition, or `Some(None)` if it does not
     /// exist.
@@ -46,13 +46,13 @@ impl Problem {
         title: &'static str,
         detail: impl Into<String>,
     ) -> Problem {
-        let detail = detail.into();
+        let detail: String = detail.into();
         Problem {
             status,
             slug,
             title,
-            detail,
-            errors: Vec::new(),
+            detail: detail.into(),
+            errors: Box::default(),
             outcome: None,
             present: None,
             revision: None,
@@ -187,7 +187,7 @@ impl Problem {
             "The content is invalid",
             detail,
         );
-        problem.errors = errors;
+        problem.errors = errors.into();
         problem
     }
 
@@ -280,13 +280,13 @@ impl Problem {
 
     /// Appends a remark to the explanation.
     pub(crate) fn with_note(mut self, note: &str) -> Problem {
-        self.detail = format!("{}; {note}", self.detail);
+        self.detail = format!("{}; {note}", self.detail).into();
         self
     }
 
     /// Adds the location of the error in the request, if known.
     pub(crate) fn with_error(mut self, error: Option<FieldError>) -> Problem {
-        self.errors.extend(error);
+        self.errors = self.errors.into_iter().chain(error).collect();
         self
     }
 

@@ -434,6 +434,7 @@ fn listener(name: &str, port: u16, hostname: Option<&str>) -> Listener {
         address,
         hostname,
         tls: false,
+        redirect_to_https: None,
         trusted_proxies: Vec::new(),
         escaped_slashes: EscapedSlashes::Refuse,
     }

@@ -519,7 +519,7 @@ async fn invalid_reads_are_explained() {
         (
             "GET /v1/watch?kind=Pod",
             400,
-            "must be one of Route, Service, GRPCRoute, Certificate, Discovery, Policy, Consumer, not",
+            "must be one of Route, Service, GRPCRoute, Certificate, Discovery, Policy, Consumer, ACMEIssuer, not",
         ),
         ("GET /", 501, "console"),
     ] {

@@ -1,6 +1,7 @@
 //! Tests of the admin API's bodies, statuses and headers, on an in-memory cluster.
 
 mod access;
+mod acme;
 mod api;
 mod certificates;
 mod configuration;

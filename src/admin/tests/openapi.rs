@@ -23,6 +23,7 @@ fn example(kind: Kind) -> Value {
         "Service": service(9001),
         "Certificate": TestCertificate::new(&["a.example"]).spec(),
         "Discovery": {"type": "Consul", "addresses": ["http://127.0.0.1:8500"], "token": "t0ken"},
+        "ACMEIssuer": {"server": "https://ca.example/dir", "agreeToTerms": true, "routes": {}},
         "Policy": {"addresses": {"deny": ["192.0.2.0/24"]}},
         "Consumer": {"apiKeys": [{"name": "a", "key": "a-key-that-is-long-enough-0123456789"}]},
     });
@@ -48,6 +49,11 @@ async fn every_described_response_of_every_call_occurs() {
     let registration = json!({"address": "127.0.0.1:9002"});
     let operations = [put_operation("Service", "b", &service(1))];
     for (call, body) in [
+        (
+            "PUT /v1/certificates/b",
+            json!({"acme": {"issuer": "a", "hosts": ["b.example"]}}),
+        ),
+        ("POST /v1/renewals", json!({"name": "b"})),
         ("POST /v1/explain", json!({"url": "http://a.example/"})),
         ("PUT /v1/services/a/endpoints/1", registration.clone()),
         ("PUT /v1/services/a/endpoints/1?wait=live", registration),
@@ -74,6 +80,7 @@ async fn every_described_response_of_every_call_occurs() {
         "GET /v1/revisions/1",
         "GET /v1/revisions/0..7",
         "GET /v1/backup",
+        "GET /v1/certificate-states",
         "GET /v1/registries",
         "GET /v1/cluster",
         "GET /v1/table",

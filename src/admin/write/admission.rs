@@ -8,6 +8,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use serde_json::Value;
 
+use super::acme::check_kept_token;
 use super::certificates::{self, Outline};
 use super::content::at;
 use super::discoveries;
@@ -20,8 +21,9 @@ use super::sealing::Sealer;
 use crate::model::schema::respell::respelled;
 use crate::model::schema::walk::{FoundReference, references, secrets};
 use crate::model::spec::{
-    self, ALL_LISTENERS, FieldError, Protocol, RouteSpec, canonical, check_bundle, parse_consumer,
-    parse_discovery, parse_policy, parse_service, read_grpc_route, read_route,
+    self, ALL_LISTENERS, AcmeIssuerSpec, FieldError, Protocol, RouteSpec, canonical, check_bundle,
+    parse_acme_issuer, parse_certificate_resource, parse_consumer, parse_discovery, parse_policy,
+    parse_service, read_grpc_route, read_route,
 };
 use crate::model::{Kind, ResourceKey};
 use crate::table::{Credential, credentials};
@@ -46,6 +48,8 @@ pub(crate) struct Document {
     pub(super) protocol: Option<Protocol>,
     /// A certificate's hosts and default flag, used to detect overlaps.
     pub(super) certificate: Option<Outline>,
+    /// The parsed spec, if the resource is an issuer.
+    pub(super) acme_issuer: Option<AcmeIssuerSpec>,
     /// A consumer's credentials, used to detect duplicates.
     pub(super) credentials: Vec<Credential>,
     pub(super) limit_captures: LimitCaptures,
@@ -108,11 +112,24 @@ fn admit(
             parsed.warnings
         }
         Kind::Certificate => {
-            let admitted = sealer.certificate(key, spec)?;
-            document.certificate = Some(Outline::of(&admitted));
-            let warnings = certificates::warnings(&admitted, SystemTime::now());
-            protected = Some(admitted.document);
-            warnings
+            let resource = parse_certificate_resource(spec)?.spec;
+            let admitted = resource
+                .own
+                .as_ref()
+                .map(|_| sealer.certificate(key, spec))
+                .transpose()?;
+            document.certificate = Some(Outline::of(resource, admitted.as_ref()));
+            let warnings = admitted
+                .as_ref()
+                .map(|it| certificates::warnings(it, SystemTime::now()));
+            protected = admitted.map(|admitted| admitted.document);
+            warnings.unwrap_or_default()
+        }
+        Kind::AcmeIssuer => {
+            let parsed = parse_acme_issuer(spec)?;
+            check_kept_token(spec, sealer.stored_document(key))?;
+            document.acme_issuer = Some(parsed.spec);
+            parsed.warnings
         }
         Kind::Discovery => {
             let mut parsed = parse_discovery(spec)?;

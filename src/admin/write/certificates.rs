@@ -4,9 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use itertools::Itertools as _;
+
 use super::sealing::Admitted;
 use crate::admin::protocol::render::system_time;
-use crate::model::{Kind, Name, ResourceKey};
+use crate::model::spec::{AcmeIssuerSpec, AcmeRequest, CertificateResource, RouteCertificates};
+use crate::model::{Kind, Name, ResourceKey, hostname};
+use crate::table::acme::DEFAULT;
 use crate::table::{Chain, Snapshot};
 
 /// The maximum number of certificates in one write that are checked for overlaps. Larger writes get
@@ -21,13 +25,24 @@ const NAMED_MAX: usize = 3;
 pub(crate) struct Outline {
     hosts: Vec<String>,
     is_default: bool,
+    /// The issuer from which a wildcard is ordered.
+    wildcard_issuer: Option<Name>,
 }
 
 impl Outline {
-    pub(crate) fn of(admitted: &Admitted) -> Outline {
+    pub(crate) fn of(resource: CertificateResource, admitted: Option<&Admitted>) -> Outline {
+        let has_wildcard = |acme: &&AcmeRequest| acme.hosts.iter().any(|it| it.starts_with('*'));
+        let wildcard_issuer = resource
+            .acme
+            .as_ref()
+            .filter(has_wildcard)
+            .map(|it| it.issuer.clone());
+        let own = admitted.into_iter().flat_map(|it| it.chain.hosts.clone());
+        let ordered = resource.acme.into_iter().flat_map(|acme| acme.hosts);
         Outline {
-            hosts: admitted.chain.hosts.clone(),
-            is_default: admitted.is_default,
+            hosts: own.chain(ordered).sorted().dedup().collect(),
+            is_default: resource.is_default,
+            wildcard_issuer,
         }
     }
 }
@@ -38,16 +53,36 @@ pub(crate) struct Written {
     /// The certificates by name. Empty if there are more than [`OUTLINES_MAX`].
     outlines: BTreeMap<Name, Outline>,
     count: usize,
+    /// The hosts and wildcards of `outlines`.
+    hosts: BTreeSet<String>,
+    has_default: bool,
+    /// The written issuers.
+    pub(super) issuers: BTreeMap<Name, AcmeIssuerSpec>,
 }
 
 impl Written {
     pub(crate) fn add(&mut self, name: &Name, outline: Outline) {
         self.count += 1;
         if self.count <= OUTLINES_MAX {
+            self.hosts.extend(outline.hosts.clone());
+            self.has_default |= outline.is_default;
             self.outlines.insert(name.clone(), outline);
         } else {
             self.outlines.clear();
         }
+    }
+
+    /// Returns true if the write provides a certificate for `host`, or has too many to tell.
+    pub(super) fn may_cover(&self, host: &str) -> bool {
+        let selects = |routes: &RouteCertificates| {
+            let mut patterns = routes.hostnames.iter();
+            routes.hostnames.is_empty() || patterns.any(|it| hostname::intersect(host, it))
+        };
+        self.count > OUTLINES_MAX
+            || self.has_default
+            || self.hosts.contains(host)
+            || hostname::wildcard_of(host).is_some_and(|it| self.hosts.contains(&it))
+            || self.issuers.values().flat_map(|it| &it.routes).any(selects)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -83,6 +118,17 @@ impl Written {
         let mut warnings = Vec::new();
         for (name, outline) in &self.outlines {
             let key = ResourceKey::new(Kind::Certificate, name.clone());
+            if let Some(issuer) = &outline.wildcard_issuer
+                && let Some(spec) = self
+                    .issuers
+                    .get(issuer)
+                    .or_else(|| Some(&table.acme_issuer(issuer)?.spec))
+                && spec.dns.is_none()
+            {
+                warnings.push(format!(
+                    "{key}: a wildcard needs `dns` in ACMEIssuer \"{issuer}\""
+                ));
+            }
             let before = table
                 .certificate(name)
                 .map_or(&[][..], |certificate| &certificate.hosts);
@@ -95,10 +141,7 @@ impl Written {
             );
             let mut shared: BTreeMap<&Name, &str> = BTreeMap::new();
             for host in &outline.hosts {
-                let present = table
-                    .certificates_of(host)
-                    .map(|certificate| &certificate.name)
-                    .filter(|name| stays(name));
+                let present = table.resources_listing(host).filter(|name| stays(name));
                 let written = by_host
                     .get(host.as_str())
                     .into_iter()
@@ -117,10 +160,7 @@ impl Written {
                 )
             }));
             if outline.is_default {
-                let present = table
-                    .default_certificates()
-                    .map(|certificate| &certificate.name)
-                    .filter(|name| stays(name));
+                let present = table.resources_listing(DEFAULT).filter(|name| stays(name));
                 let written = self
                     .outlines
                     .iter()

@@ -18,11 +18,15 @@ pub(super) fn check_kept_secrets(
     let Some(((field, _), changed)) = kept.zip(changed) else {
         return Ok(());
     };
-    let message = format!(
+    Err(vec![at(format!("/{field}"), not_kept(changed))])
+}
+
+/// Returns the reason why a stored secret cannot be kept if the field `changed` changes.
+pub(super) fn not_kept(changed: &str) -> String {
+    format!(
         "cannot keep the stored secret when `{changed}` changes, because the secret could be sent \
          to a different server; provide the secret as text"
-    );
-    Err(vec![at(format!("/{field}"), message)])
+    )
 }
 
 /// Returns the first changed field that affects which server receives the secret.
@@ -54,14 +58,7 @@ pub(super) fn warning(registry: &Registry) -> Option<String> {
         .servers()
         .into_iter()
         .flat_map(|servers| &servers.addresses)
-        .find(|server| {
-            let is_own_machine = server.host == "localhost"
-                || server
-                    .host
-                    .parse()
-                    .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
-            !server.is_tls && !is_own_machine
-        })?;
+        .find(|server| !server.is_private())?;
     let (field, _) = registry.secrets().next()?;
     Some(format!(
         "/{field} is sent to {server} unencrypted; use https if the network is not trusted"

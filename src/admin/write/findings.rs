@@ -103,6 +103,9 @@ impl Findings {
         if let Some(outline) = document.certificate {
             self.certificates.add(&key.name, outline);
         }
+        self.certificates
+            .issuers
+            .extend(document.acme_issuer.map(|spec| (key.name.clone(), spec)));
         self.had_plain_secret |= document.had_plain_secret;
         document.bytes
     }

@@ -6,6 +6,7 @@
 //! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries
 //! whenever it is safe to do so.
 
+mod acme;
 mod admission;
 pub(super) mod certificates;
 mod consumers;
@@ -15,6 +16,7 @@ mod corpus;
 mod discoveries;
 pub(super) mod findings;
 mod first_reports;
+mod https;
 mod issuer_keys;
 mod limit_captures;
 mod missing_backends;

@@ -10,7 +10,7 @@ use super::warnings::Warnings;
 use super::write_warnings::{dangling_warning, served_certificate};
 use crate::admin::cluster::Listener;
 use crate::admin::protocol::render::time;
-use crate::model::spec::Chain;
+use crate::model::spec::{Chain, parse_certificate_resource};
 use crate::model::{Kind, Name, Operation, ResourceKey, State, Timestamp};
 use crate::table::Snapshot;
 
@@ -32,7 +32,10 @@ pub(crate) struct Present<'a> {
 
 /// Returns true if an operation on this resource can have a risk.
 pub(crate) fn is_relevant(key: &ResourceKey) -> bool {
-    matches!(key.kind, Kind::Certificate | Kind::Consumer)
+    matches!(
+        key.kind,
+        Kind::Certificate | Kind::AcmeIssuer | Kind::Consumer
+    )
 }
 
 impl Present<'_> {
@@ -47,7 +50,8 @@ impl Present<'_> {
             return Warnings::default();
         }
         let of_kind = |kind| operations.iter().filter(move |it| it.key().kind == kind);
-        let mut risks = self.lost_certificates(of_kind(Kind::Certificate).collect(), is_changed);
+        let of_tls = of_kind(Kind::Certificate).chain(of_kind(Kind::AcmeIssuer));
+        let mut risks = self.lost_certificates(of_tls.collect(), is_changed);
         risks.extend(of_kind(Kind::Certificate).filter_map(|it| self.older_certificate(it)));
         let past = self.past_consumers();
         risks.extend(of_kind(Kind::Consumer).filter_map(|operation| {
@@ -63,13 +67,13 @@ impl Present<'_> {
     }
 
     /// Returns warnings about the resources that refer to those in `gone`, unless `is_excluded`
-    /// selects them. Certificates are omitted, because they are among the risks.
+    /// selects them. Certificates and issuers are omitted, because they are among the risks.
     pub(crate) fn dangling(
         &self,
         mut gone: BTreeSet<ResourceKey>,
         is_excluded: impl Fn(&ResourceKey) -> bool,
     ) -> Vec<String> {
-        gone.retain(|key| key.kind != Kind::Certificate);
+        gone.retain(|key| !matches!(key.kind, Kind::Certificate | Kind::AcmeIssuer));
         self.users(&gone, is_excluded)
     }
 
@@ -95,7 +99,12 @@ impl Present<'_> {
             return Vec::new();
         }
         let written = operations.iter().filter_map(|it| chain(it.spec()?));
-        let covered: BTreeSet<String> = written.flat_map(|chain| chain.hosts).collect();
+        let ordered = operations.iter().filter_map(|it| {
+            let spec = serde_json::from_slice(it.spec()?).ok()?;
+            parse_certificate_resource(&spec).ok()?.spec.acme
+        });
+        let hosts = written.flat_map(|chain| chain.hosts);
+        let covered: BTreeSet<String> = hosts.chain(ordered.flat_map(|it| it.hosts)).collect();
         let served = gone.iter().filter_map(|key| {
             let warning = served_certificate(key, self.table, self.listeners, &gone, &covered)?;
             Some(warning.replacen(": ", ": this deletes it, although ", 1))
@@ -108,7 +117,7 @@ impl Present<'_> {
         let new = chain(operation.spec()?)?;
         let present = chain(&self.state.get(key)?.spec)?;
         let is_older = (new.not_before, new.not_after) < (present.not_before, present.not_after);
-        let end = |chain: &Chain| time(Timestamp(chain.not_after.max(0).cast_unsigned() * 1000));
+        let end = |chain: &Chain| time(Timestamp::of_seconds(chain.not_after));
         is_older.then(|| {
             format!(
                 "{key}: this brings back an older certificate, which expires at {} instead of {}",

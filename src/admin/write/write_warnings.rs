@@ -16,8 +16,9 @@ use crate::admin::cluster::Listener;
 use crate::admin::protocol::body::offload;
 use crate::admin::protocol::call::{Call, wait_published};
 use crate::admin::protocol::problem::Problem;
-use crate::model::{Kind, Operation, ResourceKey, Revision, State, hostname};
-use crate::table::{Certificate, Others, References, RouteOutline, Snapshot};
+use crate::model::{Kind, Name, Operation, ResourceKey, Revision, State, hostname};
+use crate::table::acme::DEFAULT;
+use crate::table::{Others, References, RouteOutline, Snapshot};
 
 /// The estimated cost of checking one route, expressed in document bytes for [`offload`].
 const OUTLINE_BYTES: usize = 1024;
@@ -100,7 +101,7 @@ async fn dangling_references(
 }
 
 /// Returns a warning if `key` is the only remaining certificate that TLS listeners can use for some
-/// hosts. The write adds certificates for the hosts in `covered`.
+/// hosts, or an issuer of routes' certificates. The write adds certificates for the hosts in `covered`.
 pub(super) fn served_certificate(
     key: &ResourceKey,
     table: &Snapshot,
@@ -108,18 +109,23 @@ pub(super) fn served_certificate(
     gone: &BTreeSet<ResourceKey>,
     covered: &BTreeSet<String>,
 ) -> Option<String> {
+    if key.kind == Kind::AcmeIssuer {
+        table.acme_issuer(&key.name)?.spec.routes.as_ref()?;
+        return Some(format!(
+            "{key}: the hosts of routes get their certificates from it"
+        ));
+    }
     let certificate = table
         .certificate(&key.name)
         .filter(|_| key.kind == Kind::Certificate)?;
-    let is_gone = |other: &Arc<Certificate>| {
-        gone.contains(&ResourceKey::new(Kind::Certificate, other.name.clone()))
-    };
+    let is_gone = |other: &Name| gone.contains(&ResourceKey::new(Kind::Certificate, other.clone()));
     let hosts = certificate
         .hosts
         .iter()
-        .filter(|host| !covered.contains(*host) && table.certificates_of(host).all(is_gone))
+        .filter(|host| !covered.contains(*host) && table.resources_listing(host).all(is_gone))
         .map(String::as_str);
-    let is_last_default = certificate.is_default && table.default_certificates().all(is_gone);
+    let is_last_default = table.resources_listing(DEFAULT).contains(&key.name)
+        && table.resources_listing(DEFAULT).all(is_gone);
     let hosts = hosts
         .chain(is_last_default.then_some("all hosts without a certificate"))
         .join(", ");
@@ -169,7 +175,9 @@ pub(crate) async fn warnings(
             let removed = rest.removed.as_deref().unwrap_or_default();
             check_displaced(scope, &table, findings.outlines(), removed)?;
         }
+        let of_https = findings.of_https(&table, rest.removed.is_some(), &shared.admin.listeners());
         let mut collected = findings.of_routes(&table, rest.removed.as_deref());
+        collected.extend(of_https);
         if !findings.certificates.is_empty() {
             collected.extend(
                 findings

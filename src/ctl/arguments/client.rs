@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::access::{AccessCommand, AccountCommand, TokenCommand};
+use super::certificate::CertificateCommand;
 use super::entries::{ConsumerCommand, EndpointCommand};
 use super::gateway::{GatewayArgument, gateway};
 use super::reach::{HistoryFilter, RollbackOptions, SelectionArguments, message, resource};
@@ -50,7 +51,7 @@ pub enum ClientCommand {
     /// Create or change a route without a file
     #[command(subcommand)]
     Route(RouteCommand),
-    /// Create or renew a certificate for HTTPS listeners
+    /// Obtain, store or renew certificates for HTTPS listeners
     #[command(subcommand)]
     Certificate(CertificateCommand),
     /// Show which rule handles a request and why other rules do not match
@@ -341,28 +342,6 @@ pub struct DeleteArguments {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     pub yes: bool,
-}
-
-/// Commands under `certificate`.
-#[derive(Debug, Subcommand)]
-pub enum CertificateCommand {
-    /// Create or replace a Certificate resource from PEM files
-    Set {
-        /// The resource's name
-        name: String,
-        /// The certificate, followed by its chain
-        #[arg(long = "cert", value_name = "FILE")]
-        chain: PathBuf,
-        /// The certificate's private key, unencrypted
-        #[arg(long = "key", value_name = "FILE")]
-        private_key: PathBuf,
-        /// Use this certificate for hosts that no other certificate covers [default: unchanged]
-        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        default: Option<bool>,
-        /// Wait until all nodes serve the change
-        #[arg(long)]
-        wait: bool,
-    },
 }
 
 /// Arguments of `route set`.

@@ -1,6 +1,7 @@
 //! The command-line arguments and their help texts.
 
 mod access;
+mod certificate;
 mod certs;
 mod client;
 mod entries;
@@ -19,12 +20,13 @@ use clap_complete::Shell;
 pub(super) use self::access::{
     AccessCommand, AccountArguments, AccountCommand, TokenCommand, TokenSettings,
 };
+pub(super) use self::certificate::{AutoArguments, CertificateCommand};
 pub use self::certs::CertsCommand;
 pub(super) use self::certs::{CA_DAYS, CERTIFICATE_DAYS, CertsArguments};
 use self::client::CONNECTION_OPTIONS;
 pub(super) use self::client::{
-    ApplyArguments, CertificateCommand, ClusterCommand, DeleteArguments, DiffArguments, Kinds,
-    Output, RouteArguments, RouteCommand, kind,
+    ApplyArguments, ClusterCommand, DeleteArguments, DiffArguments, Kinds, Output, RouteArguments,
+    RouteCommand, kind,
 };
 pub use self::client::{ClientCommand, Connection};
 pub use self::entries::{ConsumerCommand, EndpointCommand};

@@ -7,17 +7,14 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
-use hickory_proto::rr::rdata::tsig::TsigError;
-use hickory_proto::rr::{Name, RData, RecordType, TSigVerifier, TSigner};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use hickory_proto::op::{Message, Query};
+use hickory_proto::rr::{Name, RData, RecordType, TSigVerifier};
 use tokio::sync::Semaphore;
 
 use super::Access;
+use crate::dns::signed::{self, read_response};
 use crate::dns::{LookupError, RecordSource, Records};
 use crate::model::spec::{Dns, DnsKey, RegistryServers, ServerAddress};
 use crate::upstream::{Connector, ServerConnection, ServerProtocol, TlsProblem};
@@ -28,8 +25,6 @@ const CONNECTIONS_MAX: usize = 8;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of queries for one name if the server does not follow aliases itself.
 const ALIASES_MAX: usize = 8;
-/// The permitted clock skew, in seconds (RFC 8945 §10).
-const CLOCK_SKEW_MAX: u16 = 300;
 
 pub(super) struct SecuredResolver {
     connector: Connector,
@@ -104,20 +99,7 @@ impl SecuredResolver {
             .access
             .open("keySecret", &key.secret)
             .map_err(io::Error::other)?;
-        let secret = STANDARD
-            .decode(secret.trim())
-            .map_err(|_| io::Error::other("/keySecret is not valid base64"))?;
-        let signer = TSigner::new(
-            secret,
-            key.algorithm.clone(),
-            key.name.to_lowercase(),
-            CLOCK_SKEW_MAX,
-        )
-        .map_err(io::Error::other)?;
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |now| now.as_secs());
-        request.finalize(&signer, now).map_err(io::Error::other)
+        signed::sign(request, key, &secret)
     }
 
     async fn send(
@@ -194,23 +176,9 @@ impl RecordSource for SecuredResolver {
     }
 }
 
-/// Sends a request and reads its response. Each message has a length prefix (RFC 1035 §4.2.2).
+/// Sends a request and reads its response, and explains the errors that TLS causes.
 async fn exchange(connection: &mut ServerConnection, request: &[u8]) -> io::Result<Vec<u8>> {
-    let length = u16::try_from(request.len()).map_err(io::Error::other)?;
-    let exchanged = tokio::time::timeout(RESPONSE_TIMEOUT, async {
-        connection
-            .write_all(&[&length.to_be_bytes(), request].concat())
-            .await?;
-        connection.flush().await?;
-        let mut response = vec![0; connection.read_u16().await?.into()];
-        connection.read_exact(&mut response).await?;
-        Ok(response)
-    });
-    let exchanged = exchanged.await.unwrap_or_else(|_| {
-        Err(io::Error::other(format!(
-            "no response within {RESPONSE_TIMEOUT:?}"
-        )))
-    });
+    let exchanged = signed::exchange(connection, request, RESPONSE_TIMEOUT).await;
     exchanged.map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof
         | io::ErrorKind::ConnectionReset
@@ -221,135 +189,4 @@ async fn exchange(connection: &mut ServerConnection, request: &[u8]) -> io::Resu
         _ => TlsProblem::behind(&error)
             .map_or(error, |problem| io::Error::other(problem.to_string())),
     })
-}
-
-/// Parses the response to `request`, and checks that it is authentic, complete and not an error.
-fn read_response(
-    request: &Message,
-    bytes: &[u8],
-    verifier: Option<TSigVerifier>,
-) -> Result<Message, String> {
-    let response =
-        Message::from_vec(bytes).map_err(|error| format!("the response is malformed: {error}"))?;
-    if let Some(mut verifier) = verifier {
-        match response
-            .signature()
-            .ok_or("the response is not signed: the server may not support keys (TSIG)")?
-            .data
-            .error
-        {
-            None => drop(
-                verifier
-                    .verify(bytes)
-                    .map_err(|error| format!("the response has an invalid signature: {error}"))?,
-            ),
-            Some(TsigError::BadKey) => {
-                return Err(
-                    "the server does not know the key: check `keyName` and `keyAlgorithm`".into(),
-                );
-            }
-            Some(TsigError::BadTime) => {
-                return Err(format!(
-                    "the server's clock differs by more than {CLOCK_SKEW_MAX}s"
-                ));
-            }
-            Some(_) => return Err("the server rejected the signature; check `keySecret`".into()),
-        }
-    }
-    if !matches!(
-        response.response_code,
-        ResponseCode::NoError | ResponseCode::NXDomain
-    ) {
-        return Err(format!(
-            "the DNS server responded with {}",
-            response.response_code
-        ));
-    }
-    if response.message_type != MessageType::Response
-        || response.id != request.id
-        || response.queries != request.queries
-    {
-        return Err("the response is for another query".into());
-    }
-    if response.truncation {
-        Err("the response is truncated".into())
-    } else {
-        Ok(response)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use hickory_proto::rr::TSigResponseContext;
-    use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
-
-    use super::*;
-
-    const NOW: u64 = 1_800_000_000;
-
-    /// Reads an empty response to a query that was signed with the secret "right".
-    fn read(secret: Option<&str>, change: fn(&mut Message)) -> Result<Message, String> {
-        let signer = |secret: &str| {
-            TSigner::new(
-                secret.into(),
-                TsigAlgorithm::HmacSha256,
-                Name::root(),
-                CLOCK_SKEW_MAX,
-            )
-            .unwrap()
-        };
-        let mut request = Message::query();
-        request.add_query(Query::query(
-            Name::from_ascii("a.test.").unwrap(),
-            RecordType::A,
-        ));
-        let mut response = request.clone();
-        response.metadata.message_type = MessageType::Response;
-        change(&mut response);
-        let verifier = request.finalize(&signer("right"), NOW).unwrap();
-        if let Some(secret) = secret {
-            let context = TSigResponseContext::new(
-                response.id,
-                NOW,
-                signer(secret),
-                request.signature().unwrap().data.mac.clone(),
-                None,
-            );
-            response.set_signature(context.sign(&response.to_vec().unwrap()).unwrap());
-        }
-        read_response(&request, &response.to_vec().unwrap(), verifier)
-    }
-
-    #[test]
-    fn only_a_complete_and_correctly_signed_response_is_accepted() {
-        read(Some("right"), |_| {}).unwrap();
-        for (result, part) in [
-            (read(None, |_| {}), "not signed"),
-            (
-                read(Some("wrong"), |_| {}),
-                "the response has an invalid signature",
-            ),
-            (
-                read(Some("right"), |response| response.metadata.id ^= 1),
-                "another query",
-            ),
-            (
-                read(Some("right"), |response| {
-                    response.metadata.truncation = true
-                }),
-                "truncated",
-            ),
-            (
-                read(Some("right"), |response| {
-                    response.metadata.response_code = ResponseCode::ServFail
-                }),
-                "Server Failure",
-            ),
-        ] {
-            assert!(
-                result.as_ref().is_err_and(|error| error.contains(part)),
-                "{part}: {result:?}"
-            );
-        }
-    }
 }

@@ -5,6 +5,7 @@
 //! `table` and `admin`. The admin API, the command line, feature levels, references, encryption,
 //! redaction and the schemas all follow from the declaration.
 
+pub(super) mod acme_issuer;
 pub(super) mod certificate;
 pub mod columns;
 pub(super) mod consumer;
@@ -46,6 +47,8 @@ pub enum Kind {
     Policy,
     /// A caller and its credentials.
     Consumer,
+    /// A certificate authority from which the cluster orders certificates.
+    AcmeIssuer,
     /// A kind from a later version, which is stored and passed on unchanged.
     Unknown(u16),
 }
@@ -144,7 +147,7 @@ impl KindInfo {
 
 impl Kind {
     /// The kinds that this version serves.
-    pub const SERVED: [Kind; 7] = [
+    pub const SERVED: [Kind; 8] = [
         Kind::Route,
         Kind::Service,
         Kind::GrpcRoute,
@@ -152,6 +155,7 @@ impl Kind {
         Kind::Discovery,
         Kind::Policy,
         Kind::Consumer,
+        Kind::AcmeIssuer,
     ];
 
     /// Returns the declaration of the kind.
@@ -164,6 +168,7 @@ impl Kind {
             Kind::Discovery => &discovery::KIND,
             Kind::Policy => &policy::KIND,
             Kind::Consumer => &consumer::KIND,
+            Kind::AcmeIssuer => &acme_issuer::KIND,
             Kind::Unknown(_) => &UNKNOWN,
         }
     }

@@ -319,7 +319,14 @@ impl fmt::Display for Type {
             Type::Map(element, max) => write!(f, "map (up to {max}) of {element}"),
             Type::Object(_) => f.write_str("object"),
             Type::Json => f.write_str("JSON"),
-            Type::Reference(reference) => write!(f, "name of a {}", reference.kind),
+            Type::Reference(Reference { kind, .. }) => {
+                let article = if kind.as_str().starts_with('A') {
+                    "an"
+                } else {
+                    "a"
+                };
+                write!(f, "name of {article} {kind}")
+            }
             Type::Secret(_) => f.write_str("secret"),
         }
     }

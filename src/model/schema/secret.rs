@@ -7,6 +7,7 @@
 use std::fmt;
 use std::sync::LazyLock;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
@@ -57,7 +58,8 @@ impl fmt::Debug for Secret {
 }
 
 /// An encrypted secret. The `secrets` module defines the format of `sealed`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct SealedSecret {
     /// The ciphertext, in base64.
     pub sealed: String,

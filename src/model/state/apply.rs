@@ -82,6 +82,10 @@ impl State {
                 let changed = self.endpoints.apply(changes);
                 self.applied_without_revision(changed)
             }
+            CommandBody::ChangeStatus(changes) => {
+                let changed = self.status.apply(changes);
+                self.applied_without_revision(changed)
+            }
             #[cfg(feature = "next-format")]
             CommandBody::SetNote(note) => {
                 self.note.clone_from(note);

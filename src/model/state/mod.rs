@@ -18,6 +18,7 @@ use super::kinds::Kind;
 use super::record::StateRecord;
 use super::resource::{Name, Resource, ResourceKey};
 use super::staging::{StagedChunk, Staging, UploadId};
+use super::status::Status;
 
 /// All data that the cluster agrees on.
 ///
@@ -43,6 +44,8 @@ pub struct State {
     endpoints: Endpoints,
     /// The accounts, which are not part of the configuration either.
     access: Access,
+    /// The documents of controllers.
+    status: Status,
     #[cfg(feature = "next-format")]
     note: String,
 }
@@ -90,6 +93,10 @@ impl State {
         let digest = match self.access.is_initialized() {
             true => Digest::of_parts([digest.0.as_slice(), self.access.digest().0.as_slice()]),
             false => digest,
+        };
+        let digest = match self.status.is_untouched() {
+            true => digest,
+            false => Digest::of_parts([digest.0.as_slice(), self.status.digest().0.as_slice()]),
         };
         #[cfg(feature = "next-format")]
         if !self.note.is_empty() {
@@ -141,6 +148,15 @@ impl State {
 
     pub(super) fn access_mut(&mut self) -> &mut Access {
         &mut self.access
+    }
+
+    /// Returns the documents of controllers.
+    pub fn status(&self) -> &Status {
+        &self.status
+    }
+
+    pub(super) fn status_mut(&mut self) -> &mut Status {
+        &mut self.status
     }
 
     /// Returns the number of resources.
@@ -247,8 +263,9 @@ impl State {
         }
     }
 
-    /// Returns the part of the state that can seed a new cluster: the resources, the history, and
-    /// the accounts without their tokens. The rest is specific to this cluster's members, requests and clocks.
+    /// Returns the part of the state that can seed a new cluster: the resources, the history, the
+    /// accounts without their tokens, and the lasting status documents. The rest is specific to this
+    /// cluster's members, requests and clocks.
     pub fn backup(&self) -> State {
         State {
             revision: self.revision,
@@ -257,11 +274,13 @@ impl State {
             hash: self.hash,
             history: self.history.clone(),
             access: self.access.without_tokens(),
+            status: self.status.backup(),
             ..State::default()
         }
     }
 
-    /// Returns a state that contains only the resources as they were at `revision`.
+    /// Returns a state that contains only the resources as they were at `revision`, and the
+    /// present status documents.
     ///
     /// Returns `None` if `revision` is in the future, or if the history is missing some later
     /// changes, such as those made by a large upload. Costs O(changes since `revision`).
@@ -270,6 +289,7 @@ impl State {
             revision,
             resources: self.resources.clone(),
             hash: self.hash,
+            status: self.status.clone(),
             ..State::default()
         };
         let mut present = self.revision;
@@ -366,6 +386,7 @@ impl State {
             )
             .chain(self.endpoint_records())
             .chain(self.access_records())
+            .chain(self.status_records())
             .chain(self.later_records())
             .chain(std::iter::once(footer))
     }
@@ -399,6 +420,19 @@ impl State {
         messages
             .chain(accounts.map(StateRecord::Account))
             .chain(self.access.events().cloned().map(StateRecord::AccessEvent))
+    }
+
+    /// Returns the records of feature level 16.
+    fn status_records(&self) -> impl Iterator<Item = StateRecord> + '_ {
+        let header = (!self.status.is_untouched()).then(|| StateRecord::StatusHeader {
+            version: self.status.version(),
+            term: self.status.term(),
+        });
+        let record = |(key, document): (&str, &bytes::Bytes)| StateRecord::Status {
+            key: key.to_owned(),
+            document: document.clone(),
+        };
+        header.into_iter().chain(self.status.under("").map(record))
     }
 
     /// Returns the records of unreleased feature levels.

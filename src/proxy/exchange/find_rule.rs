@@ -1,21 +1,19 @@
 //! The matching phase of an exchange: finds the rule, and builds responses that need no backend.
 
-use std::borrow::Cow;
-
-use http::header::{CONTENT_LENGTH, LOCATION};
-use http::{HeaderMap, HeaderValue, request};
+use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, request};
 
 use super::admit::Admitted;
 use super::exchange_record::ExchangeRecord;
 use super::policies::ResponseHeaders;
 use super::respond::Reply;
+use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Filter, RequestRedirect};
 use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::cors::Sharing;
 use crate::proxy::message::error::ProxyError;
+use crate::proxy::message::filter;
 use crate::proxy::message::overrides::{overrides_path, remove_where};
-use crate::proxy::message::redirect::ClientOrigin;
-use crate::proxy::message::{filter, redirect, rewrite};
 use crate::table::{Matched, RequestView};
 
 /// Loads the routing table and finds the matching rule. The rest of the exchange uses only this
@@ -70,21 +68,9 @@ pub(super) fn redirected(
     of_backend: &[Filter],
 ) -> Result<Reply, ProxyError> {
     let path = admitted.path.of(&head.uri);
-    let path = match &redirect.path {
-        None => Cow::Borrowed(path),
-        Some(modifier) => rewrite::modified_path(
-            modifier,
-            path,
-            &matched.route_match().path.value,
-            matched.captures(),
-        ),
-    };
     let client = ClientOrigin::of(&head.headers, connection.secured().is_some());
-    let location = redirect::location(redirect, &client, &path, head.uri.query());
-    let location = HeaderValue::try_from(location)
-        .map_err(|_| ProxyError::configuration("the redirect's location is not valid"))?;
-    let mut reply = Reply::without_body(redirect.status_code);
-    reply.head.headers_mut().insert(LOCATION, location);
+    let location = matched.location(redirect, &client, path, head.uri.query());
+    let mut reply = Reply::redirect(redirect.status_code, location)?;
     for filters in [&*matched.rule.rule.filters, of_backend] {
         filter::modify_response(filters, reply.head.headers_mut());
     }

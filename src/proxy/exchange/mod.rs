@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | admit | reject ambiguous requests, find the listener, normalise the path | `admit` |
 //! | wait | wait for the revision in `Raftgate-Min-Revision` | `min_revision` |
+//! | before routes | respond to ACME challenges, redirect to HTTPS | `before_routes` |
 //! | match | load the table once: revision, rule and service all come from this load | `find_rule` |
 //! | respond directly | handle CORS preflights and redirects without a backend | `respond_directly` |
 //! | enforce policies | authenticate and authorize the client, send policy responses | `policies` |
@@ -15,6 +16,7 @@
 //! counted, logged and traced, when its [`ResponseBody`] is dropped.
 
 mod admit;
+mod before_routes;
 pub(super) mod body;
 mod compressed_body;
 pub(super) mod counters;
@@ -190,6 +192,11 @@ async fn run<'c>(
         head.headers.remove(ACCESS_CONTROL_REQUEST_METHOD);
     }
     set_client_headers(connection, &mut head, &admitted.authority, present);
+    if before_routes::applies(&head, &admitted)
+        && let Some(reply) = before_routes::respond(connection, &head, &admitted)?
+    {
+        return Ok(reply);
+    }
     let matched = find_rule(connection, &mut head, &admitted, record)?;
     if matched.has_policies() {
         note_response_headers(&matched, &admitted, &head, response_headers);

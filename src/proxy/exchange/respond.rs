@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_LENGTH, TRAILER, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, LOCATION, TRAILER, UPGRADE};
 use http::{HeaderValue, Response, StatusCode, Version};
 use hyper::body::Body;
 
@@ -61,6 +61,14 @@ pub(super) struct Reply {
 }
 
 impl Reply {
+    pub(super) fn redirect(status: StatusCode, location: String) -> Result<Reply, ProxyError> {
+        let location = HeaderValue::try_from(location)
+            .map_err(|_| ProxyError::configuration("the redirect's location is not valid"))?;
+        let mut reply = Reply::without_body(status);
+        reply.head.headers_mut().insert(LOCATION, location);
+        Ok(reply)
+    }
+
     pub(super) fn without_body(status: StatusCode) -> Reply {
         let mut head = Response::new(());
         *head.status_mut() = status;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::model::client_info::belongs_to;
 use crate::model::path::EscapedSlashes;
+use crate::model::redirect::HttpsRedirect;
 use crate::proxy::tls::Tls;
 use crate::table::Live;
 
@@ -19,6 +20,8 @@ pub struct ListenerOptions {
     pub hostname: Option<String>,
     /// The TLS settings, or `None` for cleartext.
     pub tls: Option<Tls>,
+    /// The redirect of all requests to HTTPS.
+    pub redirect_to_https: Option<HttpsRedirect>,
     /// Whether HTTP/2 is supported in addition to HTTP/1.1.
     pub http2: bool,
     /// Whether every connection must start with a PROXY protocol header.
@@ -64,6 +67,7 @@ impl Default for ListenerOptions {
             name: "default".into(),
             hostname: None,
             tls: None,
+            redirect_to_https: None,
             http2: true,
             proxy_protocol: false,
             debug_headers: false,

@@ -12,7 +12,5 @@ pub(super) mod header_set;
 pub(super) mod headers;
 pub(super) mod overrides;
 pub(super) mod rate_limit;
-pub(super) mod redirect;
-pub(super) mod rewrite;
 pub(super) mod security_headers;
 pub(super) mod upgrade;

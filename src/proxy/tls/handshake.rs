@@ -8,6 +8,8 @@
 use std::io;
 use std::net::IpAddr;
 use std::rc::Rc;
+use std::sync::LazyLock;
+use std::time::Instant;
 
 use http::StatusCode;
 use rustls::HandshakeKind;
@@ -25,6 +27,11 @@ use super::super::worker::Worker;
 use super::client::{certificate_of, element};
 use super::settings::ALPN_HTTP2;
 use super::{Secured, SecuredClient};
+use crate::observe::LogThrottle;
+use crate::tls::acme::{ALPN_ACME, challenge_config};
+
+/// The server names for which a handshake has failed because there is no certificate.
+static UNKNOWN_NAMES: LazyLock<LogThrottle<String>> = LazyLock::new(LogThrottle::default);
 
 /// The record type that is the first byte of every handshake (RFC 8446 §5.1).
 const HANDSHAKE_RECORD: u8 = 22;
@@ -108,7 +115,8 @@ pub(in crate::proxy) async fn serve(
         .in_time(Box::pin(run_handshake(&worker, &listener, stream)))
         .await
     {
-        Some(Ok(handshake)) => handshake,
+        Some(Ok(Some(handshake))) => handshake,
+        Some(Ok(None)) => return,
         Some(Err((failure, stream))) => {
             failures.with_label_values(&[failure.reason()]).inc();
             tracing::debug!(listener = listener.options.name, client = %address, error = &failure as &dyn std::error::Error, "TLS handshake failed");
@@ -124,11 +132,12 @@ pub(in crate::proxy) async fn serve(
     connection::serve(worker, listener, stream, address, Some(secured)).await;
 }
 
+/// Runs the handshake. Returns `None` if it was an ACME challenge, which carries no requests.
 async fn run_handshake(
     worker: &Worker,
     listener: &Listener,
     mut stream: TcpStream,
-) -> Result<(TlsStream<TcpStream>, Secured), Failed> {
+) -> Result<Option<(TlsStream<TcpStream>, Secured)>, Failed> {
     match first_byte(&mut stream).await {
         Ok(HANDSHAKE_RECORD) => {}
         Ok(b'A'..=b'Z') => return Err((Failure::PlainHttp, Some(stream))),
@@ -144,6 +153,20 @@ async fn run_handshake(
         .client_hello()
         .server_name()
         .map(str::to_ascii_lowercase);
+    let is_challenge = start
+        .client_hello()
+        .alpn()
+        .is_some_and(|it| it.eq([ALPN_ACME]));
+    if let Some(host) = name.as_deref().filter(|_| is_challenge)
+        && let Some(text) = worker.live.load().alpn_challenge(host)
+        && let Some(config) = challenge_config(host, text)
+    {
+        let handshake = start.into_stream(config).await;
+        let mut stream = handshake.map_err(|error| (Failure::of(error), None))?;
+        // The CA has seen the certificate, so it does not matter how the connection ends.
+        let _ = stream.shutdown().await;
+        return Ok(None);
+    }
     let selected = listener.of_host(name.as_deref().unwrap_or_default());
     // If no listener accepts the name, requests can only get 421 or 404, so any listener's settings
     // will do.
@@ -156,6 +179,17 @@ async fn run_handshake(
         .certificate_for(name.as_deref())
         .is_none()
     {
+        if let Some(host) = name
+            && let Some(count) = UNKNOWN_NAMES.note(host.clone(), Instant::now())
+        {
+            let listener = &listener.options.name;
+            tracing::warn!(
+                listener,
+                host,
+                count,
+                "a TLS handshake failed, because no certificate covers the host"
+            );
+        }
         // The connection closes whether or not the alert is delivered.
         let _ = start.io.write_all(&UNRECOGNIZED_NAME).await;
         return Err((Failure::NoCertificate, Some(start.io)));
@@ -178,7 +212,7 @@ async fn run_handshake(
         stream.get_ref().1,
         selected.map(|options| options.name.clone()),
     );
-    Ok((stream, secured))
+    Ok(Some((stream, secured)))
 }
 
 /// Returns the first byte without consuming it.

@@ -23,16 +23,19 @@ const LAST_TRY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay between requests to a member that refuses connections.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The minimum revision and endpoints version that members must serve.
-#[derive(Debug, Clone, Copy)]
+/// The minimum revision and versions that members must serve.
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Awaited {
     pub(crate) revision: Revision,
     pub(crate) endpoints_version: u64,
+    pub(crate) status_version: u64,
 }
 
 impl Awaited {
-    fn is_reached(self, revision: Revision, endpoints_version: u64) -> bool {
-        revision >= self.revision && endpoints_version >= self.endpoints_version
+    fn is_reached(self, revision: Revision, endpoints_version: u64, status_version: u64) -> bool {
+        revision >= self.revision
+            && endpoints_version >= self.endpoints_version
+            && status_version >= self.status_version
     }
 }
 
@@ -62,9 +65,10 @@ impl Shared {
         let Published {
             revision,
             endpoints_version,
+            status_version,
             ..
         } = self.await_published(awaited, deadline).await;
-        let live = awaited.is_reached(revision, endpoints_version);
+        let live = awaited.is_reached(revision, endpoints_version, status_version);
         let reason = (!live).then(|| "not published in time".to_owned());
         MemberLive {
             id: self.node_id(),
@@ -81,7 +85,11 @@ impl Shared {
         // The wait also ends at the deadline or if the publisher is dropped. Either way, return the
         // current version.
         let is_reached = |published: &Published| {
-            awaited.is_reached(published.revision, published.endpoints_version)
+            awaited.is_reached(
+                published.revision,
+                published.endpoints_version,
+                published.status_version,
+            )
         };
         let _ = tokio::time::timeout_at(deadline, published.wait_for(is_reached)).await;
         *self.published.borrow()
@@ -127,7 +135,9 @@ impl Shared {
             };
             let limit = timeout.min(deadline + RETRY_DELAY - now);
             match self.request_published(id, awaited, wait, limit).await {
-                Some((revision, version)) if awaited.is_reached(revision, version.unwrap_or(0)) => {
+                Some((revision, endpoints, status))
+                    if awaited.is_reached(revision, endpoints.unwrap_or(0), status) =>
+                {
                     return MemberLive {
                         id,
                         revision: Some(revision),
@@ -135,7 +145,7 @@ impl Shared {
                         reason: None,
                     };
                 }
-                Some((revision, None)) if awaited.endpoints_version > 0 => {
+                Some((revision, None, _)) if awaited.endpoints_version > 0 => {
                     let reason =
                         Some("its version does not report which endpoints it serves".to_owned());
                     return MemberLive {
@@ -145,7 +155,7 @@ impl Shared {
                         reason,
                     };
                 }
-                Some((revision, _)) => {
+                Some((revision, ..)) => {
                     published = Some(revision);
                     responded_at = Instant::now();
                 }
@@ -156,14 +166,15 @@ impl Shared {
         }
     }
 
-    /// Requests the member's published revision and, if it reports one, its endpoints version.
+    /// Requests the member's published revision, its endpoints version if it reports one, and its
+    /// status version.
     async fn request_published(
         &self,
         id: NodeId,
         awaited: Awaited,
         wait: Duration,
         limit: Duration,
-    ) -> Option<(Revision, Option<u64>)> {
+    ) -> Option<(Revision, Option<u64>, u64)> {
         let peer = self.member(id).ok()?;
         let header = Some(self.identity.header(id));
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
@@ -171,16 +182,22 @@ impl Shared {
         let Awaited {
             revision,
             endpoints_version,
+            status_version,
         } = awaited;
         let request = pb::AwaitPublishedRequest {
             header,
             revision: revision.0,
             wait_ms,
             endpoints_version,
+            status_version,
         };
         let response = call(limit, client.await_published(request)).await.ok()?;
         let published = Revision(response.revision);
         self.member_reports.note_published(id, published);
-        Some((published, response.endpoints_version))
+        Some((
+            published,
+            response.endpoints_version,
+            response.status_version,
+        ))
     }
 }

@@ -95,6 +95,19 @@ impl Default for Hosts {
 }
 
 impl Hosts {
+    /// Returns true if a route has exactly this host or wildcard.
+    pub(crate) fn contains(&self, hostname: &str) -> bool {
+        self.level(HostPattern::parse(hostname)).is_some()
+    }
+
+    /// Returns the exact and wildcard patterns, in arbitrary order.
+    pub(crate) fn names(&self) -> impl Iterator<Item = String> {
+        self.named.values().map(|host| match host.is_wildcard {
+            true => format!("*.{}", host.text),
+            false => host.text.to_string(),
+        })
+    }
+
     /// Visits the patterns that match a request's host, most specific first.
     pub(crate) fn levels<'t, 'r, B>(
         &'t self,

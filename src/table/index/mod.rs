@@ -97,6 +97,11 @@ fn any<V>(_: &V) -> bool {
 }
 
 impl Index {
+    /// Returns the `hostnames` of the indexed routes.
+    pub(crate) fn hosts(&self) -> &Hosts {
+        &self.hosts
+    }
+
     /// Builds an index from `candidates`. This is faster than inserting them one by one.
     pub(super) fn of(candidates: impl Iterator<Item = Candidate>) -> Index {
         let mut index = Index::default();

@@ -10,6 +10,7 @@ use http::Method;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
+use super::acme::Acme;
 use super::certificate::Certificate;
 use super::certificates::Certificates;
 use super::compile::compile_all;
@@ -20,13 +21,13 @@ use super::generated::{Generated, Rejected, generated, may_differ};
 use super::guards::Guards;
 use super::index::Index;
 use super::index::conditions::{Failure, RequestView, first_failure};
-use super::index::key::{TextMap, text_map};
+use super::index::key::{ANY_HOST, TextMap, text_map};
 use super::index::routes::Routes;
-use super::index::rule::{Candidate, Service};
+use super::index::rule::{Candidate, CompiledRule, Scope, Service};
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
 use super::request::Matched;
-use crate::model::spec::RouteSpec;
+use crate::model::spec::{RouteSpec, Rule};
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 use crate::secrets::Keyring;
 
@@ -67,6 +68,7 @@ pub struct Snapshot {
     /// The routes that could not be generated, with the reason.
     not_generated: Rejected,
     pub(super) certificates: Certificates,
+    pub(super) acme: Acme,
     pub(super) policies: Policies,
     consumers: Consumers,
     /// The encryption keys used to decrypt secrets during compilation.
@@ -120,6 +122,7 @@ impl Snapshot {
             generated: Generated::new(),
             not_generated: Rejected::new(),
             certificates: Certificates::default(),
+            acme: Acme::default(),
             policies: Policies::default(),
             consumers: Consumers::default(),
             keyring,
@@ -257,6 +260,32 @@ impl Snapshot {
         Ok(Matched::new(self, rule, match_index, request.path))
     }
 
+    /// Works like [`Snapshot::find`], but returns only the rule.
+    pub(crate) fn rule_for(&self, request: &RequestView<'_>) -> Option<&CompiledRule> {
+        self.winner(request).map(|candidate| &*candidate.rule)
+    }
+
+    /// Returns a route with `hostnames` that `listener` serves, and that has a rule that `is_wanted`.
+    pub(crate) fn route_with_hostnames(
+        &self,
+        listener: &str,
+        is_wanted: impl Fn(&ResourceKey, &Rule) -> bool,
+    ) -> Option<ResourceKey> {
+        let found = self.routes.values().find(|route| {
+            route.rules.iter().any(|rule| {
+                let Scope {
+                    hostnames,
+                    listeners,
+                    ..
+                } = &*rule.scope;
+                hostnames.iter().all(|host| host != ANY_HOST)
+                    && (listeners.is_empty() || listeners.iter().any(|it| **it == *listener))
+                    && is_wanted(&route.key, &rule.rule)
+            })
+        });
+        found.map(|route| route.key.clone())
+    }
+
     /// Returns the service with the given name.
     pub fn service(&self, name: &Name) -> Option<&Arc<Service>> {
         self.services.get(name)
@@ -292,7 +321,7 @@ impl Snapshot {
         let Some(name) = service.spec.client_certificate() else {
             return Ok(None);
         };
-        self.certificates.get(name).map(Some).ok_or(name)
+        self.certificate(name).map(Some).ok_or(name)
     }
 
     /// Returns the names of the missing services that `spec` refers to, sorted and deduplicated.
@@ -333,7 +362,7 @@ impl Snapshot {
         Counts {
             routes: self.routes.len() - self.conflicts.idle_count(),
             services: self.services.len(),
-            certificates: self.certificates.len(),
+            certificates: self.certificate_count(),
             not_compiled: self.not_compiled.len() + self.conflicts.waiting_count(),
         }
     }
@@ -341,15 +370,17 @@ impl Snapshot {
     /// Returns the number of stored resources that this snapshot accounts for, whether or not they
     /// compile.
     pub(super) fn resource_count(&self) -> usize {
-        // A route or a policy can be in the table although a part of it did not compile.
+        // A route, a policy or a certificate can be in the table although a part of it did not compile.
         let is_present = |key: &ResourceKey| {
             self.routes.get(key).is_some()
                 || (key.kind == Kind::Policy && self.policy(&key.name).is_some())
+                || (key.kind == Kind::Certificate && self.acme.requests.contains_key(&key.name))
         };
         let unparsed = self.not_compiled.keys().filter(|key| !is_present(key));
         let routing = self.routes.len()
             + self.services.len()
-            + self.certificates.len()
+            + self.certificate_count()
+            + self.acme.issuers.len()
             + self.discoveries.len();
         let count = routing + self.policies.len() + self.consumers.len() + unparsed.count();
         // Generated resources were counted above, but are not part of the state.
@@ -385,6 +416,7 @@ impl Snapshot {
             revision: self.revision,
             digest: self.digest,
             endpoints_version,
+            status_version: self.status().version(),
         }
     }
 

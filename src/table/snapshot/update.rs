@@ -32,6 +32,7 @@ impl Snapshot {
 
     pub(super) fn stamp(mut self, state: &State) -> Snapshot {
         self.refresh_guards();
+        self.acme.follow(state.status(), &self.keyring);
         self.revision = state.revision();
         self.digest = state.digest();
         self.source = state.only_resources();
@@ -63,7 +64,15 @@ impl Snapshot {
                 self.discovering.add(&service);
                 self.services.insert(resource.key.name.clone(), service);
             }
-            Compiled::Certificate(certificate) => self.certificates.insert(certificate),
+            Compiled::Certificate(own, request) => {
+                own.into_iter().for_each(|it| self.certificates.insert(it));
+                request
+                    .into_iter()
+                    .for_each(|it| self.acme.insert_request(it));
+            }
+            Compiled::AcmeIssuer(issuer) => {
+                self.acme.issuers.insert(issuer.name.clone(), issuer);
+            }
             Compiled::Discovery => {
                 self.discoveries.insert(resource.key.name.clone());
             }
@@ -207,7 +216,13 @@ impl Snapshot {
                     self.discovering.remove(&service);
                 }
             }
-            Kind::Certificate => self.certificates.remove(&key.name),
+            Kind::Certificate => {
+                self.certificates.remove(&key.name);
+                self.acme.remove_request(&key.name);
+            }
+            Kind::AcmeIssuer => {
+                self.acme.issuers.remove(&key.name);
+            }
             Kind::Discovery => {
                 self.discoveries.remove(&key.name);
             }

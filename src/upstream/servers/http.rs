@@ -26,7 +26,8 @@ const DETAIL_CHARS_MAX: usize = 200;
 pub struct HttpClient<'a> {
     connector: &'a Connector,
     response_bytes_max: usize,
-    returns_redirects: bool,
+    /// Selects the statuses that are not errors.
+    is_accepted: fn(StatusCode) -> bool,
     connection: Option<SendRequest<Full<Bytes>>>,
 }
 
@@ -45,7 +46,7 @@ impl<'a> HttpClient<'a> {
         HttpClient {
             connector,
             response_bytes_max: RESPONSE_BYTES_MAX,
-            returns_redirects: false,
+            is_accepted: |status| status == StatusCode::OK,
             connection: None,
         }
     }
@@ -58,10 +59,10 @@ impl<'a> HttpClient<'a> {
         }
     }
 
-    /// Makes [`HttpClient::send`] return redirects instead of treating them as errors.
-    pub(crate) fn returning_redirects(self) -> HttpClient<'a> {
+    /// Makes [`HttpClient::send`] return the responses whose status satisfies `is_accepted`.
+    pub(crate) fn accepting(self, is_accepted: fn(StatusCode) -> bool) -> HttpClient<'a> {
         HttpClient {
-            returns_redirects: true,
+            is_accepted,
             ..self
         }
     }
@@ -103,7 +104,7 @@ impl<'a> HttpClient<'a> {
             .unwrap_or_else(|_| Err(format!("{server}: no response within {}s", limit.as_secs())));
         let (response, connection) = response.map_err(|reason| fail(None, reason))?;
         let status = response.status();
-        if status == StatusCode::OK || self.returns_redirects && status.is_redirection() {
+        if (self.is_accepted)(status) {
             self.connection = Some(connection);
             return Ok(response);
         }

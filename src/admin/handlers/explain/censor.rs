@@ -38,7 +38,12 @@ pub(super) fn censor(report: &mut api::Explanation, principal: &Principal, scope
         "the path is another spelling of a path that a policy guards"
             .clone_into(&mut refusal.detail);
     }
+    let certificate = report.tls.iter_mut().flat_map(|tls| &mut tls.certificate);
+    for name in certificate.filter(|name| !scope.knows(Kind::Certificate, name)) {
+        HIDDEN.clone_into(name);
+    }
     if !has_own_outcome {
+        report.redirect.take_if(|_| report.outcome.is_some());
         report.backends.clear();
         report.mirrors.clear();
         report.policies.clear();

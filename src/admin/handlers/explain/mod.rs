@@ -6,6 +6,7 @@
 //! status and reason are reported in `refused`.
 
 mod censor;
+mod https;
 
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
@@ -30,6 +31,7 @@ use crate::api::openapi::Right;
 use crate::api::{self, field_names};
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{escaped_for_clients, is_whole_server, normalize};
+use crate::model::redirect::HttpsRedirect;
 use crate::model::spec::{FieldError, Filter};
 use crate::model::{MethodRefusal, Name, Revision, hostname};
 use crate::policy::{self, Section, client_address};
@@ -56,8 +58,9 @@ pub(crate) async fn post(
     let view = question.view();
     let refusal = question.refusal();
     let mut explanation = snapshot.explain(&view);
-    if refusal.is_some() {
-        // The proxy rejects this request before it matches any rule.
+    let redirect = https::listener_redirect(&snapshot, &question).filter(|_| refusal.is_none());
+    if refusal.is_some() || redirect.is_some() {
+        // The proxy responds to this request before it matches any rule.
         explanation.outcome = None;
         explanation.candidates = Vec::new();
         explanation.truncated = false;
@@ -89,6 +92,10 @@ pub(crate) async fn post(
         host_levels: explanation.host_levels,
         grpc,
         preflight: is_preflight,
+        tls: question
+            .is_secured
+            .then(|| https::handshake(&snapshot, &question)),
+        redirect,
         refused: refusal.map(|(status, detail)| api::Refusal {
             status: status.as_u16(),
             detail,
@@ -96,6 +103,7 @@ pub(crate) async fn post(
         ..api::Explanation::default()
     };
     if let Some(matched) = matched.filter(|_| report.refused.is_none() && !is_preflight) {
+        report.redirect = https::rule_redirect(&matched, &question);
         report.backends = backends(&shared, &snapshot, &matched);
         report.mirrors = mirrors(&shared, &snapshot, &matched);
         report.policies = policies(&shared, &snapshot, &matched, &question, &call.principal).await;
@@ -281,6 +289,8 @@ struct Question {
     listener: String,
     /// Whether any listener on the address accepts the host.
     is_accepted: bool,
+    is_secured: bool,
+    redirect_to_https: Option<HttpsRedirect>,
     host: String,
     path: String,
     query: Option<String>,
@@ -338,6 +348,8 @@ impl Question {
         Ok(Question {
             listener: listener.name.clone(),
             is_accepted: taking.is_some(),
+            is_secured: listener.tls,
+            redirect_to_https: listener.redirect_to_https,
             host,
             path: path.into_owned(),
             query: uri.query().map(str::to_owned),
@@ -422,8 +434,8 @@ fn set_forwarding_headers(
     Ok(())
 }
 
-/// Returns the listener named in the request. Falls back to the listener on the URL's port, and
-/// then to the first listener.
+/// Returns the listener named in the request. Falls back to the listener on the URL's port,
+/// then to the first listener with the URL's scheme, and then to the first listener.
 fn listener<'a>(
     fields: &Fields<'_>,
     uri: &Uri,
@@ -434,13 +446,16 @@ fn listener<'a>(
         .map(|_| fields.string("listener"))
         .transpose()?;
     let is_ipv6 = uri.host().is_some_and(|host| host.starts_with('['));
+    let is_https = uri.scheme_str() == Some("https");
+    let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
     let at_port = listeners
         .iter()
-        .filter(|listener| Some(listener.address.port()) == uri.port_u16());
+        .filter(|listener| listener.address.port() == port);
     let found = match given {
         Some(name) => listeners.iter().find(|listener| listener.name == name),
         None => at_port
             .min_by_key(|listener| listener.address.is_ipv6() != is_ipv6)
+            .or_else(|| listeners.iter().find(|listener| listener.tls == is_https))
             .or(listeners.first()),
     };
     found.ok_or_else(|| {

@@ -11,6 +11,7 @@ fn read(body: Value) -> Result<Question, Vec<FieldError>> {
         address: ([127, 0, 0, 1], port).into(),
         hostname: hostname.map(str::to_owned),
         tls: name == "inner",
+        redirect_to_https: None,
         trusted_proxies: vec![([10, 0, 0, 0].into(), 8)],
         escaped_slashes: EscapedSlashes::Refuse,
     };

@@ -1,12 +1,33 @@
 //! The spec of a `Certificate`: a chain and its private key. The chain is decoded by the code that
 //! serves it.
 
+use crate::model::Name;
 use crate::model::spec::Secret;
 
 /// The text that appears in every private-key PEM label.
 const PRIVATE_KEY: &str = "PRIVATE KEY";
 
-/// The parsed spec of a certificate.
+/// The parsed spec of a `Certificate`, which has at least one of its two sources.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateResource {
+    /// The chain and key in the document.
+    pub own: Option<CertificateSpec>,
+    /// The certificate that the cluster orders.
+    pub acme: Option<AcmeRequest>,
+    /// Whether to use the certificate for server names that no certificate matches.
+    pub is_default: bool,
+}
+
+/// The `acme` field of a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AcmeRequest {
+    /// The name of the `ACMEIssuer`.
+    pub issuer: Name,
+    /// The hosts, sorted and without duplicates. Never empty.
+    pub hosts: Vec<String>,
+}
+
+/// A chain and its private key, as a `Certificate` contains them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateSpec {
     /// The PEM chain, starting with the leaf. At most 64 KiB.

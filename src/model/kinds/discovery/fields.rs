@@ -29,6 +29,7 @@ fn up_to_a_day() -> Type {
 }
 
 pub(super) fn spec() -> Type {
+    let [key_name, key_secret, key_algorithm] = dns_key();
     Type::object([
         Field::required("type", Type::choice(&TYPES), "The kind of registry."),
         Field::new(
@@ -135,19 +136,25 @@ pub(super) fn spec() -> Type {
         .or("Auto")
         .since(DEPLOY_OPTIONS_LEVEL)
         .only_for(DNS),
-        Field::new("keyName", TEXT, "The name of a TSIG key.")
-            .since(SECURED_DNS_LEVEL)
-            .only_for(DNS),
-        Field::new("keySecret", SEALED, "The key's secret, in base64.").only_for(DNS),
+        key_name.since(SECURED_DNS_LEVEL).only_for(DNS),
+        key_secret.only_for(DNS),
+        key_algorithm.only_for(DNS),
+    ])
+}
+
+/// Returns the fields of a key that signs DNS messages.
+pub(crate) fn dns_key() -> [Field; 3] {
+    [
+        Field::new("keyName", TEXT, "The name of a TSIG key."),
+        Field::new("keySecret", SEALED, "The key's secret, in base64."),
         // This is not a choice, because stored documents may have it in any letter case.
         Field::new(
             "keyAlgorithm",
             TEXT,
             "The key's algorithm: `hmac-sha256`, `hmac-sha384` or `hmac-sha512`.",
         )
-        .or("hmac-sha256")
-        .only_for(DNS),
-    ])
+        .or("hmac-sha256"),
+    ]
 }
 
 fn guard() -> Type {

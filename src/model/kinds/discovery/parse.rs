@@ -175,7 +175,7 @@ fn dns(object: &Object<'_>, report: &mut Report) -> Option<Dns> {
     })
 }
 
-fn dns_key(object: &Object<'_>, report: &mut Report) -> Option<DnsKey> {
+pub(crate) fn dns_key(object: &Object<'_>, report: &mut Report) -> Option<DnsKey> {
     let read_name = |text: &str| {
         hickory_proto::rr::Name::from_ascii(text)
             .map_err(|_| "must be a DNS name, such as \"raftgate\"")
@@ -206,7 +206,7 @@ fn dns_key(object: &Object<'_>, report: &mut Report) -> Option<DnsKey> {
 }
 
 /// Parses `ip:port` or a bare IP address.
-fn dns_server(text: &str, default_port: u16) -> Result<SocketAddr, &'static str> {
+pub(crate) fn dns_server(text: &str, default_port: u16) -> Result<SocketAddr, &'static str> {
     let with_port = text
         .parse()
         .or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, default_port)));
@@ -393,7 +393,7 @@ pub(crate) fn of_service(cursor: &Cursor<'_>, report: &mut Report) -> Option<Ser
     })
 }
 
-fn text(cursor: &Cursor<'_>, report: &mut Report) -> Option<String> {
+pub(crate) fn text(cursor: &Cursor<'_>, report: &mut Report) -> Option<String> {
     let text = cursor.string(report)?;
     if text.chars().any(char::is_control) {
         cursor.fail(report, "must not contain control characters");

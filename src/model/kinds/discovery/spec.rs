@@ -291,6 +291,32 @@ impl ServiceDiscovery {
 }
 
 impl ServerAddress {
+    /// Returns the server of an `http` or `https` URL.
+    pub fn of_url(url: &http::Uri) -> Option<ServerAddress> {
+        let (is_tls, default_port) = match url.scheme_str()? {
+            "http" => (false, 80),
+            "https" => (true, 443),
+            _ => return None,
+        };
+        let host = url.host().filter(|host| !host.is_empty())?;
+        let has_port = !url.authority()?.as_str().ends_with(host);
+        Some(ServerAddress {
+            is_tls,
+            host: host.trim_matches(['[', ']']).to_owned(),
+            port: if has_port {
+                url.port_u16()?
+            } else {
+                default_port
+            },
+        })
+    }
+
+    /// Returns true for TLS and for loopback, where others can neither read nor forge messages.
+    pub fn is_private(&self) -> bool {
+        let is_loopback = |ip: std::net::IpAddr| ip.is_loopback();
+        self.is_tls || self.host == "localhost" || self.host.parse().is_ok_and(is_loopback)
+    }
+
     /// Returns the address as `host:port`.
     pub fn authority(&self) -> String {
         if self.host.contains(':') {

@@ -7,7 +7,6 @@
 //! issuer is unreachable.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -256,20 +255,10 @@ impl Client<'_> {
     }
 
     async fn send(&self, uri: &Uri) -> Result<Response<Bytes>, String> {
-        let is_tls = uri.scheme_str() == Some("https");
         let host = uri.host().unwrap_or_default();
-        let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let address = ServerAddress {
-            is_tls,
-            host: host.trim_matches(['[', ']']).to_owned(),
-            port,
-        };
-        let is_loopback = host == "localhost"
-            || address
-                .host
-                .parse()
-                .is_ok_and(|address: IpAddr| address.is_loopback());
-        if !is_tls && !is_loopback {
+        let address =
+            ServerAddress::of_url(uri).ok_or_else(|| format!("{uri} is not an HTTP URL"))?;
+        if !address.is_private() {
             return Err(format!(
                 "{address} is not https, so its keys could be forged"
             ));
@@ -306,7 +295,7 @@ impl Client<'_> {
         );
         let mut client = HttpClient::new(&connector)
             .reading(RESPONSE_BYTES_MAX)
-            .returning_redirects();
+            .accepting(|status| status == http::StatusCode::OK || status.is_redirection());
         client
             .send(request, TIMEOUT)
             .await

@@ -1,9 +1,30 @@
-//! Rewrites request paths.
+//! Rewrites request paths, for backends and for redirects.
 
 use std::borrow::Cow;
 
-use crate::model::spec::PathModifier;
-use crate::table::Captures;
+use crate::model::redirect::{ClientOrigin, location};
+use crate::model::spec::{PathModifier, RequestRedirect};
+use crate::table::{Captures, Matched};
+
+impl Matched {
+    /// Returns the `Location` with which a `redirect` of the rule responds to the request.
+    pub(crate) fn location(
+        &self,
+        redirect: &RequestRedirect,
+        client: &ClientOrigin,
+        path: &str,
+        query: Option<&str>,
+    ) -> String {
+        let prefix = &self.route_match().path.value;
+        let path = redirect
+            .path
+            .as_ref()
+            .map_or(Cow::Borrowed(path), |modifier| {
+                modified_path(modifier, path, prefix, self.captures())
+            });
+        location(redirect, client, &path, query)
+    }
+}
 
 /// Applies `modifier` to `path`. `prefix` is the value of the `PathPrefix` that matched.
 pub(crate) fn modified_path<'a>(

@@ -1,12 +1,14 @@
-//! Builds the `Location` of a redirect (Gateway API `HTTPRequestRedirectFilter`).
+//! Builds the `Location` of a redirect (Gateway API `HTTPRequestRedirectFilter`), and of a
+//! listener's redirect to HTTPS.
 //!
 //! Parts that the filter omits come from the URL that the client used. That URL's scheme and port
 //! may differ from the gateway's own, because a load balancer may terminate TLS and a container's
 //! port may be remapped. The values therefore come from `Host` and from headers set by trusted
 //! proxies.
 
-use http::{HeaderMap, HeaderName, HeaderValue, header};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
+use crate::model::acme::CHALLENGE_PATH;
 use crate::model::client_info::{X_FORWARDED_HOST, X_FORWARDED_PORT, X_FORWARDED_PROTO};
 use crate::model::hostname::{host_of, without_dot};
 use crate::model::spec::{RedirectScheme, RequestRedirect};
@@ -49,6 +51,47 @@ impl ClientOrigin {
                 .and_then(self::port)
                 .or(port),
         }
+    }
+}
+
+/// A listener's redirect of all requests to HTTPS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HttpsRedirect {
+    /// Redirects to this port.
+    Port(u16),
+    /// Redirects to port 443 if the client used port 80, whatever ports the gateway has behind a
+    /// port mapping. Otherwise redirects to this port, which is that of the node's HTTPS listener.
+    Matching(u16),
+}
+
+impl HttpsRedirect {
+    /// The status, with which clients repeat the method and the body.
+    pub const STATUS: StatusCode = StatusCode::PERMANENT_REDIRECT;
+
+    /// Returns the `Location` for a request. Returns `None` if a trusted proxy received it over
+    /// HTTPS, or if it is an ACME challenge, which may be for a backend.
+    pub(crate) fn location(
+        self,
+        headers: &HeaderMap,
+        path: &str,
+        query: Option<&str>,
+    ) -> Option<String> {
+        let client = ClientOrigin::of(headers, false);
+        if client.is_https || path.starts_with(CHALLENGE_PATH) {
+            return None;
+        }
+        let port = match (self, client.port) {
+            (HttpsRedirect::Matching(_), None | Some(80)) => None,
+            (HttpsRedirect::Matching(port) | HttpsRedirect::Port(port), _) => Some(port),
+        };
+        let redirect = RequestRedirect {
+            scheme: Some(RedirectScheme::Https),
+            hostname: None,
+            path: None,
+            port,
+            status_code: HttpsRedirect::STATUS,
+        };
+        Some(location(&redirect, &client, path, query))
     }
 }
 
@@ -107,10 +150,30 @@ pub(crate) fn location(
 
 #[cfg(test)]
 mod tests {
-    use http::StatusCode;
-
     use super::*;
     use crate::model::client_info::tests::map;
+
+    #[test]
+    fn a_listener_redirects_to_the_port_that_clients_use() {
+        use HttpsRedirect::{Matching, Port};
+        for (redirect, host, expected) in [
+            (Matching(8443), "a.example", "https://a.example/x?y"),
+            (Matching(8443), "a.example:80", "https://a.example/x?y"),
+            (Matching(8443), "[::1]:8080", "https://[::1]:8443/x?y"),
+            (Port(443), "a.example:8080", "https://a.example/x?y"),
+            (Port(444), "a.example", "https://a.example:444/x?y"),
+        ] {
+            let location = redirect.location(&map(&format!("host: {host}")), "/x", Some("y"));
+            assert_eq!(location.as_deref(), Some(expected));
+        }
+        let secured = map("host: a.example\nx-forwarded-proto: https");
+        assert_eq!(Port(443).location(&secured, "/", None), None);
+        let plain = map("host: a.example");
+        assert_eq!(
+            Port(443).location(&plain, "/.well-known/acme-challenge/a", None),
+            None
+        );
+    }
 
     fn redirect(
         scheme: Option<RedirectScheme>,

@@ -1,0 +1,109 @@
+//! The reasons why an attempt ends without a certificate.
+
+use instant_acme::{Error, Problem};
+use itertools::Itertools as _;
+
+use crate::controller::WriteError;
+
+const MESSAGE_CHARS_MAX: usize = 500;
+/// The start of the problem types that RFC 8555 §6.7 defines.
+const PROBLEM_PREFIX: &str = "urn:ietf:params:acme:error:";
+
+/// The reason why a request has no response in the ACME protocol.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct NoResponse(pub(super) String);
+
+/// The reason why an attempt has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Failure {
+    /// Whether the CA refused, which ends the order. Other failures only interrupt it.
+    pub(super) is_refusal: bool,
+    /// The CA's problem type, such as `badNonce`.
+    problem: Option<String>,
+    /// One line for the user.
+    pub(super) message: String,
+}
+
+impl Failure {
+    pub(super) fn interrupted(message: impl ToString) -> Failure {
+        let message = message.to_string();
+        let line = message
+            .chars()
+            .map(|c| if c.is_control() { ' ' } else { c });
+        Failure {
+            is_refusal: false,
+            problem: None,
+            message: line.take(MESSAGE_CHARS_MAX).collect(),
+        }
+    }
+
+    pub(super) fn refused(message: impl ToString) -> Failure {
+        Failure {
+            is_refusal: true,
+            ..Failure::interrupted(message)
+        }
+    }
+
+    /// Returns true if the CA was reset, or has closed the account.
+    pub(super) fn has_lost_account(&self) -> bool {
+        self.is("accountDoesNotExist")
+            || (self.is("unauthorized") && self.message.contains("deactivated"))
+    }
+
+    /// Returns true if the CA responded with this problem type.
+    pub(super) fn is(&self, problem: &str) -> bool {
+        self.problem.as_deref() == Some(problem)
+    }
+}
+
+impl From<&Problem> for Failure {
+    fn from(problem: &Problem) -> Failure {
+        let kind = problem.r#type.as_deref().unwrap_or("error");
+        let kind = kind.strip_prefix(PROBLEM_PREFIX).unwrap_or(kind);
+        let parts = problem.subproblems.iter().map(|part| &part.detail);
+        let details = [&problem.detail]
+            .into_iter()
+            .chain(parts)
+            .flatten()
+            .join("; ");
+        Failure {
+            is_refusal: !matches!(kind, "badNonce" | "serverInternal" | "rateLimited"),
+            problem: Some(kind.to_owned()),
+            ..Failure::interrupted(format!("the CA reports {kind}: {details}"))
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Api(problem) => Failure::from(&problem),
+            Error::Json(error) => Failure::interrupted(format!(
+                "the response is not ACME ({error}); `server` must be the URL of the CA's directory"
+            )),
+            Error::Other(error) if error.is::<NoResponse>() => Failure::interrupted(error),
+            error => Failure::refused(error),
+        }
+    }
+}
+
+impl From<WriteError> for Failure {
+    fn from(error: WriteError) -> Failure {
+        Failure::interrupted(format!("cannot write to the log: {error}"))
+    }
+}
+
+/// Repeats a request while the CA rejects its nonce. `instant-acme` gives up after three.
+pub(super) async fn with_fresh_nonce<T>(
+    mut request: impl AsyncFnMut() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    const REPETITIONS_MAX: usize = 10;
+    for _ in 0..REPETITIONS_MAX {
+        match request().await {
+            Err(failure) if failure.is("badNonce") => {}
+            result => return result,
+        }
+    }
+    request().await
+}

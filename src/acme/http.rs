@@ -1,0 +1,158 @@
+//! Sends the requests of `instant-acme` and of webhooks.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
+use http_body_util::{BodyExt as _, Full};
+use instant_acme::{BodyWrapper, BytesResponse, Error};
+use serde_json::{Value, json};
+
+use super::failure::NoResponse;
+use super::now;
+use crate::model::Timestamp;
+use crate::model::spec::{RegistryServers, ServerAddress, ServiceTls};
+use crate::table::acme::Issuer;
+use crate::table::{Live, ServiceId};
+use crate::upstream::{Connector, HttpClient};
+
+/// The time for one response. A CA may validate before it responds, and a webhook may be slow.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+/// The longest `Retry-After`, in seconds. Let's Encrypt's longest limit lasts a week.
+const RETRY_AFTER_MAX: u64 = 7 * 86_400;
+/// The seconds between queries for a renewal window if the CA names none (RFC 9773 §4.3.3).
+const POLL_INTERVAL: u64 = 6 * 3600;
+
+/// A client for the URLs of one CA or webhook. Clones share [`Sender::retry_after`].
+#[derive(Clone)]
+pub(super) struct Sender {
+    id: ServiceId,
+    tls: Arc<ServiceTls>,
+    live: Arc<Live>,
+    retry_after: Arc<AtomicU64>,
+}
+
+impl Sender {
+    pub(super) fn new(issuer: &Issuer, tls: &Arc<ServiceTls>, live: &Arc<Live>) -> Sender {
+        Sender {
+            id: ServiceId {
+                name: issuer.name.clone(),
+                created_revision: issuer.revision,
+            },
+            tls: Arc::clone(tls),
+            live: Arc::clone(live),
+            retry_after: Arc::default(),
+        }
+    }
+
+    /// Returns the latest time before which an error response has asked not to try again. The
+    /// errors of `instant-acme` omit it.
+    pub(super) fn retry_after(&self) -> Timestamp {
+        Timestamp(self.retry_after.load(Ordering::Relaxed))
+    }
+
+    /// Sends a request whose target is a URL. Statuses that fail `is_accepted` are errors.
+    pub(super) async fn send(
+        &self,
+        mut request: Request<Full<Bytes>>,
+        is_accepted: fn(StatusCode) -> bool,
+    ) -> Result<Response<Bytes>, String> {
+        let url = request.uri().clone();
+        let address =
+            ServerAddress::of_url(&url).ok_or_else(|| format!("{url} is not an HTTP URL"))?;
+        *request.uri_mut() = url
+            .path_and_query()
+            .cloned()
+            .map(Uri::from)
+            .unwrap_or_default();
+        let servers = RegistryServers {
+            addresses: vec![address],
+            tls: Arc::clone(&self.tls),
+        };
+        let connector = Connector::new(servers, self.id.clone(), Arc::clone(&self.live));
+        let mut client = HttpClient::new(&connector)
+            .reading(RESPONSE_BYTES_MAX)
+            .accepting(is_accepted);
+        let response = client.send(request, RESPONSE_TIMEOUT).await;
+        response.map_err(|error| error.message)
+    }
+
+    async fn send_to_ca(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Result<Response<Bytes>, String> {
+        let (head, body) = request.into_parts();
+        let (url, is_get) = (head.uri.clone(), head.method == Method::GET);
+        if ServerAddress::of_url(&url).is_some_and(|server| !server.is_private()) {
+            return Err(format!("the CA refers to {url}, which is not https"));
+        }
+        let Ok(body) = body.collect().await;
+        let request = Request::from_parts(head, Full::new(body.to_bytes()));
+        let mut response = self.send(request, |_| true).await?;
+        let status = response.status();
+        let delay = delay(response.headers());
+        // `instant-acme` panics on a very large value, and needs one with a renewal window.
+        let seconds = delay.unwrap_or(POLL_INTERVAL);
+        response.headers_mut().insert(RETRY_AFTER, seconds.into());
+        if status.is_success() {
+            return match is_get && has_invalid_nonce_url(response.body()) {
+                true => Err(format!("the directory at {url} has an invalid `newNonce`")),
+                false => Ok(response),
+            };
+        }
+        if let Some(seconds) = delay {
+            let end = now().plus_millis(seconds * 1000);
+            self.retry_after.fetch_max(end.0, Ordering::Relaxed);
+        }
+        let media_type = response.headers().get(CONTENT_TYPE);
+        let is_json = media_type
+            .and_then(|it| it.to_str().ok())
+            .is_some_and(|it| it.contains("json"));
+        let detail = format!("{url} responded with {status}");
+        if is_get || status.is_redirection() || (!is_json && status != StatusCode::NOT_FOUND) {
+            return Err(detail);
+        }
+        if !is_json {
+            // Some CAs report an unknown order without a problem document. It is still a refusal.
+            *response.body_mut() = json!({"detail": detail}).to_string().into();
+        }
+        Ok(response)
+    }
+}
+
+/// Returns true for a directory on which `instant-acme` would panic.
+fn has_invalid_nonce_url(body: &[u8]) -> bool {
+    let directory: Value = serde_json::from_slice(body).unwrap_or_default();
+    directory["newNonce"]
+        .as_str()
+        .is_some_and(|url| url.parse::<Uri>().is_err())
+}
+
+impl instant_acme::HttpClient for Sender {
+    fn request(
+        &self,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
+        let sender = self.clone();
+        Box::pin(async move {
+            let response = sender.send_to_ca(request).await;
+            let response = response.map_err(|message| Error::Other(NoResponse(message).into()))?;
+            Ok(BytesResponse::from(response.map(Full::new)))
+        })
+    }
+}
+
+/// Returns the seconds in `Retry-After`, which is a number or a date.
+fn delay(headers: &HeaderMap) -> Option<u64> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let seconds = text.parse().ok().or_else(|| {
+        let end = httpdate::parse_http_date(text).ok()?;
+        Some(end.duration_since(SystemTime::now()).ok()?.as_secs() + 1)
+    })?;
+    Some(RETRY_AFTER_MAX.min(seconds))
+}

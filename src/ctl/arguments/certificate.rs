@@ -1,0 +1,57 @@
+//! Arguments of the `certificate` commands.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// Commands under `certificate`.
+#[derive(Debug, Subcommand)]
+pub enum CertificateCommand {
+    /// Obtain and renew certificates for the hosts of routes, from an ACME CA
+    Auto(AutoArguments),
+    /// Order an automatic certificate now
+    Renew {
+        /// The name of a Certificate with `acme`, or the host of a route
+        name: String,
+    },
+    /// Create or replace a Certificate resource from PEM files
+    Set {
+        /// The resource's name
+        name: String,
+        /// The certificate, followed by its chain
+        #[arg(long = "cert", value_name = "FILE")]
+        chain: PathBuf,
+        /// The certificate's private key, unencrypted
+        #[arg(long = "key", value_name = "FILE")]
+        private_key: PathBuf,
+        /// Use this certificate for hosts that no other certificate covers [default: unchanged]
+        #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        default: Option<bool>,
+        /// Wait until all nodes serve the change
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+/// Arguments of `certificate auto`.
+#[derive(Debug, Args)]
+pub struct AutoArguments {
+    /// letsencrypt, letsencrypt-staging, or the URL of an ACME directory
+    #[arg(value_name = "CA")]
+    pub directory: String,
+    /// Accept the CA's terms of service
+    #[arg(long, required = true)]
+    pub agree_to_terms: bool,
+    /// Address at which the CA can reach you
+    #[arg(long)]
+    pub email: Option<String>,
+    /// Host or wildcard that gets certificates; may be repeated. A new issuer covers every host
+    #[arg(long = "host", value_name = "HOST")]
+    pub hosts: Vec<String>,
+    /// Root certificate of a private CA's own HTTPS server
+    #[arg(long, value_name = "FILE")]
+    pub root: Option<PathBuf>,
+    /// Name of the ACMEIssuer resource
+    #[arg(long, default_value = "auto")]
+    pub name: String,
+}

@@ -1,0 +1,149 @@
+//! Compiles the status documents of ACME: issued certificates, and the challenges of open orders.
+
+use std::cmp::Reverse;
+use std::sync::{Arc, LazyLock};
+
+use imbl::OrdMap;
+use zeroize::Zeroizing;
+
+use crate::model::acme::{Challenge, Issued, Order, SealedCopies, Stored as _};
+use crate::model::spec::Chain;
+use crate::model::{Kind, Name, Revision, Status, Timestamp};
+use crate::secrets::{Keyring, SecretLocation};
+use crate::table::Certificate;
+
+#[derive(Debug)]
+struct Entry {
+    id: String,
+    server: String,
+    hosts: Vec<String>,
+    issued_at: Timestamp,
+    certificate: Result<Arc<Certificate>, String>,
+}
+
+/// The compiled form of one [`Status`]. Cloning takes O(1) time.
+#[derive(Debug, Clone, Default)]
+pub(super) struct IssuedCertificates {
+    status: Status,
+    by_id: OrdMap<String, Arc<Entry>>,
+    by_host: OrdMap<String, Vec<Arc<Entry>>>,
+    challenges: Arc<[Challenge]>,
+}
+
+impl IssuedCertificates {
+    pub(super) fn follow(&mut self, status: &Status, keyring: &Keyring) {
+        let old = std::mem::replace(&mut self.status, status.clone());
+        let mut has_changed_order = false;
+        for key in status.changes_since(&old) {
+            has_changed_order |= key.starts_with(Order::PREFIX);
+            if let Some(id) = key.strip_prefix(Issued::PREFIX) {
+                self.remove(id);
+                if let Some(issued) = Issued::read(status, id) {
+                    self.insert(id, issued, keyring);
+                }
+            }
+        }
+        if has_changed_order {
+            let orders = Order::all(status);
+            self.challenges = orders.flat_map(|(_, order)| order.challenges).collect();
+        }
+    }
+
+    fn insert(&mut self, id: &str, issued: Issued, keyring: &Keyring) {
+        let entry = Arc::new(Entry {
+            id: id.to_owned(),
+            certificate: compile(id, &issued, keyring).map(Arc::new),
+            server: issued.server,
+            hosts: issued.hosts,
+            issued_at: issued.issued_at,
+        });
+        for host in &entry.hosts {
+            let entries = self.by_host.entry(host.clone()).or_default();
+            entries.push(Arc::clone(&entry));
+        }
+        self.by_id.insert(id.to_owned(), entry);
+    }
+
+    fn remove(&mut self, id: &str) {
+        let Some(entry) = self.by_id.remove(id) else {
+            return;
+        };
+        for host in &entry.hosts {
+            let mut entries = self.by_host.remove(host).unwrap_or_default();
+            entries.retain(|other| other.id != id);
+            if !entries.is_empty() {
+                self.by_host.insert(host.clone(), entries);
+            }
+        }
+    }
+
+    /// Returns the usable certificates that list `host`: those of `server` first, then the newest.
+    pub(super) fn of(&self, host: &str, server: Option<&str>) -> Vec<&Arc<Certificate>> {
+        let mut entries: Vec<_> = self.by_host.get(host).into_iter().flatten().collect();
+        entries.sort_by_key(|it| (server != Some(&it.server), Reverse(it.issued_at), &it.id));
+        let certificates = entries.into_iter().map(|entry| &entry.certificate);
+        certificates.flatten().collect()
+    }
+
+    pub(super) fn error(&self, id: &str) -> Option<&str> {
+        let certificate = self.by_id.get(id)?.certificate.as_ref();
+        certificate.err().map(String::as_str)
+    }
+
+    pub(super) fn status(&self) -> &Status {
+        &self.status
+    }
+
+    pub(super) fn challenges(&self) -> &[Challenge] {
+        &self.challenges
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+}
+
+fn compile(id: &str, issued: &Issued, keyring: &Keyring) -> Result<Certificate, String> {
+    let key = open_copies(keyring, &Issued::key(id), &issued.private_key)
+        .map_err(|error| format!("the private key cannot be decrypted: {error}; or replace it with `raftgate certificate renew`"))?;
+    let (chain, key) = Chain::read_stored(&issued.chain, &key).map_err(|it| it.to_string())?;
+    Ok(Certificate {
+        name: Name::generated(
+            &STATUS_OWNER,
+            issued.hosts.first().map_or("", String::as_str),
+        ),
+        created_revision: Revision::ZERO,
+        revision: Revision::ZERO,
+        hosts: chain.hosts,
+        is_default: false,
+        not_before: chain.not_before,
+        not_after: chain.not_after,
+        key: Arc::new(key),
+        spec: issued.chain.clone().into(),
+    })
+}
+
+/// The name that stands in for a resource, because status documents belong to none.
+static STATUS_OWNER: LazyLock<Name> = LazyLock::new(|| Name::new("acme").expect("a valid name"));
+
+/// Returns the location of the secret in the status document with this key.
+pub(crate) fn secret_location(key: &str) -> SecretLocation<'_> {
+    SecretLocation {
+        kind: Kind::AcmeIssuer,
+        name: &STATUS_OWNER,
+        field: key,
+    }
+}
+
+/// Decrypts the secret of the status document `key`, or returns the error of its newest copy.
+pub(crate) fn open_copies(
+    keyring: &Keyring,
+    key: &str,
+    copies: &SealedCopies,
+) -> Result<Zeroizing<Vec<u8>>, String> {
+    let opened = copies
+        .iter()
+        .map(|copy| keyring.open(secret_location(key), copy));
+    let best = opened.min_by_key(Result::is_err).ok_or("it is missing")?;
+    best.map_err(|error| error.to_string())
+}

@@ -1,0 +1,183 @@
+//! The table's part of ACME: the issuers, the certificates that resources request, the certificates
+//! that were issued, and the challenges to which this node responds.
+//!
+//! Resources and issued certificates are indexed separately, and meet only when a certificate is
+//! chosen. An issued certificate is therefore served only while a resource or a route has its host.
+
+mod issued;
+mod wanted;
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use self::issued::IssuedCertificates;
+pub(crate) use self::issued::{open_copies, secret_location};
+pub(crate) use self::wanted::Wanted;
+use super::certificate::Certificate;
+use super::snapshot::Snapshot;
+use crate::model::acme::{CHALLENGE_PATH, Challenge};
+use crate::model::hostname::specificity;
+use crate::model::spec::{AcmeIssuerSpec, AcmeRequest, ChallengeKind};
+use crate::model::{Name, Revision, Status};
+use crate::secrets::Keyring;
+
+/// An `ACMEIssuer`, as of one revision.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Issuer {
+    pub(crate) name: Name,
+    pub(crate) revision: Revision,
+    pub(crate) spec: AcmeIssuerSpec,
+}
+
+/// A `Certificate` with `acme`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Request {
+    pub(super) name: Name,
+    pub(super) created_revision: Revision,
+    pub(super) is_default: bool,
+    pub(super) acme: AcmeRequest,
+}
+
+impl Request {
+    /// Returns the entries under which the request is indexed.
+    fn patterns(&self) -> impl Iterator<Item = &str> {
+        let hosts = self.acme.hosts.iter().map(String::as_str);
+        hosts.chain(self.is_default.then_some(DEFAULT))
+    }
+}
+
+/// The pattern under which default certificates are indexed.
+pub(crate) const DEFAULT: &str = "*";
+
+/// The ACME state of one snapshot. Cloning takes O(1) time.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Acme {
+    pub(super) issuers: OrdMap<Name, Arc<Issuer>>,
+    pub(super) requests: OrdMap<Name, Arc<Request>>,
+    /// The requests that list each host or wildcard.
+    by_pattern: OrdMap<String, Vec<Arc<Request>>>,
+    issued: IssuedCertificates,
+}
+
+impl Acme {
+    pub(super) fn insert_request(&mut self, request: Arc<Request>) {
+        for pattern in request.patterns() {
+            let requests = self.by_pattern.entry(pattern.to_owned()).or_default();
+            requests.push(Arc::clone(&request));
+        }
+        self.requests.insert(request.name.clone(), request);
+    }
+
+    pub(super) fn remove_request(&mut self, name: &Name) {
+        let Some(request) = self.requests.remove(name) else {
+            return;
+        };
+        for pattern in request.patterns() {
+            let mut requests = self.by_pattern.remove(pattern).unwrap_or_default();
+            requests.retain(|other| other.name != *name);
+            if !requests.is_empty() {
+                self.by_pattern.insert(pattern.to_owned(), requests);
+            }
+        }
+    }
+
+    /// Updates the issued certificates and the challenges to match `status`.
+    pub(super) fn follow(&mut self, status: &Status, keyring: &Keyring) {
+        self.issued.follow(status, keyring);
+    }
+
+    /// Returns the requests that list exactly this host or wildcard, or [`DEFAULT`].
+    pub(super) fn requests_of(&self, pattern: &str) -> &[Arc<Request>] {
+        self.by_pattern.get(pattern).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the certificates that can serve `pattern` for a request, best first.
+    pub(super) fn issued_for(&self, request: &Request, pattern: &str) -> Vec<&Arc<Certificate>> {
+        let first = request.acme.hosts.first().filter(|_| pattern == DEFAULT);
+        let issuer = self.issuers.get(&request.acme.issuer);
+        let server = issuer.map(|issuer| issuer.spec.server.as_str());
+        let mut issued = self
+            .issued
+            .of(first.map_or(pattern, String::as_str), server);
+        if first.is_some() {
+            // The first host may also be in another resource's certificate.
+            issued.sort_by_key(|certificate| certificate.hosts != request.acme.hosts);
+        }
+        issued
+    }
+
+    /// Returns the certificates that can serve `pattern` as the host of a route, best first.
+    pub(super) fn issued_for_routes(&self, pattern: &str) -> Vec<&Arc<Certificate>> {
+        let issuer = self.issuer_of_routes(pattern);
+        issuer.map_or_else(Vec::new, |it| {
+            self.issued.of(pattern, Some(&it.spec.server))
+        })
+    }
+
+    /// Returns the issuer whose `routes` match a host most specifically, or else the first by name.
+    pub(super) fn issuer_of_routes(&self, host: &str) -> Option<&Arc<Issuer>> {
+        let rank = |issuer: &Issuer| {
+            let patterns = &issuer.spec.routes.as_ref()?.hostnames;
+            let named = patterns
+                .iter()
+                .map(|pattern| specificity(Some(pattern), host));
+            named.max().unwrap_or_else(|| specificity(None, host))
+        };
+        let ranked = self
+            .issuers
+            .values()
+            .rev()
+            .filter_map(|it| Some((rank(it)?, it)));
+        ranked
+            .max_by_key(|(rank, _)| *rank)
+            .map(|(_, issuer)| issuer)
+    }
+
+    pub(super) fn has_issued(&self) -> bool {
+        !self.issued.is_empty()
+    }
+}
+
+impl Snapshot {
+    /// Returns the status documents from which this snapshot was built.
+    pub(crate) fn status(&self) -> &Status {
+        self.acme.issued.status()
+    }
+
+    pub(crate) fn acme_issuer(&self, name: &Name) -> Option<&Arc<Issuer>> {
+        self.acme.issuers.get(name)
+    }
+
+    /// Returns true if there is an issuer, or something that an issuer has left behind.
+    pub(crate) fn uses_acme(&self) -> bool {
+        !self.acme.issuers.is_empty() || self.status().under("").next().is_some()
+    }
+
+    /// Returns the response to a request for `path`, if that is the path of a pending HTTP-01
+    /// challenge. The host is ignored, because a proxy in front may have redirected the CA.
+    pub(crate) fn http_challenge(&self, path: &str) -> Option<&str> {
+        let token = path.strip_prefix(CHALLENGE_PATH)?;
+        self.challenge(|it| it.kind == ChallengeKind::Http && it.token == token)
+    }
+
+    /// Returns the key authorization of the pending TLS-ALPN-01 challenge for `host`.
+    pub(crate) fn alpn_challenge(&self, host: &str) -> Option<&str> {
+        self.challenge(|it| it.kind == ChallengeKind::TlsAlpn && it.host == host)
+    }
+
+    fn challenge(&self, is_wanted: impl Fn(&Challenge) -> bool) -> Option<&str> {
+        let found = self
+            .acme
+            .issued
+            .challenges()
+            .iter()
+            .find(|it| is_wanted(it));
+        found.map(|challenge| challenge.key_authorization.as_str())
+    }
+
+    /// Returns the reason why this node cannot use the issued certificate with this ID.
+    pub(crate) fn issued_error(&self, id: &str) -> Option<&str> {
+        self.acme.issued.error(id)
+    }
+}

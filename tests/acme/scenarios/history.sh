@@ -1,0 +1,51 @@
+# No operation on the configuration brings back an older certificate or causes an order, and no key is stored as text.
+start_all
+issuer ca "$CA" "routes: {}"
+certificate shop ca shop.n1.test
+raftgate route set app --host app.n1.test --to 127.0.0.1:9001
+within 30 is_served shop.n1.test
+within 30 is_served app.n1.test
+for pair in shop:shop.n1.test app.n1.test:app.n1.test; do
+    old=$(serial "${pair#*:}")
+    raftgate certificate renew "${pair%:*}"
+    within 30 is_renewed "${pair#*:}" "$old"
+done
+serials() { serial shop.n1.test && serial app.n1.test; }
+expected=$(serials)
+is_unchanged() { test "$(serials)" = "$expected" -a "$(orders)" = 4; }
+raftgate get all -o yaml > all.yaml
+for command in 'rollback 1' 'delete certificate shop' 'delete issuer ca' 'apply --prune -f -'; do
+    raftgate $command <<< '{kind: Service, name: other, spec: {}}'
+    raftgate apply -f all.yaml --prune --wait
+    is_unchanged
+done
+raftgate rollback 3 --wait
+is_unchanged
+
+# After a key change, the leader encrypts everything again, so the old key can go.
+raftgate secrets new-key new.key
+raftgate secrets export --config node1.toml old.key
+raftgate backup before.backup
+restart 'for n in 1 2 3; do printf "[secrets]\nkey_file = \"new.key\"\n" >> node$n.toml; done'
+within 30 is_unchanged
+is_resealed() { rm -f after.backup; raftgate backup after.backup && test "$(stat -c %s after.backup)" -gt $(($(stat -c %s before.backup) + 1000)); }
+within 30 is_resealed
+if grep -rl 'PRIVATE KEY\|key_pkcs8' data? ./*.backup ./*.log; then false; fi
+
+kill "${pids[@]}"; wait "${pids[@]}"
+sed -i /initial_members/d node1.toml
+restore() { rm -r data1; raftgate restore "$@" --config node1.toml; start_node 1; }
+restore after.backup
+within 30 is_unchanged
+kill "${pids[1]}"; wait "${pids[1]}"
+restore before.backup
+within 30 prints 'cannot be decrypted' raftgate get certificate shop
+kill "${pids[1]}"; wait "${pids[1]}"
+restore before.backup --key-file old.key
+within 30 is_unchanged
+# The restored leader has the account too.
+raftgate certificate renew shop
+has_issued() { test "$(issued)" = 5; }
+within 30 has_issued
+test "$(orders)" = 5
+if grep 'now 2 accounts' pebble.out; then false; fi
