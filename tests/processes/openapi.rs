@@ -95,10 +95,10 @@ async fn schemathesis_finds_no_internal_error_and_no_undescribed_response() {
     };
     fuzz("anonymous", None).await;
 
-    let accounts = "set -e; export RAFTGATE_TOKEN=$(raftgate access init 2> /dev/null | tee admin.token)
+    let accounts = "(set -e; export RAFTGATE_TOKEN=$(raftgate access init 2> /dev/null | tee admin.token)
         for role in metrics endpoints viewer editor; do raftgate account set $role --role $role; done
         raftgate account set scoped --role editor --prefix a --host '*.example.com' --network 127.0.0.0/8
-        for name in metrics endpoints viewer editor scoped; do raftgate token create $name > $name.token; done";
+        for name in metrics endpoints viewer editor scoped; do raftgate token create $name > $name.token; done)";
     cluster.expect(accounts, 0, &[]).await;
     for client in [
         "metrics",
