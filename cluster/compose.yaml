@@ -14,13 +14,13 @@ x-node: &node
   sysctls: {net.ipv4.ip_unprivileged_port_start: 0}
 
 services:
-  # Writes configurations and certificates, once.
+  # Writes configurations and certificates, once. The redirect to HTTPS is removed, because it would lead to port 443.
   init:
     image: raftgate
     build: {context: .., dockerfile: cluster/Dockerfile}
     user: root
     entrypoint: [sh, -ec]
-    command: ["test -e /setup/client.env || raftgate init --host node1,node2,node3 --dir /setup >/dev/null; chown -R 10001 /setup"]
+    command: ["test -e /setup/client.env || { raftgate init --host node1,node2,node3 --dir /setup >/dev/null; sed -i '/[Rr]edirect/d' /setup/node?/node.toml; }; chown -R 10001 /setup"]
     volumes: [setup:/setup, config1:/setup/node1, config2:/setup/node2, config3:/setup/node3]
   node1:
     <<: *node

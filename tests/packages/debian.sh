@@ -58,6 +58,8 @@ done
 
 SECONDS=0
 "$new" init --host 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null
+# The old version does not know this key, and the traffic below is plain HTTP.
+sed -i /redirect_to_https/d node?/node.toml
 . client.env
 for id in 1 2 3; do
     cp -r "node$id" "machine$id/root"
