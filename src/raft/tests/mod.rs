@@ -214,26 +214,20 @@ impl Cluster {
                 .map(|running| running.node.status().applied_index)
                 .collect::<BTreeSet<_>>()
         };
-        let mut digests = Vec::new();
-        // Compare the states at the same log index, because some entries, such as a feature-level
-        // change, modify the state without creating a revision.
-        eventually("all nodes caught up", || {
-            let before = indexes();
+        // Some entries, such as a feature-level change, modify the state without creating a revision.
+        // A node publishes such a state shortly before its index, so both have to settle.
+        eventually("all nodes have one digest at one index", || {
             let states: Vec<_> = self
                 .running
                 .values()
                 .map(|running| running.node.state())
                 .collect();
-            digests = states.iter().map(State::state_digest).collect();
-            before.len() == 1
-                && indexes() == before
+            let digests: BTreeSet<_> = states.iter().map(State::state_digest).collect();
+            indexes().len() == 1
+                && digests.len() == 1
                 && states.iter().all(|state| state.revision() >= revision)
         })
         .await;
-        assert!(
-            digests.windows(2).all(|pair| pair[0] == pair[1]),
-            "one digest at one index: {digests:?}"
-        );
     }
 
     pub(crate) async fn stop(mut self) {
