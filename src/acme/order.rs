@@ -30,7 +30,7 @@ pub(super) struct OpenOrder {
     remote: instant_acme::Order,
     stored: Order,
     pub(super) key: Zeroizing<String>,
-    /// The URLs of the challenges that the CA has been told to validate.
+    /// The URLs of the challenges whose validation has been requested.
     answered: BTreeSet<String>,
 }
 

@@ -31,7 +31,7 @@ enum ReloadError {
     /// A new listener cannot be bound, or a listener's TLS settings are invalid.
     #[error(transparent)]
     Listener(#[from] ServerError),
-    /// The admin API would be open, or nobody could use it.
+    /// The admin API would be open, or no client could use it.
     #[error(
         "configuration key `admin.tokens`: the admin API would be left without any credential; keep \
          a token, or create an admin account with `raftgate access init`"

@@ -123,7 +123,7 @@ fn compile(id: &str, issued: &Issued, keyring: &Keyring) -> Result<Certificate, 
     })
 }
 
-/// The name that stands in for a resource, because status documents belong to none.
+/// The name used in place of a resource's, because status documents belong to none.
 static STATUS_OWNER: LazyLock<Name> = LazyLock::new(|| Name::new("acme").expect("a valid name"));
 
 /// Returns the location of the secret in the status document with this key.
