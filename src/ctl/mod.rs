@@ -54,7 +54,7 @@ pub use arguments::{
     DemoArguments, DescribeArguments, EndpointCommand, RecoverArguments, RestoreArguments,
     SecretsCommand, ServeArguments,
 };
-use arguments::{DeleteArguments, Kinds, RouteCommand};
+use arguments::{DeleteArguments, HistoryFilter, Kinds, RollbackOptions, RouteCommand};
 pub use check::{check_resources, report_warnings};
 use client::Client;
 pub use completions::{complete, print_completions};
@@ -96,11 +96,16 @@ fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<Str
             name,
             ..
         } => name.as_slice(),
-        ClientCommand::Delete(DeleteArguments {
+        ClientCommand::DeleteResources(DeleteArguments {
             kind: Some(Kind::Consumer),
             names,
             ..
-        }) => names.as_slice(),
+        })
+        | ClientCommand::Delete {
+            kind: Kind::Consumer,
+            names,
+            ..
+        } => names.as_slice(),
         _ => &[],
     };
     // Replacing a very short token would garble ordinary words.
@@ -188,7 +193,17 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         } => show::get(&client, kind, name.as_deref(), local, output).await,
         ClientCommand::Consumer(command) => consumer::run(&client, &command).await,
         ClientCommand::Endpoint(command) => endpoint::run(&client, &command).await,
-        ClientCommand::Delete(arguments) => delete::run(&client, &arguments).await,
+        ClientCommand::DeleteResources(arguments) => delete::run(&client, &arguments).await,
+        ClientCommand::Delete { kind, names, yes } => {
+            let arguments = DeleteArguments {
+                kind: Some(kind),
+                names,
+                files: Vec::new(),
+                gateways: Vec::new(),
+                yes,
+            };
+            delete::run(&client, &arguments).await
+        }
         ClientCommand::Route(RouteCommand::Set { route }) => route::set(&client, &route).await,
         ClientCommand::Explain {
             url,
@@ -216,10 +231,31 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::History {
             asked,
             limit,
+            output,
+        } => {
+            let filter = HistoryFilter::default();
+            history::run(&client, asked.as_deref(), limit, &filter, output).await
+        }
+        ClientCommand::FilteredHistory {
+            asked,
+            limit,
             filter,
             output,
         } => history::run(&client, asked.as_deref(), limit, &filter, output).await,
         ClientCommand::Rollback {
+            revision,
+            dry_run,
+            wait,
+        } => {
+            let options = RollbackOptions {
+                dry_run,
+                wait,
+                strict: false,
+                yes: true,
+            };
+            rollback::roll_back(&client, revision, &[], &options).await
+        }
+        ClientCommand::RollbackResources {
             revision,
             resources,
             options,

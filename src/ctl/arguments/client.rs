@@ -47,7 +47,8 @@ pub enum ClientCommand {
     #[command(subcommand)]
     Endpoint(EndpointCommand),
     /// Remove resources in a single revision
-    Delete(DeleteArguments),
+    #[command(name = "delete")]
+    DeleteResources(DeleteArguments),
     /// Create or change a route without a file
     #[command(subcommand)]
     Route(RouteCommand),
@@ -80,7 +81,8 @@ pub enum ClientCommand {
         output: Output,
     },
     /// Show the history of changes
-    History {
+    #[command(name = "history")]
+    FilteredHistory {
         /// Revision to show, or two revisions to compare [default: the latest revisions]
         #[arg(value_name = "REVISION|FROM..TO", value_parser = revisions)]
         asked: Option<String>,
@@ -95,7 +97,8 @@ pub enum ClientCommand {
         output: Output,
     },
     /// Restore resources to an earlier revision, creating a single new revision
-    Rollback {
+    #[command(name = "rollback")]
+    RollbackResources {
         /// Revision to restore
         revision: u64,
         /// Resources to restore [default: all resources]
@@ -151,6 +154,37 @@ pub enum ClientCommand {
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
+    /// A short form of [`ClientCommand::DeleteResources`] for programs.
+    #[command(skip)]
+    Delete {
+        /// The kind of the resources.
+        kind: Kind,
+        /// The names of the resources.
+        names: Vec<String>,
+        /// Whether to skip the confirmation.
+        yes: bool,
+    },
+    /// A short form of [`ClientCommand::FilteredHistory`] for programs.
+    #[command(skip)]
+    History {
+        /// A revision or a range, or `None` for the latest revisions.
+        asked: Option<String>,
+        /// The maximum number of revisions.
+        limit: u16,
+        /// The output format.
+        output: Output,
+    },
+    /// A short form of [`ClientCommand::RollbackResources`] for programs. It restores all resources
+    /// without a prompt.
+    #[command(skip)]
+    Rollback {
+        /// The revision to restore.
+        revision: u64,
+        /// Whether to only show the changes.
+        dry_run: bool,
+        /// Whether to wait until all nodes serve the change.
+        wait: bool,
+    },
 }
 
 impl ClientCommand {
@@ -161,6 +195,7 @@ impl ClientCommand {
             ClientCommand::Diff(_)
                 | ClientCommand::Get { .. }
                 | ClientCommand::Explain { .. }
+                | ClientCommand::FilteredHistory { .. }
                 | ClientCommand::History { .. }
                 | ClientCommand::Watch { .. }
                 | ClientCommand::Backup { .. }

@@ -49,7 +49,7 @@ pub struct RollbackOptions {
 }
 
 /// The filters of `history`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct HistoryFilter {
     /// Show only the revisions that changed this resource, or any of this kind
     #[arg(long, value_name = "KIND[/NAME]", value_parser = kind_or_resource, conflicts_with = "asked")]
