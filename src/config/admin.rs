@@ -12,6 +12,9 @@ use crate::model::access::{Role, parse_sha256, sha256};
 use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use crate::model::{Digest, Name};
 
+/// The length below which a token is considered guessable.
+const TOKEN_CHARS_MIN: usize = 12;
+
 /// The `admin` section: the admin API's address and authentication.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminConfig {
@@ -44,6 +47,20 @@ impl AdminConfig {
             .filter(|(_, caller)| is_placeholder(&caller.token));
         placeholders.map(|(index, _)| {
             ConfigError::key(format!("admin.tokens[{index}].token"), PLACEHOLDER_ERROR)
+        })
+    }
+
+    /// Returns a warning for each token that is short enough to be guessed, such as `changeme`.
+    pub(super) fn weak_tokens(&self) -> impl Iterator<Item = String> {
+        let is_weak =
+            |token: &str| (1..TOKEN_CHARS_MIN).contains(&token.len()) && !is_placeholder(token);
+        let tokens = self.tokens.iter().enumerate();
+        let weak = tokens.filter(move |(_, caller)| is_weak(&caller.token));
+        weak.map(|(index, _)| {
+            format!(
+                "configuration key `admin.tokens[{index}].token`: a token of fewer than \
+                 {TOKEN_CHARS_MIN} characters can be guessed; use the output of `openssl rand -hex 32`"
+            )
         })
     }
 }

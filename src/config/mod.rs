@@ -106,6 +106,7 @@ impl NodeConfig {
                      unlimited, so every request with a body gets 413; remove the key for no limit"
                 )
             })
+            .chain(self.admin.weak_tokens())
             .collect()
     }
 

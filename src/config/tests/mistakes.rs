@@ -48,6 +48,16 @@ fn a_body_limit_of_zero_gets_a_warning() {
 }
 
 #[test]
+fn a_short_token_gets_a_warning() {
+    for (token, count) in [("changeme", 1), ("0123456789abcdef", 0)] {
+        let text = format!("{GOOD}[[admin.tokens]]\nname = \"ops\"\ntoken = \"{token}\"");
+        let warnings = read(&text, &[], Overrides::default()).unwrap().warnings();
+        assert_eq!(warnings.len(), count, "{warnings:?}");
+        assert!(warnings.iter().all(|it| it.contains("can be guessed")));
+    }
+}
+
+#[test]
 fn mistakes_are_explained() {
     let replaced = [
         ("[[listener]]", "[listener]", "write [[listener]] instead"),
