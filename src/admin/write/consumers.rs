@@ -1,14 +1,14 @@
 //! Validates the `Consumer` resources in a write and hashes their secrets.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::content::at;
 use super::sealing::Sealer;
-use crate::model::ResourceKey;
 use crate::model::spec::{FieldError, HashedSecret, parse_consumer};
+use crate::model::{Kind, ResourceKey, State};
 
 /// The bcrypt cost, as the base-2 logarithm of the number of rounds. A hash takes about 70 ms.
 const PASSWORD_COST: u32 = 10;
@@ -19,7 +19,38 @@ const CREDENTIAL_LISTS: [&str; 2] = ["apiKeys", "passwords"];
 /// The length of a displayed secret digest in characters.
 const DIGEST_CHARS: usize = 16;
 
+/// The hashes of all consumers' credentials, by their digests.
+#[derive(Debug, Default)]
+pub(super) struct StoredHashes {
+    keys: HashMap<String, String>,
+    passwords: HashMap<String, String>,
+}
+
+impl StoredHashes {
+    fn of(state: &State) -> StoredHashes {
+        let entry = |secret: HashedSecret| match secret {
+            HashedSecret::Hashed { hash, digest } => Some((digest, hash)),
+            _ => None,
+        };
+        let consumers = state.resources_after(Kind::Consumer, None);
+        let documents = consumers.filter_map(|stored| serde_json::from_slice(&stored.spec).ok());
+        let mut hashes = StoredHashes::default();
+        for parsed in documents.filter_map(|document| parse_consumer(&document).ok()) {
+            let keys = parsed.spec.api_keys.into_iter();
+            hashes.keys.extend(keys.filter_map(|it| entry(it.key)));
+            let passwords = parsed.spec.passwords.into_iter();
+            let passwords = passwords.filter_map(|it| entry(it.password));
+            hashes.passwords.extend(passwords);
+        }
+        hashes
+    }
+}
+
 impl Sealer {
+    fn all_hashes(&self) -> &StoredHashes {
+        self.hashes.get_or_init(|| StoredHashes::of(&self.state))
+    }
+
     /// Validates a `Consumer` and hashes its keys and passwords. An unchanged secret keeps its
     /// stored hash, so that an identical write creates no revision. Returns the stored form
     /// and the warnings.
@@ -55,6 +86,7 @@ impl Sealer {
             let new_hash = admitted(
                 &entry.key,
                 same_name.map(|stored| &stored.key),
+                |digest| self.all_hashes().keys.get(digest).cloned(),
                 |plain, _| Ok(sha256(plain.as_bytes())),
             );
             match new_hash {
@@ -70,6 +102,7 @@ impl Sealer {
             match admitted(
                 &entry.password,
                 same_name.map(|stored| &stored.password),
+                |digest| self.all_hashes().passwords.get(digest).cloned(),
                 hash_password,
             ) {
                 Ok(secret) => {
@@ -118,10 +151,12 @@ fn missing(present: &Value, next: &Value, list: &str, name: &str) -> Vec<String>
 }
 
 /// Returns the form in which a secret is stored. `hash` computes the hash from the plaintext and
-/// the currently stored hash.
+/// the currently stored hash. `find` returns the hash for a digest that is stored under another
+/// name, so that a consumer or its key can be renamed.
 fn admitted(
     secret: &HashedSecret,
     stored: Option<&HashedSecret>,
+    find: impl Fn(&str) -> Option<String>,
     hash: impl Fn(&str, Option<&str>) -> Result<String, String>,
 ) -> Result<Value, String> {
     let new_hash = match secret {
@@ -132,11 +167,10 @@ fn admitted(
                 hash,
                 digest: present,
             }) if present == digest => hash.clone(),
-            _ => {
-                let message = "does not match the digest stored under this name: send the secret as text, \
-                     or restore a deleted consumer with `raftgate rollback`";
-                return Err(message.to_owned());
-            }
+            _ => find(digest).ok_or(
+                "does not match the digest of a stored secret: send the secret as text, or restore \
+                 a deleted consumer with `raftgate rollback`",
+            )?,
         },
         HashedSecret::Hashed { .. } => {
             return Err(

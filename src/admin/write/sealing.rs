@@ -5,7 +5,7 @@
 //! client changes the secret concurrently, the later write wins, as with any other field. A
 //! certificate chain is checked against its private key here, while the plaintext key is available.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
 use super::admission::under;
+use super::consumers::StoredHashes;
 use super::content::at;
 use crate::admin::Shared;
 use crate::admin::protocol::body::offload;
@@ -42,7 +43,9 @@ const OTHERS_MAX: usize = 16;
 pub(crate) struct Sealer {
     keyring: Arc<Keyring>,
     /// The state in which retained secrets are looked up.
-    state: State,
+    pub(super) state: State,
+    /// The hashes of all consumers, which are indexed only if a write moves a credential.
+    pub(super) hashes: Arc<OnceLock<StoredHashes>>,
 }
 
 /// The processing that the secrets in a call need.
@@ -104,7 +107,11 @@ pub(crate) struct Admitted {
 impl Sealer {
     /// Creates a sealer that uses this node's keys and looks up retained secrets in `state`.
     pub(crate) fn new(keyring: Arc<Keyring>, state: State) -> Sealer {
-        Sealer { keyring, state }
+        Sealer {
+            keyring,
+            state,
+            hashes: Arc::default(),
+        }
     }
 
     /// Creates the sealer for a call. If the call contains secrets, performs a linearizable read so

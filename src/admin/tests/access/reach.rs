@@ -236,3 +236,26 @@ async fn the_history_keeps_messages_and_is_filtered() {
     let revision = teams.ok(&ci, "GET /v1/revisions/2", &json!({})).await;
     assert_eq!(revision["message"], "Grüße, 50% <b> [hidden]");
 }
+
+#[tokio::test]
+async fn an_exported_consumer_can_be_renamed() {
+    let teams = Teams::new().await;
+    let key = json!({"name": "ci", "key": "0123456789abcdef0123456789abcdef"});
+    teams.put("consumers/old", &json!({"apiKeys": [key]})).await;
+    let read = async |name: &str| {
+        let call = format!("GET /v1/consumers/{name}");
+        teams.ok(&teams.admin, &call, &json!({})).await["spec"].take()
+    };
+    let exported = read("old").await;
+    let digest = &exported["apiKeys"][0]["key"];
+    let as_password = json!({"passwords": [{"username": "u", "password": digest}]});
+    let call = "PUT /v1/consumers/other";
+    let response = teams.call(&teams.admin, call, &as_password).await;
+    assert_eq!(response.status, 422, "{response:?}");
+
+    let files = json!({"items": [item("Consumer", "new", &exported)]});
+    let call = "PUT /v1/config?prune=true";
+    teams.ok(&teams.admin, call, &files).await;
+    assert_eq!(stored(&teams).await, ["Consumer/new"]);
+    assert_eq!(read("new").await, exported);
+}
