@@ -21,6 +21,8 @@ pub struct AuditEntry {
     pub dry_run: bool,
     pub resources: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub created: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub deleted: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more_resources: Option<usize>,

@@ -17,7 +17,7 @@ use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{now, time};
 use crate::model::access::AccessChange;
 use crate::model::secret_text::masked;
-use crate::model::{CommandBody, Operation};
+use crate::model::{CommandBody, Operation, Outcome};
 use crate::observe::{AuditEntry, AuditLog, CounterVec, LogThrottle};
 
 /// The maximum number of resources that one line names.
@@ -172,6 +172,16 @@ impl Trail {
         }
         if operations.len() > room {
             *entry.more_resources.get_or_insert(0) += operations.len() - room;
+        }
+    }
+
+    /// Records the resources that a command created.
+    pub(crate) fn outcome(&self, outcome: &Outcome) {
+        if let Outcome::Applied { results, .. } = outcome {
+            let listed = results.iter().take(RESOURCES_MAX);
+            let created = listed.filter(|item| item.created);
+            let names = created.map(|item| format!("{}/{}", item.key.kind, item.key.name));
+            self.facts().entry.created = names.collect();
         }
     }
 }

@@ -264,7 +264,9 @@ pub(crate) async fn propose(
     let cluster = &shared.admin.cluster;
     let command = command(call, body, cluster.state().feature_level());
     let outcome = cluster.propose(command, call.deadline).await;
-    match outcome.map_err(|error| not_proposed(&error))? {
+    let outcome = outcome.map_err(|error| not_proposed(&error))?;
+    call.trail.outcome(&outcome);
+    match outcome {
         Outcome::Refused {
             revision,
             refusal: Refusal::Access(refusal),

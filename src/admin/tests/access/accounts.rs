@@ -239,6 +239,7 @@ async fn the_audit_log_has_writes_and_backups_but_no_reads_or_renewals() {
         ]
     );
     assert_eq!(lines[1]["resources"], json!(["Service/a"]));
+    assert_eq!(lines[1]["created"], json!(["Service/a"]));
     assert_eq!(lines[1]["revision"], 1);
 }
 
