@@ -209,17 +209,17 @@ async fn pass(act: &mut Act<'_>, victim: u32, trigger: Trigger) -> Result<(), Fa
         Trigger::Members => {
             let target = act.shuffled(Some(victim))[0];
             lead(act, target).await?;
-            for change in ["demote", "promote"] {
+            for role in ["learner", "voter"] {
                 let other = act
                     .shuffled(Some(target))
                     .into_iter()
                     .find(|&id| id != victim)
                     .unwrap_or(victim);
-                let path = format!("/v1/cluster/members/{other}/{change}");
+                let path = format!("/v1/cluster/members/{other}");
                 // Ignore errors, because the response may depend on the node that crashes.
                 let _ = act
                     .cluster()
-                    .call(target, Method::POST, &path, &json!({}))
+                    .call(target, Method::PATCH, &path, &json!({"role": role}))
                     .await;
             }
             Ok(())
