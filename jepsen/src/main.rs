@@ -25,6 +25,7 @@ mod matrix;
 mod nemesis;
 mod node_downtime;
 mod phases;
+mod played;
 mod record;
 mod report;
 mod request;

@@ -22,11 +22,12 @@ use crate::injectable;
 use crate::journal::Journal;
 use crate::nemesis::{self, Fault, FaultContext, Plan};
 use crate::phases::Phases;
+use crate::played::Played;
 use crate::record::Recorder;
 use crate::request::{self, Circumstances, Request};
 use crate::scheduling_monitor::SchedulingMonitor;
 use crate::terminal::say;
-use crate::test::{Outcome, Results, Test, Verdict, Workload};
+use crate::test::{Results, Test, Workload};
 use crate::workload::{self, TestContext};
 use crate::{check, report, routes};
 
@@ -203,101 +204,6 @@ pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow
         history,
         not_injectable: played.not_injectable,
     })
-}
-
-/// The runner's own observations of a test.
-#[derive(Debug, Default)]
-struct Played {
-    /// The time from the end of healing until all nodes agreed on a leader and a table.
-    recovery: Option<Duration>,
-    /// Incorrect gateway behaviour that the runner or a fault observed.
-    wrong: Vec<String>,
-    /// Unexplained node exits and refusals to start, with their last log lines.
-    ended: Vec<String>,
-    not_injectable: Vec<(Fault, String)>,
-    /// The reason why the membership workload could not make changes.
-    no_changes: Option<String>,
-    /// The verdict on I11 or I12, if the workload tests one of them.
-    invariant: Option<Verdict>,
-}
-
-impl Played {
-    /// Returns the verdict for the runner's final checks.
-    fn verdict(&self) -> Verdict {
-        let (outcome, detail) = match (self.wrong.as_slice(), self.recovery) {
-            ([], Some(recovery)) => (
-                Outcome::Pass,
-                format!(
-                    "recovered in {} ms; every key can be used at every node",
-                    recovery.as_millis()
-                ),
-            ),
-            ([], None) => (
-                Outcome::Fail,
-                "the test did not reach the final writes and reads".to_owned(),
-            ),
-            (wrong, _) => (Outcome::Fail, wrong.join("; ")),
-        };
-        Verdict {
-            name: report::FINAL.to_owned(),
-            outcome,
-            detail,
-        }
-    }
-
-    /// Returns a verdict that fails if any node exited unexpectedly.
-    fn nodes(&self) -> Verdict {
-        let (outcome, detail) = match self.ended.as_slice() {
-            [] => (Outcome::Pass, "no node exited unexpectedly".to_owned()),
-            ended => (Outcome::Fail, ended.join("; ")),
-        };
-        Verdict {
-            name: report::NODES.to_owned(),
-            outcome,
-            detail,
-        }
-    }
-
-    /// Returns true if the runner observed no failure.
-    fn passed(&self) -> bool {
-        self.verdict().outcome == Outcome::Pass && self.ended.is_empty()
-    }
-
-    /// For the `membership` workload, returns a verdict that requires at least one successful
-    /// change.
-    fn membership(&self, workload: Workload, history: &[Event]) -> Option<Verdict> {
-        let changes = history
-            .iter()
-            .filter(|event| matches!(event.op, Op::Membership { .. }));
-        let (ok, unknown): (Vec<&Event>, Vec<&Event>) = changes
-            .filter(|event| event.kind != Kind::Invoke)
-            .partition(|event| event.kind == Kind::Ok);
-        let errors = unknown
-            .iter()
-            .filter_map(|event| event.error.as_deref())
-            .collect::<Vec<_>>()
-            .join("; ");
-        let (outcome, detail) = match &self.no_changes {
-            Some(reason) => (Outcome::NotTested, reason.clone()),
-            None if ok.is_empty() => (
-                Outcome::Fail,
-                format!("no membership change was made: {errors}"),
-            ),
-            None => (
-                Outcome::Pass,
-                format!(
-                    "{} changes made, {} not read back: {errors}",
-                    ok.len(),
-                    unknown.len()
-                ),
-            ),
-        };
-        (workload == Workload::Membership).then(|| Verdict {
-            name: report::MEMBERSHIP.to_owned(),
-            outcome,
-            detail,
-        })
-    }
 }
 
 async fn play(

@@ -3,6 +3,7 @@
 mod access;
 mod acme;
 mod api;
+mod certificate_warnings;
 mod certificates;
 mod configuration;
 mod conformance;
