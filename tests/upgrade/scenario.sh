@@ -1,0 +1,203 @@
+# The steps of `run`. Node N listens on 127.0.1.N, and `./old` and `./new` are the two programs.
+set -Eeuo pipefail
+trap 'echo "failed at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND"' ERR
+ip link set lo up
+export no_proxy='*'
+SERVERS=127.0.1.1:9081,127.0.1.2:9081,127.0.1.3:9081
+CLIENTS=(get-new get-reused post-new post-reused writes)
+declare -a pids client_pids
+
+# Usage: within SECONDS COMMAND...
+within() {
+    local end=$((SECONDS + $1))
+    until "${@:2}" > /dev/null 2>&1; do
+        ((SECONDS < end)) || { echo "not within $1 s: ${*:2}"; "${@:2}"; return; }
+        sleep 0.1
+    done
+}
+
+# Usage: ctl old|new ARGUMENT...
+ctl() { RAFTGATE_SERVER=$SERVERS RAFTGATE_CA=certs/ca.pem RAFTGATE_TOKEN=full-secret "./$1" "${@:2}"; }
+
+# Usage: admin NODE PATH
+admin() { curl -fsS -m 10 --cacert certs/ca.pem -H 'Authorization: Bearer full-secret' "https://127.0.1.$1:9081$2"; }
+
+# Usage: has_level NODE LEVEL
+has_level() { admin "$1" /v1/cluster | jq -e ".featureLevel == $2"; }
+
+# Usage: start_node NODE old|new
+start_node() {
+    "./$2" serve --config "node$1.toml" 2>> "node$1.log" &
+    pids[$1]=$!
+}
+
+# Checks that HAProxy sends requests to all three nodes.
+all_are_up() { test "$(curl -fs 'http://127.0.0.1:8404/;csv' | grep -cE '^raftgate,node.*,UP,')" = 3; }
+
+# Usage: has_lines FILE COUNT
+has_lines() { (($(wc -l < "$1") >= $2)); }
+
+# Waits until every client has made more requests, so that each stage is known to have had traffic.
+await_traffic() {
+    local client
+    for client in "${CLIENTS[@]}"; do
+        within 60 has_lines "$client.outcomes" $(($(wc -l < "$client.outcomes") + 6))
+    done
+}
+
+# Creates routes and prints each outcome. It uses the new command line, because the old one does not skip a stopping node.
+write_routes() {
+    local count=0 output
+    until test -e stop; do
+        count=$((count + 1))
+        if output=$(ctl new route set "route-$count" --path "/route/$count" --to echo 2>&1); then
+            echo "ok route-$count"
+        else
+            echo "failed $(date -u +%T.%3N) route-$count: ${output//$'\n'/ }"
+        fi
+    done
+}
+
+# Usage: check_rights STAGE NODE... Compares the statuses at these nodes with those of the old cluster.
+check_rights() {
+    local n
+    for n in "${@:2}"; do
+        within 30 admin "$n" /readyz/control
+        python3 "$HERE/rights.py" "127.0.1.$n" > "$1-$n.rights"
+        diff -U0 old-1.rights "$1-$n.rights" >> differences.log || true
+    done
+}
+
+upgrade_node() {
+    local leader
+    leader=$(admin "$1" /v1/cluster | jq .leader)
+    echo "result: node $1 is stopped while node $leader leads"
+    kill -TERM "${pids[$1]}"
+    wait "${pids[$1]}"
+    start_node "$1" new
+    within 30 admin "$1" /readyz
+    within 30 all_are_up
+    await_traffic
+}
+
+# A new cluster starts at the newest feature level.
+./new serve --data-dir single 2> single.out &
+within 30 curl -fs http://127.0.0.1:9081/readyz/control
+newest_level=$(curl -fs http://127.0.0.1:9081/v1/cluster | jq -e .featureLevel)
+kill $!
+wait $!
+
+./old certs ca
+./old certs client operator
+./old certs ca --dir other-certs
+./old certs client operator --dir other-certs
+for n in 1 2 3; do
+    ./old certs node $n --host 127.0.1.$n
+    cat > node$n.toml <<END
+node_id = $n
+data_dir = "data$n"
+shutdown_delay = "3s"
+[cluster]
+peer_address = "127.0.1.$n:7081"
+initial_members = { 1 = "127.0.1.1:7081", 2 = "127.0.1.2:7081", 3 = "127.0.1.3:7081" }
+tls = { ca = "certs/ca.pem", cert = "certs/node$n.pem", key = "certs/node$n-key.pem" }
+[admin]
+address = "127.0.1.$n:9081"
+tls = { cert = "certs/node$n.pem", key = "certs/node$n-key.pem", client_ca = "certs/ca.pem" }
+tokens = [
+    { name = "full", token = "full-secret" },
+    { name = "admin", token = "admin-secret", role = "admin" },
+    { name = "orders", token = "orders-secret", role = "endpoints", services = ["orders"] },
+]
+[[listener]]
+address = "127.0.1.$n:8081"
+proxy_protocol = true
+END
+done
+sha256sum node?.toml certs/* > files.sha256
+for n in 1 2 3; do start_node $n old; done
+for n in 1 2 3; do within 30 admin $n /readyz/control; done
+old_level=$(admin 1 /v1/cluster | jq -e .featureLevel)
+((old_level < newest_level))
+
+python3 "$HERE/traffic.py" backend 2> backend.log &
+within 20 curl -fs http://127.0.0.1:9001/
+ctl old route set echo --path /echo --to 127.0.0.1:9001 --wait
+for service in orders billing; do
+    ctl old apply --wait -f - <<< "{kind: Service, name: $service, spec: {endpoints: []}}"
+done
+
+# This is the configuration of docs/recipes.md, but without retries, which would hide a refused connection.
+cat > haproxy.cfg <<END
+defaults
+    mode tcp
+    timeout connect 1s
+    timeout client 10m
+    timeout server 10m
+    retries 0
+listen raftgate
+    bind 127.0.0.1:8080
+    option httpchk GET /readyz
+    default-server check port 9081 check-ssl ca-file certs/ca.pem inter 1s fall 2 send-proxy-v2
+    server node1 127.0.1.1:8081
+    server node2 127.0.1.2:8081
+    server node3 127.0.1.3:8081
+listen stats
+    mode http
+    bind 127.0.0.1:8404
+    stats uri /
+END
+haproxy -db -n 100 -f haproxy.cfg 2> haproxy.log &
+within 30 all_are_up
+
+check_rights old 1
+for status in '2..' 401 403; do grep -q " $status\$" old-1.rights; done
+# Equal tables prove nothing about a call that is broken in both programs.
+if grep ' 5..$' old-1.rights; then exit 1; fi
+
+for client in "${CLIENTS[@]}"; do
+    : > "$client.outcomes"
+    case $client in
+        writes) write_routes ;;
+        *) python3 "$HERE/traffic.py" "${client%-*}" "${client#*-}" ;;
+    esac >> "$client.outcomes" &
+    client_pids+=($!)
+done
+await_traffic
+
+# Node 1 stops as the leader of old nodes, and node 3 as the last old node and the leader of new ones.
+ctl old cluster transfer 1
+upgrade_node 1
+check_rights one-new 1 2
+upgrade_node 2
+check_rights two-new 2 3
+ctl new cluster transfer 3
+upgrade_node 3
+has_level 3 "$old_level"
+check_rights all-new 1 3
+ctl new cluster raise-feature-level "$newest_level"
+for n in 1 2 3; do within 30 has_level $n "$newest_level"; done
+await_traffic
+check_rights raised 1 2 3
+touch stop
+for pid in "${client_pids[@]}"; do wait "$pid"; done
+
+echo "result: feature level $old_level to $newest_level"
+statuses=$(awk '{ print $NF }' old-1.rights | sort | uniq -c | awk '{ printf "%s%s: %s", (NR > 1 ? ", " : ""), $2, $1 }')
+tables=(*.rights)
+echo "result: ${#tables[@]} tables of $(wc -l < old-1.rights) statuses ($statuses), $(grep -c '^+++' differences.log || true) differ"
+for client in "${CLIENTS[@]}"; do
+    echo "result: $client: $(grep -c ^ok "$client.outcomes") ok, $(grep -vc ^ok "$client.outcomes" || true) failed"
+done
+grep -v ^ok ./*.outcomes > failures.log || true
+sha256sum --quiet -c files.sha256
+
+# Every node has every route that was acknowledged.
+{ echo echo; sed -n 's/^ok //p' writes.outcomes; } | sort > routes
+for n in 1 2 3; do
+    admin $n /v1/config | jq -r '.items[] | select(.kind == "Route") | .name' | sort | diff routes -
+done
+# The old command line can still write to the upgraded cluster.
+ctl old route set last --path /last --to echo --wait
+test ! -s differences.log
+test ! -s failures.log
