@@ -261,10 +261,9 @@ impl Client {
         for server in &self.servers {
             match self.attempt(server, call).await? {
                 Attempt::Succeeded(body) => return Ok((server, body)),
-                // A removed node has not applied the request and never will, so try the next
-                // server.
+                // The node has not applied the request and never will, so try the next server.
                 Attempt::Refused(problem)
-                    if problem::is_from_removed_node(&problem) && self.servers.len() > 1 =>
+                    if problem::is_from_leaving_node(&problem) && self.servers.len() > 1 =>
                 {
                     unreachable.push(format!("{server}: {problem}"))
                 }

@@ -18,8 +18,10 @@ pub(super) fn read(status: StatusCode, body: &Value) -> Problem {
     problem
 }
 
-pub(super) fn is_from_removed_node(problem: &Problem) -> bool {
-    problem.status == 503 && problem.detail.contains("was removed from the cluster")
+/// Returns true if the node is stopping or was removed, so that only another node can help.
+pub(super) fn is_from_leaving_node(problem: &Problem) -> bool {
+    let reasons = ["this node is stopping", "was removed from the cluster"];
+    problem.status == 503 && reasons.iter().any(|reason| problem.detail.contains(reason))
 }
 
 impl fmt::Display for Problem {

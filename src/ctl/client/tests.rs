@@ -195,3 +195,20 @@ async fn the_error_lists_every_unreachable_server() {
         "{error}"
     );
 }
+
+#[tokio::test]
+async fn a_write_skips_a_node_that_is_stopping() {
+    let (first, first_address) = listen().await;
+    let (second, second_address) = listen().await;
+    let stopping = json!({"detail": "this node is stopping"});
+    let refusal = http("503 Service Unavailable", &stopping);
+    let success = http("200 OK", &json!({"revision": 7}));
+    let client = Client::new(&connection(vec![first_address, second_address])).unwrap();
+    let body = json!({"a": 1});
+    let (.., written) = tokio::join!(
+        serve_once(first, Some(refusal)),
+        serve_once(second, Some(success)),
+        client.write(Method::PUT, "/v1/routes/a", &body)
+    );
+    assert_eq!(written.unwrap().revision.0, 7);
+}

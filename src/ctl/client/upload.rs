@@ -58,8 +58,15 @@ impl Progress {
 }
 
 impl Client {
-    /// Returns the first server that responds.
+    /// Returns the first server that is ready, or else the first that responds. A stream cannot be
+    /// resent, so it should not go to a node that is stopping.
     pub(in crate::ctl) async fn choose(&self) -> Result<String, CallError> {
+        let readiness = Call::new(&Method::GET, "/readyz", None);
+        for server in self.servers.iter().filter(|_| self.servers.len() > 1) {
+            if let Ok(Attempt::Succeeded(_)) = self.attempt(server, &readiness).await {
+                return Ok(server.clone());
+            }
+        }
         let (server, _) = self
             .first_response(&Call::new(&Method::GET, "/v1/cluster", None))
             .await?;
