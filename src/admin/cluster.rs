@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
@@ -12,7 +13,7 @@ use crate::model::path::EscapedSlashes;
 use crate::model::redirect::HttpsRedirect;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use crate::raft::{
-    ClusterStatus, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError,
+    ClusterStatus, Inspector, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError,
     RegistryStatus,
 };
 
@@ -99,6 +100,21 @@ pub trait Cluster: Send + Sync + 'static {
         change: MemberChange,
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), MemberError>>;
+    /// Sends a query to another member, and returns its report or the reason why there is none.
+    fn inspect(
+        &self,
+        _id: NodeId,
+        _query: Bytes,
+        _limit: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(async { Err("this node cannot query other members".to_owned()) })
+    }
+    /// Passes the queries of other members to `inspector`.
+    fn serve_inspections(&self, _inspector: Box<dyn Inspector>) {}
+    /// Returns the time since another member last responded, if it is known.
+    fn silence_of(&self, _id: NodeId) -> Option<Duration> {
+        None
+    }
 }
 
 impl Cluster for Node {
@@ -169,5 +185,22 @@ impl Cluster for Node {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), MemberError>> {
         Box::pin(Node::change_member(self, change, deadline))
+    }
+
+    fn inspect(
+        &self,
+        id: NodeId,
+        query: Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'_, Result<Bytes, String>> {
+        Box::pin(Node::inspect(self, id, query, limit))
+    }
+
+    fn serve_inspections(&self, inspector: Box<dyn Inspector>) {
+        Node::serve_inspections(self, inspector);
+    }
+
+    fn silence_of(&self, id: NodeId) -> Option<Duration> {
+        Node::silence_of(self, id)
     }
 }

@@ -9,6 +9,7 @@
 //! | folder | purpose |
 //! |---|---|
 //! | `calls` | the table of calls, from which the router and the OpenAPI document are built |
+//! | `console` | the files of the web console |
 //! | `server` | connections, TLS, origin checks |
 //! | `access` | authentication, roles and scopes, the audit log |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
@@ -19,13 +20,13 @@
 //! responses are declared in `crate::api`. Configurations are streamed, so they can be of any size:
 //! `config_upload` receives them, and `config_reader` turns them into operations.
 //!
-//! Calls that are planned but not yet implemented return 501 rather than 404, so that a client can
-//! distinguish them from an incorrect path. There are deliberately no caches and no redirects to
-//! the leader, because a client never needs to know which node is the leader.
+//! There are deliberately no redirects to the leader, because a client never needs to know which
+//! node is the leader.
 
 mod access;
 pub(crate) mod calls;
 mod cluster;
+mod console;
 mod handlers;
 mod protocol;
 mod server;
@@ -40,7 +41,8 @@ use axum::Router;
 use axum::extract::Request;
 use axum::handler::Handler as _;
 use axum::middleware::{from_fn, from_fn_with_state};
-use axum::routing::{any, post};
+use axum::routing::post;
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
@@ -61,6 +63,8 @@ pub use cluster::Cluster;
 pub use write::offline::check_resources;
 
 use self::access::audit::Audit;
+use self::handlers::overview::members::{Responder, SharedReports};
+use self::handlers::overview::status::CountCache;
 use self::protocol::problem::Problem;
 
 /// The parts of a node that the admin API depends on.
@@ -121,16 +125,33 @@ struct Shared {
     /// One permit per call that waits for the latest accounts.
     refreshes: Semaphore,
     audit: Audit,
+    /// The members' latest reports about themselves.
+    reports: SharedReports,
+    counts: CountCache,
 }
 
-/// Builds the router of the admin API. Its audit lines go to the program's log.
+/// The optional parts of the admin API.
+#[derive(Debug)]
+pub struct RouterOptions {
+    /// The file for the audit lines, or `None` for the program's log.
+    pub audit_log: Option<AuditLog>,
+    /// Whether the console is served.
+    pub has_console: bool,
+}
+
+/// Builds the router of the admin API, with the console. Its audit lines go to the program's log.
 pub fn router(admin: AdminState) -> Router {
-    audited_router(admin, None)
+    let options = RouterOptions {
+        audit_log: None,
+        has_console: true,
+    };
+    router_with(admin, options)
 }
 
-/// Like [`router`], but writes the audit lines to `audit_log` if it is set.
-pub fn audited_router(admin: AdminState, audit_log: Option<AuditLog>) -> Router {
-    let audit = Audit::new(audit_log, admin.metrics.admin_refusals.clone());
+/// Builds the router of the admin API. The current runtime also handles the queries of other
+/// members.
+pub fn router_with(admin: AdminState, options: RouterOptions) -> Router {
+    let audit = Audit::new(options.audit_log, admin.metrics.admin_refusals.clone());
     let bodies = Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX));
     let configurations = Semaphore::new(handlers::config_upload::CONFIGURATIONS_MAX);
     let backups = Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX));
@@ -146,7 +167,16 @@ pub fn audited_router(admin: AdminState, audit_log: Option<AuditLog>) -> Router 
         watches,
         refreshes: Semaphore::new(access::accounts::REFRESHES_MAX),
         audit,
+        reports: SharedReports::default(),
+        counts: CountCache::default(),
     });
+    if let Ok(runtime) = Handle::try_current() {
+        let responder = Responder {
+            shared: Arc::downgrade(&shared),
+            runtime,
+        };
+        shared.admin.cluster.serve_inspections(Box::new(responder));
+    }
     // Only authenticated clients learn which paths and methods exist. A restricted token learns it
     // only for the endpoints of its own services.
     let admit = from_fn_with_state(
@@ -154,10 +184,10 @@ pub fn audited_router(admin: AdminState, audit_log: Option<AuditLog>) -> Router 
         protocol::call::admit,
     );
     let guarded = calls::routes(&shared, |right| right != Right::Public)
-        .route("/", any(console.layer(admit.clone())))
         .fallback(unknown_path.layer(admit.clone()))
         .method_not_allowed_fallback(wrong_method.layer(admit));
     let open = calls::routes(&shared, |right| right == Right::Public)
+        .merge(console::routes(options.has_console))
         .route(
             "/raftgate.peer.v1.Peer/{call}",
             post(handlers::misdirected::peer_call),
@@ -170,10 +200,6 @@ pub fn audited_router(admin: AdminState, audit_log: Option<AuditLog>) -> Router 
             protocol::call::finish,
         ))
         .with_state(shared)
-}
-
-async fn console() -> Problem {
-    Problem::not_supported("the console")
 }
 
 async fn unknown_path(request: Request) -> Problem {

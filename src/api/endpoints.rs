@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::MemberLive;
+use super::{MemberLive, MissingNode};
 use crate::model::NodeId;
 
 /// A service's endpoints as one node sees them.
@@ -14,6 +14,9 @@ pub(crate) struct ServiceEndpoints {
     pub(crate) service: String,
     /// The ID of the responding node.
     pub(crate) node_id: NodeId,
+    /// The node's time when it read the numbers of requests.
+    #[schemars(extend("format" = "date-time"))]
+    pub(crate) at: String,
     /// The version of the registered and discovered endpoints that this node serves.
     pub(crate) endpoints_version: u64,
     /// The reason why the service has no endpoints from its registry, if that is the case.
@@ -25,6 +28,20 @@ pub(crate) struct ServiceEndpoints {
     pub(crate) breaker_open_until: Option<String>,
     /// Whether so few endpoints are healthy that unhealthy ones also receive requests.
     pub(crate) panic: bool,
+}
+
+/// A service's endpoints as the responding node sees them, and optionally as all nodes do.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct EndpointViews {
+    #[serde(flatten)]
+    pub(crate) own: ServiceEndpoints,
+    /// The view of each member, ordered by ID. Present only with `nodes=all`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) nodes: Option<Vec<ServiceEndpoints>>,
+    /// The members that provided no view. Present only with `nodes=all`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) missing: Option<Vec<MissingNode>>,
 }
 
 /// An endpoint, with its health and its source.
@@ -41,6 +58,10 @@ pub(crate) struct Endpoint {
     pub(crate) reserve: bool,
     /// The priority, or null for a reserve endpoint. Lower values are preferred.
     pub(crate) priority: Option<u32>,
+    /// The number of requests, including retries, since this node began to use the endpoint.
+    pub(crate) requests: u64,
+    /// The number of those requests that got a 5xx response or none, unless the client caused that.
+    pub(crate) failures: u64,
 }
 
 /// An endpoint's health as one node sees it.

@@ -32,6 +32,8 @@ pub struct AdminConfig {
     pub tls: Option<AdminTlsConfig>,
     /// The OpenID provider whose tokens can act as accounts.
     pub oidc: Option<OidcConfig>,
+    /// Whether the console is served. Default true.
+    pub console: bool,
 }
 
 impl AdminConfig {
@@ -139,6 +141,7 @@ pub(super) fn resolve(file: AdminFile) -> Checked<AdminConfig> {
         advertise: file.advertise,
         tls: file.tls.map(tls).transpose()?,
         oidc: file.oidc.map(oidc),
+        console: file.console.unwrap_or(true),
     })
 }
 

@@ -104,11 +104,13 @@ fn of_admin(
         advertise,
         tls,
         oidc,
+        console,
     } = old;
     let keys = [
         ("admin.address", *address == new.address),
         ("admin.tokens", *tokens == new.tokens),
         ("admin.oidc", *oidc == new.oidc),
+        ("admin.console", *console == new.console),
         ("admin.advertise", *advertise == new.advertise),
         ("admin.tls", *tls == new.tls),
     ];

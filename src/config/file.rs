@@ -73,6 +73,7 @@ pub(super) struct AdminFile {
     pub(super) advertise: Option<String>,
     pub(super) tls: Option<AdminTlsFile>,
     pub(super) oidc: Option<OidcFile>,
+    pub(super) console: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]

@@ -2,51 +2,88 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::line_log::{LineLog, LogEntry};
+use crate::model::NodeId;
 
 /// A handle to the access log.
 pub type AccessLog = LineLog<AccessEntry>;
 
-/// The log entry for one request. Durations are in seconds.
-#[derive(Debug, Clone, Default, Serialize)]
+/// A completed request.
+#[derive(Debug, Clone, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[expect(missing_docs, reason = "docs/observability.md explains them")]
 pub struct AccessEntry {
+    /// The time at which the response ended.
     pub time: String,
+    /// The ID of the node that handled the request.
+    pub node: NodeId,
+    /// The ID that was sent to the backend.
     pub request_id: String,
+    /// The ID of the request's trace, if it has one.
     pub trace_id: Option<String>,
+    /// The client's IP address, which a trusted proxy may have reported.
     pub client: String,
+    /// The IP address of the connection.
     pub peer: String,
+    /// The client's HTTP version, such as `HTTP/1.1`. Empty if the request was malformed.
+    pub protocol: &'static str,
+    /// The method, or `other` for a nonstandard one.
     pub method: &'static str,
+    /// The host, without a port.
     pub host: String,
+    /// The path, without the query.
     pub path: String,
+    /// The `User-Agent` header. A tail omits it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user_agent: Option<String>,
+    /// The `Referer` header, without its query. A tail omits it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub referer: Option<String>,
+    /// The route's kind. Empty if no route matched.
     pub kind: &'static str,
+    /// The route's name. Empty if no route matched.
     pub route: String,
+    /// The rule's name or position.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rule: Option<String>,
+    /// The parameters of a path template.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub captures: BTreeMap<String, String>,
+    /// The revision that handled the request.
     pub revision: u64,
+    /// The service's name. Empty if the request reached none.
     pub service: String,
+    /// The endpoint of the last attempt. Empty if there was none.
     pub endpoint: String,
+    /// The status, or 499 if the client disconnected before the response began.
     pub status: u16,
+    /// The size of the response body.
     pub bytes: u64,
+    /// The seconds from the request headers to the end of the response.
     pub duration: f64,
+    /// The seconds until the response headers of the last attempt arrived.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upstream_duration: Option<f64>,
+    /// The number of attempts to reach the service.
     pub attempts: u32,
+    /// The `Proxy-Status` error type, if the gateway generated the response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The cause of the error.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_detail: Option<String>,
+    /// The authenticated consumer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub consumer: Option<String>,
+    /// The name of the key or user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credential: Option<String>,
+    /// The policy that rejected the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy: Option<String>,
+    /// The reason for the rejection.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refusal: Option<String>,
 }

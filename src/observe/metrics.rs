@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use prometheus::process_collector::ProcessCollector;
 use prometheus::{
     Encoder, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     TextEncoder, core::Collector,
@@ -12,6 +13,9 @@ use prometheus::{
 
 use super::counted_routes::CountedRoutes;
 use super::route_series::NamedRoutes;
+use super::tail::Tails;
+use super::traffic::Traffic;
+use crate::model::limits::FEATURE_LEVEL_MAX;
 
 /// A value that only increases.
 pub type Counter = IntCounter;
@@ -33,7 +37,7 @@ const SECONDS_BUCKETS: [f64; 16] = [
 ];
 
 /// The buckets for families with many histograms, from 1 millisecond to 10 seconds.
-const COARSE_BUCKETS: [f64; 11] = [
+pub(super) const COARSE_BUCKETS: [f64; 11] = [
     0.001, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0,
 ];
 
@@ -54,6 +58,9 @@ macro_rules! families {
             /// The consumers that have their own label in `policy_refusals`.
             pub counted_consumers: CountedRoutes,
             pub(super) named_routes: Arc<NamedRoutes>,
+            pub(super) traffic: Arc<Mutex<Traffic>>,
+            /// The clients that follow this node's requests.
+            pub(crate) tails: Arc<Tails>,
             sampling: Arc<Mutex<()>>,
             $( $(#[doc = $doc])+ pub $field: $type, )+
         }
@@ -64,13 +71,17 @@ macro_rules! families {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
-                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), sampling: Arc::default(), $($field),+ }
+                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), sampling: Arc::default(), $($field),+ }
             }
         }
     };
 }
 
 families! {
+    /// Always 1. The labels are the program's version and the highest feature level that it supports.
+    build_info: GaugeVec = "raftgate_build_info" ["version", "feature_level"];
+    /// This node's ID, or 0 until it has one.
+    node_id: Gauge = "raftgate_node_id";
     /// Completed requests. `code` is the response status. `kind`, `route` and `service` are empty
     /// if no route matched. `route` is `*` after the first 10,000 routes.
     requests: CounterVec = "raftgate_requests_total" ["kind", "route", "service", "method", "code"];
@@ -130,6 +141,8 @@ families! {
     audit_log_dropped: Counter = "raftgate_audit_log_dropped_total";
     /// Admin API calls that were refused. `status` is 401 or 403.
     admin_refusals: CounterVec = "raftgate_admin_refusals_total" ["status"];
+    /// Expiry of each token that is still valid and was created for more than 14 days, as Unix time.
+    token_expiry: GaugeVec = "raftgate_token_expiry_timestamp_seconds" ["account", "token"];
     /// Trace spans. `result` is exported, failed (rejected by the collector, or not reachable) or
     /// overflow (dropped before sending).
     spans: CounterVec = "raftgate_spans_total" ["result"];
@@ -194,6 +207,9 @@ families! {
     raft_is_leader: Gauge = "raftgate_raft_is_leader";
     /// 1 if this node knows a leader that a quorum follows.
     raft_has_quorum: Gauge = "raftgate_raft_has_quorum";
+    /// 1 if the member has responded to this node within the last second. `role` is voter or
+    /// learner.
+    member_reachable: GaugeVec = "raftgate_member_reachable" ["member", "role"];
     /// Raft terms started. `starved` is true if, just before, this process got no CPU time for more
     /// than half of the shortest election timeout.
     raft_elections: CounterVec = "raftgate_raft_elections_total" ["starved"];
@@ -248,6 +264,14 @@ families! {
 }
 
 impl Metrics {
+    /// Adds the program's version, and the `process_` metrics for CPU time, memory and files.
+    pub fn describe_process(&self) {
+        let labels = [env!("CARGO_PKG_VERSION"), &FEATURE_LEVEL_MAX.to_string()];
+        self.build_info.with_label_values(&labels).set(1);
+        // Registration fails only if it is repeated.
+        let _ = (self.registry).register(Box::new(ProcessCollector::for_self()));
+    }
+
     /// Calls `sample` to set the gauges that are computed per scrape, then renders all families.
     pub fn render_sampled(&self, sample: impl FnOnce(&Metrics)) -> String {
         // Without the lock, one scrape could reset the gauges while another renders them.
@@ -255,6 +279,8 @@ impl Metrics {
         for family in [
             &self.acme_certificate_expiry,
             &self.endpoint_excluded,
+            &self.member_reachable,
+            &self.token_expiry,
             &self.rate_limit_keys,
             &self.rate_limit_exhausted_keys,
             &self.rate_limit_remaining_min,

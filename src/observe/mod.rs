@@ -1,4 +1,5 @@
-//! Observability: metrics, structured logs, the access and audit logs, traces and scheduling delays.
+//! Observability: metrics, structured logs, the access and audit logs, traces, recent traffic,
+//! live requests and scheduling delays.
 
 mod access_log;
 mod audit_log;
@@ -14,7 +15,9 @@ mod metrics;
 mod request_metrics;
 mod route_series;
 mod scheduling_monitor;
+mod tail;
 mod traces;
+mod traffic;
 mod whole_lines;
 
 pub use self::log_throttle::LogThrottle;
@@ -29,7 +32,11 @@ pub use line_log::{LineLog, LogEntry};
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
 pub use request_metrics::RequestMetrics;
 pub(crate) use route_series::RouteSeries;
+pub(crate) use tail::{Completed, TAILS_MAX, TailFilter};
 pub use traces::{Span, Trace, TraceOptions, Traces, TracesError};
+pub(crate) use traffic::{
+    BUCKET_BOUNDS, Counts, FAILING_SHARE, Pair, Range, RecentTraffic, RouteFilter,
+};
 
 /// The destinations that record individual requests.
 #[derive(Debug, Clone, Default)]

@@ -4,15 +4,17 @@
 //! so that a later request recreates the series instead of incrementing a series that has been
 //! removed.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use prometheus::core::Collector as _;
 
+use super::traffic::{Buckets, Counts, Pair};
 use super::{
-    CountedRoutes, Counter, CounterVec, HistogramVec, Metrics, OTHER_ROUTES, RequestMetrics,
+    CountedRoutes, Counter, CounterVec, Histogram, HistogramVec, Metrics, OTHER_ROUTES,
+    RequestMetrics,
 };
 
 /// The idle time after which a route loses its label, if all labels are in use.
@@ -21,12 +23,15 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The values of `kind`, `route`, `service`, `method` and `code`.
 type Labels = [Box<str>; 5];
 
-/// The routes that have series under their own name.
+/// The series of each `route` label.
 pub(super) type NamedRoutes = Mutex<HashMap<Box<str>, NamedRoute>>;
 
 #[derive(Debug, Default)]
 pub(super) struct NamedRoute {
-    counters: HashMap<Labels, Counter>,
+    /// The counters, each with its value at the previous traffic sample.
+    counters: HashMap<Labels, (Counter, u64)>,
+    /// The histograms by service, each with its buckets at the previous traffic sample.
+    durations: HashMap<Box<str>, (Histogram, Buckets)>,
     leases: Vec<Weak<Lease>>,
     /// The number of requests, and the time at which a sweep first saw that number.
     activity: Option<(u64, Instant)>,
@@ -99,18 +104,24 @@ impl RouteSeries {
         };
         let labels = [kind, route, service, method, code];
         let count = self.requests.with_label_values(&labels);
+        let labels = labels.map(Box::from);
+        let entry = named.entry(route.into()).or_default();
+        let counter = entry.counters.entry(labels.clone());
+        counter.or_insert_with(|| (count.clone(), 0));
         let duration = (!service.is_empty()).then(|| {
             let timed = if is_shared(route) {
                 route
             } else {
                 self.timed.label(route)
             };
-            self.durations.with_label_values(&[timed, service])
+            let histogram = self.durations.with_label_values(&[timed, service]);
+            if timed == route {
+                let durations = entry.durations.entry(service.into());
+                durations.or_insert_with(|| (histogram.clone(), Buckets::default()));
+            }
+            histogram
         });
         let lease = (!is_shared(route)).then(|| {
-            let labels = labels.map(Box::from);
-            let entry = named.entry(route.into()).or_default();
-            entry.counters.insert(labels.clone(), count.clone());
             let series = Arc::clone(self);
             let lease = Arc::new(Lease {
                 is_revoked: AtomicBool::new(false),
@@ -133,7 +144,7 @@ impl RouteSeries {
 impl NamedRoute {
     /// Samples the request count, and returns the time since it last changed.
     fn idle_time(&mut self, now: Instant) -> Duration {
-        let total = self.counters.values().map(Counter::get).sum();
+        let total = self.counters.values().map(|(it, _)| it.get()).sum();
         let since = self
             .activity
             .filter(|(seen, _)| *seen == total)
@@ -144,6 +155,35 @@ impl NamedRoute {
 }
 
 impl Metrics {
+    /// Returns the requests of each pair since the previous call.
+    pub(super) fn take_increases(&self) -> Vec<(Pair, Counts)> {
+        let mut named = (self.named_routes.lock()).unwrap_or_else(PoisonError::into_inner);
+        let mut increases = Vec::new();
+        for (name, route) in named.iter_mut() {
+            let mut pairs: BTreeMap<(&str, &str), Counts> = BTreeMap::new();
+            for ([kind, _, service, _, code], (counter, seen)) in &mut route.counters {
+                let total = counter.get();
+                let increase = total.saturating_sub(std::mem::replace(seen, total));
+                if increase > 0 {
+                    let counts = pairs.entry((kind, service)).or_default();
+                    counts.add_status(code, increase);
+                }
+            }
+            for ((kind, service), mut counts) in pairs {
+                if let Some((histogram, seen)) = route.durations.get_mut(service) {
+                    counts.add_durations(histogram, seen);
+                }
+                let pair = Pair {
+                    kind: kind.to_owned(),
+                    route: name.to_string(),
+                    service: service.to_owned(),
+                };
+                increases.push((pair, counts));
+            }
+        }
+        increases
+    }
+
     /// Frees the series of deleted routes. If all labels are in use, also frees the series of idle
     /// routes.
     pub(crate) fn free_routes(&self, now: Instant, exists: impl Fn(&str) -> bool) {
@@ -178,6 +218,7 @@ impl Metrics {
                     let _ = self.requests.remove_label_values(labels);
                 }
             }
+            route.durations.clear();
             if frees_all {
                 named.remove(&name);
                 self.counted_routes.release(&name);

@@ -263,7 +263,9 @@ const EXEMPT_PREFLIGHT: Verdict = Verdict::Exempt("CORS preflights are exempt");
 
 /// Returns the sections that can reject a request, in evaluation order, each with its policy and
 /// that policy's index in the chain.
-fn steps(chain: &[AttachedPolicy]) -> impl Iterator<Item = (usize, &AttachedPolicy, Section)> {
+pub(crate) fn steps(
+    chain: &[AttachedPolicy],
+) -> impl Iterator<Item = (usize, &AttachedPolicy, Section)> {
     let has = |attached: &AttachedPolicy, section: Section| {
         attached
             .policy

@@ -26,6 +26,7 @@
 mod controllers;
 mod error;
 mod health;
+mod inspection;
 mod membership;
 mod node;
 mod options;
@@ -44,6 +45,7 @@ pub(crate) mod tests;
 pub use self::membership::MemberChange;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};
 pub use error::{MemberError, NotAppliedKind, ProposeError, ReadError, StartError};
+pub use inspection::Inspector;
 pub use node::Node;
 pub use options::{NodeOptions, RaftSettings};
 pub(crate) use reports::DISCOVERY_CONTROLLER;

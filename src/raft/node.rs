@@ -132,6 +132,7 @@ impl Node {
             membership_lock: Arc::default(),
             key_sharing: OnceLock::new(),
             count_sharing: OnceLock::new(),
+            inspector: OnceLock::new(),
             leases: Leases::default(),
             reports: Reports::default(),
             metrics: options.metrics,

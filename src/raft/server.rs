@@ -514,6 +514,21 @@ impl Peer for PeerService {
             .map_err(disk_failed)?;
         Ok(Response::new(pb::ShareKeyResponse {}))
     }
+
+    async fn inspect(
+        &self,
+        request: Request<pb::InspectRequest>,
+    ) -> Result<Response<pb::InspectResponse>, Status> {
+        let (request, sender) = split_request(request);
+        // A node whose storage has failed must still report that.
+        self.shared
+            .identity
+            .admit(request.header.as_ref(), sender)?;
+        let inspector = self.shared.inspector.get();
+        let inspector = inspector.ok_or_else(|| refused("it is starting"))?;
+        let report = inspector.report(request.query).await.map_err(refused)?;
+        Ok(Response::new(pb::InspectResponse { report }))
+    }
 }
 
 impl PeerService {

@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 
 use super::health::divergence::Divergence;
 use super::health::member_status::MemberReports;
+use super::inspection::Inspector;
 use super::membership::cluster_keys::KeySharing;
 use super::membership::join::Invitation;
 use super::options::RaftSettings;
@@ -97,6 +98,8 @@ pub(super) struct Shared {
     pub(super) key_sharing: OnceLock<KeySharing>,
     /// The rate limit counts, if this node serves requests.
     pub(super) count_sharing: OnceLock<Arc<CountSharing>>,
+    /// The receiver of the admin API's queries, once that API is running.
+    pub(super) inspector: OnceLock<Box<dyn Inspector>>,
     pub(super) leases: Leases,
     /// The reports of the controllers that run on this node.
     pub(super) reports: Reports,

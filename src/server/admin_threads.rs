@@ -14,8 +14,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
 
-use crate::admin::{self, AdminState, BLOCKING_THREADS_MAX, Secured};
-use crate::observe::AuditLog;
+use crate::admin::{self, AdminState, BLOCKING_THREADS_MAX, RouterOptions, Secured};
 
 /// The number of admin threads. Having two keeps one slow response from delaying the quick ones.
 const ADMIN_THREADS: usize = 2;
@@ -36,7 +35,7 @@ impl AdminThreads {
         listener: TcpListener,
         secured: Option<Secured>,
         state: AdminState,
-        audit_log: Option<AuditLog>,
+        options: RouterOptions,
     ) -> io::Result<AdminThreads> {
         let mut builder = Builder::new_multi_thread();
         builder
@@ -55,7 +54,7 @@ impl AdminThreads {
             admin::serve(
                 listener,
                 secured,
-                admin::audited_router(state, audit_log),
+                admin::router_with(state, options),
                 dismissed,
                 stopped.cancelled_owned(),
             )

@@ -55,7 +55,7 @@ use self::certificates::Certificates;
 use self::error::system;
 use self::sinks::Sinks;
 use crate::acme;
-use crate::admin::{self, AdminState, Callers, Phase, Secured};
+use crate::admin::{self, AdminState, Callers, Phase, RouterOptions, Secured};
 use crate::config::{ClusterConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
 use crate::controller::ControllerThread;
 use crate::descriptors;
@@ -222,6 +222,7 @@ struct Server {
 impl Server {
     async fn start(config: NodeConfig) -> Result<Server, ServerError> {
         let metrics = Metrics::new();
+        metrics.describe_process();
         logging::count_dropped(&metrics.log_dropped);
         let certificates = Certificates::load(&config, &metrics).await?;
         let node_id = certificates.node_id(config.node_id)?;
@@ -292,7 +293,7 @@ impl Server {
         let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
         let acme = acme::start(node.clone(), Arc::clone(&live), metrics.clone());
         let acme = acme.map_err(system("the ACME thread"))?;
-        tasks.spawn(series::free_unused(
+        tasks.spawn(series::maintain(
             node.clone(),
             Arc::clone(&live),
             metrics.clone(),
@@ -327,7 +328,11 @@ impl Server {
             tls,
             failures: metrics.node_tls_failures.clone(),
         });
-        let admin = AdminThreads::start(bound.admin, secured, state, sinks.audit_log())
+        let options = RouterOptions {
+            audit_log: sinks.audit_log(),
+            has_console: config.admin.console,
+        };
+        let admin = AdminThreads::start(bound.admin, secured, state, options)
             .map_err(system("the admin API's threads"))?;
         let gate = Some(gate);
         let listeners = bound.listeners;
@@ -411,6 +416,7 @@ impl Server {
     }
 
     fn start_proxy(&mut self) -> Result<(), ServerError> {
+        self.metrics.node_id.set(self.node.node_id().cast_signed());
         let sinks = self
             .sinks
             .start(&self.config, self.node.node_id(), &self.metrics)?;

@@ -1,27 +1,34 @@
-//! Periodically frees the metric series of deleted and idle resources.
+//! Periodically samples the traffic, and frees the metric series of deleted and idle resources.
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use tokio::{task, time};
 
 use crate::admin::Cluster;
-use crate::model::{Kind, Name, ResourceKey, State};
-use crate::observe::Metrics;
+use crate::model::{Kind, Name, ResourceKey, State, Timestamp};
+use crate::observe::{Metrics, Range};
 use crate::table::{Live, Snapshot};
 
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
-
 /// Runs until the task is dropped.
-pub(super) async fn free_unused(cluster: impl Cluster, live: Arc<Live>, metrics: Metrics) {
+pub(super) async fn maintain(cluster: impl Cluster, live: Arc<Live>, metrics: Metrics) {
+    let now = || Timestamp::of(SystemTime::now());
+    let slot_millis = Range::FiveMinutes.step() * 1000;
+    drop(metrics.sample_traffic(now()));
     loop {
-        time::sleep(SWEEP_INTERVAL).await;
+        // The rings need a sample at the start of each slot.
+        time::sleep(Duration::from_millis(slot_millis - now().0 % slot_millis)).await;
         let table = live.load();
         let state = cluster.state();
         let metrics = metrics.clone();
-        if let Err(error) = task::spawn_blocking(move || sweep(&state, &table, &metrics)).await {
-            tracing::warn!(%error, "failed to free unused metric series");
+        let work = task::spawn_blocking(move || {
+            drop(metrics.sample_traffic(now()));
+            metrics.tails.expire(Instant::now());
+            sweep(&state, &table, &metrics);
+        });
+        if let Err(error) = work.await {
+            tracing::warn!(%error, "failed to maintain the metric series");
         }
     }
 }

@@ -266,7 +266,8 @@ impl Snapshot {
         }
     }
 
-    fn policy_chain(
+    /// Returns the distinct policies of a rule for one listener and service.
+    pub(crate) fn policy_chain(
         &self,
         rule: &CompiledRule,
         listener: &str,

@@ -1,8 +1,9 @@
-//! Records writes, refusals and backups in the audit log.
+//! Records writes, refusals, backups and tails in the audit log.
 //!
 //! Each call has a [`Trail`], to which the layers and handlers add what they learn. The line is
 //! written when the call ends, even if the client disconnects while its write is being committed.
 
+use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -25,6 +26,11 @@ const RESOURCES_MAX: usize = 100;
 /// The maximum length of a text that the client chooses.
 const TEXT_BYTES_MAX: usize = 1024;
 
+/// The number of lines that are kept in memory.
+const KEPT_LINES_MAX: usize = 1_000;
+/// The maximum number of resources that a line in memory names.
+const KEPT_RESOURCES_MAX: usize = 10;
+
 /// The address of the client, which the server attaches to each request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientAddress(pub(crate) SocketAddr);
@@ -34,6 +40,8 @@ pub(crate) struct ClientAddress(pub(crate) SocketAddr);
 pub(crate) struct Audit {
     /// The file, or `None` for the program's log.
     file: Option<AuditLog>,
+    /// The latest lines, newest first.
+    kept: Mutex<VecDeque<AuditEntry>>,
     refusals: CounterVec,
     /// The refusals of unknown clients, by address, credential and status.
     strangers: LogThrottle<(Option<IpAddr>, Option<String>, Option<u16>)>,
@@ -67,6 +75,7 @@ impl Audit {
     pub(crate) fn new(file: Option<AuditLog>, refusals: CounterVec) -> Audit {
         Audit {
             file,
+            kept: Mutex::default(),
             refusals,
             strangers: LogThrottle::default(),
             addresses: LogThrottle::default(),
@@ -90,9 +99,28 @@ impl Audit {
             audit: self,
             trail,
             address,
-            is_recorded: is_write(request) || path == "/v1/backup",
+            is_recorded: is_write(request) || matches!(path, "/v1/backup" | "/v1/tail"),
             may_renew: request.method() == http::Method::PUT && path.contains("/endpoints/"),
         }
+    }
+
+    /// Returns up to `limit` of the latest lines, newest first.
+    pub(crate) fn latest(&self, limit: usize) -> Vec<AuditEntry> {
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.iter().take(limit).cloned().collect()
+    }
+
+    fn keep(&self, mut entry: AuditEntry) {
+        let omitted = entry.resources.len().saturating_sub(KEPT_RESOURCES_MAX);
+        if omitted > 0 {
+            *entry.more_resources.get_or_insert(0) += omitted;
+            entry.resources.truncate(KEPT_RESOURCES_MAX);
+            entry.created.retain(|it| entry.resources.contains(it));
+            entry.deleted.retain(|it| entry.resources.contains(it));
+        }
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.truncate(KEPT_LINES_MAX - 1);
+        kept.push_front(entry);
     }
 
     fn write(&self, mut entry: AuditEntry) {
@@ -106,6 +134,10 @@ impl Audit {
         for text in texts.chain([&mut entry.call]) {
             *text = masked(text).into_owned();
             text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+        }
+        // The console's editor makes a dry run after each pause in typing.
+        if !entry.dry_run || entry.refusal.is_some() {
+            self.keep(entry.clone());
         }
         match &self.file {
             Some(file) => file.record(entry),

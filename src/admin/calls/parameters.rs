@@ -13,14 +13,22 @@ const fn path(name: &'static str, values: Values, description: &'static str) -> 
     }
 }
 
-const fn query(name: &'static str, values: Values, description: &'static str) -> Parameter {
+pub(super) const fn query(
+    name: &'static str,
+    values: Values,
+    description: &'static str,
+) -> Parameter {
     Parameter {
         location: Location::Query,
         ..path(name, values, description)
     }
 }
 
-const fn header(name: &'static str, values: Values, description: &'static str) -> Parameter {
+pub(super) const fn header(
+    name: &'static str,
+    values: Values,
+    description: &'static str,
+) -> Parameter {
     Parameter {
         location: Location::Header,
         ..path(name, values, description)
@@ -56,6 +64,11 @@ pub(super) const ONLY_LOCAL: Parameter = query(
     "consistency",
     Values::Choice(&["local"]),
     "This call always returns the node's own view.",
+);
+pub(super) const NODES: Parameter = query(
+    "nodes",
+    Values::Choice(&["this", "all"]),
+    "With `all`, adds the view of each member.",
 );
 pub(super) const LIMIT: Parameter = query(
     "limit",

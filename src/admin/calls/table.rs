@@ -3,9 +3,11 @@
 use http::Method;
 
 use super::parameters::*;
-use super::{Entry, Group, JSON, access, certificates, openapi_document, schema_document};
+use super::{
+    Entry, Group, JSON, access, certificates, openapi_document, overview, schema_document,
+};
 use crate::admin::handlers::{
-    backup, config_document, config_upload, endpoints, explain, health, members, reads,
+    backup, config_document, config_upload, endpoints, explain, health, members, metrics, reads,
     registration, registries, resources, revisions, rollback, transaction, watch,
 };
 use crate::api::openapi::{Body, Right};
@@ -24,6 +26,7 @@ pub(super) fn entries() -> Vec<Entry> {
         history,
         of_endpoints,
         certificates::entries,
+        overview::entries,
         access::entries,
         cluster,
         node,
@@ -76,8 +79,9 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
                 &format!("Read one {kind}"),
             )
             .accepts(&[NAME, CONSISTENCY, IF_CHANGED])
-            .status(200, "The resource.")
+            .status(200, "The resource. In YAML, it has no revisions.")
             .content(JSON, Body::Resource(kind))
+            .content(YAML, Body::Text)
             .header(ETAG)
             .status(304, CURRENT)
             .header(ETAG)
@@ -94,6 +98,7 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
             .accepts(&[NAME, IF_RESOURCE_MATCHES, IF_ABSENT])
             .writes()
             .body_as(JSON, Body::Spec(kind))
+            .body_as(YAML, Body::Spec(kind))
             .returns::<WriteResult>(200, WRITTEN)
             .header(ETAG)
             .returns::<WriteResult>(201, "The resource was created.")
@@ -252,8 +257,8 @@ fn of_endpoints() -> Vec<Entry> {
                 "listEndpoints",
                 "List a service's endpoints as the node sees them",
             )
-            .accepts(&[SERVICE, ONLY_LOCAL])
-            .returns::<api::ServiceEndpoints>(200, "The endpoints.")
+            .accepts(&[SERVICE, ONLY_LOCAL, NODES])
+            .returns::<api::EndpointViews>(200, "The endpoints.")
             .fails(&[404]),
         group
             .needing(Right::Register)
@@ -424,7 +429,7 @@ fn node() -> Vec<Entry> {
             .call(
                 Method::GET,
                 "/metrics",
-                health::metrics,
+                metrics::get,
                 "getMetrics",
                 "Read the node's metrics",
             )

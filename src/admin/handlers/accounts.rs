@@ -24,9 +24,23 @@ use crate::model::access::{
     LIFETIME_DEFAULT, Token, account_name, deserialize, is_token_id, parse_lifetime, parse_sha256,
 };
 use crate::model::spec::FieldError;
-use crate::model::{Command, CommandBody, Name, Outcome, Revision, State};
+use crate::model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};
 
 type Handled = Result<Response, Problem>;
+
+/// The lifetime up to which a token is expected to expire, so that no warning is needed.
+const SHORT_LIFETIME_MILLIS: u64 = 14 * 86_400_000;
+
+/// Returns the account, ID and expiry of each valid token with a long but limited lifetime.
+pub(super) fn lasting_tokens(state: &State) -> impl Iterator<Item = (&Name, &str, Timestamp)> {
+    state.access().accounts_after(None).flat_map(|account| {
+        account.tokens.iter().filter_map(|token| {
+            let end = token.expires_at.filter(|end| *end > now())?;
+            let is_lasting = end > token.created_at.plus_millis(SHORT_LIFETIME_MILLIS);
+            is_lasting.then_some((&account.name, token.id.as_str(), end))
+        })
+    })
+}
 
 /// `GET /v1/whoami`
 pub(crate) async fn whoami(

@@ -16,25 +16,19 @@ use tokio::sync::mpsc;
 use crate::admin::cluster::Listener;
 use crate::admin::protocol::document::Format;
 use crate::admin::protocol::problem::{ERRORS_MAX, Problem};
+use crate::admin::protocol::yaml::LIMITS;
 use crate::admin::write::content::{Draft, Fields, at, is_referred_to, type_of};
 use crate::admin::write::findings::Findings;
 use crate::admin::write::risks::{self, Present};
 use crate::admin::write::scoped::check_replaced;
 use crate::admin::write::sealing::Sealer;
 use crate::admin::write::warnings::Warnings;
-use crate::documents::{self, Form, Limits, ReadError, ResourceLocation, Sink};
+use crate::documents::{self, Form, ReadError, ResourceLocation, Sink};
 use crate::model::access::Scope;
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::spec::FieldError;
 use crate::model::{Digest, Operation, ResourceKey, Selection, State};
 use crate::table::Live;
-
-/// The size limits for a single resource and a single YAML document.
-const LIMITS: Limits = Limits {
-    resource_bytes_max: 4 * 1024 * 1024,
-    document_bytes_max: crate::admin::protocol::body::BODY_BYTES_MAX,
-    values_max: 1_000_000,
-};
 
 /// How often, in resources read, to discard findings that can no longer produce a warning.
 const SETTLE_INTERVAL: usize = 1024;

@@ -1,4 +1,4 @@
-//! This node's view of a service's endpoints.
+//! A service's endpoints, as this node or each member sees them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,19 +9,20 @@ use axum::response::Response;
 use http::StatusCode;
 use serde_json::Value;
 
+use super::overview::members::{Query, Reports};
 use super::reads::only_local;
 use super::target::Segments;
 use crate::admin::Shared;
 use crate::admin::protocol::call::Call;
 use crate::admin::protocol::problem::Problem;
-use crate::admin::protocol::render::{json_at, system_time};
+use crate::admin::protocol::render::{json_at, now, system_time, time};
 use crate::api;
 use crate::model::spec::{Endpoint, Instance, InstanceStatus};
-use crate::model::{Kind, Name, State as Resources};
+use crate::model::{Kind, Name, Revision, State as Resources};
 use crate::table::{Service, has_instances, instances_of, missing_instances, registrations_of};
 use crate::upstream::{EndpointStatus, Exclusion};
 
-/// `GET /v1/services/{service}/endpoints`
+/// `GET /v1/services/{service}/endpoints?nodes=`
 pub(crate) async fn list(
     State(shared): State<Arc<Shared>>,
     Segments(service): Segments<String>,
@@ -29,6 +30,25 @@ pub(crate) async fn list(
 ) -> Result<Response, Problem> {
     only_local(&call)?;
     call.principal.check_name(Kind::Service, &service)?;
+    let of_all = call.parameters.choice("nodes", "all", "this")?;
+    let (revision, own) = view(&shared, service.clone())?;
+    let mut body = api::EndpointViews {
+        own,
+        ..api::EndpointViews::default()
+    };
+    if of_all {
+        let reports = Reports::of_all(&shared, &Query::Endpoints(service)).await;
+        body.nodes = Some(reports.received.into_iter().map(|(_, it)| it).collect());
+        body.missing = Some(reports.missing);
+    }
+    Ok(json_at(StatusCode::OK, revision, &body))
+}
+
+/// Returns this node's view of a service, and the revision of its table.
+pub(super) fn view(
+    shared: &Shared,
+    service: String,
+) -> Result<(Revision, api::ServiceEndpoints), Problem> {
     let table = shared.admin.live.load();
     let found = Name::in_effect(&service)
         .ok()
@@ -66,7 +86,10 @@ pub(crate) async fn list(
             health.status = instance.as_str().to_owned();
         }
         let priority = priorities.get(address).copied().unwrap_or_default();
+        let (requests, failures) = shared.admin.endpoints.attempts(found, &status.id);
         api::Endpoint {
+            requests,
+            failures,
             health,
             ids,
             held: found.is_held(address),
@@ -77,13 +100,14 @@ pub(crate) async fn list(
     let body = api::ServiceEndpoints {
         service,
         node_id: shared.admin.cluster.status().node_id,
+        at: time(now()),
         endpoints_version: table.endpoints_version,
-        discovery_problem: discovery_problem(&shared, found, &state),
+        discovery_problem: discovery_problem(shared, found, &state),
         endpoints: statuses.iter().map(with_source).collect(),
         breaker_open_until: shared.admin.endpoints.open_until(found).map(system_time),
         panic: is_panic(found, &statuses),
     };
-    Ok(json_at(StatusCode::OK, table.revision, &body))
+    Ok((table.revision, body))
 }
 
 /// Explains why a service has no endpoints from its registry. If the state contains no instances,

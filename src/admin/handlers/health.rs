@@ -1,28 +1,25 @@
-//! Health checks and metrics.
+//! Health checks.
 //!
 //! - `/readyz` reports the proxy's readiness. The proxy stays ready without a quorum, because it
-//!   keeps serving the last table. Control-plane problems, listeners without a certificate and
+//!   keeps serving the last table. Control-plane problems, unreachable members, listeners without a certificate and
 //!   excluded endpoints appear as warnings.
 //! - `/readyz/control` reports only the control plane's readiness.
 //! - `/livez` only shows that the process is responsive.
 
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use axum::extract::State;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
+use http::StatusCode;
 use http::request::Parts;
-use http::{HeaderValue, StatusCode, header};
 
 use super::registries;
 use crate::admin::Shared;
 use crate::admin::access::accounts::{Refresh, authenticate};
 use crate::admin::cluster::{Listener, Phase};
-use crate::admin::protocol::body::offload;
 use crate::admin::protocol::render::json_at;
 use crate::api::Readiness;
 use crate::model::{Kind, Name};
-use crate::policy::limit_usage;
 use crate::raft::ClusterStatus;
 use crate::table::Snapshot;
 use crate::upstream::{EndpointId, EndpointRegistry, ExclusionReport};
@@ -30,8 +27,6 @@ use crate::upstream::{EndpointId, EndpointRegistry, ExclusionReport};
 /// The number of committed but unapplied entries above which a node is considered lagging.
 const LAG_ENTRIES_MAX: u64 = 1000;
 
-/// The maximum number of excluded endpoints that get their own metric series.
-const EXCLUDED_SERIES_MAX: usize = 1_000;
 /// The maximum number of excluded endpoints that are listed individually in warnings.
 const EXCLUDED_MAX: usize = 20;
 
@@ -67,6 +62,9 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> R
         true => warnings.extend(details),
         false => warnings.extend((!details.is_empty()).then(|| summary.to_owned())),
     };
+    let silent = status.members.iter().filter(|member| !member.reachable);
+    let silent = silent.map(|it| format!("node {} at {} is unreachable", it.id, it.peer_address));
+    add("a member is unreachable", silent.collect());
     let table = shared.admin.live.load();
     add(
         "a TLS listener has no certificate",
@@ -278,63 +276,6 @@ fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<Strin
         ));
     }
     reasons
-}
-
-/// `GET /metrics`: the Prometheus text format.
-pub(crate) async fn metrics(State(shared): State<Arc<Shared>>) -> Response {
-    let table = shared.admin.live.load();
-    let of_routes = Arc::clone(&table);
-    let cost = if table.uses_acme() { usize::MAX } else { 0 };
-    let certificates = offload(cost, move || Ok(of_routes.wanted_certificates())).await;
-    let rendered = shared.admin.metrics.render_sampled(|metrics| {
-        for (service, endpoint, report) in shared
-            .admin
-            .endpoints
-            .excluded(&table)
-            .into_iter()
-            .take(EXCLUDED_SERIES_MAX)
-        {
-            let since = report
-                .since
-                .duration_since(UNIX_EPOCH)
-                .map_or(0, |since| since.as_secs());
-            let labels = [
-                service.to_string(),
-                endpoint.to_string(),
-                report.exclusion.as_str().to_owned(),
-            ];
-            metrics
-                .endpoint_excluded
-                .with_label_values(&labels)
-                .set(since as i64);
-        }
-        for wanted in certificates.iter().flatten() {
-            let expiry = table.certificate_of(wanted).map_or(0, |it| it.not_after);
-            let family = &metrics.acme_certificate_expiry;
-            family
-                .with_label_values(&[wanted.name.as_str()])
-                .set(expiry);
-        }
-        for (policy, usage) in limit_usage(&shared.admin.limits, &table) {
-            let labels = [policy.as_str()];
-            metrics
-                .rate_limit_keys
-                .with_label_values(&labels)
-                .set(usage.keys as i64);
-            metrics
-                .rate_limit_exhausted_keys
-                .with_label_values(&labels)
-                .set(usage.exhausted as i64);
-            metrics
-                .rate_limit_remaining_min
-                .with_label_values(&labels)
-                .set(usage.remaining_min as i64);
-        }
-    });
-    let mut response = rendered.into_response();
-    let text = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    response.headers_mut().insert(header::CONTENT_TYPE, text);
-    response
 }
 
 #[cfg(test)]

@@ -5,17 +5,20 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
-use http::{StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 
 use super::reads::state_for;
 use super::target::Target;
 use crate::admin::Shared;
 use crate::admin::protocol::body::{Received, offload};
 use crate::admin::protocol::call::Call;
-use crate::admin::protocol::document::read_json;
-use crate::admin::protocol::headers::{already_has, conditions, tag_of};
+use crate::admin::protocol::document::{Format, read_json};
+use crate::admin::protocol::headers::{
+    REVISION, already_has, body_format, conditions, response_format, tag_of,
+};
 use crate::admin::protocol::problem::Problem;
 use crate::admin::protocol::render::{resource_text, text_at};
+use crate::admin::protocol::yaml::{resource_yaml, spec_as_json};
 use crate::admin::write::content::{Draft, check_limits};
 use crate::admin::write::sealing::{Sealer, SecretUse};
 use crate::admin::write::write_warnings::check_against_table;
@@ -43,6 +46,12 @@ pub(crate) async fn get(
     let tag = tag_of(resource.revision);
     let mut response = if already_has(request.headers(), &tag) {
         StatusCode::NOT_MODIFIED.into_response()
+    } else if response_format(request.headers()) == Format::Yaml {
+        let headers = [
+            (header::CONTENT_TYPE, "application/yaml".to_owned()),
+            (REVISION, state.revision().to_string()),
+        ];
+        (headers, resource_yaml(resource, call.principal.detail())?).into_response()
     } else {
         text_at(
             StatusCode::OK,
@@ -50,11 +59,13 @@ pub(crate) async fn get(
             resource_text(resource, call.principal.detail()),
         )
     };
-    response.headers_mut().insert(header::ETAG, tag);
+    let headers = response.headers_mut();
+    headers.insert(header::ETAG, tag);
+    headers.insert(header::VARY, HeaderValue::from_static("accept"));
     Ok(response)
 }
 
-/// `PUT /v1/{kind-plural}/{name}`: the body is the spec.
+/// `PUT /v1/{kind-plural}/{name}`: the body is the spec, or in YAML also a whole resource.
 pub(crate) async fn put(
     State(shared): State<Arc<Shared>>,
     Extension(call): Extension<Call>,
@@ -63,8 +74,15 @@ pub(crate) async fn put(
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
     let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
-    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+    let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
+    let mut received = Received::read_any(body, &shared.bodies, call.deadline).await?;
     let options = WriteOptions::read(&parts, &call, &received.bytes)?;
+    if format == Format::Yaml {
+        let yaml = received.bytes.clone();
+        let key = key.clone();
+        // Aliases can make a small document large.
+        received.bytes = offload(usize::MAX, move || spec_as_json(&yaml, &key)).await?;
+    }
     let secrets = SecretUse::of_body(key.kind, &received.bytes).await?;
     let sealer = Sealer::of_call(&shared, &call, secrets).await?;
     let Received {

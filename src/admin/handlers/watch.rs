@@ -91,7 +91,6 @@ pub(crate) async fn get(
         header::CONTENT_TYPE,
         HeaderValue::from_static(form.content_type()),
     );
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     Ok(response)
 }
 

@@ -77,6 +77,15 @@ impl Received {
         deadline: Instant,
     ) -> Result<Received, Problem> {
         body_format(&parts.headers, &[Format::Json])?;
+        Received::read_any(body, budget, deadline).await
+    }
+
+    /// Reads a body of any format.
+    pub(crate) async fn read_any(
+        body: Body,
+        budget: &Arc<Semaphore>,
+        deadline: Instant,
+    ) -> Result<Received, Problem> {
         timeout_at(deadline, collect(body, budget))
             .await
             .map_err(|_| Problem::slow_request("the body did not arrive within Raftgate-Timeout"))?

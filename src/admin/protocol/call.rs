@@ -14,6 +14,7 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use http::header::{CACHE_CONTROL, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method};
 use tokio::time::{Instant, timeout_at};
 
@@ -82,6 +83,9 @@ pub(crate) async fn finish(
             .extend(allow.map(|allow| (http::header::ALLOW, allow)));
     }
     let headers = response.headers_mut();
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    let cache_control = headers.entry(CACHE_CONTROL);
+    cache_control.or_insert(HeaderValue::from_static("no-store"));
     if !headers.contains_key(REVISION) {
         let revision = revision.unwrap_or_else(|| shared.admin.cluster.state().revision());
         headers.insert(REVISION, HeaderValue::from(revision.0));

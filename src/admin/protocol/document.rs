@@ -10,7 +10,7 @@ use super::problem::Problem;
 use crate::documents::{StrictValue, explain_json};
 
 /// The maximum number of JSON values in a body, counting all types and nesting levels.
-const VALUES_MAX: usize = 1_000_000;
+pub(super) const VALUES_MAX: usize = 1_000_000;
 
 /// The format of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,3 +7,4 @@ pub(super) mod headers;
 pub(super) mod problem;
 pub(super) mod query;
 pub(super) mod render;
+pub(super) mod yaml;

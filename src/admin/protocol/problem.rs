@@ -211,17 +211,6 @@ impl Problem {
         )
     }
 
-    /// 501: the feature is planned, but this version does not support it.
-    pub(crate) fn not_supported(what: &str) -> Problem {
-        let detail = format!("{what}: not supported yet");
-        Problem::new(
-            StatusCode::NOT_IMPLEMENTED,
-            "not-supported-yet",
-            "Not supported yet",
-            detail,
-        )
-    }
-
     /// 503: nothing was changed, and the client may retry.
     pub(crate) fn unavailable(detail: impl Into<String>) -> Problem {
         Problem::new(

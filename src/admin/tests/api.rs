@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::conformance::{self, Seen};
-use crate::admin::{AdminState, Callers, Cluster, Listener, Phase, audited_router};
+use crate::admin::{AdminState, Callers, Cluster, Listener, Phase, RouterOptions, router_with};
 use crate::model::path::EscapedSlashes;
 use crate::model::{
     Command, CommandBody, Kind, Name, NodeId, Operation, Outcome, ResourceKey, Revision, State,
@@ -270,6 +270,7 @@ pub(super) struct Api {
     pub(super) cluster: Arc<FakeCluster>,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) seen: Seen,
+    pub(super) metrics: Metrics,
     audit_file: NamedTempFile,
 }
 
@@ -316,7 +317,7 @@ impl Api {
         let state = AdminState {
             cluster: Arc::clone(&cluster) as Arc<dyn Cluster>,
             live: Arc::clone(&live),
-            metrics,
+            metrics: metrics.clone(),
             endpoints: Arc::default(),
             issuer_keys: Arc::default(),
             limits: Arc::default(),
@@ -331,7 +332,11 @@ impl Api {
             .1,
             phase: phase_receiver,
         };
-        let router = audited_router(state, Some(audit_log.expect("a log").0));
+        let options = RouterOptions {
+            audit_log: Some(audit_log.expect("a log").0),
+            has_console: true,
+        };
+        let router = router_with(state, options);
         let seen = Seen::default();
         let router = router.layer(from_fn_with_state(Arc::clone(&seen), conformance::check));
         Api {
@@ -341,6 +346,7 @@ impl Api {
             cluster,
             phase,
             seen,
+            metrics,
             audit_file,
         }
     }

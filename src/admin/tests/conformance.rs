@@ -19,12 +19,13 @@ use crate::api::openapi::{document, for_each_schema};
 pub(super) type Seen = Arc<Mutex<BTreeSet<(String, u16)>>>;
 
 /// The headers that belong to HTTP itself and need no description.
-const PROTOCOL_HEADERS: [&str; 5] = [
+const PROTOCOL_HEADERS: [&str; 6] = [
     "allow",
     "cache-control",
     "content-length",
     "content-type",
     "vary",
+    "x-content-type-options",
 ];
 
 /// The document in which no object allows unknown fields.
@@ -50,8 +51,8 @@ pub(super) async fn check(State(seen): State<Seen>, request: Request, next: Next
     let path = request.extensions().get::<MatchedPath>();
     let path = path.map_or("", MatchedPath::as_str).to_owned();
     let (parts, body) = next.run(request).await.into_parts();
-    // The response to a misdirected peer call belongs to the peer protocol.
-    if path.starts_with("/raftgate.peer.") {
+    // The response to a misdirected peer call belongs to the peer protocol, and files are no calls.
+    if path == "/" || path.starts_with("/console/") || path.starts_with("/raftgate.peer.") {
         return Response::from_parts(parts, body);
     }
     let body = body.collect().await.expect("a body").to_bytes();
@@ -120,7 +121,7 @@ impl Checker {
     ) -> Result<(), String> {
         let operation = self.operation(method, path);
         if operation.is_null() {
-            if ![401, 403, 404, 405, 501, 503].contains(&status) {
+            if ![401, 403, 404, 405, 503].contains(&status) {
                 return Err(format!("an undescribed call returned {status}"));
             }
             return self.check_json(&json!({"$ref": "#/components/schemas/Problem"}), body);

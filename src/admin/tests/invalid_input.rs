@@ -521,7 +521,13 @@ async fn invalid_reads_are_explained() {
             400,
             "must be one of Route, Service, GRPCRoute, Certificate, Discovery, Policy, Consumer, ACMEIssuer, not",
         ),
-        ("GET /", 501, "console"),
+        ("GET /v1/traffic?range=2h", 400, "5m, 1h or 24h"),
+        ("GET /v1/traffic?node=9", 404, "node 9 is not a member"),
+        ("GET /v1/tail?status=5", 400, "a class such as 5xx"),
+        ("GET /v1/tail?minDuration=3", 400, "such as 250ms"),
+        ("GET /v1/search?uses=orders", 400, "KIND/NAME"),
+        ("GET /v1/search?continue=x", 400, "continue"),
+        ("GET /v1/routes/none/path", 404, "does not exist"),
     ] {
         let response = api.send(call, &[], "").await;
         assert_eq!(response.status, status, "{call}: {}", response.text);

@@ -82,6 +82,13 @@ async fn every_described_response_of_every_call_occurs() {
         "GET /v1/backup",
         "GET /v1/certificate-states",
         "GET /v1/registries",
+        "GET /v1/status",
+        "GET /v1/traffic",
+        "GET /v1/audit",
+        "GET /v1/kinds",
+        "GET /v1/search",
+        "GET /v1/routes/a/path",
+        "GET /v1/grpcroutes/a/path",
         "GET /v1/cluster",
         "GET /v1/table",
         "GET /v1/table/publications",
@@ -97,7 +104,12 @@ async fn every_described_response_of_every_call_occurs() {
     api.send("GET /v1/config", &any_tag, "").await;
     // A draining node is not ready, and ends each watch after its backlog.
     api.phase.send_replace(Phase::Draining);
-    for path in ["/readyz", "/readyz/control", "/v1/watch?fromRevision=0"] {
+    for path in [
+        "/readyz",
+        "/readyz/control",
+        "/v1/watch?fromRevision=0",
+        "/v1/tail",
+    ] {
         api.get(path).await;
     }
 

@@ -252,6 +252,12 @@ pub fn references(kind: Kind, spec: &Document<'_>) -> Vec<FoundReference> {
     found
 }
 
+/// Like [`references`], but for a stored spec.
+pub fn references_in(kind: Kind, spec: &[u8]) -> impl Iterator<Item = FoundReference> + use<> {
+    let found = serde_json::from_slice(spec).map(|document| references(kind, &document));
+    found.unwrap_or_default().into_iter()
+}
+
 /// A secret in a document.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FoundSecret {

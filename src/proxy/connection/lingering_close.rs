@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::super::framing::{FramingError, HEAD_LATE, Refusal};
 use super::framing_guard::FramingGuard;
 use super::{ClientConnection, Phase};
-use crate::observe::AccessEntry;
+use crate::observe::{AccessEntry, Completed};
 use crate::proxy::exchange::counters::Labels;
 use crate::proxy::message::error::ProxyError;
 use crate::proxy::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
@@ -153,9 +153,18 @@ impl ClientConnection {
             status: error.status(),
         };
         self.worker().counters.handle(labels).record(0.0);
-        if let Some(log) = &self.worker().sinks.access_log {
-            log.record(AccessEntry {
+        let tails = metrics.tails.reserve(&Completed {
+            route: "",
+            service: "",
+            host: "",
+            status: error.status().as_u16(),
+            seconds: 0.0,
+        });
+        let log = self.worker().sinks.access_log.as_ref();
+        if log.is_some() || !tails.is_empty() {
+            let entry = AccessEntry {
                 time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+                node: metrics.node_id.get().cast_unsigned(),
                 request_id: String::from_utf8_lossy(request_id.as_bytes()).into_owned(),
                 client: self.peer().to_string(),
                 peer: self.peer().to_string(),
@@ -165,7 +174,11 @@ impl ClientConnection {
                 error: Some(error.error().to_owned()),
                 error_detail: Some(error.detail().to_owned()),
                 ..AccessEntry::default()
-            });
+            };
+            tails.iter().for_each(|tail| tail.push(&entry));
+            if let Some(log) = log {
+                log.record(entry);
+            }
         }
         serialize_response(error.status(), headers, &body)
     }

@@ -1,5 +1,5 @@
-//! Collects data about one exchange for metrics, the access log and traces. The data is written
-//! when the record is dropped, regardless of how the exchange ends.
+//! Collects data about one exchange for metrics, the access log, tails and traces. The data is
+//! written when the record is dropped, regardless of how the exchange ends.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,6 +7,7 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use std::time::{Instant, SystemTime};
 
+use http::header::{REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 
 use super::counters::{Counters, Labels, method_label};
@@ -14,7 +15,7 @@ use super::outcome::{Outcome, is_unavailable, note_call};
 use super::overload::note_outcome;
 use super::trace::{self, TraceParent};
 use crate::model::{Kind, Name, Revision, client_info};
-use crate::observe::{AccessEntry, LogThrottle, Span, Trace};
+use crate::observe::{AccessEntry, Completed, LogThrottle, Span, Trace};
 use crate::policy::{Caller, Refusal, Section, client_address};
 use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::header_set::HeaderSet;
@@ -22,7 +23,7 @@ use crate::proxy::message::headers::RequestId;
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
 use crate::upstream::{Admission, ClientBody};
 
-/// The maximum size of a captured value in the access log and in traces. Longer values are
+/// The maximum size of a captured value or a header in the access log and in traces. Longer values are
 /// truncated and end in `…`. The logged path contains the full value.
 const CAPTURE_BYTES_MAX: usize = 256;
 
@@ -52,7 +53,7 @@ pub(crate) struct ExchangeRecord {
     pub(super) outcome: Outcome,
 }
 
-/// The fields that only the access log and traces need.
+/// The fields that only the access log, tails and traces need.
 #[derive(Debug, Default)]
 struct LogFields {
     trace_id: Option<String>,
@@ -63,6 +64,8 @@ struct LogFields {
     error_detail: Option<String>,
     host: String,
     path: String,
+    user_agent: Option<String>,
+    referer: Option<String>,
     version: Version,
     pattern: Option<String>,
     captures: BTreeMap<String, String>,
@@ -86,13 +89,16 @@ impl ExchangeRecord {
         let worker = connection.worker();
         let logs = worker.sinks.access_log.is_some();
         let traces = worker.sinks.traces.as_ref();
-        let parent = if logs || traces.is_some() {
+        let is_tailed = worker.metrics.tails.is_active();
+        let parent = if logs || is_tailed || traces.is_some() {
             TraceParent::of(request.headers())
         } else {
             None
         };
         let trace = traces.map(|traces| trace::begin(traces, parent, worker));
-        let log = (logs || trace.is_some_and(|trace| trace.is_sampled)).then(|| {
+        let is_sampled = trace.is_some_and(|trace| trace.is_sampled);
+        let log = (logs || is_tailed || is_sampled).then(|| {
+            let logged = |name| logs.then(|| request.headers().get(name)).flatten();
             let trace_id = trace
                 .map(|trace| trace.trace_id)
                 .or(parent.map(|parent| parent.trace_id));
@@ -108,6 +114,8 @@ impl ExchangeRecord {
                 method: request.method().clone(),
                 trace_id: trace_id.map(|id| id.to_string()),
                 path: request.uri().path().to_owned(),
+                user_agent: logged(USER_AGENT).map(|it| header_text(it.as_bytes())),
+                referer: logged(REFERER).map(|it| header_text(without_query(it.as_bytes()))),
                 version: request.version(),
                 ..LogFields::default()
             })
@@ -319,24 +327,33 @@ impl ExchangeRecord {
         self.rule.as_ref().map_or("", |rule| rule.kind().as_str())
     }
 
-    /// Writes the request to the access log and, if it is sampled, to its trace.
-    fn write_log_and_trace(&mut self, mut fields: LogFields, duration: f64) {
+    /// Writes the request to the access log, to the tails that want it and, if it is sampled, to its
+    /// trace.
+    fn write_entry(&mut self, mut fields: Box<LogFields>, duration: f64) {
+        let worker = self.connection.worker();
+        let tails = worker.metrics.tails.reserve(&Completed {
+            route: self.rule.as_ref().map_or("", |rule| rule.route.as_str()),
+            service: self.service.as_ref().map_or("", |it| it.id.name.as_str()),
+            host: &fields.host,
+            status: self.status.as_u16(),
+            seconds: duration,
+        });
+        let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
+        if tails.is_empty() && !is_sampled && worker.sinks.access_log.is_none() {
+            return;
+        }
         let pattern = fields.pattern.take();
-        let version = fields.version;
         let method = std::mem::take(&mut fields.method);
         let state = std::mem::take(&mut fields.trace_state);
-        let entry = self.entry(fields, duration);
+        let entry = self.entry(*fields, duration);
+        tails.iter().for_each(|tail| tail.push(&entry));
         let sinks = &self.connection.worker().sinks;
         if let (Some(traces), Some(trace)) =
             (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
         {
             let scheme = client_info::scheme(self.connection.secured().is_some());
             let ended = SystemTime::now();
-            let version = match version {
-                Version::HTTP_2 => "2",
-                Version::HTTP_10 => "1.0",
-                _ => "1.1",
-            };
+            let version = entry.protocol.trim_start_matches("HTTP/");
             traces.record(Span {
                 trace,
                 state,
@@ -388,13 +405,21 @@ impl ExchangeRecord {
         let name_of = |service: &Arc<Service>| service.id.name.as_str().to_owned();
         AccessEntry {
             time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            node: (self.connection.worker().metrics.node_id.get()).cast_unsigned(),
             request_id: String::from_utf8_lossy(self.request_id().as_bytes()).into_owned(),
             trace_id: log.trace_id,
             client: log.client.unwrap_or(self.connection.peer()).to_string(),
             peer: self.connection.peer().to_string(),
+            protocol: match log.version {
+                Version::HTTP_2 => "HTTP/2",
+                Version::HTTP_10 => "HTTP/1.0",
+                _ => "HTTP/1.1",
+            },
             method: self.method,
             host: log.host,
             path: log.path,
+            user_agent: log.user_agent,
+            referer: log.referer,
             kind: self.kind(),
             route: self
                 .rule
@@ -438,6 +463,16 @@ fn logged_captures(matched: &Matched) -> BTreeMap<String, String> {
         .collect()
 }
 
+/// Removes the query and the fragment from a URL, because they often contain secrets.
+fn without_query(url: &[u8]) -> &[u8] {
+    let mut parts = url.split(|byte| matches!(byte, b'?' | b'#'));
+    parts.next().unwrap_or_default()
+}
+
+fn header_text(value: &[u8]) -> String {
+    cut(&String::from_utf8_lossy(value))
+}
+
 fn cut(value: &str) -> String {
     match value.len() <= CAPTURE_BYTES_MAX {
         true => value.to_owned(),
@@ -459,7 +494,7 @@ impl Drop for ExchangeRecord {
         worker.metrics.request_duration.observe(duration);
         self.count(&worker.counters, duration);
         if let Some(fields) = self.log.take() {
-            self.write_log_and_trace(*fields, duration);
+            self.write_entry(fields, duration);
         }
         connection.end_exchange();
     }

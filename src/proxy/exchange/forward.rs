@@ -145,7 +145,9 @@ pub(crate) async fn forward(
             // The failure may have been caused by a stale pooled connection, so open a new one.
             false => Reuse::No,
         };
-        let next = match attempts.once(&endpoint, request, reuse, record).await? {
+        let step = attempts.once(&endpoint, request, reuse, record).await;
+        endpoint.count_attempt(matches!(record.outcome, Outcome::Failure));
+        let next = match step? {
             Step::Responded(forwarded) => return Ok(forwarded),
             Step::Again(next) => {
                 tried.push(endpoint);

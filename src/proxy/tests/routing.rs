@@ -465,6 +465,7 @@ fn the_access_log_describes_a_whole_request() {
     let gateway = Gateway::logging(ListenerOptions::default(), &documents, Some(log));
     gateway.request(
         "GET /p?secret=1 HTTP/1.1\r\nHost: A.example\r\nX-Request-Id: id1\r\n\
+        User-Agent: curl/8 \"x\"\r\nReferer: https://b.example/from?token=1\r\n\
         Traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01\r\n\r\n",
     );
     let read = || std::fs::read_to_string(&path).unwrap();
@@ -477,7 +478,8 @@ fn the_access_log_describes_a_whole_request() {
     let expected = json!({
         "requestId": "id1", "traceId": "4bf92f3577b34da6a3ce929d0e0e4736", "client": "127.0.0.1", "method": "GET", "host": "a.example", "path": "/p",
         "kind": "Route", "route": "r", "rule": "all", "revision": 1, "service": "s", "endpoint": backend.address.to_string(), "status": 200,
-        "bytes": 2, "attempts": 1, "peer": "127.0.0.1"
+        "bytes": 2, "attempts": 1, "peer": "127.0.0.1", "node": 0, "protocol": "HTTP/1.1",
+        "userAgent": "curl/8 \"x\"", "referer": "https://b.example/from"
     });
     assert_eq!(line, expected);
 }

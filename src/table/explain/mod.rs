@@ -15,7 +15,6 @@ use super::index::key::{ANY_HOST, HostPattern};
 use super::index::rule::Candidate;
 use super::snapshot::Snapshot;
 use crate::model::Revision;
-use crate::model::spec::PathMatchType;
 
 /// The result of [`Snapshot::explain`](super::Snapshot::explain). It is serialised in camelCase for
 /// `POST /v1/explain`.
@@ -233,13 +232,7 @@ fn report(candidate: &Candidate, passed_over: Option<PassedOver>) -> CandidateRe
 /// Formats a candidate's match type and path, such as `Exact /orders`.
 pub(super) fn path_text(candidate: &Candidate) -> String {
     let path = &candidate.route_match().path;
-    let kind = match path.match_type {
-        PathMatchType::Exact => "Exact",
-        PathMatchType::PathTemplate => "PathTemplate",
-        PathMatchType::RegularExpression => "RegularExpression",
-        PathMatchType::PathPrefix => "PathPrefix",
-    };
-    format!("{kind} {}", path.value)
+    format!("{} {}", path.match_type.as_str(), path.value)
 }
 
 fn host_text(pattern: HostPattern<'_>) -> String {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 use itertools::Itertools as _;
 use smol_str::SmolStr;
 
+use super::key::ANY_HOST;
 use crate::model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, ServiceSpec};
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::observe::RequestMetrics;
@@ -83,6 +84,18 @@ impl CompiledRule {
         }
     }
 
+    /// Returns the host patterns of the rule's route. There are none if it matches every host.
+    pub(crate) fn hostnames(&self) -> impl Iterator<Item = &str> {
+        let hostnames = self.scope.hostnames.iter().map(SmolStr::as_str);
+        hostnames.filter(|host| *host != ANY_HOST)
+    }
+
+    /// Returns true if the rule's route accepts the requests of `listener`.
+    pub(crate) fn is_bound_to(&self, listener: &str) -> bool {
+        let listeners = &self.scope.listeners;
+        listeners.is_empty() || listeners.iter().any(|it| **it == *listener)
+    }
+
     /// Returns the compilation error if this node cannot compile the rule's route. Such a rule has
     /// no filters or backends, and its requests get a 500 response.
     pub fn unservable(&self) -> Option<&str> {
@@ -97,7 +110,7 @@ impl CompiledRule {
 /// The settings that all rules of a route share.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Scope {
-    /// The distinct hostnames, or [`ANY_HOST`](super::key::ANY_HOST) for a route without hostnames.
+    /// The distinct hostnames, or [`ANY_HOST`] for a route without hostnames.
     pub(crate) hostnames: Box<[SmolStr]>,
     /// The listeners that the route is bound to. An empty list means all listeners.
     pub(crate) listeners: Box<[Box<str>]>,

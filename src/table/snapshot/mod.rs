@@ -21,9 +21,9 @@ use super::generated::{Generated, Rejected, generated, may_differ};
 use super::guards::Guards;
 use super::index::Index;
 use super::index::conditions::{Failure, RequestView, first_failure};
-use super::index::key::{ANY_HOST, TextMap, text_map};
+use super::index::key::{TextMap, text_map};
 use super::index::routes::Routes;
-use super::index::rule::{Candidate, CompiledRule, Scope, Service};
+use super::index::rule::{Candidate, CompiledRule, Service};
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
 use super::request::Matched;
@@ -265,6 +265,11 @@ impl Snapshot {
         self.winner(request).map(|candidate| &*candidate.rule)
     }
 
+    /// Returns the rules of an active route.
+    pub(crate) fn rules_of(&self, key: &ResourceKey) -> Option<&[Arc<CompiledRule>]> {
+        self.routes.get(key).map(|route| &*route.rules)
+    }
+
     /// Returns a route with `hostnames` that `listener` serves, and that has a rule that `is_wanted`.
     pub(crate) fn route_with_hostnames(
         &self,
@@ -273,13 +278,8 @@ impl Snapshot {
     ) -> Option<ResourceKey> {
         let found = self.routes.values().find(|route| {
             route.rules.iter().any(|rule| {
-                let Scope {
-                    hostnames,
-                    listeners,
-                    ..
-                } = &*rule.scope;
-                hostnames.iter().all(|host| host != ANY_HOST)
-                    && (listeners.is_empty() || listeners.iter().any(|it| **it == *listener))
+                rule.hostnames().next().is_some()
+                    && rule.is_bound_to(listener)
                     && is_wanted(&route.key, &rule.rule)
             })
         });

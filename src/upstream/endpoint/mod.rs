@@ -213,6 +213,11 @@ impl Endpoint {
         &self.health
     }
 
+    /// Counts a request that was sent to the endpoint, or that could not be sent.
+    pub fn count_attempt(&self, is_failure: bool) {
+        self.health.count_attempt(is_failure);
+    }
+
     /// Records that the endpoint responded to a request.
     pub fn note_answer(&self) {
         self.health.note_answer();

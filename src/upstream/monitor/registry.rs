@@ -150,6 +150,12 @@ impl EndpointRegistry {
         services.get(service)?.get(id)?.upgrade()
     }
 
+    /// Returns the numbers of all requests to an endpoint and of failed ones.
+    pub fn attempts(&self, service: &Service, id: &EndpointId) -> (u64, u64) {
+        let health = self.known_health(&service.id, id);
+        health.map_or((0, 0), |health| health.attempts())
+    }
+
     /// Returns the status of a service's endpoints on this node, in the order of its spec.
     pub fn endpoints(&self, service: &Service) -> Vec<EndpointStatus> {
         let now = Instant::now();

@@ -44,7 +44,7 @@ impl Teams {
     }
 
     /// Writes a resource as the admin, and returns the revision.
-    async fn put(&self, path: &str, spec: &Value) -> u64 {
+    pub(super) async fn put(&self, path: &str, spec: &Value) -> u64 {
         let result = self.ok(&self.admin, &format!("PUT /v1/{path}"), spec).await;
         result["revision"].as_u64().unwrap_or_default()
     }
@@ -94,7 +94,7 @@ fn names(list: &Value) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_problem(response: &TestResponse, status: u16, part: &str) {
+pub(super) fn assert_problem(response: &TestResponse, status: u16, part: &str) {
     let detail = response.body["detail"].as_str().unwrap_or_default();
     assert!(
         response.status == status && detail.contains(part),

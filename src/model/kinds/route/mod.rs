@@ -74,10 +74,14 @@ fn paths(rule: &Value) -> Vec<String> {
 fn targets(rule: &Value) -> Vec<String> {
     let is_redirect = |filter: &Value| filter["type"] == "RequestRedirect";
     let redirects = elements(&rule["filters"]).iter().any(is_redirect);
-    let backends = elements(&rule["backendRefs"]).iter();
-    let services = backends.filter_map(|backend| backend["name"].as_str());
-    services
-        .chain(redirects.then_some("(redirect)"))
-        .map(str::to_owned)
-        .collect()
+    let backends = elements(&rule["backendRefs"]);
+    let services = backends.iter().filter_map(|backend| {
+        let name = backend["name"].as_str()?;
+        Some(match backends.len() {
+            1 => name.to_owned(),
+            _ => format!("{name}={}", backend["weight"].as_u64().unwrap_or(1)),
+        })
+    });
+    let redirect = redirects.then(|| "(redirect)".to_owned());
+    services.chain(redirect).collect()
 }

@@ -169,6 +169,18 @@ pub enum PathMatchType {
     PathPrefix,
 }
 
+impl PathMatchType {
+    /// Returns the name in documents.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            PathMatchType::Exact => "Exact",
+            PathMatchType::PathTemplate => "PathTemplate",
+            PathMatchType::RegularExpression => "RegularExpression",
+            PathMatchType::PathPrefix => "PathPrefix",
+        }
+    }
+}
+
 /// A condition on the path. The value is normalised like a request path, unless it is a regular
 /// expression.
 #[derive(Debug, Clone, PartialEq, Eq)]

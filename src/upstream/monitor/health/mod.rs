@@ -11,7 +11,7 @@
 //! - *unchecked*: the endpoint is new or has failed a check, and has not passed one yet, although
 //!   another endpoint has.
 //!
-//! A request normally reads a single atomic. The lock is taken only for changes, and when the
+//! A request normally reads one atomic and increments another. The lock is taken only for changes, and when the
 //! balancer picks an excluded endpoint for a request.
 
 #[cfg(test)]
@@ -135,6 +135,10 @@ pub(in crate::upstream) struct EndpointHealth {
     /// The time of the next probe or the end of the ejection, whichever is earlier. Zero if there
     /// is neither.
     due: AtomicU64,
+    /// The number of all requests.
+    attempts: AtomicU64,
+    /// The number of all failed requests.
+    failures: AtomicU64,
     details: Mutex<Details>,
 }
 
@@ -345,6 +349,19 @@ impl EndpointHealth {
         };
         self.publish(&details);
         is_due
+    }
+
+    pub(in crate::upstream) fn count_attempt(&self, is_failure: bool) {
+        self.attempts.fetch_add(1, Ordering::Relaxed);
+        if is_failure {
+            self.failures.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the numbers of all requests and of failed ones.
+    pub(super) fn attempts(&self) -> (u64, u64) {
+        let failures = self.failures.load(Ordering::Relaxed);
+        (self.attempts.load(Ordering::Relaxed), failures)
     }
 
     /// Records that a request got a response.

@@ -1,0 +1,118 @@
+# Alerts for raftgate. `raftgate status` and the console report the same problems under the same names.
+groups:
+  - name: raftgate
+    rules:
+      - alert: RaftgateNodeDown
+        expr: up{job=~"raftgate.*"} == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Prometheus cannot scrape {{ $labels.instance }}"
+          remedy: docs/operations.md#replace-a-lost-node
+      - alert: RaftgateNoQuorum
+        expr: raftgate_raft_has_quorum == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no quorum, so it cannot accept changes"
+          remedy: docs/troubleshooting.md#no-leader
+      - alert: RaftgateMemberUnreachable
+        expr: min by (job, member) (raftgate_member_reachable) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.member }} is unreachable from another node"
+          remedy: docs/operations.md#replace-a-lost-node
+      - alert: RaftgateStorageFailed
+        expr: raftgate_storage_failed == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The storage of {{ $labels.instance }} has failed"
+          remedy: docs/operations.md#a-disk-is-full-or-fails
+      - alert: RaftgateDiverged
+        expr: raftgate_raft_diverged == 1 or raftgate_table_diverged == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found different data"
+          remedy: docs/operations.md#a-node-has-diverged
+      - alert: RaftgateRevisionOutdated
+        expr: raftgate_table_revision < on (job) group_left max by (job) (raftgate_table_revision offset 1m)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has served an outdated revision for a minute"
+          remedy: docs/troubleshooting.md#no-leader
+      - alert: RaftgateNodeCertificateExpiring
+        expr: >-
+          (raftgate_peer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+          or (raftgate_admin_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A certificate of {{ $labels.instance }} expires within 14 days"
+          remedy: docs/tls.md#nodes-and-the-admin-api
+      - alert: RaftgateRouteFailing
+        expr: >-
+          sum by (job, route) (rate(raftgate_requests_total{route!="", code=~"5.."}[1m]))
+          / sum by (job, route) (rate(raftgate_requests_total[1m])) > 0.02
+          and sum by (job, route) (increase(raftgate_requests_total{code=~"5.."}[1m])) >= 5
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Route {{ $labels.route }} fails more than 2% of requests"
+          remedy: docs/troubleshooting.md#502
+      - alert: RaftgateProxyErrors
+        expr: >-
+          sum by (job, error) (rate(raftgate_proxy_errors_total{error=~"connection_.*|dns_.*|tls_.*|destination_unavailable|http_protocol_error|http_response_.*|proxy_.*_error"}[5m])) > 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The gateway responds with {{ $labels.error }}"
+          remedy: docs/http.md#errors-of-the-gateway
+      - alert: RaftgateEndpointExcluded
+        expr: min by (job, service, endpoint) (raftgate_endpoint_excluded_timestamp_seconds{reason!="unchecked"})
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Endpoint {{ $labels.endpoint }} of {{ $labels.service }} gets no requests"
+          remedy: docs/services.md#health
+      - alert: RaftgateBreakerOpen
+        expr: sum by (job, service) (rate(raftgate_limit_exceeded_total{limit="breaker"}[1m])) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The breaker of service {{ $labels.service }} is open"
+          remedy: docs/services.md#limits
+      - alert: RaftgateResourceNotServed
+        expr: raftgate_table_not_compiled > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve a resource"
+          remedy: docs/troubleshooting.md
+      - alert: RaftgateRegistryFailing
+        expr: sum by (job, source) (rate(raftgate_discovery_errors_total[2m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Queries to registry {{ $labels.source }} fail"
+          remedy: docs/registries.md#if-a-registry-fails
+      - alert: RaftgateCertificateExpiring
+        expr: >-
+          min by (job, certificate) (raftgate_certificate_expiry_seconds unless raftgate_acme_certificate_expiry_seconds) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "Certificate {{ $labels.certificate }} expires within 14 days"
+          remedy: docs/tls.md#listeners
+      # Use one day for certificates that are valid for less than a month.
+      - alert: RaftgateCertificateNotRenewed
+        expr: min by (job, certificate) (raftgate_acme_certificate_expiry_seconds) - time() < 7 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Certificate {{ $labels.certificate }} is missing or was not renewed"
+          remedy: docs/acme.md#renewals-and-failures
+      - alert: RaftgateTokenExpiring
+        expr: min by (job, account, token) (raftgate_token_expiry_timestamp_seconds) - time() < 7 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "A token of account {{ $labels.account }} expires within 7 days"
+          remedy: docs/teams.md#accounts-and-tokens

@@ -1,0 +1,218 @@
+//! Samples of live requests for `GET /v1/tail`.
+//!
+//! Workers test one flag per request, and build an entry only if a tail wants it and has room. A
+//! tail gains room only when it is polled, so a client that stops reading uses no more memory. A
+//! tail that is no longer polled expires.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::{AccessEntry, RouteFilter};
+
+/// The maximum number of tails on a node.
+pub(crate) const TAILS_MAX: usize = 8;
+/// The number of lines per second that a tail gets from one node.
+const LINES_PER_SECOND: u64 = 100;
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The requests that a tail wants.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct TailFilter {
+    pub(crate) routes: RouteFilter,
+    pub(crate) host: Option<String>,
+    /// The lowest and the highest status.
+    pub(crate) statuses: (u16, u16),
+    pub(crate) seconds_min: f64,
+}
+
+/// The facts about a completed request that filters use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Completed<'a> {
+    pub(crate) route: &'a str,
+    pub(crate) service: &'a str,
+    pub(crate) host: &'a str,
+    pub(crate) status: u16,
+    pub(crate) seconds: f64,
+}
+
+impl TailFilter {
+    fn matches(&self, request: &Completed<'_>) -> bool {
+        (self.statuses.0..=self.statuses.1).contains(&request.status)
+            && request.seconds >= self.seconds_min
+            && self.host.as_ref().is_none_or(|host| host == request.host)
+            && self.routes.matches(request.route, request.service)
+    }
+}
+
+/// One client's subscription.
+#[derive(Debug)]
+pub(crate) struct Tail {
+    id: u64,
+    filter: TailFilter,
+    /// The number of entries that may be added before the next poll.
+    room: AtomicU64,
+    skipped: AtomicU64,
+    entries: Mutex<Vec<AccessEntry>>,
+    polled_at: Mutex<Instant>,
+}
+
+impl Tail {
+    /// Adds an entry for which [`Tails::reserve`] has returned this tail.
+    pub(crate) fn push(&self, entry: &AccessEntry) {
+        let entry = AccessEntry {
+            user_agent: None,
+            referer: None,
+            ..entry.clone()
+        };
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.push(entry);
+    }
+
+    fn take_room(&self) -> bool {
+        let less = |room: u64| room.checked_sub(1);
+        let taken = (self.room).fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        if taken.is_err() {
+            self.skipped.fetch_add(1, Ordering::Relaxed);
+        }
+        taken.is_ok()
+    }
+
+    fn take(&self, now: Instant) -> (Vec<AccessEntry>, u64) {
+        let mut polled_at = (self.polled_at.lock()).unwrap_or_else(PoisonError::into_inner);
+        let elapsed = now.saturating_duration_since(std::mem::replace(&mut polled_at, now));
+        let earned = (elapsed.as_secs_f64() * LINES_PER_SECOND as f64) as u64;
+        let more = |room: u64| Some(room.saturating_add(earned).min(LINES_PER_SECOND));
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        // The update never fails.
+        let _ = (self.room).fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let skipped = self.skipped.swap(0, Ordering::Relaxed);
+        (std::mem::take(&mut entries), skipped)
+    }
+
+    fn is_expired(&self, now: Instant) -> bool {
+        let polled_at = (self.polled_at.lock()).unwrap_or_else(PoisonError::into_inner);
+        now.saturating_duration_since(*polled_at) > POLL_TIMEOUT
+    }
+}
+
+/// The tails of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Tails {
+    is_active: AtomicBool,
+    tails: RwLock<Vec<Arc<Tail>>>,
+}
+
+impl Tails {
+    /// Returns true if there is a tail.
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Ordering::Relaxed)
+    }
+
+    /// Returns the tails that want a request and have room for it.
+    pub(crate) fn reserve(&self, request: &Completed<'_>) -> Vec<Arc<Tail>> {
+        if !self.is_active() {
+            return Vec::new();
+        }
+        let tails = self.tails.read().unwrap_or_else(PoisonError::into_inner);
+        let wanting = tails.iter().filter(|tail| tail.filter.matches(request));
+        wanting.filter(|tail| tail.take_room()).cloned().collect()
+    }
+
+    /// Starts the tail `id` if necessary, and returns its new entries and the number of skipped
+    /// ones. Returns `None` if the node already has [`TAILS_MAX`] other tails.
+    pub(crate) fn poll(
+        &self,
+        id: u64,
+        filter: TailFilter,
+        now: Instant,
+    ) -> Option<(Vec<AccessEntry>, u64)> {
+        let tail = self.change(|tails| {
+            tails.retain(|tail| tail.id == id || !tail.is_expired(now));
+            if tails.len() < TAILS_MAX && tails.iter().all(|tail| tail.id != id) {
+                tails.push(Arc::new(Tail {
+                    id,
+                    filter,
+                    room: AtomicU64::new(LINES_PER_SECOND),
+                    skipped: AtomicU64::new(0),
+                    entries: Mutex::default(),
+                    polled_at: Mutex::new(now),
+                }));
+            }
+            tails.iter().find(|tail| tail.id == id).cloned()
+        });
+        tail.map(|tail| tail.take(now))
+    }
+
+    pub(crate) fn end(&self, id: u64) {
+        self.change(|tails| tails.retain(|tail| tail.id != id));
+    }
+
+    /// Ends the tails that are no longer polled.
+    pub(crate) fn expire(&self, now: Instant) {
+        self.change(|tails| tails.retain(|tail| !tail.is_expired(now)));
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Vec<Arc<Tail>>) -> T) -> T {
+        let mut tails = self.tails.write().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut tails);
+        self.is_active.store(!tails.is_empty(), Ordering::Relaxed);
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn errors() -> TailFilter {
+        TailFilter {
+            routes: RouteFilter::default(),
+            host: None,
+            statuses: (500, 599),
+            seconds_min: 0.0,
+        }
+    }
+
+    #[test]
+    fn a_tail_gets_a_hundred_lines_a_second_and_counts_the_others() {
+        let tails = Tails::default();
+        let start = Instant::now();
+        let poll = |millis| {
+            let polled = tails.poll(1, errors(), start + Duration::from_millis(millis));
+            polled.map(|(entries, skipped)| (entries.len(), skipped))
+        };
+        let flood = || {
+            for status in [200, 503].repeat(1_000) {
+                let request = Completed {
+                    route: "r",
+                    service: "s",
+                    host: "h",
+                    status,
+                    seconds: 0.1,
+                };
+                for tail in tails.reserve(&request) {
+                    tail.push(&AccessEntry::default());
+                }
+            }
+        };
+        assert_eq!(poll(0), Some((0, 0)));
+        flood();
+        assert_eq!(poll(250), Some((100, 900)));
+        flood();
+        assert_eq!(poll(500), Some((25, 975)));
+    }
+
+    #[test]
+    fn a_ninth_tail_waits_until_another_one_expires() {
+        let tails = Tails::default();
+        let start = Instant::now();
+        let accepted = (0..9).filter_map(|id| tails.poll(id, errors(), start));
+        assert_eq!(accepted.count(), TAILS_MAX);
+        assert!(tails.poll(8, errors(), start + 2 * POLL_TIMEOUT).is_some());
+        tails.expire(start + 4 * POLL_TIMEOUT);
+        assert!(!tails.is_active());
+    }
+}

@@ -1,0 +1,139 @@
+//! Numbers of requests by status class and duration.
+
+use std::ops::AddAssign;
+
+use prometheus::core::Metric as _;
+use serde::{Deserialize, Serialize};
+
+use crate::observe::Histogram;
+use crate::observe::metrics::COARSE_BUCKETS;
+
+/// The upper bounds of all duration buckets except the last, in seconds.
+pub(crate) const BUCKET_BOUNDS: [f64; 11] = COARSE_BUCKETS;
+
+/// The number of requests in each duration bucket.
+pub(in crate::observe) type Buckets = [u64; 12];
+
+/// The requests of one slot. The numbers have 32 bits to save memory.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Slot {
+    statuses: [u32; 4],
+    buckets: [u32; 12],
+}
+
+impl AddAssign for Slot {
+    fn add_assign(&mut self, other: Slot) {
+        let own = self.statuses.iter_mut().chain(&mut self.buckets);
+        for (sum, more) in own.zip(other.statuses.into_iter().chain(other.buckets)) {
+            *sum = sum.saturating_add(more);
+        }
+    }
+}
+
+impl From<Counts> for Slot {
+    fn from(counts: Counts) -> Slot {
+        let narrow = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+        Slot {
+            statuses: counts.statuses.map(narrow),
+            buckets: counts.buckets.map(narrow),
+        }
+    }
+}
+
+/// The requests of a period.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Counts {
+    /// The responses with a status below 300, and with 3xx, 4xx and 5xx.
+    pub(crate) statuses: [u64; 4],
+    pub(crate) buckets: Buckets,
+    /// The part of the period in which a node was running.
+    pub(crate) millis: u64,
+}
+
+/// Combines the requests of different routes or nodes in the same period.
+impl AddAssign for Counts {
+    fn add_assign(&mut self, other: Counts) {
+        let own = self.statuses.iter_mut().chain(&mut self.buckets);
+        for (sum, more) in own.zip(other.statuses.into_iter().chain(other.buckets)) {
+            *sum = sum.saturating_add(more);
+        }
+        self.millis = self.millis.max(other.millis);
+    }
+}
+
+impl From<Slot> for Counts {
+    fn from(slot: Slot) -> Counts {
+        Counts {
+            statuses: slot.statuses.map(u64::from),
+            buckets: slot.buckets.map(u64::from),
+            millis: 0,
+        }
+    }
+}
+
+impl Counts {
+    /// Adds `count` responses whose status is `code`.
+    pub(in crate::observe) fn add_status(&mut self, code: &str, count: u64) {
+        let class = match code.as_bytes().first() {
+            Some(b'1' | b'2') => 0,
+            Some(b'3') => 1,
+            Some(b'4') => 2,
+            _ => 3,
+        };
+        self.statuses[class] += count;
+    }
+
+    /// Adds the durations that `histogram` has received in addition to `seen`, and updates `seen`.
+    pub(in crate::observe) fn add_durations(&mut self, histogram: &Histogram, seen: &mut Buckets) {
+        if histogram.get_sample_count() == seen.iter().sum::<u64>() {
+            return;
+        }
+        let metric = histogram.metric();
+        let sample = metric.get_histogram();
+        let bounded = sample.get_bucket().iter();
+        let bounded = bounded.filter(|bucket| BUCKET_BOUNDS.contains(&bucket.upper_bound()));
+        let cumulative = bounded.map(|bucket| bucket.cumulative_count());
+        let cumulative = cumulative.chain([sample.get_sample_count()]);
+        let mut below = 0;
+        for ((sum, seen), total) in self.buckets.iter_mut().zip(seen).zip(cumulative) {
+            let count = total - std::mem::replace(&mut below, total);
+            *sum += count - std::mem::replace(seen, count);
+        }
+    }
+
+    pub(crate) fn requests(&self) -> u64 {
+        self.statuses.into_iter().fold(0, u64::saturating_add)
+    }
+
+    /// Returns the number of 5xx responses.
+    pub(crate) fn errors(&self) -> u64 {
+        self.statuses[3]
+    }
+
+    /// Returns the requests per second.
+    pub(crate) fn rate(&self) -> f64 {
+        self.requests() as f64 * 1000.0 / self.millis.max(1) as f64
+    }
+
+    /// Returns the share of 5xx responses, from 0 to 1.
+    pub(crate) fn error_share(&self) -> f64 {
+        self.errors() as f64 / self.requests().max(1) as f64
+    }
+
+    /// Estimates a quantile of the durations in seconds, by interpolation within its bucket. The
+    /// result is at most the last bound.
+    pub(crate) fn quantile(&self, quantile: f64) -> Option<f64> {
+        let total = self.buckets.into_iter().fold(0, u64::saturating_add);
+        let mut rank = quantile * total as f64;
+        let mut lower = 0.0;
+        for (count, upper) in self.buckets.into_iter().zip(BUCKET_BOUNDS) {
+            let count = count as f64;
+            if count > 0.0 && rank <= count {
+                return Some(lower + (upper - lower) * rank / count);
+            }
+            rank -= count;
+            lower = upper;
+        }
+        (total > 0).then_some(lower)
+    }
+}

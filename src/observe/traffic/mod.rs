@@ -1,0 +1,208 @@
+//! The recent traffic of this node, for the console and `raftgate top`.
+//!
+//! Requests do no work for it. [`Metrics::sample_traffic`] reads the counters of the metrics, and
+//! adds their increase to rings: one for the node, and one for each pair of route and service.
+//! Nothing is stored on disk, so a restart leaves a gap.
+
+mod counts;
+mod ring;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::{MutexGuard, PoisonError};
+
+use itertools::Itertools as _;
+use serde::{Deserialize, Serialize};
+
+pub(super) use self::counts::Buckets;
+use self::counts::Slot;
+pub(crate) use self::counts::{BUCKET_BOUNDS, Counts};
+pub(crate) use self::ring::Range;
+use self::ring::Ring;
+use super::Metrics;
+use crate::model::Timestamp;
+
+/// The maximum number of pairs that have a ring, which needs 12 KB.
+const PAIRS_MAX: usize = 1_000;
+/// The time without requests after which a pair can lose its ring to another, in seconds.
+const IDLE_SECONDS: u64 = 300;
+/// The number of the shortest slots that count as the present. The last one is incomplete.
+const RECENT_SLOTS: usize = 4;
+/// The share of 5xx responses above which a route counts as failing.
+pub(crate) const FAILING_SHARE: f64 = 0.02;
+/// The time without a failing slot after which a failure has ended, in seconds.
+const RECOVERY_SECONDS: u64 = 60;
+
+/// A route with one of its services. The service is empty for requests that reached none.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Pair {
+    pub(crate) kind: String,
+    pub(crate) route: String,
+    pub(crate) service: String,
+}
+
+/// A choice of requests by their route and service.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct RouteFilter {
+    pub(crate) route: Option<String>,
+    pub(crate) service: Option<String>,
+    /// The name prefixes of the routes that the client may see, if it has a scope.
+    pub(crate) prefixes: Option<Vec<String>>,
+}
+
+impl RouteFilter {
+    pub(crate) fn matches(&self, route: &str, service: &str) -> bool {
+        let owns = |prefixes: &Vec<String>| prefixes.iter().any(|it| route.starts_with(it));
+        self.route.as_ref().is_none_or(|it| it == route)
+            && self.service.as_ref().is_none_or(|it| it == service)
+            && self.prefixes.as_ref().is_none_or(owns)
+    }
+
+    /// Returns true if all requests match, including those without a route.
+    pub(crate) fn is_all(&self) -> bool {
+        *self == RouteFilter::default()
+    }
+}
+
+/// The requests of the last 30 to 40 seconds.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct RecentTraffic {
+    pub(crate) all: Counts,
+    /// The pairs that had requests.
+    pub(crate) pairs: Vec<RecentPair>,
+}
+
+/// The recent requests of one pair.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct RecentPair {
+    pub(crate) pair: Pair,
+    pub(crate) counts: Counts,
+    /// The Unix time of the slot in which the current failure began.
+    pub(crate) failing_since: Option<u64>,
+}
+
+/// The rings of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    sampled_at: Option<Timestamp>,
+    /// The milliseconds of each slot that samples have covered.
+    covered: Ring<u32>,
+    all: Ring<Slot>,
+    seen_durations: Buckets,
+    pairs: HashMap<Pair, PairHistory>,
+}
+
+#[derive(Debug, Default)]
+struct PairHistory {
+    ring: Ring<Slot>,
+    /// The Unix times of the first and the latest slot of a failure.
+    failure: Option<(u64, u64)>,
+}
+
+impl PairHistory {
+    fn add(&mut self, at: u64, counts: Counts) {
+        self.ring.add(at, counts.into());
+        self.failure
+            .take_if(|(_, latest)| at.abs_diff(*latest) > RECOVERY_SECONDS);
+        if Counts::from(self.ring.get(Range::FiveMinutes, at)).error_share() > FAILING_SHARE {
+            let start = at - at % Range::FiveMinutes.step();
+            self.failure.get_or_insert((start, start)).1 = start;
+        }
+    }
+}
+
+impl Metrics {
+    /// Adds the requests since the previous sample to the rings, and returns the rings.
+    pub(crate) fn sample_traffic(&self, now: Timestamp) -> MutexGuard<'_, Traffic> {
+        let mut traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        let previous = traffic.sampled_at.replace(now).unwrap_or(now).min(now);
+        // There is a sample just after the start of each slot, so the middle is in the right one.
+        let at = previous.0.midpoint(now.0) / 1000;
+        let millis = u32::try_from(now.0 - previous.0).unwrap_or(0);
+        traffic.covered.add(at, millis);
+        let increases = self.take_increases();
+        let mut all = Counts::default();
+        increases.iter().for_each(|(_, counts)| all += *counts);
+        // Unlike those of the routes, this histogram includes the requests without a service.
+        all.buckets = Buckets::default();
+        all.add_durations(&self.request_duration, &mut traffic.seen_durations);
+        traffic.all.add(at, all.into());
+        traffic.add_pairs(at, increases);
+        traffic
+    }
+}
+
+impl Traffic {
+    fn add_pairs(&mut self, at: u64, increases: Vec<(Pair, Counts)>) {
+        let mut new = Vec::new();
+        for (pair, counts) in increases {
+            match self.pairs.get_mut(&pair) {
+                Some(history) => history.add(at, counts),
+                None if pair.route.is_empty() => {}
+                None => new.push((pair, counts)),
+            }
+        }
+        let lacking = (self.pairs.len() + new.len()).saturating_sub(PAIRS_MAX);
+        let ages = self.pairs.iter().map(|(pair, it)| (it.ring.newest, pair));
+        let idle = ages.filter(|(newest, _)| at.abs_diff(*newest) > IDLE_SECONDS);
+        let longest_idle = idle.k_smallest_by_key(lacking, |(newest, _)| *newest);
+        for pair in longest_idle.map(|(_, pair)| pair.clone()).collect_vec() {
+            self.pairs.remove(&pair);
+        }
+        new.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.requests()));
+        for (pair, counts) in new.into_iter().take(PAIRS_MAX - self.pairs.len()) {
+            self.pairs.entry(pair).or_default().add(at, counts);
+        }
+    }
+
+    fn now(&self) -> u64 {
+        self.sampled_at.map_or(0, |at| at.0 / 1000)
+    }
+
+    /// Returns the requests up to the latest sample.
+    pub(crate) fn recent(&self) -> RecentTraffic {
+        let range = Range::FiveMinutes;
+        let starts = || range.starts(self.now()).rev().take(RECENT_SLOTS);
+        let covered = starts().map(|at| u64::from(self.covered.get(range, at)));
+        let millis = covered.sum();
+        let sum = |ring: &Ring<Slot>| {
+            let mut counts = Counts::default();
+            starts().for_each(|at| counts += ring.get(range, at).into());
+            Counts { millis, ..counts }
+        };
+        let pairs = self.pairs.iter().filter_map(|(pair, history)| {
+            let counts = sum(&history.ring);
+            (counts.requests() > 0).then(|| RecentPair {
+                pair: pair.clone(),
+                counts,
+                failing_since: history.failure.map(|(first, _)| first),
+            })
+        });
+        RecentTraffic {
+            all: sum(&self.all),
+            pairs: pairs.collect(),
+        }
+    }
+
+    /// Returns the Unix time and the matching requests of each slot in which the node was running.
+    pub(crate) fn series(&self, filter: &RouteFilter, range: Range) -> Vec<(u64, Counts)> {
+        let matching = self.pairs.iter();
+        let matching = matching.filter(|(pair, _)| filter.matches(&pair.route, &pair.service));
+        let rings: Vec<_> = match filter.is_all() {
+            true => vec![&self.all],
+            false => matching.map(|(_, history)| &history.ring).collect(),
+        };
+        let slots = range.starts(self.now()).map(|at| {
+            let mut counts = Counts {
+                millis: self.covered.get(range, at).into(),
+                ..Counts::default()
+            };
+            for ring in &rings {
+                counts += ring.get(range, at).into();
+            }
+            (at, counts)
+        });
+        slots.filter(|(_, counts)| counts.millis > 0).collect()
+    }
+}

@@ -1,0 +1,60 @@
+//! Carries the admin API's queries about a member's own view, such as its traffic.
+//!
+//! Queries and reports are opaque here. They do not pass through the log, so they need no quorum.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::Node;
+use super::peers::{CallError, call};
+use crate::model::NodeId;
+use crate::pb::peer as pb;
+
+/// The part of a node that responds to queries.
+pub trait Inspector: fmt::Debug + Send + Sync {
+    /// Returns the report for `query`, or the reason why there is none.
+    fn report(&self, query: Bytes) -> BoxFuture<'static, Result<Bytes, String>>;
+}
+
+impl Node {
+    /// Passes the queries of other members to `inspector`. Later calls have no effect.
+    pub fn serve_inspections(&self, inspector: Box<dyn Inspector>) {
+        let _ = self.shared.inspector.set(inspector);
+    }
+
+    /// Sends `query` to another member, and returns its report.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason if the member provides no report within `limit`.
+    pub async fn inspect(
+        &self,
+        id: NodeId,
+        query: Bytes,
+        limit: Duration,
+    ) -> Result<Bytes, String> {
+        let describe = |error| match error {
+            CallError::NotSent(_) => "no connection".to_owned(),
+            CallError::Broken(reason) if reason.starts_with("Unimplemented") => {
+                "its version is too old for this call".to_owned()
+            }
+            CallError::Refused(reason) => reason,
+            error => error.to_string(),
+        };
+        let request = pb::InspectRequest {
+            header: Some(self.shared.identity.header(id)),
+            query,
+        };
+        let mut client = self.shared.member(id).map_err(describe)?.bulk();
+        let response = call(limit, client.inspect(request)).await;
+        Ok(response.map_err(describe)?.report)
+    }
+
+    /// Returns the time since another member last responded, or since it was first polled.
+    pub fn silence_of(&self, id: NodeId) -> Option<Duration> {
+        Some(self.shared.member_reports.silent_since(id)?.elapsed())
+    }
+}
