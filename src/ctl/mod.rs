@@ -34,6 +34,7 @@ mod history;
 mod init;
 mod kubernetes;
 mod node_warning;
+mod overview;
 mod pages;
 mod print;
 mod prompt;
@@ -266,6 +267,9 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
         }
+        ClientCommand::Status { output } => overview::status::run(&client, output).await,
+        ClientCommand::Top(arguments) => overview::top::run(&client, arguments).await,
+        ClientCommand::Tail(arguments) => overview::tail::run(&client, arguments).await,
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
         ClientCommand::Cluster(command) => cluster::run(&client, &command).await,
         ClientCommand::Access(command) => access::run(&client, &command).await,

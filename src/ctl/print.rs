@@ -38,6 +38,31 @@ pub(super) fn write(lines: &[String]) -> io::Result<()> {
     lines.iter().try_for_each(|line| writeln!(stream, "{line}"))
 }
 
+/// Prints one event of a stream as a YAML document, or else as the `line` that the node sent.
+pub(super) fn write_event(event: &Value, line: &[u8], output: Output) -> io::Result<()> {
+    write(&[match output {
+        Output::Yaml => {
+            let text = serde_norway::to_string(event).map_err(io::Error::other)?;
+            format!("---\n{}", text.trim_end())
+        }
+        Output::Json | Output::Table => String::from_utf8_lossy(line).into_owned(),
+    }])
+}
+
+/// Returns true if stdout was closed, as with `| head`.
+pub(super) fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    let error = error.downcast_ref::<io::Error>();
+    error.is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
+}
+
+/// Treats a closed stdout as success.
+pub(super) fn ignore_broken_pipe(printed: anyhow::Result<()>) -> anyhow::Result<()> {
+    match printed {
+        Err(error) if is_broken_pipe(&error) => Ok(()),
+        other => other,
+    }
+}
+
 /// Prints a line to stderr.
 pub(super) fn note(text: impl std::fmt::Display) {
     anstream::eprintln!("{text}");

@@ -1,6 +1,6 @@
 //! The `get` command, which prints resources as tables, JSON or YAML.
 
-use std::io;
+use std::collections::HashMap;
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -10,10 +10,10 @@ use super::certificate_states::print_states;
 use super::client::Client;
 use super::endpoint::print_endpoints;
 use super::pages::Pages;
-use super::print::{STRONG, out, print_or_parse, styled, table};
+use super::print::{STRONG, ignore_broken_pipe, or_dash, out, print_or_parse, styled, table};
 use super::registries::print_registries;
-use super::stored::segment;
-use crate::api::{Page, Resource};
+use super::stored::{find_at, segment};
+use crate::api::{Page, Resource, SearchHit};
 use crate::model::Kind;
 
 /// Runs `get KIND [NAME]`.
@@ -62,9 +62,20 @@ pub(super) async fn get(
         }
         return Ok(());
     }
-    let mut pages = Pages::new(output, &headings(kind));
+    let has_health = kind == Kind::Service && output == Output::Table;
+    let mut headings = headings(kind);
+    let mut health = HashMap::new();
+    if has_health {
+        headings.push("HEALTHY");
+        health = service_health(client).await?;
+    }
+    let mut pages = Pages::new(output, &headings);
     let printed = each_page(client, kind, local, |items| {
-        pages.page(items, |item| row(kind, item))
+        pages.page(items, |item| {
+            let mut cells = row(kind, item);
+            cells.extend(has_health.then(|| or_dash(health.get(&item.name))));
+            cells
+        })
     })
     .await;
     ignore_broken_pipe(printed.and_then(|()| pages.end()))?;
@@ -73,6 +84,22 @@ pub(super) async fn get(
     } else {
         Ok(())
     }
+}
+
+/// Returns a text such as `2/3` for each service. A node of an older version provides none.
+async fn service_health(client: &Client) -> anyhow::Result<HashMap<String, String>> {
+    let first = "/v1/search?kind=Service&limit=1000&consistency=local";
+    let mut path = first.to_owned();
+    let mut cells = HashMap::new();
+    while let Some(page) = find_at::<Page<SearchHit>>(client, &path).await? {
+        cells.extend(page.items.into_iter().filter_map(|hit| {
+            let health = hit.health?;
+            Some((hit.name, format!("{}/{}", health.healthy, health.endpoints)))
+        }));
+        let Some(next) = page.r#continue else { break };
+        path = format!("{first}&continue={}", segment(&next));
+    }
+    Ok(cells)
 }
 
 /// Runs `get all`, which prints one table per non-empty kind, or a single JSON or YAML list.
@@ -105,16 +132,6 @@ pub(super) async fn get_all(client: &Client, local: bool, output: Output) -> any
         pages.end()
     };
     ignore_broken_pipe(printed.await)
-}
-
-/// Treats a closed output pipe, as with `| head`, as success.
-fn ignore_broken_pipe(printed: anyhow::Result<()>) -> anyhow::Result<()> {
-    printed.or_else(
-        |error| match error.downcast_ref::<io::Error>().map(io::Error::kind) {
-            Some(io::ErrorKind::BrokenPipe) => Ok(()),
-            _ => Err(error),
-        },
-    )
 }
 
 /// Fetches all resources of a kind and calls `on_page` with each page. The items are

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::arguments::Output;
 use super::client::Client;
 use super::history::row;
-use super::print::{columns, note, write};
+use super::print::{columns, is_broken_pipe, note, write, write_event};
 use crate::api::{RevisionSummary, WatchGone};
 use crate::model::Kind;
 use crate::model::Revision;
@@ -31,7 +31,6 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let mut watch = Watch {
         last_revision: from,
-        line: Vec::new(),
         widths: vec![0; 5],
         output,
     };
@@ -45,10 +44,7 @@ pub(super) async fn run(
         let query: Vec<String> = from.into_iter().chain(kind).collect();
         let before = watch.last_revision;
         let path = format!("/v1/watch?{}", query.join("&"));
-        match client
-            .download(&path, "application/x-ndjson", |chunk| watch.take(chunk))
-            .await
-        {
+        match client.download_lines(&path, |line| watch.print(line)).await {
             // A node ends the stream when it stops. The next stream resends any partial line.
             Ok(revision) => {
                 watch.last_revision = watch.last_revision.or_else(|| revision.parse().ok());
@@ -63,43 +59,19 @@ pub(super) async fn run(
             Err(error) if retries == 0 => return Err(error),
             Err(_) => retries -= 1,
         }
-        watch.line.clear();
         sleep(PAUSE).await;
     }
-}
-
-/// Returns true if stdout was closed, as with `| head`.
-fn is_broken_pipe(error: &anyhow::Error) -> bool {
-    error
-        .downcast_ref::<io::Error>()
-        .is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
 }
 
 struct Watch {
     /// The last revision that was printed.
     last_revision: Option<u64>,
-    /// The incomplete line received so far.
-    line: Vec<u8>,
     widths: Vec<usize>,
     output: Output,
 }
 
 impl Watch {
-    fn take(&mut self, chunk: &[u8]) -> io::Result<()> {
-        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-            self.line.extend_from_slice(part);
-            if self.line.ends_with(b"\n") {
-                let line = std::mem::take(&mut self.line);
-                self.print(line.trim_ascii())?;
-            }
-        }
-        Ok(())
-    }
-
     fn print(&mut self, line: &[u8]) -> io::Result<()> {
-        if line.is_empty() {
-            return Ok(());
-        }
         let event: Value = serde_json::from_slice(line)?;
         if let Ok(gone) = WatchGone::deserialize(&event) {
             return Err(io::Error::other(gone.detail));
@@ -109,17 +81,10 @@ impl Watch {
             .ok()
             .filter(|summary| summary.revision != Revision::ZERO)
             .ok_or_else(|| io::Error::other("the node sent an unexpected response"))?;
-        let lines = match self.output {
-            Output::Table => columns(&mut self.widths, None, &[row(&revision)]),
-            Output::Json => vec![String::from_utf8_lossy(line).into_owned()],
-            Output::Yaml => vec![format!(
-                "---\n{}",
-                serde_norway::to_string(&event)
-                    .map_err(io::Error::other)?
-                    .trim_end()
-            )],
-        };
-        write(&lines)?;
+        match self.output {
+            Output::Table => write(&columns(&mut self.widths, None, &[row(&revision)]))?,
+            output => write_event(&event, line, output)?,
+        }
         self.last_revision = Some(revision.revision.0);
         Ok(())
     }

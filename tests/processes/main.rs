@@ -39,6 +39,7 @@ mod namespaces;
 mod openapi;
 mod operating;
 mod output;
+mod overview;
 mod policies;
 mod rate_limits;
 mod recovery;

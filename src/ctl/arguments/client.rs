@@ -10,6 +10,7 @@ use super::access::{AccessCommand, AccountCommand, TokenCommand};
 use super::certificate::CertificateCommand;
 use super::entries::{ConsumerCommand, EndpointCommand};
 use super::gateway::{GatewayArgument, gateway};
+use super::overview::{TailArguments, TopArguments};
 use super::reach::{HistoryFilter, RollbackOptions, SelectionArguments, message, resource};
 use crate::model::spec::{format_duration, parse_duration};
 use crate::model::spelling::suggestion;
@@ -80,6 +81,16 @@ pub enum ClientCommand {
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
+    /// Show the problems, the nodes and their traffic
+    Status {
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// Show the busiest routes of all nodes, until Ctrl-C
+    Top(TopArguments),
+    /// Print the requests that all nodes handle, until Ctrl-C
+    Tail(TailArguments),
     /// Show the history of changes
     #[command(name = "history")]
     FilteredHistory {
@@ -197,6 +208,9 @@ impl ClientCommand {
                 | ClientCommand::Explain { .. }
                 | ClientCommand::FilteredHistory { .. }
                 | ClientCommand::History { .. }
+                | ClientCommand::Status { .. }
+                | ClientCommand::Top(_)
+                | ClientCommand::Tail(_)
                 | ClientCommand::Watch { .. }
                 | ClientCommand::Backup { .. }
                 | ClientCommand::Whoami { .. }

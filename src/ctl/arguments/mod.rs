@@ -6,6 +6,7 @@ mod certs;
 mod client;
 mod entries;
 mod gateway;
+mod overview;
 mod reach;
 
 use std::ffi::OsString;
@@ -31,6 +32,7 @@ pub(super) use self::client::{
 pub use self::client::{ClientCommand, Connection};
 pub use self::entries::{ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;
+pub(super) use self::overview::{TailArguments, TopArguments};
 pub(super) use self::reach::{HistoryFilter, RollbackOptions};
 use crate::config::Overrides;
 use crate::model::secret_text::HIDDEN;
@@ -335,6 +337,9 @@ pub struct DemoArguments {
     /// Exit after the check, with status 0 or 1, instead of waiting for Ctrl-C
     #[arg(long)]
     pub once: bool,
+    /// Also run a few services under load, with failures for the console to show
+    #[arg(long, conflicts_with = "once")]
+    pub traffic: bool,
 }
 
 #[cfg(test)]

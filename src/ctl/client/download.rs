@@ -13,6 +13,29 @@ use super::{Attempt, Client, receive, root_cause};
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
 impl Client {
+    /// Like [`download`](Client::download), but passes each non-empty line of JSON to `on_line`.
+    pub(in crate::ctl) async fn download_lines(
+        &self,
+        path: &str,
+        mut on_line: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> anyhow::Result<String> {
+        let mut line = Vec::new();
+        let split = |chunk: &[u8]| {
+            for part in chunk.split_inclusive(|byte| *byte == b'\n') {
+                line.extend_from_slice(part);
+                if line.ends_with(b"\n") {
+                    let complete = std::mem::take(&mut line);
+                    match complete.trim_ascii() {
+                        [] => {}
+                        text => on_line(text)?,
+                    }
+                }
+            }
+            Ok(())
+        };
+        self.download(path, "application/x-ndjson", split).await
+    }
+
     /// Sends a `GET` for the media type `accept` to the first server that responds, and passes each
     /// chunk to `on_chunk`. Returns the revision of the response.
     pub(in crate::ctl) async fn download(

@@ -175,6 +175,14 @@ impl Client {
         }
     }
 
+    /// Returns a client whose writes have `message` as their reason.
+    pub(super) fn with_message(&self, message: &str) -> Client {
+        Client {
+            message: Some(message.to_owned()),
+            ..self.clone()
+        }
+    }
+
     /// Sends a `GET` request. `path` may include a query.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         self.call(&Call::new(&Method::GET, path, None)).await

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Request, Response, header};
+use http::{Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -17,9 +17,19 @@ use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 /// The maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 256;
+
+/// The delays and failures of a backend.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Behaviour {
+    /// The average delay. Single delays follow an exponential distribution.
+    pub(super) delay: Duration,
+    /// The share of requests that get a 500 response.
+    pub(super) failure_share: f64,
+}
 
 /// The running backend, which stops when this value is dropped.
 #[derive(Debug)]
@@ -32,10 +42,15 @@ pub(super) struct Backend {
 impl Backend {
     /// Starts the backend on a free loopback port.
     pub(super) async fn start() -> io::Result<Backend> {
+        Backend::start_with(Behaviour::default()).await
+    }
+
+    /// Like [`Backend::start`], but with delays and failures.
+    pub(super) async fn start_with(behaviour: Behaviour) -> io::Result<Backend> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
         let mut tasks = JoinSet::new();
-        tasks.spawn(accept(listener));
+        tasks.spawn(accept(listener, behaviour));
         Ok(Backend {
             address,
             _tasks: tasks,
@@ -43,7 +58,7 @@ impl Backend {
     }
 }
 
-async fn accept(listener: TcpListener) {
+async fn accept(listener: TcpListener, behaviour: Behaviour) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = JoinSet::new();
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
@@ -57,15 +72,20 @@ async fn accept(listener: TcpListener) {
                 .timer(TokioTimer::new())
                 .header_read_timeout(Duration::from_secs(60));
             // Client disconnects and protocol errors are irrelevant to the demo.
-            let _ = server
-                .serve_connection(TokioIo::new(stream), service_fn(echo))
-                .await;
+            let service = service_fn(|request| echo(request, behaviour));
+            let _ = server.serve_connection(TokioIo::new(stream), service).await;
             drop(permit);
         });
     }
 }
 
-async fn echo(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn echo(
+    request: Request<Incoming>,
+    behaviour: Behaviour,
+) -> Result<Response<Full<Bytes>>, Infallible> {
+    if !behaviour.delay.is_zero() {
+        sleep(behaviour.delay.mul_f64((1.0 - fastrand::f64()).ln().abs())).await;
+    }
     let host = request
         .headers()
         .get(header::HOST)
@@ -76,5 +96,8 @@ async fn echo(request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infal
         header::CONTENT_TYPE,
         header::HeaderValue::from_static("application/json"),
     );
+    if fastrand::f64() < behaviour.failure_share {
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+    }
     Ok(response)
 }

@@ -4,13 +4,15 @@
 //! nodes' data is stored in a [`directory`] that is removed on exit, or by the next demo if this
 //! one is killed. First, [`proof`] shows that a change sent to any node is served by all three. The
 //! demo then runs until the user presses Ctrl-C. It restarts a killed node after five seconds, so
-//! that the user can watch the node catch up.
+//! that the user can watch the node catch up. With `--traffic`, a [`shop`] provides data for the
+//! console.
 
 mod backend;
 mod directory;
 mod nodes;
 mod proof;
 mod screen;
+mod shop;
 mod signals;
 
 use std::time::Duration;
@@ -21,6 +23,7 @@ use tokio::time::{Instant, sleep};
 use self::backend::Backend;
 use self::nodes::Nodes;
 use self::screen::Screen;
+use self::shop::Shop;
 use self::signals::Signals;
 use super::arguments::DemoArguments;
 use super::print::{BAD, DIM, GOOD, STRONG, WARN, styled};
@@ -69,8 +72,19 @@ async fn show(
     if arguments.once {
         return Ok(passed);
     }
+    let shop = match arguments.traffic {
+        true => Some(Shop::start(nodes).await.context("cannot start the shop")?),
+        false => None,
+    };
     print_hints(screen, nodes);
-    watch(screen, nodes).await?;
+    print_console(screen, nodes, arguments.traffic);
+    match &shop {
+        None => watch(screen, nodes).await?,
+        Some(shop) => tokio::select! {
+            watched = watch(screen, nodes) => watched?,
+            never = shop.play(screen) => match never {},
+        },
+    }
     Ok(passed)
 }
 
@@ -138,6 +152,19 @@ fn print_hints(screen: &Screen, nodes: &Nodes) {
         "\n  data and logs: {}\n  {} stops everything and removes the data and logs",
         nodes.dir().display(),
         styled(STRONG, "Ctrl-C")
+    ));
+}
+
+fn print_console(screen: &Screen, nodes: &Nodes, has_traffic: bool) {
+    let hint = match has_traffic {
+        true => "an endpoint is down, and soon a change will make a route fail",
+        false => "`demo --traffic` fills it with services and load",
+    };
+    screen.say(format!(
+        "\n{} http://{}/  {}",
+        styled(STRONG, "console:"),
+        nodes.node(1).admin,
+        styled(DIM, format!("({hint})"))
     ));
 }
 

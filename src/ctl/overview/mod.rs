@@ -1,0 +1,54 @@
+//! The commands that show all nodes together: `status`, `top` and `tail`.
+
+pub(super) mod status;
+pub(super) mod tail;
+pub(super) mod top;
+
+use super::client::with_query;
+use super::print::warning;
+use super::stored::segment;
+use crate::api::{Figures, MissingNode};
+
+/// The headings of [`figure_cells`].
+const FIGURE_HEADINGS: [&str; 4] = ["REQUESTS/S", "5XX", "P50", "P99"];
+
+fn figure_cells(figures: Option<&Figures>) -> [String; 4] {
+    let cells = [
+        figures.map(|it| format!("{:.1}", it.rate)),
+        figures.map(|it| format!("{:.1}%", it.error_share * 100.0)),
+        figures.and_then(|it| it.p50).map(milliseconds),
+        figures.and_then(|it| it.p99).map(milliseconds),
+    ];
+    cells.map(super::print::or_dash)
+}
+
+fn milliseconds(seconds: f64) -> String {
+    format!("{:.1}ms", seconds * 1000.0)
+}
+
+fn warn_missing(missing: &[MissingNode]) {
+    for node in missing {
+        warning(&format!(
+            "node {} is not included: {}",
+            node.id, node.reason
+        ));
+    }
+}
+
+/// Appends the parameters that have a value to `path`.
+fn with_parameters(path: &str, parameters: &[(&str, Option<String>)]) -> String {
+    let pair = |(name, value): &(&str, Option<String>)| {
+        Some(format!("{name}={}", segment(value.as_ref()?)))
+    };
+    let pairs: Vec<String> = parameters.iter().filter_map(pair).collect();
+    with_query(path, &[], &pairs)
+}
+
+/// Escapes control characters, so that a client of the proxy cannot send commands to the terminal.
+fn printable(text: &str) -> String {
+    let escape = |c: char| match c.is_control() {
+        true => c.escape_default().collect(),
+        false => c.to_string(),
+    };
+    text.chars().map(escape).collect()
+}
