@@ -1,0 +1,50 @@
+// Lists problems, each with a link to the view that helps.
+
+import { status } from '../core/calls.js';
+import { h } from '../core/dom.js';
+import { moment, sentence } from '../core/format.js';
+import { href } from '../core/place.js';
+import { icon } from './icons.js';
+import { looks, resourceHref } from './kinds.js';
+
+/** @import { Api } from '../core/api.js' */
+
+/**
+ * Returns the label and target of a problem's link.
+ * @param {Api['Alert']} problem
+ * @returns {[string, string]}
+ */
+function remedy({ resource, revision, nodes }) {
+  const [kind, name = ''] = resource?.split('/') ?? [];
+  if (revision) return ['Review the change', href(['history', revision])];
+  if (!kind) return ['Show nodes', href(['nodes'])];
+  if (kind === 'Account') return ['Show tokens', href(['access'])];
+  if (kind !== 'Service') return [`Show ${looks(kind).one}`, resourceHref(kind, name)];
+  const isEverywhere = nodes.length === status().data?.nodes.filter((node) => node.traffic).length;
+  return [isEverywhere ? 'Show endpoints' : 'Compare nodes', resourceHref(kind, name)];
+}
+
+/** @param {Api['Alert'][]} problems */
+export function problemList(problems) {
+  const items = problems.map((problem) => {
+    const tone = problem.severity === 'critical' ? 'bad' : 'warning';
+    const [label, target] = remedy(problem);
+    const detail = /^\d|^\S*[.:]\S/.test(problem.detail) ? problem.detail : sentence(problem.detail);
+    return h(
+      'li.problem',
+      { key: `${problem.name} ${problem.resource ?? problem.nodes}` },
+      h('span.tile', { class: tone, role: 'img', 'aria-label': problem.severity }, icon(tone)),
+      h('p.grow', h('strong', problem.text), ' ', h('span.muted', detail)),
+      h('span.small', problem.since && `since ${moment(problem.since)}`),
+      target !== location.hash && h('a.action', { href: target }, label),
+    );
+  });
+  return h('ul.rows', items);
+}
+
+/**
+ * Returns the current problems of a resource.
+ * @param {string} kind
+ * @param {string} name
+ */
+export const problemsOf = (kind, name) => status().data?.problems.filter((problem) => problem.resource === `${kind}/${name}`) ?? [];

@@ -1,0 +1,49 @@
+// The latest audit lines of all nodes.
+
+import { pathOf } from '../core/api.js';
+import { poll } from '../core/calls.js';
+import { h } from '../core/dom.js';
+import { clock, count, day } from '../core/format.js';
+import { href, place, setParameters } from '../core/place.js';
+import { badge, button, pageHeader, parameterSelect, table } from '../parts/basics.js';
+import { empty, loaded, partial } from '../parts/states.js';
+
+/** @import { Api } from '../core/api.js' */
+
+const PAGE_SIZE = 100;
+const LINES_MAX = 1000;
+
+/** @param {Api['AuditLine']} line */
+function detailCell({ resources, created = [], deleted = [], moreResources, message, refusal, count: times }) {
+  const effect = (/** @type {string} */ name) => (deleted.includes(name) ? ' (deleted)' : created.includes(name) ? ' (created)' : '');
+  const names = [...resources.map((name) => name + effect(name)), ...(moreResources ? [`${count(moreResources)} more`] : [])];
+  return [h('div', refusal ?? message, Number(times) > 1 && ` (${times} times)`), h('span.small', names.join(', '))];
+}
+
+/** @param {Api['AuditLine'][]} lines */
+const lineTable = (lines) =>
+  table('Audit lines', lines, (line) => `${line.node} ${line.time} ${line.call}`, [
+    { heading: 'Time', class: 'muted', cell: ({ time }) => (day(time) === 'Today' ? clock(time, true) : `${day(time)}, ${clock(time)}`) },
+    { heading: 'Status', cell: ({ status }) => badge(!status ? 'neutral' : status < 400 ? 'good' : status === 401 || status === 403 ? 'bad' : 'warning', status ?? 'unknown') },
+    { heading: 'Account', cell: (line) => [h('span.name', line.account ?? 'unknown'), h('span.small', [line.address, line.credential].filter((part) => part && part !== 'none').join(' · '))] },
+    { heading: 'Call', class: 'code clipped', cell: (line) => h('span', { title: line.call }, line.call) },
+    { heading: 'Details', class: 'long', cell: detailCell },
+    { heading: 'Node', class: 'number muted', cell: (line) => line.node },
+    { heading: 'Revision', class: 'number', cell: ({ revision, status }) => (revision && status && status < 400 ? h('a.action', { href: href(['history', revision]) }, revision) : '–') },
+  ]);
+
+export function auditView() {
+  const { show, rows } = place().parameters;
+  const limit = show || rows ? LINES_MAX : PAGE_SIZE;
+  /** @param {Api['AuditLines']} lines */
+  function content({ items, missing }) {
+    const kept = items.filter((line) => !show || Boolean(line.refusal) === (show === 'refused'));
+    const more = items.length === limit && limit < LINES_MAX && h('div.card-footer', button('Show more', { onclick: () => setParameters({ rows: 'all' }) }));
+    return [partial(missing), kept.length ? lineTable(kept) : empty('list', 'No lines yet', 'Writes, refused calls, backups and tails appear here.'), more];
+  }
+  const filter = parameterSelect('Calls', 'show', [['', 'All calls'], ['allowed', 'Allowed calls'], ['refused', 'Refused calls']]);
+  return [
+    pageHeader('Audit', { subtitle: 'Each node keeps its last 1,000 lines until it restarts. Its audit log has all of them.', actions: filter }),
+    h('div.card', loaded(poll(pathOf(['audit'], { limit })), content)),
+  ];
+}

@@ -1,0 +1,104 @@
+// Undoes a revision, or rolls back to the one before it, after a dry run of both.
+
+import { call, pathOf } from '../core/api.js';
+import { latestRevision, mayWrite } from '../core/calls.js';
+import { h, withFields, withText } from '../core/dom.js';
+import { command, counted, listed, sentence } from '../core/format.js';
+import { href } from '../core/place.js';
+import { query, redraw } from '../core/store.js';
+import { button, card, copyButton, field } from '../parts/basics.js';
+import { mark } from '../parts/icons.js';
+import { isWriting, perform, reportWrite } from '../parts/notices.js';
+import { findings, hasPassed, verdict } from '../parts/states.js';
+
+/** @import { Api } from '../core/api.js' */
+/** @import { Result } from '../core/store.js' */
+/** @import { Tone } from '../parts/icons.js' */
+
+/** @typedef {{ title: string, text: string, action: string, words: (string | number)[], json: Api['Rollback'] }} Way */
+
+/** The user's entries for the revision that is shown. */
+let form = { revision: 0, choice: 0, message: '' };
+
+/**
+ * @param {Way} way
+ * @returns {Result<Api['WriteResult']>}
+ */
+const dryRunOf = ({ json }) => query(JSON.stringify(json), () => call(pathOf(['rollback'], { dryRun: true }), { method: 'POST', json }), { version: latestRevision() });
+
+/**
+ * Returns the most important finding of a dry run.
+ * @param {Result<Api['WriteResult']>} dryRun
+ * @returns {[Tone, string]}
+ */
+function outlook({ data, error }) {
+  if (error) return ['bad', error.status === 409 ? 'Its resources have changed since.' : error.status === 403 ? 'Your account may not do this.' : 'This is not possible now.'];
+  if (!data) return ['neutral', 'Checking…'];
+  const [risk] = [...(data.risks ?? []), ...data.warnings];
+  if (risk) return ['warning', sentence(risk)];
+  return data.changed ? ['good', `Changes ${counted((data.changes?.length ?? 0) + (data.changesOmitted ?? 0), 'resource')}, without warnings.`] : ['neutral', 'Nothing would change.'];
+}
+
+/**
+ * @param {Way} way
+ * @param {number} index
+ */
+function option(way, index) {
+  const [tone, finding] = outlook(dryRunOf(way));
+  function onchange() {
+    form.choice = index;
+    redraw();
+  }
+  const text = h('span.grow', h('strong', way.title), h('span.muted', way.text), h('span.finding', { class: tone }, mark(tone), h('span', finding)));
+  return h('label.option', h('input', { type: 'radio', name: 'way', checked: form.choice === index, onchange }), text);
+}
+
+/**
+ * @param {number} revision
+ * @param {Api['Change'][]} changes
+ */
+export function goBack(revision, changes) {
+  if (!mayWrite()) return h('p.card.card-note', 'An editor can undo this revision here.');
+  if (form.revision !== revision) form = { revision, choice: 0, message: '' };
+  const later = Math.max(latestRevision() - revision, 0);
+  /** @type {Way} */
+  const undo = {
+    title: `Undo only ${revision}`,
+    text: `Reverts ${listed(changes.map((change) => change.name))}.`,
+    action: `Undo ${revision}`,
+    words: ['undo', revision],
+    json: { revert: revision },
+  };
+  /** @type {Way} */
+  const rollback = {
+    title: `Roll everything back to ${revision - 1}`,
+    text: later ? `Also undoes ${counted(later, 'later revision')}.` : 'There are no later revisions.',
+    action: `Roll back to ${revision - 1}`,
+    words: ['rollback', revision - 1],
+    json: { toRevision: revision - 1 },
+  };
+  const way = form.choice ? rollback : undo;
+  const dryRun = dryRunOf(way);
+  const onsubmit = withFields(() =>
+    perform(async () => {
+      // A rollback must not undo a revision that the dry run did not show. An undo has its own check.
+      const headers = way === rollback ? { 'if-match': `"${dryRun.data?.revision}"` } : undefined;
+      /** @type {Api['WriteResult']} */
+      const result = await call(pathOf(['rollback'], { wait: 'live' }), { method: 'POST', json: way.json, message: form.message.trim() || way.action, headers });
+      reportWrite(result);
+      location.hash = href(['history', result.revision]);
+    }),
+  );
+  const actions = [
+    copyButton('Copy as command', () => command([...way.words, '--wait'], { message: form.message })),
+    button(way.action, { type: 'submit', icon: 'undo', class: 'primary', disabled: !hasPassed(dryRun) || isWriting() }),
+  ];
+  const body = h(
+    'div.stack.padded',
+    h('div.options', { role: 'radiogroup', 'aria-label': 'Way back' }, [undo, rollback].map(option)),
+    findings(dryRun),
+    field('Message', { value: form.message, placeholder: way.action, oninput: withText((text) => (form.message = text)) }),
+  );
+  const aside = `Either way adds revision ${latestRevision() + 1}; history stays`;
+  return card({ title: 'Go back', aside }, h('form', { key: revision, onsubmit }, body, h('div.card-footer', verdict(dryRun), h('div.row.wrap', actions))));
+}

@@ -1,0 +1,79 @@
+// The members, and the revision that each one serves.
+
+import { poll, status } from '../core/calls.js';
+import { h } from '../core/dom.js';
+import { count, counted, duration, rate } from '../core/format.js';
+import { href } from '../core/place.js';
+import { badge, card, errorShare, facts, pageHeader, table } from '../parts/basics.js';
+import { icon, mark } from '../parts/icons.js';
+import { problemList } from '../parts/problems.js';
+import { loaded, partial } from '../parts/states.js';
+
+/** @import { Api } from '../core/api.js' */
+
+/**
+ * @param {Api['NodeStatus']} node
+ * @param {Api['Status']} status
+ */
+export function nodeMark(node, status) {
+  if (!node.reachable || node.diverged) return mark('bad', node.reachable ? 'diverged' : 'unreachable');
+  return Number(node.published) >= status.revision ? mark('good', 'up to date') : mark('warning', 'behind');
+}
+
+/**
+ * @param {Api['NodeStatus']} node
+ * @param {Api['Status']} status
+ */
+export function nodeRole(node, status) {
+  if (!node.reachable) return badge('bad', 'unreachable');
+  return node.id === status.leader ? badge('accent', 'leader') : badge('neutral', node.role);
+}
+
+/** @param {Api['Status']} status */
+export function quorumBadge({ nodes, leader }) {
+  if (leader === null) return badge('bad', icon('bad'), 'No quorum');
+  const voters = nodes.filter((node) => node.role === 'voter');
+  const spare = voters.filter((node) => node.reachable).length - Math.floor(voters.length / 2) - 1;
+  if (voters.length === 1) return badge('neutral', 'Single voter');
+  return spare > 0 ? badge('good', icon('check'), `Quorum, ${counted(spare, 'voter')} may fail`) : badge('warning', icon('warning'), 'Quorum, no voter may fail');
+}
+
+/** @param {Api['Status']} status */
+const members = (status) => [
+  partial(status.missing),
+  table('Members', status.nodes, (node) => node.id, [
+    { heading: 'Node', cell: (node) => h('span.row', nodeMark(node, status), h('a.name', { href: href([], { node: node.id }) }, `Node ${node.id}`)) },
+    { heading: 'Role', cell: (node) => nodeRole(node, status) },
+    { heading: 'Revision', class: 'number', cell: (node) => node.published ?? '–' },
+    { heading: 'Digest', class: 'code muted wide', cell: (node) => node.digest?.slice(0, 8) },
+    { heading: 'Lag', class: 'number wide', cell: (node) => count(node.lagEntries) },
+    { heading: 'Admin address', class: 'code muted wide', cell: (node) => node.adminAddress },
+    { heading: 'Peer address', class: 'code muted wide', cell: (node) => node.peerAddress },
+    { heading: 'Version', class: 'muted wide', cell: (node) => node.version },
+    { heading: 'Requests/s', class: 'number', cell: ({ traffic }) => (traffic ? rate(traffic.rate) : '–') },
+    { heading: '5xx', class: 'number wide', cell: ({ traffic }) => (traffic ? errorShare(traffic.errorShare) : '–') },
+    { heading: 'p99', class: 'number wide', cell: ({ traffic }) => duration(traffic?.p99) },
+  ]),
+];
+
+/** @param {Api['ClusterStatus']} cluster */
+const details = (cluster) =>
+  facts([
+    ['Name', cluster.clusterName],
+    ['ID', h('code', cluster.clusterId ?? 'none yet')],
+    ['Feature level', cluster.featureLevel],
+    ['Raft term', count(cluster.term)],
+    ['Applied entries', `${count(cluster.appliedIndex)} of ${count(cluster.committedIndex)}`],
+    ['Voters in transition', cluster.jointVoters?.map((voters) => voters.join(', ')).join(' → ')],
+  ]);
+
+export function nodesView() {
+  const { data } = status();
+  const problems = data?.problems.filter((problem) => !problem.resource) ?? [];
+  return [
+    pageHeader('Nodes', { subtitle: data && `As node ${data.nodeId} sees them.` }),
+    problems.length > 0 && card({ title: 'Needs attention' }, problemList(problems)),
+    card({ title: 'Members', aside: data && quorumBadge(data) }, loaded(status(), members)),
+    card({ title: 'Cluster' }, loaded(poll('cluster'), details)),
+  ];
+}

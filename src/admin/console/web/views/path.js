@@ -1,0 +1,194 @@
+// Draws the path of a route's requests, from its listeners to the endpoints.
+
+import { pathOf } from '../core/api.js';
+import { poll, traffic } from '../core/calls.js';
+import { h } from '../core/dom.js';
+import { capitalized, counted, duration, percent, rate, sentence } from '../core/format.js';
+import { FAILING_SHARE, card, range, scroller } from '../parts/basics.js';
+import { endpointsOf } from '../parts/endpoints.js';
+import { icon, mark } from '../parts/icons.js';
+import { resourceLink } from '../parts/kinds.js';
+import { banner, loaded } from '../parts/states.js';
+
+/** @import { Api } from '../core/api.js' */
+/** @import { Kind } from '../core/calls.js' */
+/** @import { Child } from '../core/dom.js' */
+/** @import { Result } from '../core/store.js' */
+/** @import { Endpoint } from '../parts/endpoints.js' */
+
+/** A box of the drawing. `y` is its middle in pixels. @typedef {{ column: Column, lines: Child[], tone?: string, y: number }} Box */
+/** @typedef {{ from: Box, to: Box, label?: string }} Link */
+/** A heading with its edges in percent of the width. @typedef {{ heading: string, left: number, right: number }} Column */
+/** Stacks of boxes that share their middle. @typedef {Box[][]} Group */
+
+const LISTENERS = { heading: 'Listener', left: 0, right: 11.5 };
+const MATCHES = { heading: 'Match', left: 14.5, right: 35 };
+const POLICIES = { heading: 'Policies, in order', left: 37.5, right: 52.5 };
+const SERVICES = { heading: 'Service', left: 59, right: 76 };
+const ENDPOINTS = { heading: 'Endpoints', left: 79.5, right: 100 };
+
+const LINE_PX = 22;
+const PADDING_PX = 10;
+const BOX_GAP_PX = 6;
+const GROUP_GAP_PX = 22;
+const RULES_MAX = 20;
+const ITEMS_MAX = 6;
+
+/** @type {Record<string, string>} */
+const MATCH_TYPES = { PathPrefix: 'prefix', Exact: 'exact', PathTemplate: 'template', RegularExpression: 'pattern' };
+
+/**
+ * @param {Kind} kind
+ * @param {string} name
+ * @returns {Result<Api['RoutePath']>}
+ */
+export const pathOfRoute = (kind, name) => poll(pathOf([kind.plural, name, 'path']));
+
+/** @type {(column: Column, lines: Child[], tone?: string | false) => Box} */
+const box = (column, lines, tone) => ({ column, lines: lines.filter(Boolean), tone: tone || undefined, y: 0 });
+const heightOf = (/** @type {Box} */ { lines }) => lines.length * LINE_PX + PADDING_PX;
+const stackHeight = (/** @type {Box[]} */ stack) => stack.reduce((sum, item) => sum + heightOf(item) + BOX_GAP_PX, -BOX_GAP_PX);
+const groupHeight = (/** @type {Group} */ group) => Math.max(...group.map(stackHeight));
+const totalHeight = (/** @type {Group[]} */ groups) => groups.reduce((sum, group) => sum + groupHeight(group) + GROUP_GAP_PX, -GROUP_GAP_PX);
+const titled = (/** @type {Child} */ title, /** @type {Child} */ aside) => [h('span.grow', title), h('span.small', aside)];
+const note = (/** @type {Child[]} */ ...content) => h('span.small.grow', content);
+
+/**
+ * Sets the position of each box, so that the groups are centred in `height`.
+ * @param {Group[]} groups
+ * @param {number} height
+ */
+function arrange(groups, height) {
+  let groupTop = (height - totalHeight(groups)) / 2;
+  for (const group of groups) {
+    for (const stack of group) {
+      let top = groupTop + (groupHeight(group) - stackHeight(stack)) / 2;
+      for (const item of stack) {
+        item.y = top + heightOf(item) / 2;
+        top += heightOf(item) + BOX_GAP_PX;
+      }
+    }
+    groupTop += groupHeight(group) + GROUP_GAP_PX;
+  }
+}
+
+/** @param {Api['PathListener']} listener */
+const listenerBox = ({ name, port, tls }) => box(LISTENERS, [[tls && icon('lock'), h('strong.grow', name)], note(`${tls ? 'HTTPS' : 'HTTP'}, port ${port}`)]);
+
+/**
+ * @param {Api['PathRule']} rule
+ * @param {number} index
+ */
+function matchBox({ name, matches, timeout, redirects }, index) {
+  const conditions = matches.slice(0, ITEMS_MAX).flatMap(({ method, path, others }) => [
+    h('code.grow', { title: path }, method && h('span.muted', `${method} `), path),
+    others.length > 0 && note(`with ${others.join(', ')}`),
+  ]);
+  const more = matches.length > ITEMS_MAX && note(`and ${matches.length - ITEMS_MAX} more`);
+  const title = titled(h('strong', name ?? `Rule ${index}`), MATCH_TYPES[matches[0]?.type ?? '']);
+  return box(MATCHES, [title, ...conditions, more, note(redirects ? 'Redirects' : timeout ? `Timeout ${timeout}` : 'No timeout')]);
+}
+
+/** @param {Api['PathPolicy']} policy */
+function policyLines({ name, from, sections, state }) {
+  const effect = { off: 'Switched off', missing: h('strong.bad', 'Missing: requests get 500') }[state];
+  const words = capitalized(sections.join(', ').replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`));
+  return [[h('span.divider'), titled(resourceLink('Policy', name), from)], note(effect ?? words)];
+}
+
+/** @param {Api['PathRule']} rule */
+const policyBox = ({ policies }) =>
+  policies.length ? box(POLICIES, policies.flatMap(policyLines), policies.some((policy) => policy.state === 'missing') && 'bad') : box(POLICIES, [note('None')], 'neutral');
+
+/**
+ * @param {Api['PathBackend']} backend
+ * @param {Api['Figures'] | undefined} figures
+ */
+function serviceBox({ service, exists, policies }, figures) {
+  if (!exists) return box(SERVICES, [h('strong.grow', service), note(h('strong.bad', 'Missing: requests get 500'))], 'bad');
+  const isFailing = Number(figures?.errorShare) > FAILING_SHARE;
+  const errors = figures?.errorShare ? h('strong', { class: isFailing && 'bad' }, `${percent(figures.errorShare)}% 5xx`) : 'No 5xx';
+  const health = figures ? note(errors, ` · p99 ${duration(figures.p99)}`) : note('No recent requests');
+  const title = titled(resourceLink('Service', service), figures && `${rate(figures.rate)} /s`);
+  return box(SERVICES, [title, health, ...policies.flatMap(policyLines)], isFailing && 'bad');
+}
+
+/** @param {Endpoint[] | undefined} endpoints */
+function endpointBoxes(endpoints) {
+  if (!endpoints) return [];
+  if (!endpoints.length) return [box(ENDPOINTS, [[mark('bad'), note('No endpoints')]], 'bad excluded')];
+  const shown = endpoints.length > ITEMS_MAX ? endpoints.toSorted((one, other) => Number(one.tone === 'good') - Number(other.tone === 'good')) : endpoints;
+  const boxes = shown.slice(0, ITEMS_MAX).map(({ name, tone, state, rate: perSecond, failureShare }) => {
+    const isFailing = tone === 'good' && failureShare > FAILING_SHARE;
+    const figure = isFailing ? h('strong.bad', `${percent(failureShare)}% fail`) : perSecond !== null && `${rate(perSecond)} /s`;
+    const line = [mark(isFailing ? 'warning' : tone, state), titled(h('code', { title: name }, name), tone === 'good' ? figure : state.split(' ')[0])];
+    return box(ENDPOINTS, [line], tone !== 'good' && `${tone} excluded`);
+  });
+  return endpoints.length > ITEMS_MAX ? [...boxes, box(ENDPOINTS, [note(`and ${endpoints.length - ITEMS_MAX} more`)], 'neutral')] : boxes;
+}
+
+/**
+ * @param {Box[]} boxes
+ * @param {Link[]} links
+ * @param {number} height
+ */
+function draw(boxes, links, height) {
+  const curves = links.map(({ from, to }) => {
+    const middle = (from.column.right + to.column.left) / 2;
+    const tone = to.tone === 'neutral' ? null : to.tone;
+    return h('path', { class: tone, d: `M${from.column.right} ${from.y}C${middle} ${from.y} ${middle} ${to.y} ${to.column.left} ${to.y}` });
+  });
+  const labels = links.map(({ from, to, label }) => label && h('span.weight', { style: { left: `${(from.column.right + to.column.left) / 2}%`, top: `${(from.y + to.y) / 2}px` } }, label));
+  const drawn = boxes.map((item) => {
+    const { left, right } = item.column;
+    const ports = [links.some((link) => link.to === item) && 'entered', links.some((link) => link.from === item) && 'exited'];
+    const style = { left: `${left}%`, width: `${right - left}%`, top: `${item.y - heightOf(item) / 2}px`, height: `${heightOf(item)}px` };
+    return h('div.box', { class: [item.tone, ...ports].filter(Boolean).join(' '), style }, item.lines.map((line) => h('div.row', line)));
+  });
+  const headings = [LISTENERS, MATCHES, POLICIES, SERVICES, ENDPOINTS].map(({ heading, left }) => h('span.small.heading', { style: { left: `${left}%` } }, heading));
+  const lines = h('svg.links', { viewBox: `0 0 100 ${height}`, preserveAspectRatio: 'none', 'aria-hidden': 'true' }, curves);
+  return scroller('Path of a request', h('div.path', { style: { height: `${height}px` } }, headings, lines, drawn, labels));
+}
+
+/**
+ * @param {Api['RoutePath']} path
+ * @param {Api['ServiceTraffic'][]} served
+ */
+function drawing(path, served) {
+  const listeners = path.listeners.length ? path.listeners.map(listenerBox) : [box(LISTENERS, [note('No listener')], 'bad')];
+  const rules = path.rules.slice(0, RULES_MAX).map((rule, index) => ({ rule, match: matchBox(rule, index), policies: policyBox(rule) }));
+  const backends = new Map(rules.flatMap(({ rule }) => rule.backends.map((backend) => [backend.service, backend])));
+  const services = [...backends.values()].map((backend, index) => ({
+    name: backend.service,
+    service: serviceBox(backend, served.find((other) => other.name === backend.service)?.recent),
+    endpoints: endpointBoxes(backend.exists && index < ITEMS_MAX ? endpointsOf(backend.service).data?.endpoints : undefined),
+  }));
+  /** @type {Link[]} */
+  const links = services.flatMap(({ service, endpoints }) => endpoints.map((to) => ({ from: service, to })));
+  for (const { rule, match, policies } of rules) {
+    links.push(...listeners.map((from) => ({ from, to: match })), { from: match, to: policies });
+    const total = rule.backends.reduce((sum, backend) => sum + backend.weight, 0) || 1;
+    for (const backend of rule.backends) {
+      const to = services.find(({ name }) => name === backend.service)?.service;
+      const label = rule.backends.length > 1 ? `${Number(((100 * backend.weight) / total).toFixed(1))}%` : undefined;
+      if (to) links.push({ from: policies, to, label });
+    }
+  }
+  const parts = [[[listeners]], rules.map(({ match, policies }) => [[match], [policies]]), services.map(({ service, endpoints }) => [[service], endpoints])];
+  const height = Math.max(...parts.map(totalHeight));
+  for (const groups of parts) arrange(groups, height);
+  return [
+    path.notServed && banner('bad', `This route is not served. ${sentence(path.notServed)}`),
+    rules.length > 0 && draw(parts.flat(3), links, height),
+    path.rules.length > RULES_MAX && h('p.card-note', `${counted(path.rules.length - RULES_MAX, 'more rule')} not shown.`),
+  ];
+}
+
+/**
+ * @param {Kind} kind
+ * @param {string} name
+ */
+export function pathCard(kind, name) {
+  const served = traffic({ route: name, range: range() }).data?.services ?? [];
+  return card({ title: 'Path of a request', aside: 'Rates and health of all nodes' }, loaded(pathOfRoute(kind, name), (path) => drawing(path, served)));
+}

@@ -1,0 +1,16 @@
+// Takes the README's pictures from the demo, once it has a few minutes of history.
+import { Console, finish } from '../browser.mjs';
+import { api, inProject, startDemo, until } from '../cluster.mjs';
+
+const demo = await startDemo();
+await until('the chart has twelve slots', async () => (await api(demo, 'GET /v1/traffic')).slots.length > 12, 180);
+const view = await Console.open(demo);
+await view.shows('Review the change');
+await view.settle();
+await view.screenshot(inProject('docs/images/overview.png'));
+await view.look(1440, 'dark');
+await view.click('Review the change');
+await view.shows('% after', 'Dry run passed');
+await view.page.mouse.move(0, 0);
+await view.screenshot(inProject('docs/images/history.png'));
+finish();
