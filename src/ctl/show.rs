@@ -67,7 +67,8 @@ pub(super) async fn get(
     let mut health = HashMap::new();
     if has_health {
         headings.push("HEALTHY");
-        health = service_health(client).await?;
+        // The services are listed even if their health is unknown.
+        health = service_health(client).await.unwrap_or_default();
     }
     let mut pages = Pages::new(output, &headings);
     let printed = each_page(client, kind, local, |items| {

@@ -32,7 +32,7 @@ pub use line_log::{LineLog, LogEntry};
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
 pub use request_metrics::RequestMetrics;
 pub(crate) use route_series::RouteSeries;
-pub(crate) use tail::{Completed, TAILS_MAX, TailFilter};
+pub(crate) use tail::{Completed, POLL_TIMEOUT, TAILS_MAX, TailFilter};
 pub use traces::{Span, Trace, TraceOptions, Traces, TracesError};
 pub(crate) use traffic::{
     BUCKET_BOUNDS, Counts, FAILING_SHARE, Pair, Range, RecentTraffic, RouteFilter,

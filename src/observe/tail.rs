@@ -16,7 +16,8 @@ use super::{AccessEntry, RouteFilter};
 pub(crate) const TAILS_MAX: usize = 8;
 /// The number of lines per second that a tail gets from one node.
 const LINES_PER_SECOND: u64 = 100;
-const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time without a poll after which a tail expires.
+pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The requests that a tail wants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -204,6 +204,7 @@ impl Search {
         let wanted_in_spec = text.filter(|it| !it.plain.is_match(name.as_str().as_bytes()));
         // If a spec can have secrets, even the time of the search must not depend on them.
         if kind.secret_fields().is_empty()
+            && self.detail != Detail::Masked
             && wanted_in_spec.is_some_and(|text| !text.escaped.is_match(&resource.spec))
         {
             return None;

@@ -23,7 +23,7 @@ fn column(list: &Value, field: &str) -> Vec<Value> {
 async fn two_teams() -> (Teams, String) {
     let teams = Teams::new().await;
     let now = Timestamp::of(SystemTime::now());
-    drop(teams.api.metrics.sample_traffic(Timestamp(now.0 - 1)));
+    drop(teams.api.metrics.sample_traffic(Timestamp(now.0 - 1000)));
     teams.put("routes/bank-web", &route("/bank", "gone")).await;
     teams.put("routes/shop-web", &route("/shop", "s")).await;
     teams.put("services/s", &service(1)).await;
@@ -64,6 +64,9 @@ async fn status_and_traffic_show_only_the_scope() {
     let (teams, shop) = two_teams().await;
     let status = teams.ok(&shop, "GET /v1/status", &json!({})).await;
     assert_eq!(column(&status["problems"], "resource"), ["Route/shop-web"]);
+    let detail = "Began after a change of a resource outside your scope.";
+    assert_eq!(status["problems"][0]["detail"], detail);
+    assert_eq!(status["problems"][0]["revision"], Value::Null);
     assert_eq!(status["counts"]["Route"], 1);
     assert_eq!(status["nodes"][0]["traffic"]["errorShare"], 0.1);
     for (token, routes, errors) in [
@@ -100,6 +103,9 @@ async fn a_tail_is_filtered_censored_and_audited() {
                 route: route.to_owned(),
                 status,
                 policy: Some("bank-guard".to_owned()),
+                service: "s".to_owned(),
+                endpoint: "10.0.0.1:80".to_owned(),
+                consumer: Some("bank-partner".to_owned()),
                 user_agent: Some("curl".to_owned()),
                 ..AccessEntry::default()
             };
@@ -126,6 +132,10 @@ async fn a_tail_is_filtered_censored_and_audited() {
     assert_eq!(
         json!([request["route"], request["status"], request["policy"]]),
         json!(["shop-web", 403, "[hidden]"])
+    );
+    assert_eq!(
+        [&request["endpoint"], &request["consumer"]],
+        ["[hidden]"; 2]
     );
     assert!(request.get("userAgent").is_none());
     assert_eq!(end["notice"], "ended");

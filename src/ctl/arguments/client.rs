@@ -89,7 +89,7 @@ pub enum ClientCommand {
     },
     /// Show the busiest routes of all nodes, until Ctrl-C
     Top(TopArguments),
-    /// Print the requests that all nodes handle, until Ctrl-C
+    /// Print the requests that all nodes handle, for up to 10 minutes
     Tail(TailArguments),
     /// Show the history of changes
     #[command(name = "history")]

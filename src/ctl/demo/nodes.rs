@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::directory::Directory;
-use crate::api::{Readiness, Table};
+use crate::api::Readiness;
 use crate::ctl::arguments::Connection;
 use crate::ctl::client::Client;
 
@@ -196,21 +196,20 @@ impl Nodes {
         let mut target = 0;
         for other in (0..COUNT).filter(|other| *other != index) {
             // A node that is also down counts as revision 0.
-            let table = self.nodes[other]
+            let readiness = self.nodes[other]
                 .client()?
-                .get::<Table>("/v1/table")
+                .get::<Readiness>("/readyz")
                 .await
                 .unwrap_or_default();
-            target = target.max(table.revision.0);
+            target = target.max(readiness.revision.0);
         }
         let client = self.nodes[index].client()?;
         loop {
             self.check_running(index)?;
-            if client.get::<Readiness>("/readyz/control").await.is_ok()
-                && let Ok(table) = client.get::<Table>("/v1/table").await
-                && table.revision.0 >= target
+            if let Ok(readiness) = client.get::<Readiness>("/readyz/control").await
+                && readiness.revision.0 >= target
             {
-                return Ok(table.revision.0);
+                return Ok(readiness.revision.0);
             }
             if Instant::now() >= deadline {
                 bail!(

@@ -116,6 +116,8 @@ impl Metrics {
     /// Adds the requests since the previous sample to the rings, and returns the rings.
     pub(crate) fn sample_traffic(&self, now: Timestamp) -> MutexGuard<'_, Traffic> {
         let mut traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        // A thread that read the clock later may have got the lock first.
+        let now = now.max(traffic.sample_near(now).unwrap_or(now));
         let previous = traffic.sampled_at.replace(now).unwrap_or(now).min(now);
         // There is a sample just after the start of each slot, so the middle is in the right one.
         let at = previous.0.midpoint(now.0) / 1000;
@@ -131,9 +133,21 @@ impl Metrics {
         traffic.add_pairs(at, increases);
         traffic
     }
+
+    /// Returns the rings, after a new sample unless there is one from the last second.
+    pub(crate) fn traffic_at(&self, now: Timestamp) -> MutexGuard<'_, Traffic> {
+        let traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        let fresh = Some(traffic).filter(|it| it.sample_near(now).is_some());
+        fresh.unwrap_or_else(|| self.sample_traffic(now))
+    }
 }
 
 impl Traffic {
+    /// Returns the time of the latest sample, if it is less than a second from `now`.
+    fn sample_near(&self, now: Timestamp) -> Option<Timestamp> {
+        self.sampled_at.filter(|at| at.0.abs_diff(now.0) < 1000)
+    }
+
     fn add_pairs(&mut self, at: u64, increases: Vec<(Pair, Counts)>) {
         let mut new = Vec::new();
         for (pair, counts) in increases {
@@ -150,9 +164,22 @@ impl Traffic {
         for pair in longest_idle.map(|(_, pair)| pair.clone()).collect_vec() {
             self.pairs.remove(&pair);
         }
-        new.sort_by_key(|(_, counts)| std::cmp::Reverse(counts.requests()));
+        let failing = new.iter().filter(|(_, it)| it.errors() > 0).count();
+        self.remove_quietest((self.pairs.len() + failing).saturating_sub(PAIRS_MAX), at);
+        new.sort_by_key(|(_, counts)| std::cmp::Reverse((counts.errors(), counts.requests())));
         for (pair, counts) in new.into_iter().take(PAIRS_MAX - self.pairs.len()) {
             self.pairs.entry(pair).or_default().add(at, counts);
+        }
+    }
+
+    /// Makes room for pairs with errors, so that busy healthy routes cannot hide a failure.
+    fn remove_quietest(&mut self, count: usize, at: u64) {
+        let healthy = self.pairs.iter().filter(|(_, it)| it.failure.is_none());
+        let quietest = healthy.k_smallest_by_key(count, |(_, it)| {
+            Counts::from(it.ring.get(Range::Day, at)).requests()
+        });
+        for pair in quietest.map(|(pair, _)| pair.clone()).collect_vec() {
+            self.pairs.remove(&pair);
         }
     }
 

@@ -69,17 +69,21 @@ fn a_failure_keeps_its_start_until_a_minute_has_passed_without_one() {
 }
 
 #[test]
-fn only_an_idle_pair_loses_its_ring() {
+fn a_pair_loses_its_ring_only_if_it_is_idle_or_another_fails() {
     let metrics = Metrics::new();
     drop(metrics.sample_traffic(at(0)));
     for number in 0..PAIRS_MAX {
         request(&metrics, &format!("r{number}"), "200", 0.001);
     }
     drop(metrics.sample_traffic(at(10)));
-    for (second, expected) in [(20, 0), (900, 1)] {
-        request(&metrics, "late", "200", 0.001);
+    for (second, route, code, expected) in [
+        (20, "late", "200", 0),
+        (30, "bad", "500", 1),
+        (900, "late", "200", 1),
+    ] {
+        request(&metrics, route, code, 0.001);
         let traffic = metrics.sample_traffic(at(second));
-        let series = traffic.series(&only("late"), Range::Hour);
+        let series = traffic.series(&only(route), Range::Hour);
         let requests: u64 = series.iter().map(|(_, counts)| counts.requests()).sum();
         assert_eq!((requests, traffic.pairs.len()), (expected, PAIRS_MAX));
     }

@@ -62,8 +62,9 @@ await assertServed('/two', 200);
 
 // The reason for a 404.
 await view.page.keyboard.press('/');
-await view.page.keyboard.type('http://app.test/one\n');
+await view.page.keyboard.type('http://app.test/one?key=secret\n');
 await view.shows('It gets 404', 'the closest is PathPrefix /two of route app');
+assert.doesNotMatch(view.page.url(), /secret/);
 
 // The change that made a route fail, and its undo.
 await api(admin(1), 'PUT /v1/services/bad', { endpoints: [{ address: bad }] });
@@ -84,8 +85,13 @@ await assertServed('/two', 200);
 await view.go('history/3');
 await view.shows('Its resources have changed since');
 await view.click('Roll everything back to 2');
+await view.shows('After the rollback', 'other.test');
+await api(admin(1), 'PUT /v1/services/late', { endpoints: [] });
+await view.shows('would now also undo revision 8');
+await view.click('Include it');
+await view.shows('2 deleted');
 await view.click('Roll back to 2');
-await view.shows('Revision 8 is live on all nodes');
+await view.shows('Revision 9 is live on all nodes');
 await assertServed('/one', 200);
 
 // Markup in fields, messages, paths and the URL.
@@ -97,7 +103,7 @@ await api(admin(1), 'PUT /v1/policies/markup', { respond: { statusCode: 503, bod
 repeat(100, () => request(proxy(1), 'app.test', '/<img/src=x/onerror=alert(1)>'));
 for (const [fragment, text] of [
   ['history/4', MARKUP],
-  ['history/9', '<img src=//x.test/'],
+  ['history/10', '<img src=//x.test/'],
   ['audit', MARKUP],
   ['routes', '<img src=x'],
   ['routes/markup', '<img src=x'],

@@ -6,7 +6,7 @@ import { mkdirSync } from 'node:fs';
 import { Console, finish } from '../browser.mjs';
 import { admin, api, inProject, raftgate, startCluster, startDemo, underPrefix, until } from '../cluster.mjs';
 
-const LOOKS = process.env.LOOKS?.split(',') ?? ['1440-light', '1440-dark', '390-light', '390-dark'];
+const LOOKS = process.env.LOOKS?.split(',') ?? ['1440-light', '1280-dark', '1440-dark', '390-light', '390-dark'];
 const failures = [];
 mkdirSync(inProject('target/console'), { recursive: true });
 

@@ -50,7 +50,7 @@ impl Query {
         let report = match self {
             Query::Status => text(&NodeReport::of(shared)),
             Query::Series(filters, range) => {
-                let traffic = metrics.sample_traffic(now());
+                let traffic = metrics.traffic_at(now());
                 let series = filters.iter().map(|filter| traffic.series(filter, range));
                 text(&series.collect::<Vec<_>>())
             }

@@ -1,4 +1,4 @@
-//! The kinds of problems. Each has a Prometheus alert with the same name and threshold in
+//! The kinds of problems. Each has a Prometheus alert with the same name in
 //! `cluster/monitoring/alerts.yml`.
 
 use itertools::Itertools as _;
@@ -9,6 +9,7 @@ use crate::model::{Kind, NodeId, Timestamp};
 
 const HOUR_MILLIS: u64 = 3_600_000;
 pub(super) const DAY_MILLIS: u64 = 24 * HOUR_MILLIS;
+pub(super) const CERTIFICATE_WARNING_DAYS: u64 = 14;
 
 /// A kind of problem. Its alert is named `Raftgate` followed by the variant's name.
 #[derive(Debug, Clone, Copy)]

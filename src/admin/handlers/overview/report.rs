@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::members::Reports;
-use super::problems::{Rule, expiry_phrase, is_near};
+use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
 use crate::admin::Shared;
 use crate::admin::protocol::render::{now, system_time};
 use crate::api::Alert;
@@ -16,7 +16,6 @@ use crate::upstream::Exclusion;
 
 /// The maximum number of excluded endpoints, and of resources that are not served, in a report.
 const LISTED_MAX: usize = 1_000;
-const CERTIFICATE_WARNING_DAYS: u64 = 14;
 
 /// A node's traffic and problems.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -55,7 +54,7 @@ impl NodeReport {
         let mut problems = node_problems(shared);
         problems.extend(serving_problems(shared, &table));
         NodeReport {
-            traffic: shared.admin.metrics.sample_traffic(now()).recent(),
+            traffic: shared.admin.metrics.traffic_at(now()).recent(),
             excluded: excluded.take(LISTED_MAX).collect(),
             problems,
         }
@@ -72,7 +71,7 @@ fn node_problems(shared: &Shared) -> Vec<Alert> {
     }
     if let Some(difference) = shared.admin.live.divergence() {
         let text = format!("Node {id} had to rebuild its routing table");
-        problems.push(Rule::Diverged.warning(text, &*difference));
+        problems.push(Rule::Diverged.critical(text, &*difference));
     }
     let metrics = &shared.admin.metrics;
     for (purpose, gauge) in [

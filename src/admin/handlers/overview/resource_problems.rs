@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use itertools::Itertools as _;
 
 use super::members::Reports;
-use super::problems::{DAY_MILLIS, Rule, expiry_phrase, is_near, node_list};
+use super::problems::{
+    CERTIFICATE_WARNING_DAYS, DAY_MILLIS, Rule, expiry_phrase, is_near, node_list,
+};
 use super::report::{Exclusions, NodeReport, endpoint_count};
 use crate::admin::Shared;
+use crate::admin::access::Principal;
 use crate::admin::protocol::render::{now, time};
 use crate::api::Alert;
 use crate::model::kinds::columns::joined;
@@ -20,7 +23,6 @@ use crate::table::{Certificate, Snapshot};
 const ERRORS_MIN: u64 = 5;
 /// The longest time between a change and a failure that is attributed to it.
 const CAUSE_MILLIS_MAX: u64 = 300_000;
-const CERTIFICATE_WARNING_DAYS: u64 = 14;
 const RENEWAL_WARNING_DAYS: u64 = 7;
 
 /// The recent requests of a route on all nodes.
@@ -32,7 +34,11 @@ struct RouteTotal {
 }
 
 /// Returns the routes with too many 5xx responses, worst first.
-pub(super) fn of_routes(reports: &Reports<NodeReport>, state: &State) -> Vec<Alert> {
+pub(super) fn of_routes(
+    reports: &Reports<NodeReport>,
+    state: &State,
+    client: &Principal,
+) -> Vec<Alert> {
     let mut routes: BTreeMap<(&str, &str), RouteTotal> = BTreeMap::new();
     for (id, report) in &reports.received {
         for recent in &report.traffic.pairs {
@@ -53,35 +59,61 @@ pub(super) fn of_routes(reports: &Reports<NodeReport>, state: &State) -> Vec<Ale
     let alerts = worst_first.filter_map(|((kind, name), total)| {
         let key = ResourceKey::new(kind.parse().ok()?, Name::in_effect(name).ok()?);
         let exists = name.contains(':') || state.get(&key).is_some();
-        exists.then(|| failing_route(&key, total, reports.received.len(), state))
+        exists.then(|| failing_route(&key, total, reports.received.len(), state, client))
     });
     alerts.collect()
 }
 
-fn failing_route(key: &ResourceKey, total: RouteTotal, node_count: usize, state: &State) -> Alert {
+fn failing_route(
+    key: &ResourceKey,
+    total: RouteTotal,
+    node_count: usize,
+    state: &State,
+    client: &Principal,
+) -> Alert {
     let percent = total.counts.error_share() * 100.0;
     let text = format!("Route {} fails {percent:.1}% of requests", key.name);
     let since = (total.failing_since).map(|seconds| Timestamp(seconds.saturating_mul(1000)));
     let cause = since.and_then(|since| change_before(state, key, since));
     let nodes: Vec<NodeId> = total.failing_nodes.into_iter().collect();
+    let is_hidden = |changed: &ResourceKey| !client.sees(changed.name.as_str());
     let mut detail = match &cause {
-        Some((revision, changed)) if changed == key => {
-            format!("Began after revision {revision} changed it.")
+        Some((_, changed)) if is_hidden(changed) => {
+            "Began after a change of a resource outside your scope.".to_owned()
         }
-        Some((revision, ResourceKey { kind, name })) => {
-            format!("Began after revision {revision} changed {kind} {name}.")
-        }
-        None => "No change preceded it.".to_owned(),
+        Some((revision, changed)) => describe_cause(state, *revision, changed, key),
+        None => "Neither it nor a resource that it refers to had just changed.".to_owned(),
     };
     if nodes.len() < node_count {
         detail = format!("{detail} Seen on {}.", node_list(&nodes));
     }
+    let cause = cause.filter(|(_, changed)| !is_hidden(changed));
     let alert = Rule::RouteFailing.critical(text, detail);
     Alert {
         nodes,
         since: since.map(time),
         revision: cause.map(|(revision, _)| revision),
         ..alert.about(key.kind, key.name.as_str())
+    }
+}
+
+fn describe_cause(
+    state: &State,
+    revision: Revision,
+    changed: &ResourceKey,
+    route: &ResourceKey,
+) -> String {
+    let name = match changed == route {
+        true => "it".to_owned(),
+        false => format!("{} {}", changed.kind, changed.name),
+    };
+    let began = format!("Began after revision {revision}");
+    match state.get(changed).map(|stored| stored.revision) {
+        None => format!("{began}; {name} is deleted."),
+        Some(latest) if latest == revision => format!("{began} changed {name}."),
+        Some(latest) => format!(
+            "{began} changed {name}. Revision {latest} has changed it again, which takes 40 seconds to show here."
+        ),
     }
 }
 
@@ -125,7 +157,7 @@ pub(super) fn of_services(
     let alerts = services.filter_map(|(name, endpoints)| {
         let service = table.service(&Name::in_effect(name).ok()?)?;
         let total = endpoint_count(shared, service);
-        degraded_service(name, &endpoints, total, reports.received.len())
+        degraded_service(name, &endpoints, total, reports)
     });
     alerts.collect()
 }
@@ -134,37 +166,49 @@ fn degraded_service(
     name: &str,
     endpoints: &Exclusions<'_>,
     total: usize,
-    node_count: usize,
+    reports: &Reports<NodeReport>,
 ) -> Option<Alert> {
     let (endpoint, views) = endpoints.iter().rev().max_by_key(|(_, it)| it.len())?;
     let (_, first) = views.iter().min_by_key(|(_, view)| &view.since)?;
     let nodes: Vec<NodeId> = views.iter().map(|(id, _)| *id).collect();
-    let lost = endpoints
-        .values()
-        .filter(|it| it.len() == node_count)
-        .count();
-    let left = total.saturating_sub(lost);
-    let (text, place) = match lost {
-        0 => (
-            format!("An endpoint of {name} is down on {}", node_list(&nodes)),
-            "only there",
+    let is_everywhere = |count| count == reports.received.len() + reports.missing.len();
+    let lost = endpoints.values().filter(|it| is_everywhere(it.len()));
+    let excluded_by_node = endpoints.values().flatten().counts_by(|(id, _)| *id);
+    let without_any = excluded_by_node.into_iter().filter(|(_, it)| *it >= total);
+    let without_any = without_any.map(|(id, _)| id).sorted().collect_vec();
+    let text = match lost.count() {
+        _ if !without_any.is_empty() && !is_everywhere(without_any.len()) => {
+            format!(
+                "Service {name} has no endpoints on {}",
+                node_list(&without_any)
+            )
+        }
+        0 => format!("An endpoint of {name} is down on {}", node_list(&nodes)),
+        lost => format!(
+            "Service {name} has {} of {total} endpoints",
+            total.saturating_sub(lost)
         ),
-        _ => (
-            format!("Service {name} has {left} of {total} endpoints"),
-            "on all nodes",
-        ),
+    };
+    let place = match is_everywhere(nodes.len()) {
+        true => "all nodes".to_owned(),
+        false => node_list(&nodes),
     };
     let more = match endpoints.len() - 1 {
         0 => String::new(),
         more => format!(" Other excluded endpoints: {more}."),
     };
     let reason = first.reason.trim_start_matches(&format!("{endpoint}: "));
-    let detail = format!("{endpoint} is {} {place}: {reason}.{more}", first.exclusion);
+    let detail = format!(
+        "{endpoint} is {} on {place}: {reason}.{more}",
+        first.exclusion
+    );
     let alert = Rule::EndpointExcluded.warning(text, detail);
     Some(Alert {
         nodes,
         since: Some(first.since.clone()),
-        ..alert.critical_if(left == 0).about(Kind::Service, name)
+        ..alert
+            .critical_if(!without_any.is_empty())
+            .about(Kind::Service, name)
     })
 }
 

@@ -61,7 +61,7 @@ pub(in crate::admin) async fn get(
 fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> api::Status {
     let cluster = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
-    let mut problems = problems(shared, &cluster, &state, &reports);
+    let mut problems = problems(shared, client, &cluster, &state, &reports);
     if client.role == Role::Admin {
         problems.extend(cluster_problems::of_tokens(&state));
     }
@@ -99,13 +99,14 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
 
 fn problems(
     shared: &Shared,
+    client: &Principal,
     cluster: &ClusterStatus,
     state: &State,
     reports: &Reports<NodeReport>,
 ) -> Vec<Alert> {
     let table = shared.admin.live.load();
     let mut problems = cluster_problems::of_members(shared, cluster, state);
-    problems.extend(resource_problems::of_routes(reports, state));
+    problems.extend(resource_problems::of_routes(reports, state, client));
     problems.extend(resource_problems::of_services(shared, reports, &table));
     let mut reported: BTreeMap<&str, Alert> = BTreeMap::new();
     for (id, report) in &reports.received {

@@ -29,7 +29,7 @@ use crate::admin::protocol::render::text;
 use crate::api::{JsonObject, TailNotice};
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Kind, NodeId, hostname, units};
-use crate::observe::TailFilter;
+use crate::observe::{POLL_TIMEOUT, TailFilter};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DURATION_MAX: Duration = Duration::from_secs(600);
@@ -56,6 +56,7 @@ pub(in crate::admin) async fn get(
         requests_left,
         missing: BTreeSet::new(),
         ends_at: Instant::now() + DURATION_MAX,
+        polled_at: Instant::now(),
     };
     let first = tail.poll().await;
     if let Some(own) = first.missing.iter().find(|it| it.id == tail.node) {
@@ -118,6 +119,7 @@ struct Tail {
     /// The members that the client knows to be missing.
     missing: BTreeSet<NodeId>,
     ends_at: Instant,
+    polled_at: Instant,
 }
 
 impl Tail {
@@ -130,6 +132,13 @@ impl Tail {
                 return Some((notice("ended", tail.node, 0, reason), None));
             }
             sleep(POLL_INTERVAL).await;
+            let pause = std::mem::replace(&mut tail.polled_at, Instant::now()).elapsed();
+            if pause > POLL_TIMEOUT {
+                let seconds = pause.as_secs();
+                let detail =
+                    format!("the client did not read for {seconds} s, so requests are missing");
+                return Some((notice("skipped", tail.node, 0, &detail), Some(tail)));
+            }
             let polled = tail.poll().await;
             let lines = tail.lines(polled);
             if !lines.is_empty() && is_current(&tail.shared, &tail.client) {
@@ -185,16 +194,24 @@ impl Tail {
         lines
     }
 
-    /// Hides a policy outside the client's scope, such as one of a listener.
+    /// Hides what the client could not read in the resources themselves.
     fn censor(&self, entry: &mut JsonObject) {
         let Some(scope) = &self.client.scope else {
             return;
         };
-        let policy = entry.get("policy").and_then(Value::as_str);
-        if policy.is_some_and(|name| !scope.knows(Kind::Policy, name)) {
-            entry.insert("policy".to_owned(), HIDDEN.into());
-            entry.remove("refusal");
-            entry.remove("errorDetail");
+        for (field, kind, details) in [
+            ("policy", Kind::Policy, &["refusal", "errorDetail"][..]),
+            ("service", Kind::Service, &["endpoint", "errorDetail"]),
+            ("consumer", Kind::Consumer, &["credential"]),
+        ] {
+            let name = entry.get(field).and_then(Value::as_str);
+            let Some(name) = name.filter(|name| !name.is_empty() && !scope.owns(name)) else {
+                continue;
+            };
+            let unknown = (!scope.knows(kind, name)).then_some(field);
+            for field in details.iter().copied().chain(unknown) {
+                entry.entry(field).and_modify(|it| *it = HIDDEN.into());
+            }
         }
         if let Some(Value::String(detail)) = entry.get_mut("errorDetail") {
             *detail = self.client.censor(detail);

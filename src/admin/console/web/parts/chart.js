@@ -160,7 +160,11 @@ function markers(axis, revisions, suspects) {
   return suspectsFirst.map(({ revision, message, x }) => {
     const hasRoom = taken.every((other) => Math.abs(other - x) >= LABEL_DISTANCE_MIN);
     if (hasRoom) taken.push(x);
-    const label = hasRoom && h('a.revision', { href: href(['history', revision]), title: message, 'aria-label': `Revision ${revision}` }, revision);
+    // A label also stands for the earlier revisions that it hides.
+    const hidden = visible.filter((other) => other.revision < revision && x - other.x < LABEL_DISTANCE_MIN && !suspects.has(other.revision));
+    const first = suspects.has(revision) ? revision : Math.min(revision, ...hidden.map((other) => other.revision));
+    const [text, target] = first < revision ? [`${first}–${revision}`, `${first - 1}..${revision}`] : [revision, revision];
+    const label = hasRoom && h('a.revision', { href: href(['history', target]), title: message, 'aria-label': `Revision ${text}` }, text);
     return h('div.marker', { key: revision, class: suspects.has(revision) && 'chosen', style: { left: `${x}%` } }, label);
   });
 }

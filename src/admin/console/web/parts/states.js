@@ -1,5 +1,6 @@
 // The looks of data that is loading, empty, forbidden, failed or incomplete.
 
+import { status } from '../core/calls.js';
 import { h } from '../core/dom.js';
 import { counted, listed, sentence } from '../core/format.js';
 import { href } from '../core/place.js';
@@ -75,6 +76,7 @@ export function verdict({ data, error, isCurrent }) {
  * @param {Result<Api['WriteResult']>} dryRun
  */
 export function findings({ data, error }) {
+  if (error?.status === 503 && status().data?.leader === null) return banner('bad', 'The cluster has no quorum, so changes are not possible now.');
   if (error?.errors.length) return error.errors.map(({ path, message }) => banner('bad', path && [h('code', path), ' '], message));
   return error ? banner('bad', sentence(error.message)) : data?.warnings.map((warning) => banner('warning', warning));
 }

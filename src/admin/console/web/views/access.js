@@ -16,7 +16,7 @@ import { banner, empty, loaded } from '../parts/states.js';
 const CHANGES_SHOWN = 20;
 
 /** The ID of the token whose revocation awaits confirmation. @type {string | null} */
-let doomed = null;
+let revoking = null;
 
 /** @param {Uint8Array} bytes */
 const hex = (bytes) => [...bytes].map((byte) => byte.toString(16).padStart(2, '0')).join('');
@@ -43,8 +43,8 @@ async function createToken(account) {
  */
 function tokenLine(account, { id, description, expiresAt, expired }) {
   /** @param {string | null} next */
-  function ask(next) {
-    doomed = next;
+  function confirm(next) {
+    revoking = next;
     redraw();
   }
   const revoke = () =>
@@ -53,9 +53,9 @@ function tokenLine(account, { id, description, expiresAt, expired }) {
       notify('good', `Token ${id} is revoked.`);
     });
   const actions =
-    doomed === id
-      ? [button('Revoke permanently', { class: 'danger', onclick: revoke }), copyButton('Copy as command', () => command(['token', 'revoke', id])), button('Keep', { onclick: () => ask(null) })]
-      : h('button.action', { type: 'button', 'aria-label': `Revoke ${id}`, onclick: () => ask(id) }, 'Revoke');
+    revoking === id
+      ? [button('Revoke permanently', { class: 'danger', onclick: revoke }), copyButton('Copy as command', () => command(['token', 'revoke', id])), button('Keep', { onclick: () => confirm(null) })]
+      : h('button.action', { type: 'button', 'aria-label': `Revoke ${id}`, onclick: () => confirm(id) }, 'Revoke');
   const expiry = expired ? badge('bad', 'expired') : h('span.small', expiresAt ? `until ${day(expiresAt)}` : 'no expiry');
   return h('div.row.wrap.token', { key: id }, h('code', id), description && h('span.muted', description), expiry, actions);
 }

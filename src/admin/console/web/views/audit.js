@@ -14,10 +14,10 @@ const PAGE_SIZE = 100;
 const LINES_MAX = 1000;
 
 /** @param {Api['AuditLine']} line */
-function detailCell({ resources, created = [], deleted = [], moreResources, message, refusal, count: times }) {
+function detailCell({ resources, created = [], deleted = [], moreResources, message, refusal, dryRun, count: times }) {
   const effect = (/** @type {string} */ name) => (deleted.includes(name) ? ' (deleted)' : created.includes(name) ? ' (created)' : '');
   const names = [...resources.map((name) => name + effect(name)), ...(moreResources ? [`${count(moreResources)} more`] : [])];
-  return [h('div', refusal ?? message, Number(times) > 1 && ` (${times} times)`), h('span.small', names.join(', '))];
+  return [h('div', dryRun && 'Dry run: ', refusal ?? message, Number(times) > 1 && ` (${times} times)`), h('span.small', names.join(', '))];
 }
 
 /** @param {Api['AuditLine'][]} lines */

@@ -1,7 +1,7 @@
 // Edits a resource as YAML, with a dry run while typing.
 
 import { call, pathOf } from '../core/api.js';
-import { LOCAL, documentOf, follow, latestRevision, mayWrite } from '../core/calls.js';
+import { LOCAL, documentOf, follow, latestRevision, mayWrite, whoami } from '../core/calls.js';
 import { h, withFields, withText } from '../core/dom.js';
 import { command } from '../core/format.js';
 import { merge } from '../core/lines.js';
@@ -9,7 +9,7 @@ import { href } from '../core/place.js';
 import { query, redraw } from '../core/store.js';
 import { button, card, copyButton, field, pageHeader } from '../parts/basics.js';
 import { difference } from '../parts/difference.js';
-import { looks } from '../parts/kinds.js';
+import { looks, resourceLink } from '../parts/kinds.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { banner, empty, findings, hasPassed, loaded, verdict } from '../parts/states.js';
 
@@ -79,9 +79,9 @@ function conflict(draft, stored, { kind, name }) {
   const theirs = since?.changes.filter((change) => change.kind === kind.name && change.name === name) ?? [];
   const choices = [
     merged !== null && button('Merge it into my text', { class: 'primary', onclick: () => rebase(draft, stored, merged) }),
-    button('Keep only my text', { onclick: () => rebase(draft, stored, draft.text) }),
+    button(merged === null ? 'Continue with my text' : 'Keep only my text', { onclick: () => rebase(draft, stored, draft.text) }),
   ];
-  const advice = merged === null ? 'Both changes touch the same lines, so add theirs by hand.' : 'Your text is kept.';
+  const advice = merged === null ? 'Both changes touch the same lines, so add theirs by hand, and then continue.' : 'Your text is kept.';
   return [
     h('div.stack.padded', banner('warning', `Revision ${stored.revision} changed this resource while you were editing. ${advice}`), h('div.row.wrap', choices)),
     difference(theirs, ['When you began', `Now, at ${stored.revision}`]),
@@ -112,7 +112,9 @@ function form(kind, name, draft, blocker) {
     location.hash = href(draft.base.revision ? path : [kind.plural]);
   }
   const rows = Math.min(Math.max(draft.text.split('\n').length + 1, 14), 22);
-  const text = h('textarea.editor.code', { 'aria-label': 'Document', rows, wrap: 'off', spellcheck: 'false', value: draft.text, oninput: withText((text) => type(draft, text)) });
+  const isTaken = !draft.base.revision && dryRun?.error?.status === 412;
+  const taken = isTaken && banner('bad', resourceLink(kind.name, name), ' already exists. Choose another name, or edit it.');
+  const text = h('textarea.editor.code', { 'aria-label': 'Document', rows, wrap: 'off', readonly: isWriting(), spellcheck: 'false', value: draft.text, oninput: withText((text) => type(draft, text)) });
   const changes = dryRun?.data?.changes?.length ? difference(dryRun.data.changes, ['Now', 'After applying']) : !dryRun?.error && empty('edit', 'The difference appears as you type');
   const actions = [
     copyButton('Copy as command', () => command(['apply', '-f', '-', '--wait'], { message: draft.message, input: draft.text })),
@@ -124,7 +126,7 @@ function form(kind, name, draft, blocker) {
     'form.columns.editing',
     { onsubmit },
     card({ title: 'Document', aside: ['Fields: ', h('code', `raftgate describe ${kind.name.toLowerCase()}`)] }, text),
-    card({ title: 'Effect' }, blocker || [dryRun && findings(dryRun), changes]),
+    card({ title: 'Effect' }, blocker || taken || [dryRun && findings(dryRun), changes]),
     h('div.card.whole', h('div.padded.top', message), h('div.card-footer', dryRun ? verdict(dryRun) : h('span'), h('div.row.wrap', actions))),
   );
 }
@@ -142,14 +144,14 @@ export function editor(kind, name) {
   const wasDeleted = result.error?.status === 404 && drafts.has(key);
   return loaded(wasDeleted ? { ...result, data: { text: '', revision: 0 } } : result, (stored) => {
     const draft = draftOf(key, stored);
-    return form(kind, name, draft, stored.revision !== draft.base.revision && conflict(draft, stored, { kind, name }));
+    return form(kind, name, draft, stored.revision !== draft.base.revision && !isWriting() && conflict(draft, stored, { kind, name }));
   });
 }
 
 /** @param {Kind} kind */
 export function newResourceView(kind) {
   const { one, example } = looks(kind.name);
-  const draft = draftOf(`new ${kind.name}`, { text: `kind: ${kind.name}\nname: example\nspec:\n${example.replace(/^/gm, '  ')}\n`, revision: 0 });
+  const draft = draftOf(`new ${kind.name}`, { text: `kind: ${kind.name}\nname: ${whoami().data?.scope?.prefixes?.[0] ?? ''}example\nspec:\n${example.replace(/^/gm, '  ')}\n`, revision: 0 });
   // The node checks that this is the name in the document.
   const name = /^name: *["']?(\w[^\s"']*)/m.exec(draft.checkedText)?.[1];
   const unnamed = !name && banner('warning', 'The document needs a line such as ', h('code', 'name: orders'), '.');

@@ -4,7 +4,7 @@ import { call } from '../core/api.js';
 import { latestRevision } from '../core/calls.js';
 import { h, withFields } from '../core/dom.js';
 import { command, listed, sentence } from '../core/format.js';
-import { place, setParameters } from '../core/place.js';
+import { href, place, setParameters } from '../core/place.js';
 import { query, redraw } from '../core/store.js';
 import { button, card, copyButton, pageHeader } from '../parts/basics.js';
 import { mark } from '../parts/icons.js';
@@ -20,6 +20,17 @@ const METHODS = ['GET', 'POST', 'PUT', 'PATCH', 'DELETE', 'HEAD', 'OPTIONS'];
 /** The headers as typed, or null if none were. They stay out of the URL, because they can be credentials. @type {string | null} */
 let typedHeaders = null;
 addEventListener('hashchange', () => (typedHeaders = null));
+/** The URL as typed. For the same reason, the page's own URL lacks its query and user. */
+let typedUrl = '';
+
+const withoutSecrets = (/** @type {string} */ url) => url.replace(/[?#].*/s, '').replace(/^(\w+:\/\/)?[^/]*@/, '$1');
+
+/** @param {string} url */
+export function explainUrl(url) {
+  typedUrl = url;
+  location.hash = href(['explain'], { url: withoutSecrets(url) });
+  redraw();
+}
 
 /** @type {(tone: Tone, title: Child, detail?: Child) => Child} */
 const step = (tone, title, detail) => h('li.step', mark(tone), h('div.grow', h('p', title), detail && h('p.small', detail)));
@@ -77,7 +88,8 @@ function steps({ request, outcome, candidates, unmatched, refused, redirect, tls
  * @param {string} [ownRoute]
  */
 export function explainCard(example, ownRoute) {
-  const { url = example.url ?? '', method = example.method ?? 'GET' } = place().parameters;
+  const { url: shared, method = example.method ?? 'GET' } = place().parameters;
+  const url = shared === withoutSecrets(typedUrl) ? typedUrl : (shared ?? example.url ?? '');
   const headerText = typedHeaders ?? example.headers;
   const lines = (headerText ?? '').split('\n').filter((line) => line.trim());
   const headers = Object.fromEntries(lines.map((line) => line.split(/:(.*)/, 2).map((part) => part.trim())).map(([name, value = '']) => [name, value]));
@@ -85,10 +97,11 @@ export function explainCard(example, ownRoute) {
   const json = { method, url: (url.includes('://') ? url : `http://${url}`).replace(/#.*/s, ''), headers };
   /** @type {() => Promise<Api['Explanation']>} */
   const load = () => call('explain', { method: 'POST', json });
-  const result = url ? query('explain', load, { version: JSON.stringify([json, latestRevision()]) }) : null;
+  const result = url ? query(`explain ${JSON.stringify(json)}`, load, { version: latestRevision() }) : null;
   const onsubmit = withFields((fields) => {
     typedHeaders = fields.headers ?? null;
-    setParameters({ url: fields.url, method: fields.method });
+    typedUrl = fields.url ?? '';
+    setParameters({ url: withoutSecrets(typedUrl), method: fields.method });
   });
   function addHeader() {
     typedHeaders = '';

@@ -1,15 +1,16 @@
 // Undoes a revision, or rolls back to the one before it, after a dry run of both.
 
 import { call, pathOf } from '../core/api.js';
-import { latestRevision, mayWrite } from '../core/calls.js';
+import { latestRevision, mayWrite, whoami } from '../core/calls.js';
 import { h, withFields, withText } from '../core/dom.js';
 import { command, counted, listed, sentence } from '../core/format.js';
 import { href } from '../core/place.js';
 import { query, redraw } from '../core/store.js';
 import { button, card, copyButton, field } from '../parts/basics.js';
+import { difference } from '../parts/difference.js';
 import { mark } from '../parts/icons.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
-import { findings, hasPassed, verdict } from '../parts/states.js';
+import { banner, findings, hasPassed, verdict } from '../parts/states.js';
 
 /** @import { Api } from '../core/api.js' */
 /** @import { Result } from '../core/store.js' */
@@ -17,8 +18,14 @@ import { findings, hasPassed, verdict } from '../parts/states.js';
 
 /** @typedef {{ title: string, text: string, action: string, words: (string | number)[], json: Api['Rollback'] }} Way */
 
-/** The user's entries for the revision that is shown. */
-let form = { revision: 0, choice: 0, message: '' };
+/** The user's entries for the revision that is shown, and the latest revision when the user chose a way. */
+let form = { revision: 0, choice: 0, message: '', chosenAt: 0 };
+
+/** @param {number} choice */
+function choose(choice) {
+  Object.assign(form, { choice, chosenAt: latestRevision() });
+  redraw();
+}
 
 /**
  * @param {Way} way
@@ -45,12 +52,8 @@ function outlook({ data, error }) {
  */
 function option(way, index) {
   const [tone, finding] = outlook(dryRunOf(way));
-  function onchange() {
-    form.choice = index;
-    redraw();
-  }
   const text = h('span.grow', h('strong', way.title), h('span.muted', way.text), h('span.finding', { class: tone }, mark(tone), h('span', finding)));
-  return h('label.option', h('input', { type: 'radio', name: 'way', checked: form.choice === index, onchange }), text);
+  return h('label.option', h('input', { type: 'radio', name: 'way', checked: form.choice === index, onchange: () => choose(index) }), text);
 }
 
 /**
@@ -59,7 +62,7 @@ function option(way, index) {
  */
 export function goBack(revision, changes) {
   if (!mayWrite()) return h('p.card.card-note', 'An editor can undo this revision here.');
-  if (form.revision !== revision) form = { revision, choice: 0, message: '' };
+  if (form.revision !== revision) form = { revision, choice: 0, message: '', chosenAt: 0 };
   const later = Math.max(latestRevision() - revision, 0);
   /** @type {Way} */
   const undo = {
@@ -79,10 +82,11 @@ export function goBack(revision, changes) {
   };
   const way = form.choice ? rollback : undo;
   const dryRun = dryRunOf(way);
+  const isOutdated = way === rollback && latestRevision() > form.chosenAt && !isWriting();
   const onsubmit = withFields(() =>
     perform(async () => {
-      // A rollback must not undo a revision that the dry run did not show. An undo has its own check.
-      const headers = way === rollback ? { 'if-match': `"${dryRun.data?.revision}"` } : undefined;
+      // A rollback must not undo a revision that the user has not seen. An undo has its own check.
+      const headers = way === rollback ? { 'if-match': `"${form.chosenAt}"` } : undefined;
       /** @type {Api['WriteResult']} */
       const result = await call(pathOf(['rollback'], { wait: 'live' }), { method: 'POST', json: way.json, message: form.message.trim() || way.action, headers });
       reportWrite(result);
@@ -91,14 +95,16 @@ export function goBack(revision, changes) {
   );
   const actions = [
     copyButton('Copy as command', () => command([...way.words, '--wait'], { message: form.message })),
-    button(way.action, { type: 'submit', icon: 'undo', class: 'primary', disabled: !hasPassed(dryRun) || isWriting() }),
+    button(way.action, { type: 'submit', icon: 'undo', class: 'primary', disabled: !hasPassed(dryRun) || isOutdated || isWriting() }),
   ];
   const body = h(
     'div.stack.padded',
-    h('div.options', { role: 'radiogroup', 'aria-label': 'Way back' }, [undo, rollback].map(option)),
+    h('div.options', { role: 'radiogroup', 'aria-label': 'Way back' }, (whoami().data?.scope ? [undo] : [undo, rollback]).map(option)),
+    isOutdated && banner('warning', `The rollback would now also undo revision ${latestRevision()}. `, button('Include it', { onclick: () => choose(1) })),
     findings(dryRun),
     field('Message', { value: form.message, placeholder: way.action, oninput: withText((text) => (form.message = text)) }),
   );
+  const effect = way === rollback && later > 0 && dryRun.data?.changes && difference(dryRun.data.changes, ['Now', 'After the rollback']);
   const aside = `Either way adds revision ${latestRevision() + 1}; history stays`;
-  return card({ title: 'Go back', aside }, h('form', { key: revision, onsubmit }, body, h('div.card-footer', verdict(dryRun), h('div.row.wrap', actions))));
+  return card({ title: 'Go back', aside }, h('form', { key: revision, onsubmit }, body, effect, h('div.card-footer', verdict(dryRun), h('div.row.wrap', actions))));
 }

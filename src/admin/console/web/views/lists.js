@@ -11,6 +11,7 @@ import { icon, mark } from '../parts/icons.js';
 import { isRoute, looks, resourceLink, titleOf } from '../parts/kinds.js';
 import { problemsOf } from '../parts/problems.js';
 import { empty, failure, loading } from '../parts/states.js';
+import { explainUrl } from './explain.js';
 import { certificateStates } from './summaries.js';
 
 /** @import { Api, Parameters } from '../core/api.js' */
@@ -38,10 +39,11 @@ function results(filter, show, nothing) {
   let next;
   for (let page = 0; page === 0 || (next && hits.length < wanted); page++) {
     const path = pathOf(['search'], { ...filter, limit: PAGE_SIZE, continue: next, ...LOCAL });
-    /** @type {() => Promise<Api['SearchHitList']>} */
-    const load = () => call(path);
-    const { data, error } = query(`search ${filter.kind} ${filter.uses} ${page}`, load, { polls, version: `${path} ${latestRevision()}` });
-    if (!data) return [hits.length > 0 && show(hits), error ? failure(error) : loading()];
+    /** @type {() => Promise<Api['SearchHitList'] & { path: string }>} */
+    const load = async () => ({ ...(await call(path)), path });
+    const { data, error, isCurrent } = query(`search ${filter.kind} ${filter.uses} ${page}`, load, { polls, version: `${path} ${latestRevision()}` });
+    // The hits of an earlier revision can stay until they are replaced, but not those of another text.
+    if (data?.path !== path) return [hits.length > 0 && show(hits), error && isCurrent ? failure(error) : loading()];
     hits.push(...data.items);
     next = data.continue;
   }
@@ -133,7 +135,7 @@ const mixedTable = (hits) =>
 
 export function searchView() {
   const { q = '' } = place().parameters;
-  const explain = /[./]/.test(q) && button('Explain it as a URL', { href: href(['explain'], { url: q.startsWith('/') ? `localhost${q}` : q }) });
+  const explain = /[./]/.test(q) && button('Explain it as a URL', { onclick: () => explainUrl(q.startsWith('/') ? `localhost${q}` : q) });
   return [
     pageHeader('Search', { actions: [filterField('Text to find'), explain] }),
     h('div.card', results({ q }, mixedTable, empty('search', 'No resource contains this text'))),

@@ -12,7 +12,7 @@ import { banner, empty, failure } from '../parts/states.js';
 /** @import { Api, ApiError } from '../core/api.js' */
 
 /** @typedef {Api['AccessEntry'] & { number: number }} Request */
-/** @typedef {{ path: string, requests: Request[], received: number, skipped: number, missing: Map<number, string>, isPaused: boolean, ended?: string, error?: ApiError }} Stream */
+/** @typedef {{ id: number, path: string, requests: Request[], received: number, skipped: number, missing: Map<number, string>, isPaused: boolean, ended?: string, error?: ApiError }} Stream */
 
 const ROWS_MAX = 100;
 /** The label, parameter, flag and example of each filter. */
@@ -24,8 +24,9 @@ const FILTERS = /** @type {const} */ ([
   ['Slower than', 'minDuration', '--min-duration', '250ms'],
 ]);
 
+let streamCount = 0;
 /** @type {(path: string) => Stream} */
-const newStream = (path) => ({ path, requests: [], received: 0, skipped: 0, missing: new Map(), isPaused: false });
+const newStream = (path) => ({ id: ++streamCount, path, requests: [], received: 0, skipped: 0, missing: new Map(), isPaused: false });
 
 let stream = newStream('');
 addEventListener('hashchange', () => (stream = newStream('')));
@@ -77,9 +78,9 @@ const requestTable = (requests) =>
     { heading: 'Time', class: 'code muted wide time', cell: (request) => clock(request.time, true) + request.time.slice(19, 23) },
     { heading: 'Status', class: 'status', cell: ({ status }) => badge(status >= 500 ? 'bad' : status >= 400 ? 'warning' : 'good', status) },
     { heading: 'Request', class: 'request', cell: requestCell },
-    { heading: 'Route', class: 'wide', cell: (request) => request.route && resourceLink(request.kind, request.route) },
+    { heading: 'Route', class: 'wide route', cell: (request) => request.route && resourceLink(request.kind, request.route) },
     { heading: 'Endpoint', class: 'code muted wide address', cell: (request) => request.endpoint },
-    { heading: 'Client', class: 'code muted wide', cell: (request) => request.consumer ?? request.client },
+    { heading: 'Client', class: 'code muted wide client', cell: (request) => request.consumer ?? request.client },
     { heading: 'Node', class: 'number muted wide status', cell: (request) => request.node },
     { heading: 'Duration', class: 'number short', cell: (request) => duration(request.duration) },
   ]);
@@ -94,7 +95,7 @@ export function livePanel(fixed) {
   if (stream.path !== path) stream = newStream(path);
   const isRunning = !stream.isPaused && !stream.ended && !stream.error;
   // A hidden page must not occupy one of the few tails.
-  if (isRunning && !document.hidden) task(path, (signal) => read(stream, signal));
+  if (isRunning && !document.hidden) task(`tail ${stream.id}`, (signal) => read(stream, signal));
   function toggle() {
     Object.assign(stream, { isPaused: isRunning, ended: undefined, error: undefined });
     redraw();

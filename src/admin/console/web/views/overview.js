@@ -86,7 +86,7 @@ function busiest(traffic) {
   return table('Busiest routes', traffic.routes, (route) => `${route.kind}/${route.name}`, [
     { heading: 'Route', cell: (route) => resourceLink(route.kind, route.name) },
     { heading: 'Match', class: 'code muted wide clipped', cell: (route) => route.match },
-    { heading: 'Trend', class: 'wide', cell: (route) => sparkline(traffic, route.rates, 'requests') },
+    { heading: 'Trend', class: 'widest', cell: (route) => sparkline(traffic, route.rates, 'requests') },
     { heading: 'Requests/s', class: 'number', cell: (route) => rate(route.recent.rate) },
     { heading: '5xx', class: 'number', cell: (route) => errorShare(route.recent.errorShare) },
     { heading: 'p99', class: 'number', cell: (route) => duration(route.recent.p99) },

@@ -22,8 +22,8 @@ import { banner, loaded } from '../parts/states.js';
 /** Stacks of boxes that share their middle. @typedef {Box[][]} Group */
 
 const LISTENERS = { heading: 'Listener', left: 0, right: 11.5 };
-const MATCHES = { heading: 'Match', left: 14.5, right: 35 };
-const POLICIES = { heading: 'Policies, in order', left: 37.5, right: 52.5 };
+const MATCHES = { heading: 'Match', left: 14, right: 32.5 };
+const POLICIES = { heading: 'Policies, in order', left: 35, right: 53 };
 const SERVICES = { heading: 'Service', left: 59, right: 76 };
 const ENDPOINTS = { heading: 'Endpoints', left: 79.5, right: 100 };
 
@@ -73,7 +73,7 @@ function arrange(groups, height) {
 }
 
 /** @param {Api['PathListener']} listener */
-const listenerBox = ({ name, port, tls }) => box(LISTENERS, [[tls && icon('lock'), h('strong.grow', name)], note(`${tls ? 'HTTPS' : 'HTTP'}, port ${port}`)]);
+const listenerBox = ({ name, port, tls }) => box(LISTENERS, [[tls && icon('lock'), h('strong.grow', name)], note(`${tls ? 'HTTPS' : 'HTTP'} :${port}`)]);
 
 /**
  * @param {Api['PathRule']} rule
@@ -158,10 +158,14 @@ function drawing(path, served) {
   const listeners = path.listeners.length ? path.listeners.map(listenerBox) : [box(LISTENERS, [note('No listener')], 'bad')];
   const rules = path.rules.slice(0, RULES_MAX).map((rule, index) => ({ rule, match: matchBox(rule, index), policies: policyBox(rule) }));
   const backends = new Map(rules.flatMap(({ rule }) => rule.backends.map((backend) => [backend.service, backend])));
+  const endpointsFor = (/** @type {string} */ service) => {
+    const { data, error } = endpointsOf(service);
+    return error?.status === 403 ? [box(ENDPOINTS, [[icon('lock'), note('Outside your scope')]], 'neutral')] : endpointBoxes(data?.endpoints);
+  };
   const services = [...backends.values()].map((backend, index) => ({
     name: backend.service,
     service: serviceBox(backend, served.find((other) => other.name === backend.service)?.recent),
-    endpoints: endpointBoxes(backend.exists && index < ITEMS_MAX ? endpointsOf(backend.service).data?.endpoints : undefined),
+    endpoints: backend.exists && index < ITEMS_MAX ? endpointsFor(backend.service) : [],
   }));
   /** @type {Link[]} */
   const links = services.flatMap(({ service, endpoints }) => endpoints.map((to) => ({ from: service, to })));

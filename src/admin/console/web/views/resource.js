@@ -162,7 +162,10 @@ function deletion(kind, name) {
   /** @type {() => Promise<Api['WriteResult']>} */
   const load = () => call(pathOf(path, { dryRun: true }), { method: 'DELETE' });
   const dryRun = query(`delete ${path}`, load, { version: latestRevision() });
-  const headers = { 'if-match': `"${documentOf(kind, name).data?.revision}"` };
+  // The deletion fails if the resource changes after this page was opened.
+  /** @type {() => Promise<{ revision: number }>} */
+  const read = () => call(pathOf(path, LOCAL));
+  const headers = { 'if-match': `"${query(`opened ${path}`, read).data?.revision}"` };
   const onsubmit = withFields(({ message }) =>
     perform(async () => {
       reportWrite(await call(pathOf(path, { wait: 'live' }), { method: 'DELETE', message, headers }));

@@ -3,13 +3,14 @@
 import { hasToken, setToken } from '../core/api.js';
 import { kinds, status } from '../core/calls.js';
 import { h, withFields } from '../core/dom.js';
-import { clock, count } from '../core/format.js';
+import { clock, count, listed } from '../core/format.js';
 import { href, place } from '../core/place.js';
 import { redraw, staleness } from '../core/store.js';
 import { icon } from '../parts/icons.js';
 import { looks, rankOf, titleOf } from '../parts/kinds.js';
 import { noticeArea } from '../parts/notices.js';
 import { banner } from '../parts/states.js';
+import { explainUrl } from './explain.js';
 
 /** @import { Api } from '../core/api.js' */
 /** @import { Child } from '../core/dom.js' */
@@ -94,8 +95,10 @@ function sidebar(client) {
 
 function searchField() {
   const onsubmit = withFields(({ text = '' }) => {
+    document.getElementById('search')?.closest('form')?.reset();
     // A text that starts with a slash can only be a part of a path.
-    location.hash = /^[^/\s]+\/|^[^/\s]+:\/\//.test(text) ? href(['explain'], { url: text }) : href(['search'], { q: text });
+    if (/^[^/\s]+\/|^[^/\s]+:\/\//.test(text)) explainUrl(text);
+    else location.hash = href(['search'], { q: text });
   });
   const label = 'Search names and hosts, or paste a URL';
   const input = h('input', { id: 'search', name: 'text', 'aria-label': label, placeholder: label, autocomplete: 'off', spellcheck: 'false' });
@@ -113,6 +116,12 @@ function liveRevision({ nodes, revision, clusterName, nodeId }) {
   ];
 }
 
+/** @param {Api['Status']} status */
+function otherNodes({ nodes, nodeId }) {
+  const others = nodes.filter((node) => node.id !== nodeId && node.reachable).slice(0, 3);
+  return others.length > 0 && ` This is node ${nodeId}; other nodes are at ${listed(others.map((node) => node.adminAddress))}.`;
+}
+
 /**
  * @param {Api['Identity']} client
  * @param {Child} view
@@ -122,7 +131,7 @@ export function shell(client, view) {
   const stale = staleness();
   const menu = h('button.plain.menu', { type: 'button', 'aria-label': 'Menu', 'aria-expanded': String(isMenuOpen), onclick: toggleMenu }, icon('menu'));
   const skip = h('button.button.skip', { type: 'button', onclick: () => document.querySelector('main')?.focus() }, 'Skip to the content');
-  const staleBanner = stale && banner('warning', h('strong', `This data is from ${clock(stale.since, true)}`), `, because ${stale.reason}. Still trying.`);
+  const staleBanner = stale && banner('warning', h('strong', `This data is from ${clock(stale.since, true)}`), `, because ${stale.reason}. Still trying.`, data && otherNodes(data));
   return h(
     'div.shell',
     { class: stale && 'stale' },
