@@ -114,6 +114,8 @@ pub(super) struct ListenerFile {
     #[serde(default)]
     pub(super) debug_headers: bool,
     #[serde(default)]
+    pub(super) hide_names: bool,
+    #[serde(default)]
     pub(super) min_revision: bool,
     #[serde(default)]
     pub(super) trusted_proxies: Vec<String>,

@@ -232,6 +232,9 @@ pub struct ListenerConfig {
     pub proxy_protocol: bool,
     /// Whether to add `Raftgate-Revision` to every response. Default false.
     pub debug_headers: bool,
+    /// Whether the gateway's error responses omit the names of services, routes and policies.
+    /// Default false.
+    pub hide_names: bool,
     /// Whether to honour the `Raftgate-Min-Revision` request header. Default false.
     pub min_revision: bool,
     /// The client networks whose `X-Forwarded-*` headers are trusted. Default: none.

@@ -363,6 +363,7 @@ fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
         http2: file.http2.unwrap_or(true),
         proxy_protocol: file.proxy_protocol,
         debug_headers: file.debug_headers,
+        hide_names: file.hide_names,
         min_revision: file.min_revision,
         trusted_proxies: networks(&key("trusted_proxies"), &file.trusted_proxies)?,
         drain_timeout: span(

@@ -20,6 +20,7 @@ mod leadership;
 pub(crate) mod leases;
 mod reports;
 mod runner;
+mod session_key;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -35,6 +36,7 @@ use crate::model::{Command, State};
 pub(crate) use leadership::{Leadership, WriteError};
 pub(crate) use reports::Reports;
 pub(crate) use runner::run;
+pub(crate) use session_key::SessionKey;
 pub(crate) use thread::ControllerThread;
 
 /// Work that one node does on behalf of the cluster.

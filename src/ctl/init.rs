@@ -253,6 +253,7 @@ impl Plan<'_> {
         let data = toml_string(&data);
         let log = toml_string(&log);
         let off = if self.tls { "" } else { "# " };
+        let is_public = !self.hosts.is_empty();
         format!(
             r#"# Node {id} of {nodes}. docs/configuration.md lists all keys. Validate changes with `raftgate check FILE`.
 # Routes are not in this file: `raftgate route set` and `raftgate apply` send them to any node.
@@ -275,6 +276,8 @@ address = "{admin}"
 
 [[listener]]
 address = "{http}"
+# Keeps the names of services, routes and policies out of error responses. The access log has them.
+hide_names = {is_public}
 # Redirects all requests to HTTPS, except ACME challenges.
 {off}redirect_to_https = true
 # Load balancers whose X-Forwarded-For is trusted.
@@ -284,6 +287,7 @@ address = "{http}"
 {off}[[listener]]
 {off}name = "https"
 {off}address = "{https}"
+{off}hide_names = {is_public}
 {off}tls = true
 
 # Logs one JSON object per request. The path "-" means standard output.

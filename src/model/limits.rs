@@ -25,11 +25,16 @@ use std::time::Duration;
 /// | 14 | `_` in host names; a token issuer's `secret` |
 /// | 15 | accounts, and the message of a revision |
 /// | 16 | `ACMEIssuer`, a certificate's `acme`, and status documents |
+/// | 17 | balancing policies and `slowStart`; `sessionPersistence`; `errorPages`; header templates; `sendPrefix` and `restorePrefix`; groups of expressions in paths |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    17
+    18
 } else {
-    16
+    17
 };
+
+/// The feature level required for balancing policies, sessions, error pages, header templates and
+/// applications under a sub-path.
+pub const EDGE_LEVEL: u32 = 17;
 
 /// The feature level required for ACME, and for [`super::CommandBody::ChangeStatus`].
 pub const ACME_LEVEL: u32 = 16;

@@ -35,20 +35,25 @@ pub(super) fn in_header<'a>(headers: &'a HeaderMap, name: &HeaderName, scheme: &
     Ok(Some(String::from_utf8_lossy(credential.trim_ascii())))
 }
 
-/// Returns the value of a cookie, without its quotes (RFC 6265 §4.1.1).
+/// Returns the values of the cookies with this name, without their quotes (RFC 6265 §4.1.1).
+pub(crate) fn cookie_values<'a>(
+    headers: &'a HeaderMap,
+    name: &str,
+) -> impl Iterator<Item = &'a [u8]> {
+    let lines = headers.get_all(COOKIE).into_iter();
+    let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let values = cookies.filter_map(move |cookie| cookie_value(cookie, name));
+    values.map(|value| {
+        let unquoted = value.strip_prefix(b"\"");
+        unquoted
+            .and_then(|rest| rest.strip_suffix(b"\""))
+            .unwrap_or(value)
+    })
+}
+
+/// Returns the only value of a cookie.
 pub(super) fn in_cookie<'a>(headers: &'a HeaderMap, name: &str) -> Lookup<'a> {
-    let cookies = headers
-        .get_all(COOKIE)
-        .iter()
-        .flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
-    let values = cookies
-        .filter_map(|cookie| cookie_value(cookie, name))
-        .map(|value| {
-            let unquoted = value
-                .strip_prefix(b"\"")
-                .and_then(|rest| rest.strip_suffix(b"\""));
-            String::from_utf8_lossy(unquoted.unwrap_or(value))
-        });
+    let values = cookie_values(headers, name).map(String::from_utf8_lossy);
     single(values, "the credential cookie has more than one value")
 }
 

@@ -44,7 +44,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
 use self::authentication::{authenticate, query_credentials};
 pub use self::client::{ClientCertificate, client_address};
-pub(crate) use self::credentials::{cookie_value, parameter_value};
+pub(crate) use self::credentials::{cookie_value, cookie_values, parameter_value};
 pub(crate) use self::explanation::explain_with;
 pub use self::explanation::{Step, explain};
 pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet};

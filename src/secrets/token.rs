@@ -2,7 +2,7 @@
 
 use std::io;
 
-use ring::rand::{SystemRandom, generate};
+use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::model::access::NewToken;
 
@@ -12,10 +12,13 @@ use crate::model::access::NewToken;
 ///
 /// Fails if the system provides no random numbers.
 pub fn new_token() -> io::Result<NewToken> {
-    let bytes = || {
-        let random = generate(&SystemRandom::new());
-        let random = random.map_err(|_| io::Error::other("the system provides no random numbers"));
-        random.map(ring::rand::Random::expose)
-    };
-    Ok(NewToken::of(bytes()?, bytes()?))
+    Ok(NewToken::of(random_bytes()?, random_bytes()?))
+}
+
+/// Returns bytes that are random enough for a secret.
+pub(crate) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|_| io::Error::other("the system provides no random numbers"))?;
+    Ok(bytes)
 }

@@ -244,6 +244,7 @@ fn options(index: usize, config: &ListenerConfig) -> Result<ListenerOptions, Ser
         http2: config.http2,
         proxy_protocol: config.proxy_protocol,
         debug_headers: config.debug_headers,
+        hide_names: config.hide_names,
         min_revision: config.min_revision,
         trusted_proxies: trusted_proxies(config),
         drain_timeout: config.drain_timeout,

@@ -57,7 +57,7 @@ use self::sinks::Sinks;
 use crate::acme;
 use crate::admin::{self, AdminState, Callers, Phase, RouterOptions, Secured};
 use crate::config::{ClusterConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
-use crate::controller::ControllerThread;
+use crate::controller::{ControllerThread, SessionKey};
 use crate::descriptors;
 use crate::discovery::{self, Discovery};
 use crate::jwks::Issuers;
@@ -203,7 +203,7 @@ struct Server {
     callers: Callers,
     publisher: Publisher,
     discovery: Discovery,
-    acme: ControllerThread,
+    controllers: [ControllerThread; 2],
     scheduling_monitor: SchedulingMonitor,
     gate: Option<oneshot::Sender<()>>,
     /// The bound sockets, which reserve their ports but refuse clients until the proxy starts.
@@ -293,6 +293,8 @@ impl Server {
         let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
         let acme = acme::start(node.clone(), Arc::clone(&live), metrics.clone());
         let acme = acme.map_err(system("the ACME thread"))?;
+        let session_key = ControllerThread::start(node.clone(), || SessionKey);
+        let session_key = session_key.map_err(system("the session key thread"))?;
         tasks.spawn(series::maintain(
             node.clone(),
             Arc::clone(&live),
@@ -351,7 +353,7 @@ impl Server {
             callers,
             publisher,
             discovery,
-            acme,
+            controllers: [acme, session_key],
             scheduling_monitor,
             gate,
             listeners,
@@ -482,7 +484,7 @@ impl Server {
             self.publisher,
             self.scheduling_monitor,
             self.discovery,
-            self.acme,
+            self.controllers,
         );
         let joined = task::spawn_blocking(move || drop(threads));
         if let Err(error) = joined.await {

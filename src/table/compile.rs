@@ -223,7 +223,19 @@ pub(super) fn compile_route(resource: &Resource, spec: RouteSpec) -> CompiledRou
         .into_iter()
         .map(|rule| with_policies(rule, &policies))
         .zip(0..);
-    let rules = rules.map(|(rule, index)| compiled_rule(resource, index, rule, &scope, false));
+    let rules = rules.map(|(mut rule, index): (Rule, u32)| {
+        for filter in &mut rule.filters {
+            let Filter::SessionPersistence(session) = filter else {
+                continue;
+            };
+            let name = rule
+                .name
+                .as_ref()
+                .map_or(index.to_string(), ToString::to_string);
+            session.name_cookie(&resource.key.name, &name);
+        }
+        compiled_rule(resource, index, rule, &scope, false)
+    });
     CompiledRoute {
         key: resource.key.clone(),
         rules: rules.collect(),

@@ -162,7 +162,8 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
         let gets_requests = is_ready(&instance) && !(instance.is_flapping && has_stable);
         let endpoint = Discovered {
             weight: if gets_requests { instance.weight } else { 0 },
-            priority: if instance.is_reserve() {
+            // Sessions stay on an endpoint without a weight, unless it is in reserve.
+            priority: if instance.is_reserve() || instance.status == InstanceStatus::Unready {
                 Endpoint::RESERVE
             } else {
                 instance.priority

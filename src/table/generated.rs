@@ -175,7 +175,16 @@ fn route_spec(template: &RouteTemplate, service: &str) -> Value {
         .collect();
     let mut rule = json!({"matches": [{"path": {"type": "PathPrefix", "value": path}}], "backendRefs": [{"name": "generated"}]});
     if !template.keep_prefix && path != "/" {
-        let rewrite = json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}});
+        let mut rewrite =
+            json!({"path": {"type": "ReplacePrefixMatch", "replacePrefixMatch": "/"}});
+        for (name, is_set) in [
+            ("sendPrefix", template.send_prefix),
+            ("restorePrefix", template.restore_prefix),
+        ] {
+            if is_set {
+                rewrite[name] = true.into();
+            }
+        }
         rule["filters"] = json!([{"type": "URLRewrite", "urlRewrite": rewrite}]);
     }
     json!({"hostnames": hostnames, "rules": [rule]})

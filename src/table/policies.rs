@@ -254,7 +254,8 @@ impl Snapshot {
             .rule
             .backend_refs
             .iter()
-            .filter(|backend| backend.weight > 0);
+            // Existing sessions also reach a backend without a weight.
+            .filter(|backend| backend.weight > 0 || rule.rule.session_persistence().is_some());
         let services = backends.filter_map(|backend| self.service(&backend.name));
         let chains: Vec<_> = services
             .map(|service| self.policy_chain(rule, listener, Some(service)))
@@ -264,6 +265,15 @@ impl Snapshot {
         } else {
             chains
         }
+    }
+
+    /// Returns the policies that attach themselves to `listener`.
+    pub(crate) fn listener_policies<'a>(
+        &'a self,
+        listener: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Policy>> {
+        let policies = self.policies.of_listeners.values();
+        policies.filter(move |policy| policy.spec.holds_for_listener(listener))
     }
 
     /// Returns the distinct policies of a rule for one listener and service.
@@ -310,12 +320,8 @@ impl Snapshot {
             .into_iter()
             .flat_map(|service| &service.spec.policies)
             .for_each(|name| add(name, Attachment::Service));
-        let of_listener = self
-            .policies
-            .of_listeners
-            .values()
-            .filter(|policy| policy.spec.holds_for_listener(listener));
-        of_listener.for_each(|policy| add(&policy.name, Attachment::Listener));
+        self.listener_policies(listener)
+            .for_each(|policy| add(&policy.name, Attachment::Listener));
         attached
     }
 }

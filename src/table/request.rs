@@ -7,7 +7,7 @@ use smol_str::SmolStr;
 use super::index::rule::CompiledRule;
 use super::index::shard::captures;
 use super::snapshot::Snapshot;
-use crate::model::spec::{PathMatchType, RouteMatch};
+use crate::model::spec::{PathMatchType, Pattern, RouteMatch};
 
 /// The rule that handles a request, together with the snapshot that it came from. The revision,
 /// rule and services are therefore always consistent.
@@ -19,7 +19,7 @@ pub struct Matched {
     pub rule: Arc<CompiledRule>,
     /// The index of the rule's match that succeeded.
     pub match_index: usize,
-    /// The request's path, if the match is a template. A short path is stored inline.
+    /// The request's path, if the match is a template or an expression. A short path is stored inline.
     path: Option<SmolStr>,
 }
 
@@ -32,7 +32,11 @@ impl Matched {
         path: &str,
     ) -> Matched {
         let match_type = rule.rule.matches[match_index].path.match_type;
-        let path = (match_type == PathMatchType::PathTemplate).then(|| SmolStr::new(path));
+        let captures = matches!(
+            match_type,
+            PathMatchType::PathTemplate | PathMatchType::RegularExpression
+        );
+        let path = captures.then(|| SmolStr::new(path));
         Matched {
             snapshot,
             rule,
@@ -46,36 +50,48 @@ impl Matched {
         &self.rule.rule.matches[self.match_index]
     }
 
-    /// Returns the values of the path template's parameters.
+    /// Returns the values of the path template's parameters, or of the expression's groups.
     pub fn captures(&self) -> Captures<'_> {
-        match &self.path {
-            Some(path) => Captures {
-                template: &self.route_match().path.value,
-                path,
+        let Some(path) = &self.path else {
+            return Captures::default();
+        };
+        let matched = &self.route_match().path;
+        let pattern = matched.pattern.as_deref();
+        Captures {
+            template: if pattern.is_some() {
+                ""
+            } else {
+                &matched.value
             },
-            None => Captures::default(),
+            pattern,
+            path,
         }
     }
 }
 
-/// The values of a path template's parameters, in template order. Other path types have none.
+/// The values of a path template's parameters, in template order, or of an expression's groups.
+/// Other path types have none.
 ///
 /// Few rules use the values, so the path is split only on demand.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Captures<'m> {
     template: &'m str,
+    pattern: Option<&'m Pattern>,
     path: &'m str,
 }
 
 impl<'m> Captures<'m> {
-    /// Returns the value of the parameter `name`.
+    /// Returns the value of the parameter `name`, or of the group with that name or number.
     pub fn get(self, name: &str) -> Option<&'m str> {
+        if let Some(pattern) = self.pattern {
+            return pattern.group(name, self.path);
+        }
         self.iter()
             .find(|(parameter, _)| *parameter == name)
             .map(|(_, value)| value)
     }
 
-    /// Returns the name and value of each parameter.
+    /// Returns the name and value of each parameter of a template.
     pub fn iter(self) -> impl Iterator<Item = (&'m str, &'m str)> {
         captures(self.template, self.path)
     }

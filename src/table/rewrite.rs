@@ -56,7 +56,7 @@ fn replace_prefix(path: &str, prefix: &str, replacement: &str) -> String {
 
 /// Replaces each `{name}` with its captured value. Names without a value are left unchanged.
 fn fill<'a>(replacement: &'a str, captures: Captures<'_>) -> Cow<'a, str> {
-    if captures.is_empty() || !replacement.contains('{') {
+    if !replacement.contains('{') {
         return Cow::Borrowed(replacement);
     }
     let mut filled = String::with_capacity(replacement.len() + 32);

@@ -1,7 +1,7 @@
 //! Services at run time: their endpoints, load balancing and connections.
 //!
 //! Each request supplies the service from its own snapshot. [`Upstreams::endpoint`] returns the
-//! next endpoint by weighted round robin. [`Endpoint::connection`] returns an idle connection, or
+//! next endpoint by the service's policy. [`Endpoint::connection`] returns an idle connection, or
 //! else the first connection that becomes idle or is opened within the service's connect timeout.
 //! [`Connection::send`] sends the headers and returns the response.
 //!
@@ -55,5 +55,6 @@ pub use http1::{Http1Error, Switched, write_field};
 pub use monitor::{EndpointMonitor, EndpointRegistry, EndpointStatus};
 pub use overload::{Admission, Refused, ServiceLoad};
 pub use servers::{Connection as ServerConnection, Connector, HttpClient, HttpError};
+pub(crate) use service::InFlight;
 pub use service::{NoEndpoint, Upstreams};
 pub use tls::{ServerProtocol, TlsClients, TlsProblem};

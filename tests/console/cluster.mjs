@@ -38,6 +38,11 @@ export async function api(server, call, body, headers = {}) {
   return response.json();
 }
 
+export function startNode(id) {
+  const stdio = ['ignore', 'ignore', openSync(`node${id}.log`, 'a')];
+  return spawn(process.env.PROGRAM, ['serve', '--config', `node${id}.toml`], { stdio, gid: groupOf(id) });
+}
+
 export async function startCluster({ count = 3, adminKeys = () => '' } = {}) {
   const ids = Array.from({ length: count }, (_, index) => index + 1);
   const members = ids.map((id) => `${id} = "127.0.1.${id}:7081"`).join(', ');
@@ -48,8 +53,7 @@ export async function startCluster({ count = 3, adminKeys = () => '' } = {}) {
       `node_id = ${id}\ndata_dir = "data${id}"\n[cluster]\nname = "test"\npeer_address = "127.0.1.${id}:7081"\ninitial_members = { ${members} }\n` +
         `[admin]\naddress = "127.0.1.${id}:9081"\n${adminKeys(id)}\n[[listener]]\nname = "public"\naddress = "127.0.1.${id}:8081"\n`,
     );
-    const stdio = ['ignore', 'ignore', openSync(`node${id}.log`, 'a')];
-    nodes.set(id, spawn(process.env.PROGRAM, ['serve', '--config', `node${id}.toml`], { stdio, gid: groupOf(id) }));
+    nodes.set(id, startNode(id));
   }
   for (const id of ids) await until(`node ${id} is ready`, async () => (await fetch(`${admin(id)}/readyz/control`)).ok);
   return nodes;

@@ -395,3 +395,9 @@ async fn a_data_directory_of_level_16_opens_with_its_issued_certificates() {
     assert_eq!(expiries(&states), expiries(&expected["certificates"]));
     assert_eq!(expiries(&states).len(), 2);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_level_17_opens_with_its_sessions_and_error_pages() {
+    let (mut cluster, expected) = unpack("level-17.tar.gz");
+    check(&mut cluster, &expected).await;
+}

@@ -154,6 +154,7 @@ fn sections(spec: &PolicySpec) -> Vec<String> {
         cors,
         security_headers,
         compression,
+        error_pages,
     } = spec;
     let sections = [
         ("addresses", addresses.is_some()),
@@ -165,6 +166,7 @@ fn sections(spec: &PolicySpec) -> Vec<String> {
         ("cors", cors.is_some()),
         ("securityHeaders", security_headers.is_some()),
         ("compression", compression.is_some()),
+        ("errorPages", !error_pages.is_empty()),
     ];
     let present = sections.into_iter().filter(|(_, is_set)| *is_set);
     present.map(|(name, _)| name.to_owned()).collect()

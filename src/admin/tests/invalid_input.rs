@@ -80,7 +80,7 @@ async fn invalid_writes_are_explained_and_change_nothing() {
             none,
             "{\"endpoints\":[],\"loadBalancing\":{\"policy\":\"Random\"}}".to_owned(),
             422,
-            "not supported yet",
+            "valid values are RoundRobin",
         ),
         (
             "PUT /v1/routes/a",

@@ -409,9 +409,10 @@ pub struct RouteArguments {
     #[arg(long)]
     pub path: Option<String>,
     /// Service name, or a backend address. An address becomes the only endpoint of a service named
-    /// after the route. Required for a new route
-    #[arg(long, value_name = "SERVICE|HOST:PORT")]
-    pub to: Option<String>,
+    /// after the route. Required for a new route. Repeat it with weights to split the requests:
+    /// `--to v1=90 --to v2=10`
+    #[arg(long, value_name = "SERVICE[=WEIGHT]|HOST:PORT", value_delimiter = ',')]
+    pub to: Vec<String>,
     /// Wait until all nodes serve the change
     #[arg(long)]
     pub wait: bool,

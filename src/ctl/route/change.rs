@@ -3,6 +3,7 @@
 use anyhow::bail;
 use serde_json::{Map, Value, json};
 
+use super::shares;
 use crate::ctl::arguments::RouteArguments;
 use crate::model::spec::split_url;
 
@@ -11,7 +12,8 @@ type Fields = Map<String, Value>;
 /// The default path of a new route.
 const PATH_DEFAULT: &str = "/";
 
-/// Returns the new spec of a route. `stored` is the current spec, and `service` is the new backend.
+/// Returns the new spec of a route. `stored` is the current spec, and `service` is the new backend
+/// unless `arguments` has weights.
 /// For an existing route, appends three lines to `parts`, describing its hosts, path and service.
 ///
 /// # Errors
@@ -25,13 +27,21 @@ pub(super) fn change_route(
     parts: &mut Vec<String>,
 ) -> anyhow::Result<Value> {
     let name = &arguments.name;
+    let shares = shares::parse(&arguments.to)?;
+    let has_backend = service.is_some() || !shares.is_empty();
+    let set_backends = |rule: &mut Fields| match service {
+        Some(service) => change_backends(rule, service),
+        None if has_backend => shares::apply(&shares, rule),
+        None => {}
+    };
     let Some(stored) = stored else {
-        let Some(service) = service else {
+        if !has_backend {
             bail!("route {name} does not exist; to create it, pass --to SERVICE or --to HOST:PORT")
-        };
+        }
         let path = arguments.path.as_deref().unwrap_or(PATH_DEFAULT);
-        let rule =
-            json!({"matches": [{"path": path_match(path)}], "backendRefs": [{"name": service}]});
+        let mut rule =
+            Fields::from_iter([("matches".to_owned(), json!([{"path": path_match(path)}]))]);
+        set_backends(&mut rule);
         let mut spec = json!({"rules": [rule]});
         if !arguments.hosts.is_empty() {
             spec["hostnames"] = json!(arguments.hosts);
@@ -51,7 +61,7 @@ pub(super) fn change_route(
         .get("rules")
         .and_then(Value::as_array)
         .is_none_or(Vec::is_empty)
-        && service.is_none()
+        && !has_backend
     {
         bail!("route {name} has no rule yet: set its service with --to");
     }
@@ -66,9 +76,7 @@ pub(super) fn change_route(
         // The rule had no matches, so remove the empty match that was just added.
         rule.remove("matches");
     }
-    if let Some(service) = service {
-        change_backends(rule, service);
-    }
+    set_backends(rule);
     parts.push(part("path", &path_before, &path(rule)));
     parts.push(part("service", &backends_before, &backends(rule)));
     Ok(Value::Object(spec))
@@ -255,7 +263,7 @@ mod tests {
             hosts,
             any_host: false,
             path: path.map(str::to_owned),
-            to: None,
+            to: Vec::new(),
             wait: false,
         }
     }

@@ -4,6 +4,7 @@
 //! After a concurrent change, the command starts over, so no update is lost.
 
 mod change;
+mod shares;
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -79,7 +80,8 @@ fn completed_address(text: &str) -> Option<String> {
 /// Creates or edits the route. If an address is given, also writes the route's service in the same
 /// transaction.
 pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::Result<()> {
-    let target = match &arguments.to {
+    let is_split = !shares::parse(&arguments.to)?.is_empty();
+    let target = match arguments.to.first().filter(|_| !is_split) {
         Some(text) => Some(Target::of(client, text).await?),
         None => None,
     };
@@ -195,7 +197,7 @@ let writes = Arc::clone(&writes);
             hosts: Vec::new(),
             any_host: false,
             path: None,
-            to: Some("py".to_owned()),
+            to: vec!["py".to_owned()],
             wait: false,
         };
         let set = set(&client(&[&address]), &arguments).await;

@@ -283,7 +283,8 @@ const PLAIN_TEXT: &str = "addresses.allow addresses.deny allow.claims allow.grou
     headers.name headers.value queryParams.name queryParams.value set.name set.value add.name \
     add.value requestHeaderModifier.remove responseHeaderModifier.remove path.replaceFullPath \
     path.replacePrefixMatch active.path active.service discovery.service discovery.tags \
-    discovery.metadata";
+    discovery.metadata set.template add.template cookie.name cookie.path header.name \
+    loadBalancing.hashOn errorPages.contentType errorPages.body";
 
 #[test]
 fn every_field_that_teams_write_has_a_rule_or_is_known_to_be_plain_text() {

@@ -84,6 +84,9 @@ pub struct Shape {
     respell: Option<fn(&mut Map<String, Value>)>,
 }
 
+/// A test of a value, and a text that every value that passes contains.
+type ValueTest = (fn(&Document<'_>) -> bool, &'static str);
+
 /// A field of an object.
 #[derive(Debug, Clone)]
 pub struct Field {
@@ -103,6 +106,8 @@ pub struct Field {
     pub only_for: &'static [&'static str],
     /// A value of the sibling field `type` that got this field later, with that feature level.
     since_for: Option<(&'static str, u32)>,
+    /// A test for values of the field that a later feature level introduced, with that level.
+    since_if: Option<(ValueTest, u32)>,
     /// Whether the field's text contains a host name, as a URL does.
     contains_host: bool,
     /// The rule for accounts with a scope. A reference needs none, because its type is the rule.
@@ -351,6 +356,7 @@ impl Field {
             since: 0,
             only_for: &[],
             since_for: None,
+            since_if: None,
             contains_host: false,
             reach: None,
             is_confidential: false,
@@ -383,6 +389,14 @@ impl Field {
     pub(super) fn since_for(self, value: &'static str, level: u32) -> Field {
         Field {
             since_for: Some((value, level)),
+            ..self
+        }
+    }
+
+    /// Sets the feature level that introduced the values, or list elements, that pass `test`.
+    pub(super) fn since_if(self, test: ValueTest, level: u32) -> Field {
+        Field {
+            since_if: Some((test, level)),
             ..self
         }
     }

@@ -136,7 +136,9 @@ impl<'d> Visit<'_, 'd> {
             }
             _ => 0,
         };
-        of_field.max(of_value)
+        let test = self.owner.and_then(|(field, _)| field.since_if);
+        let of_test = test.filter(|((test, _), _)| test(self.value));
+        of_field.max(of_value).max(of_test.map_or(0, |(_, it)| it))
     }
 }
 
@@ -179,6 +181,7 @@ impl Summary {
             if field.since > 0 || field.since_for.is_some() {
                 markers.push(field.name);
             }
+            markers.extend(field.since_if.map(|((_, marker), _)| marker));
             if field.has_hosts() {
                 markers.push("_");
             }

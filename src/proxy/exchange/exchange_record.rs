@@ -21,7 +21,7 @@ use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::header_set::HeaderSet;
 use crate::proxy::message::headers::RequestId;
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
-use crate::upstream::{Admission, ClientBody};
+use crate::upstream::{Admission, ClientBody, InFlight};
 
 /// The maximum size of a captured value or a header in the access log and in traces. Longer values are
 /// truncated and end in `…`. The logged path contains the full value.
@@ -51,6 +51,8 @@ pub(crate) struct ExchangeRecord {
     admission: Option<Box<Admission>>,
     /// The outcome of the last attempt, or a failure if the service had no endpoint.
     pub(super) outcome: Outcome,
+    /// The guard that counts the last attempt against its endpoint, until the body or tunnel ends.
+    pub(super) in_flight: Option<InFlight>,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -138,6 +140,7 @@ impl ExchangeRecord {
             log,
             admission: None,
             outcome: Outcome::Failure,
+            in_flight: None,
             connection: Rc::clone(connection),
         })
     }
@@ -283,6 +286,11 @@ impl ExchangeRecord {
             .proxy_errors
             .with_label_values(&[error])
             .inc();
+    }
+
+    /// Returns true if the gateway has generated an error.
+    pub(crate) fn has_error(&self) -> bool {
+        self.error.is_some()
     }
 
     /// Records a human-readable cause for the gateway's error.

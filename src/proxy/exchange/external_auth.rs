@@ -31,7 +31,7 @@ use crate::proxy::message::header_set::HeaderSet;
 use crate::proxy::message::headers;
 use crate::proxy::message::overrides::{describes_target, remove_where};
 use crate::table::{Matched, Service};
-use crate::upstream::{RequestBody, Reuse, UpstreamBody};
+use crate::upstream::{InFlight, RequestBody, Reuse, UpstreamBody, Upstreams};
 
 const X_FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
 const X_FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
@@ -124,6 +124,7 @@ impl AuthServices<'_> {
             let endpoint =
                 endpoint.map_err(|_| "the authorization service has no healthy endpoint")?;
             tried.push(Rc::clone(&endpoint));
+            let in_flight = Upstreams::begin_request(service, &endpoint);
             let may_retry = |is_stale: bool| {
                 tried.len() < TRIES_MAX && (is_stale || upstreams.has_untried(service, &tried))
             };
@@ -149,6 +150,12 @@ impl AuthServices<'_> {
                 Ok(Ok(response)) => {
                     note_status(upstreams, service, &endpoint, response.status());
                     *is_excused = is_provoked(response.status());
+                    match in_flight {
+                        Some(request) if response.status().is_server_error() && !*is_excused => {
+                            upstreams.note_failed_request(request);
+                        }
+                        request => request.iter().for_each(InFlight::note_response),
+                    }
                     return timeout_at(deadline, interpret_response(settings, response))
                         .await
                         .unwrap_or(Err(TIMED_OUT));

@@ -7,6 +7,7 @@ use super::admit::Admitted;
 use super::exchange_record::ExchangeRecord;
 use super::policies::ResponseHeaders;
 use super::respond::Reply;
+use super::variables::Variables;
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Filter, RequestRedirect};
 use crate::proxy::connection::ClientConnection;
@@ -60,19 +61,23 @@ pub(super) fn find_rule(
 /// Builds the response for a redirect filter on the rule or on the chosen backend. `of_backend`
 /// contains that backend's filters.
 pub(super) fn redirected(
-    connection: &ClientConnection,
-    head: &request::Parts,
-    admitted: &Admitted<'_>,
-    matched: &Matched,
+    request: &Variables<'_>,
     redirect: &RequestRedirect,
     of_backend: &[Filter],
 ) -> Result<Reply, ProxyError> {
+    let Variables {
+        connection,
+        head,
+        admitted,
+        matched,
+        ..
+    } = request;
     let path = admitted.path.of(&head.uri);
     let client = ClientOrigin::of(&head.headers, connection.secured().is_some());
     let location = matched.location(redirect, &client, path, head.uri.query());
     let mut reply = Reply::redirect(redirect.status_code, location)?;
     for filters in [&*matched.rule.rule.filters, of_backend] {
-        filter::modify_response(filters, reply.head.headers_mut());
+        request.modify_response(filters, reply.head.headers_mut());
     }
     Ok(reply)
 }
@@ -80,12 +85,15 @@ pub(super) fn redirected(
 /// Returns the response to a CORS preflight or a redirect, neither of which needs a backend. Fails
 /// if the declared body size is too large.
 pub(super) fn respond_directly(
-    connection: &ClientConnection,
-    head: &request::Parts,
-    admitted: &Admitted<'_>,
-    matched: &Matched,
+    request: &Variables<'_>,
     response_headers: &mut ResponseHeaders,
 ) -> Result<Option<Reply>, ProxyError> {
+    let Variables {
+        head,
+        admitted,
+        matched,
+        ..
+    } = request;
     let limit = body_bytes_max(matched, admitted);
     if limit.is_some_and(|limit| content_length(&head.headers).is_some_and(|length| length > limit))
     {
@@ -102,7 +110,7 @@ pub(super) fn respond_directly(
         return Ok(Some(reply));
     }
     match redirect {
-        Some(redirect) => redirected(connection, head, admitted, matched, redirect, &[]).map(Some),
+        Some(redirect) => redirected(request, redirect, &[]).map(Some),
         None => Ok(None),
     }
 }

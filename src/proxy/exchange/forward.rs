@@ -1,99 +1,35 @@
-//! Chooses the backend for a request and runs the forwarding phase, which tries endpoints until one
-//! responds.
+//! The forwarding phase of an exchange, which tries endpoints until one responds.
 
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response, StatusCode};
 
+use super::backend::Backend;
 use super::exchange_record::ExchangeRecord;
 use super::outcome::{ClientInfluence, Outcome, had_enough_time, judge_response};
 use super::retry::{Decision, FailedRequest, Next, Retries};
-use crate::model::spec::{BackendRef, Filter, Rule};
-use crate::model::{Kind, Name};
+use crate::model::Name;
+use crate::model::spec::Rule;
 use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::error::ProxyError;
 use crate::proxy::message::header_set::HeaderSet;
 use crate::proxy::message::headers;
 use crate::proxy::message::upgrade::Upgrade;
-use crate::table::{Certificate, Matched, Service};
-use crate::upstream::balance::choose;
 use crate::upstream::{
     Admission, BodyProgress, BodyState, Delivery, Endpoint, RequestBody, Reuse, SendFailure,
-    UpstreamBody,
+    UpstreamBody, Upstreams,
 };
-
-/// The backend chosen for a request.
-pub(crate) struct Backend<'a> {
-    /// The service, from the snapshot that matched the request.
-    pub(crate) service: Arc<Service>,
-    /// The client certificate for the service's endpoints, from the same snapshot.
-    certificate: Option<Arc<Certificate>>,
-    /// The filters that apply only to this backend.
-    pub(crate) filters: &'a [Filter],
-}
-
-impl Backend<'_> {
-    pub(crate) fn speaks_http2(&self) -> bool {
-        self.service.spec.protocol.carries_grpc()
-    }
-}
-
-/// Chooses one of the rule's backends by weight.
-pub(crate) fn choose_backend<'a>(
-    connection: &ClientConnection,
-    matched: &'a Matched,
-    record: &mut ExchangeRecord,
-) -> Result<Backend<'a>, ProxyError> {
-    let references = &matched.rule.rule.backend_refs;
-    let index = match &**references {
-        [only] if only.weight > 0 => Some(0),
-        _ => choose(
-            references.iter().map(|reference| reference.weight),
-            connection.worker().point(),
-        ),
-    };
-    let Some(BackendRef { name, filters, .. }) = index.map(|index| &references[index]) else {
-        let reason = if references.is_empty() {
-            "the rule has no backends"
-        } else {
-            "no backend has a weight"
-        };
-        return Err(ProxyError::configuration(format!(
-            "route {}: {reason}",
-            matched.rule.route
-        )));
-    };
-    let service = matched
-        .snapshot
-        .service(name)
-        .cloned()
-        .ok_or_else(|| ProxyError::missing_service(name))?;
-    record.note_service(&service);
-    if matched.rule.kind() == Kind::GrpcRoute && !service.spec.protocol.carries_grpc() {
-        return Err(ProxyError::no_grpc(name));
-    }
-    let certificate = matched
-        .snapshot
-        .client_certificate(&service)
-        .map_err(|missing| ProxyError::missing_certificate(name, missing))?;
-    Ok(Backend {
-        certificate: certificate.cloned(),
-        service,
-        filters,
-    })
-}
 
 /// A backend's response and the deadline for its body.
 pub(crate) type Forwarded = (Response<UpstreamBody>, Option<Instant>);
 
 /// Sends `request` to endpoints of the backend's service until one responds or no attempts remain.
-pub(crate) async fn forward(
+pub(super) async fn forward(
     connection: &Rc<ClientConnection>,
     rule: &Rule,
     backend: &Backend<'_>,
@@ -105,6 +41,7 @@ pub(crate) async fn forward(
     let Backend {
         service,
         certificate,
+        session,
         ..
     } = backend;
     let total =
@@ -130,9 +67,13 @@ pub(crate) async fn forward(
     };
     let mut tried: Vec<Rc<Endpoint>> = Vec::new();
     let mut may_reuse = true;
+    let mut pinned = session.as_ref().and_then(|session| session.endpoint());
     loop {
         let upstreams = &connection.worker().upstreams;
-        let endpoint = upstreams.endpoint(service, certificate.as_ref(), &tried);
+        let endpoint = match pinned.take() {
+            Some(pinned) => Ok(pinned),
+            None => upstreams.endpoint_for(service, certificate.as_ref(), backend.key, &tried),
+        };
         let endpoint = endpoint.map_err(|none| ProxyError::no_endpoint(&service.id.name, none))?;
         record.note_try(endpoint.address());
         let reuse = match may_reuse {
@@ -145,10 +86,26 @@ pub(crate) async fn forward(
             // The failure may have been caused by a stale pooled connection, so open a new one.
             false => Reuse::No,
         };
+        record.in_flight = Upstreams::begin_request(service, &endpoint);
         let step = attempts.once(&endpoint, request, reuse, record).await;
-        endpoint.count_attempt(matches!(record.outcome, Outcome::Failure));
+        let is_failure = matches!(record.outcome, Outcome::Failure);
+        endpoint.count_attempt(is_failure);
+        if let Some(failed) = record.in_flight.take_if(|_| is_failure) {
+            upstreams.note_failed_request(failed);
+        }
         let next = match step? {
-            Step::Responded(forwarded) => return Ok(forwarded),
+            Step::Responded(forwarded) => {
+                // An error that the client caused says nothing about the endpoint's speed.
+                if let Some(request) = &record.in_flight
+                    && !matches!(record.outcome, Outcome::Excused)
+                {
+                    request.note_response();
+                }
+                if let Some(session) = session {
+                    session.note_responder(&endpoint);
+                }
+                return Ok(forwarded);
+            }
             Step::Again(next) => {
                 tried.push(endpoint);
                 next
@@ -382,12 +339,7 @@ impl Attempts<'_> {
             let version = interim.version();
             let headers = interim.headers_mut();
             let present = HeaderSet::of(headers);
-            headers::prepare_response(
-                headers,
-                present,
-                version,
-                [&self.rule.filters, self.backend.filters],
-            );
+            headers::prepare_response(headers, present, version, self.backend.all_filters());
             // An interim response has no body, so it must not have a length (RFC 9110 §8.6).
             headers.remove(CONTENT_LENGTH);
             self.connection.send_interim(interim);

@@ -25,7 +25,7 @@ use crate::model::spec::{Filter, RequestMirror, Timeouts};
 use crate::model::{Kind, Name};
 use crate::proxy::worker::Worker;
 use crate::table::{Matched, Service};
-use crate::upstream::{Endpoint, RequestBody, Reuse, UpstreamBody};
+use crate::upstream::{Endpoint, RequestBody, Reuse, UpstreamBody, Upstreams};
 
 /// The maximum number of mirrored requests in flight per worker.
 const MIRRORS_MAX: usize = 128;
@@ -194,6 +194,7 @@ struct MirroredRequest {
 impl MirroredRequest {
     /// Sends the request, discards the response, and returns the result as a metric label.
     async fn send(self, request: Box<Request<RequestBody>>) -> &'static str {
+        let in_flight = Upstreams::begin_request(&self.service, &self.endpoint);
         let opened = self
             .endpoint
             .connection(self.service.spec.connect_timeout, Reuse::Any)
@@ -203,6 +204,9 @@ impl MirroredRequest {
         };
         match upstream.send(&self.endpoint, request, |_| {}).await {
             Ok(response) => {
+                if let Some(request) = &in_flight {
+                    request.note_response();
+                }
                 discard_response(response).await;
                 "sent"
             }

@@ -8,14 +8,15 @@
 //! | match | load the table once: revision, rule and service all come from this load | `find_rule` |
 //! | respond directly | handle CORS preflights and redirects without a backend | `respond_directly` |
 //! | enforce policies | authenticate and authorize the client, send policy responses | `policies` |
-//! | prepare | choose the backend, apply filters, start mirrored requests | `prepare`, `mirror` |
+//! | prepare | choose the backend, apply filters, start mirrored requests | `backend`, `session`, `variables`, `prepare`, `mirror` |
 //! | forward | choose an endpoint, send, retry if that is safe | `forward`, `retry`, `outcome`; `overload` for services with limits |
-//! | respond | apply response filters | `respond` |
+//! | respond | apply response filters, show an error page | `respond` |
 //!
 //! Bodies are streamed in both directions independently of these phases. The exchange ends, and is
 //! counted, logged and traced, when its [`ResponseBody`] is dropped.
 
 mod admit;
+mod backend;
 mod before_routes;
 pub(super) mod body;
 mod compressed_body;
@@ -35,30 +36,35 @@ mod policies;
 mod prepare;
 mod respond;
 pub(super) mod retry;
+mod session;
 pub(super) mod trace;
+mod variables;
 
 use std::convert::Infallible;
 use std::rc::Rc;
 
-use http::header::{ACCESS_CONTROL_REQUEST_METHOD, CONNECTION, UPGRADE};
+use http::header::{ACCEPT, ACCESS_CONTROL_REQUEST_METHOD, CONNECTION, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
 
 use self::admit::{admit, set_client_headers};
+use self::backend::choose_backend;
 use self::body::ResponseBody;
 use self::exchange_record::ExchangeRecord;
 use self::find_rule::{find_rule, redirected, respond_directly};
 use self::first_report::await_first_report;
-use self::forward::{choose_backend, forward};
+use self::forward::forward;
 use self::overload::forward_limited;
 use self::policies::{Enforced, ResponseHeaders, enforce, note_response_headers};
 use self::prepare::prepare;
-use self::respond::{Content, Reply, error_response, respond, trailers_after};
+use self::respond::{Content, Reply, error_response, respond, show_error_page, trailers_after};
+use self::variables::Variables;
 use super::connection::tunnel::Tunnel;
 use super::connection::{ClientConnection, Protocol};
 use super::listener::ListenerOptions;
 use super::message::error::ProxyError;
 use super::message::header_set::HeaderSet;
+use super::message::sub_path::SubPath;
 use super::message::upgrade::Upgrade;
 use super::message::{filter, headers};
 use crate::table::{Service, is_grpc};
@@ -75,6 +81,7 @@ pub(super) async fn serve(
     let is_grpc = is_grpc(request.method(), request.headers());
     let is_chunked = present.has(HeaderSet::TRANSFER_ENCODING);
     let is_http10 = request.version() == Version::HTTP_10;
+    let accept = request.headers().get(ACCEPT).cloned();
     let mut options = &connection.listener().options;
     let mut response_headers = ResponseHeaders::default();
     let result = run(
@@ -86,18 +93,36 @@ pub(super) async fn serve(
         &mut response_headers,
     )
     .await;
-    let (mut head, content) = match result {
-        Ok(Reply { head, content }) => (head, content),
-        Err(error) => {
+    let mut reply = match result {
+        Ok(reply) => reply,
+        Err(mut error) => {
             record.note_error(error.error());
             record.note_error_detail(error.detail());
             if error.status() == StatusCode::PAYLOAD_TOO_LARGE {
                 connection.count_refusal("body_size");
             }
+            if options.hide_names {
+                error.hide_names();
+            }
             let (head, body) = error_response(&error, is_grpc);
-            (head, Content::Whole(body))
+            Reply {
+                head,
+                content: Content::Whole(body),
+            }
         }
     };
+    if reply.head.status().as_u16() >= 400 && !is_grpc {
+        let pages = response_headers.error_pages.take();
+        show_error_page(
+            &connection,
+            options,
+            &mut reply,
+            pages,
+            accept.as_ref(),
+            &record,
+        );
+    }
+    let Reply { mut head, content } = reply;
     connection.interim_responses_sent().await;
     let coding = match &content {
         // A response that ends immediately after its headers is empty, even without
@@ -201,12 +226,19 @@ async fn run<'c>(
     if matched.has_policies() {
         note_response_headers(&matched, &admitted, &head, response_headers);
     }
-    if let Some(reply) = respond_directly(connection, &head, &admitted, &matched, response_headers)?
-    {
+    let anonymous = Variables {
+        connection,
+        head: &head,
+        admitted: &admitted,
+        matched: &matched,
+        record,
+        caller: None,
+    };
+    if let Some(reply) = respond_directly(&anonymous, response_headers)? {
         return Ok(reply);
     }
 
-    let backend = choose_backend(connection, &matched, record);
+    let backend = choose_backend(connection, &head.headers, &matched, record);
     let service = backend.as_ref().ok().map(|backend| &*backend.service);
     let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
     let is_protected = |service: &Service| {
@@ -230,16 +262,24 @@ async fn run<'c>(
         None
     };
     let mut backend = backend?;
-    if let Some(redirect) = filter::redirect(backend.filters) {
+    let variables = Variables {
+        connection,
+        head: &head,
+        admitted: &admitted,
+        matched: &matched,
+        record,
+        caller: caller.as_deref(),
+    };
+    if let Some(redirect) = filter::redirect(&backend.filters) {
         // The redirect replaces this backend, so nothing is forwarded or mirrored.
-        return redirected(
-            connection,
-            &head,
-            &admitted,
-            &matched,
-            redirect,
-            backend.filters,
-        );
+        return redirected(&variables, redirect, &backend.filters);
+    }
+    backend.evaluate(&variables);
+    let mut sub_path = SubPath::of(backend.all_filters(), &matched);
+    if let Some(sub_path) = &sub_path
+        && let Some(location) = sub_path.missing_slash(&head, admitted.path.of(&head.uri))
+    {
+        return Reply::redirect(StatusCode::FOUND, location);
     }
     if backend.service.awaits_registry {
         let timeout = matched.rule.rule.timeouts().request;
@@ -265,8 +305,11 @@ async fn run<'c>(
     let takes_trailers = prepared.takes_trailers;
 
     let rule = &matched.rule.rule;
-    let request = prepared.request;
-    let (response, deadline) = match &backend.service.spec.overload {
+    let mut request = prepared.request;
+    if let Some(sub_path) = &mut sub_path {
+        sub_path.send(request.headers_mut());
+    }
+    let (mut response, deadline) = match &backend.service.spec.overload {
         None => forward(connection, rule, &backend, request, &options, None, record).await?,
         Some(policy) => {
             Box::pin(forward_limited(
@@ -276,10 +319,15 @@ async fn run<'c>(
         }
     };
 
-    let filters = [&*matched.rule.rule.filters, backend.filters];
+    if let Some(sub_path) = &sub_path {
+        sub_path.restore(&backend.service, response.headers_mut());
+    }
+    if let Some(session) = &backend.session {
+        session.write(&backend.service.id.name, response.headers_mut());
+    }
     respond(
         connection,
-        filters,
+        backend.all_filters(),
         response,
         deadline,
         takes_trailers,

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use http::Request;
 
+use super::backend::Backend;
 use super::exchange_record::ExchangeRecord;
-use super::forward::{Backend, Forwarded, SendOptions, forward};
+use super::forward::{Forwarded, SendOptions, forward};
 use super::outcome::Outcome;
 use crate::model::spec::{OverloadPolicy, Rule};
 use crate::proxy::connection::ClientConnection;

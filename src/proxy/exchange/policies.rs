@@ -2,6 +2,7 @@
 //! responses.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, SET_COOKIE};
@@ -13,14 +14,14 @@ use super::exchange_record::ExchangeRecord;
 use super::external_auth::AuthServices;
 use super::identity::CallerHeaders;
 use super::respond::{Content, Reply};
+use super::variables::Variables;
 use crate::model::client_info::X_FORWARDED_PROTO;
-use crate::model::spec::{ContentCoding, FixedResponse, PolicySpec};
+use crate::model::spec::{ContentCoding, ErrorPage, FixedResponse, PolicySpec};
 use crate::policy::{LimitState, Passed, Question, Reason, client_address, decide};
 use crate::proxy::connection::ClientConnection;
 use crate::proxy::message::compression::{CompressionOffer, offer_strong_tags};
 use crate::proxy::message::cors::Sharing;
 use crate::proxy::message::error::ProxyError;
-use crate::proxy::message::filter;
 use crate::proxy::message::overrides::{overrides_method, remove_where};
 use crate::proxy::message::rate_limit;
 use crate::proxy::message::security_headers::SecurityAdvice;
@@ -36,6 +37,8 @@ pub(super) struct ResponseHeaders {
     /// The cookies set by authorization services.
     cookies: Vec<HeaderValue>,
     limits: Vec<LimitState>,
+    /// The error pages, or `None` if no policies were looked up.
+    pub(super) error_pages: Option<Vec<Arc<ErrorPage>>>,
 }
 
 impl ResponseHeaders {
@@ -89,6 +92,8 @@ impl ResponseHeaders {
         }
         let settings = specs.clone().find_map(|spec| spec.compression.as_ref());
         self.compression = settings.map(|settings| Box::new(CompressionOffer::of(settings, head)));
+        let pages = specs.clone().flat_map(|spec| &spec.error_pages);
+        self.error_pages = Some(pages.cloned().collect());
         let advice = specs.find_map(|spec| spec.security_headers);
         // A trusted proxy may report that its client uses HTTPS.
         let is_secured = || {
@@ -187,7 +192,17 @@ pub(super) async fn enforce(
                     Err(ProxyError::refused_by_policy(&refusal.policy, &reason))
                 }
                 Reason::Denied(response) => Ok(Enforced::Responds(denied(*response))),
-                Reason::Responds(response) => Ok(Enforced::Responds(fixed(&response, matched))),
+                Reason::Responds(response) => {
+                    let request = Variables {
+                        connection,
+                        head,
+                        admitted,
+                        matched,
+                        record,
+                        caller: None,
+                    };
+                    Ok(Enforced::Responds(fixed(&response, &request)))
+                }
                 reason => Err(ProxyError::refused_by_policy(&refusal.policy, &reason)),
             };
         }
@@ -220,7 +235,7 @@ fn denied(response: Response<Bytes>) -> Reply {
     }
 }
 
-fn fixed(response: &FixedResponse, matched: &Matched) -> Reply {
+fn fixed(response: &FixedResponse, request: &Variables<'_>) -> Reply {
     let mut reply = Reply::without_body(response.status_code);
     let headers = reply.head.headers_mut();
     if !response.body.is_empty() {
@@ -230,6 +245,6 @@ fn fixed(response: &FixedResponse, matched: &Matched) -> Reply {
     if let Some(wait) = response.retry_after {
         headers.insert(RETRY_AFTER, HeaderValue::from(wait.as_secs()));
     }
-    filter::modify_response(&matched.rule.rule.filters, headers);
+    request.modify_response(&request.matched.rule.rule.filters, headers);
     reply
 }

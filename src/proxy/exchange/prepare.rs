@@ -8,11 +8,13 @@ use http::header::{CONNECTION, EXPECT, TE, TRAILER};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version, request};
 use hyper::body::Body;
+use percent_encoding::percent_decode_str;
 
 use super::admit::Admitted;
+use super::backend::Backend;
 use super::exchange_record::ExchangeRecord;
 use super::find_rule::body_bytes_max;
-use super::forward::{Backend, SendOptions};
+use super::forward::SendOptions;
 use super::identity::CallerHeaders;
 use super::mirror;
 use crate::model::client_info::is_consumer_claim;
@@ -70,13 +72,14 @@ pub(super) fn prepare(
         head.headers.remove(TRAILER);
     }
     let (target, body) = {
-        let filters = &*matched.rule.rule.filters;
+        let filters = &*backend.rule_filters;
         let untouched = mirror::is_before_others(filters).then(|| head.clone());
         let target = apply_rule_filters(filters, &mut head, &admitted.path, matched)?;
         let is_ours = |name: &HeaderName| {
             caller.as_ref().is_some_and(|caller| caller.are_about(name))
                 || (matched.snapshot.has_authentication() && is_consumer_claim(name.as_str()))
-                || [filters, backend.filters]
+                || backend
+                    .all_filters()
                     .into_iter()
                     .any(|list| filter::names_request_field(list, name))
         };
@@ -88,7 +91,14 @@ pub(super) fn prepare(
         connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
         // A request with an optional upgrade is still mirrored, without the upgrade.
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) {
-            let before = |place| filtered_up_to(place, untouched.clone()?, &admitted.path, matched);
+            let before = |place| {
+                filtered_copy(
+                    filters.get(..place)?,
+                    untouched.clone()?,
+                    &admitted.path,
+                    matched,
+                )
+            };
             mirror::send_copies(connection.worker(), matched, &head, before, &mut body);
         }
         (target, body)
@@ -96,7 +106,7 @@ pub(super) fn prepare(
     apply_backend_filters(backend, &mut head, &admitted.path, matched, &target)?;
     // `grpc-timeout` may come from the client or from a filter.
     let may_have_timeout = present.has(HeaderSet::GRPC_TIMEOUT)
-        || !matched.rule.rule.filters.is_empty()
+        || !backend.rule_filters.is_empty()
         || !backend.filters.is_empty();
     // HTTP/2 always supports trailers. Over HTTP/1.1, request them only if the client did. gRPC
     // backends reject calls without `TE: trailers` (gRPC over HTTP/2, "Requests").
@@ -143,15 +153,13 @@ fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
     headers::write_length_plainly(&mut head.headers);
 }
 
-/// Returns `head` with the filters before index `place` applied, or `None` if the result is
-/// invalid.
-fn filtered_up_to(
-    place: usize,
+/// Returns `head` with `filters` applied, or `None` if the result is invalid.
+fn filtered_copy(
+    filters: &[Filter],
     mut head: request::Parts,
     path: &NormalPath,
     matched: &Matched,
 ) -> Option<request::Parts> {
-    let filters = matched.rule.rule.filters.get(..place)?;
     apply_rule_filters(filters, &mut head, path, matched).ok()?;
     Some(head)
 }
@@ -237,7 +245,7 @@ fn apply_backend_filters(
     client_target: &Uri,
 ) -> Result<(), ProxyError> {
     if let Some(new) = apply(
-        backend.filters,
+        &backend.filters,
         &mut head.headers,
         path.of(client_target),
         matched,
@@ -257,14 +265,27 @@ fn apply<'a>(
     filter::modify_request(filters, headers)
         .map_err(|_| ProxyError::configuration("the rewritten host is not valid"))?;
     let modifier = filter::url_rewrite(filters).and_then(|rewrite| rewrite.path.as_ref());
-    Ok(modifier.map(|modifier| {
+    let rewritten = modifier.map(|modifier| {
         rewrite::modified_path(
             modifier,
             path,
             &matched.route_match().path.value,
             matched.captures(),
         )
-    }))
+    });
+    // A group can capture a part of an element, as in `/files../secret` for `/files(.*)`.
+    let is_of_groups = matched.route_match().path.pattern.is_some();
+    match rewritten {
+        Some(path) if is_of_groups && has_dot_segment(&path) => Err(ProxyError::ambiguous_path()),
+        rewritten => Ok(rewritten),
+    }
+}
+
+/// Returns true if a backend could read a part of `path` as `.` or `..`.
+fn has_dot_segment(path: &str) -> bool {
+    let decoded = percent_decode_str(path).decode_utf8_lossy();
+    let mut segments = decoded.split(['/', '\\']);
+    segments.any(|segment| matches!(segment.split(';').next(), Some("." | "..")))
 }
 
 /// Returns the origin-form target for the backend. The query is unchanged.

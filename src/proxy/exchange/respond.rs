@@ -1,6 +1,7 @@
 //! The last phase of an exchange: builds the client's response from a backend response or a gateway
 //! error.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -8,9 +9,12 @@ use http::header::{CONNECTION, CONTENT_LENGTH, LOCATION, TRAILER, UPGRADE};
 use http::{HeaderValue, Response, StatusCode, Version};
 use hyper::body::Body;
 
-use crate::model::spec::Filter;
+use super::exchange_record::ExchangeRecord;
+use crate::model::spec::{ErrorPage, Filter};
 use crate::proxy::connection::{ClientConnection, Protocol};
+use crate::proxy::listener::ListenerOptions;
 use crate::proxy::message::error::ProxyError;
+use crate::proxy::message::error_page::{self, Source};
 use crate::proxy::message::header_set::HeaderSet;
 use crate::proxy::message::upgrade::Upgrade;
 use crate::proxy::message::{grpc, headers};
@@ -52,6 +56,48 @@ pub(super) fn error_response(error: &ProxyError, is_grpc: bool) -> (Response<()>
     *response.status_mut() = status;
     *response.headers_mut() = headers;
     (response, body)
+}
+
+/// Replaces the body of an error response with a page, if there is one for the client. `pages` is
+/// `None` if the request did not reach a rule with policies.
+#[cold]
+pub(super) fn show_error_page(
+    connection: &ClientConnection,
+    options: &ListenerOptions,
+    reply: &mut Reply,
+    pages: Option<Vec<Arc<ErrorPage>>>,
+    accept: Option<&HeaderValue>,
+    record: &ExchangeRecord,
+) {
+    let source = match &reply.content {
+        _ if record.has_error() => Source::Gateway,
+        Content::Backend { .. } => Source::Backend,
+        Content::Whole(body) if body.is_empty() => Source::Policy,
+        Content::Whole(_) | Content::Tunnel(_) => return,
+    };
+    let pages = match pages {
+        Some(pages) => pages,
+        None if source == Source::Backend => return,
+        None => {
+            let table = connection.worker().live.load();
+            let policies = table
+                .listener_policies(&options.name)
+                .filter(|it| it.spec.enabled);
+            policies
+                .flat_map(|it| &it.spec.error_pages)
+                .cloned()
+                .collect()
+        }
+    };
+    if let Some(body) = error_page::replace(
+        &mut reply.head,
+        source,
+        &pages,
+        accept,
+        &record.request_id(),
+    ) {
+        reply.content = Content::Whole(body);
+    }
 }
 
 /// The headers of a response and the source of its body.

@@ -28,6 +28,8 @@ pub struct ListenerOptions {
     pub proxy_protocol: bool,
     /// Whether responses include `Raftgate-Revision`.
     pub debug_headers: bool,
+    /// Whether the gateway's error responses omit the names of services, routes and policies.
+    pub hide_names: bool,
     /// Whether requests with `Raftgate-Min-Revision` wait for that revision.
     pub min_revision: bool,
     /// The networks (address and prefix length in bits) whose `X-Forwarded-*` headers are trusted.
@@ -71,6 +73,7 @@ impl Default for ListenerOptions {
             http2: true,
             proxy_protocol: false,
             debug_headers: false,
+            hide_names: false,
             min_revision: false,
             trusted_proxies: Vec::new(),
             drain_timeout: Duration::from_secs(30),

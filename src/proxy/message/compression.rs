@@ -226,8 +226,8 @@ fn best(offered: &[ContentCoding], headers: &HeaderMap) -> Option<ContentCoding>
     found.map(|(coding, _)| coding)
 }
 
-/// Parses a member of `Accept-Encoding` into its name and its weight in thousandths.
-fn weighted(member: &str) -> (&str, u16) {
+/// Parses a member of `Accept` or `Accept-Encoding` into its name and its weight in thousandths.
+pub(super) fn weighted(member: &str) -> (&str, u16) {
     let mut parts = member.split(';').map(str::trim);
     let name = parts.next().unwrap_or_default();
     let weight = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")));

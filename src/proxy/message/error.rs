@@ -471,6 +471,14 @@ impl ProxyError {
         ProxyError::new(status, error, format!("service {name}: {problem}"))
     }
 
+    /// Removes the names of services, routes and policies. Only computed details contain them.
+    pub(crate) fn hide_names(&mut self) {
+        self.violated_policy = None;
+        if matches!(self.detail, Cow::Owned(_)) {
+            self.detail = Cow::Borrowed("the gateway cannot serve the request");
+        }
+    }
+
     pub(crate) fn status(&self) -> StatusCode {
         self.status
     }

@@ -102,6 +102,7 @@ mod tests {
         let modifier = HeaderModifier {
             set: vec![field("x-a", "new")],
             add: vec![field("x-b", "second")],
+            templates: Box::default(),
             remove: vec![ACCEPT],
         };
         let filters = [Filter::RequestHeaderModifier(modifier)];

@@ -18,6 +18,7 @@ use crate::model::{
 use crate::observe::{AccessLog, Metrics, RequestSinks};
 use crate::proxy::{BoundListener, ListenerOptions, Proxy, ProxyHandle, ProxyOptions, bind};
 use crate::table::Live;
+use crate::upstream::EndpointRegistry;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -71,6 +72,7 @@ pub(super) struct Gateway {
     pub(super) state: State,
     pub(super) live: Arc<Live>,
     pub(super) metrics: Metrics,
+    pub(super) endpoints: Arc<EndpointRegistry>,
     pub(super) address: SocketAddr,
     pub(super) handle: Option<ProxyHandle>,
     /// A relay that adds TLS on behalf of plaintext clients if the test runs over TLS.
@@ -142,12 +144,13 @@ impl Gateway {
             .map_or(bound.address(), |relay| relay.address);
         let live = Arc::new(Live::with_keyring(authority::keyring()));
         let metrics = Metrics::new();
+        let endpoints = Arc::default();
         let options = ProxyOptions {
             listeners: vec![bound],
             live: Arc::clone(&live),
             metrics: metrics.clone(),
             sinks,
-            endpoints: Arc::default(),
+            endpoints: Arc::clone(&endpoints),
             issuer_keys: Arc::default(),
             limits: Arc::default(),
             workers,
@@ -157,6 +160,7 @@ impl Gateway {
             state: State::default(),
             live,
             metrics,
+            endpoints,
             address,
             handle,
             _relay: relay,

@@ -3,10 +3,12 @@
 //! between gateway and backends.
 
 mod authority;
+mod balancing;
 mod blame;
 mod bodies;
 mod compression;
 mod connections;
+mod error_pages;
 mod faults;
 mod frames;
 mod framing;
@@ -36,7 +38,9 @@ mod retries;
 mod routing;
 mod script;
 mod secure;
+mod sessions;
 mod sharing;
+mod sub_paths;
 mod tls;
 mod tls_backends;
 mod tls_client_certificates;

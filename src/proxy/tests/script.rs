@@ -52,7 +52,7 @@ fn filters_do_as_written() {
     }
     assert!(run.failures.is_empty(), "{}", run.failures.join("\n"));
     assert!(
-        run.requests >= 80,
+        run.requests >= 90,
         "the script lost cases: {}",
         run.requests
     );

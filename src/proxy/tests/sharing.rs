@@ -215,7 +215,11 @@ fn the_gateways_own_responses_get_cors_headers_too() {
     assert_eq!(status(&response), 500);
     assert_fields(
         &response,
-        &[("allow-origin", "https://a.example"), ("vary", "Origin")],
+        &[
+            ("allow-origin", "https://a.example"),
+            ("vary", "Origin"),
+            ("vary", "accept"),
+        ],
     );
     assert!(field(&response, "proxy-status").is_some());
 }

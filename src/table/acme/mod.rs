@@ -18,6 +18,7 @@ use super::certificate::Certificate;
 use super::snapshot::Snapshot;
 use crate::model::acme::{CHALLENGE_PATH, Challenge};
 use crate::model::hostname::specificity;
+use crate::model::spec::SESSION_KEY;
 use crate::model::spec::{AcmeIssuerSpec, AcmeRequest, ChallengeKind};
 use crate::model::{Name, Revision, Status};
 use crate::secrets::Keyring;
@@ -151,7 +152,8 @@ impl Snapshot {
 
     /// Returns true if there is an issuer, or something that an issuer has left behind.
     pub(crate) fn uses_acme(&self) -> bool {
-        !self.acme.issuers.is_empty() || self.status().under("").next().is_some()
+        let mut documents = self.status().under("");
+        !self.acme.issuers.is_empty() || documents.any(|(key, _)| key != SESSION_KEY)
     }
 
     /// Returns the response to a request for `path`, if that is the path of a pending HTTP-01

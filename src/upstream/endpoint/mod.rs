@@ -7,6 +7,7 @@
 //! | `connection` | sends a request over an idle, new or shared connection |
 //! | `idle` | limits the idle HTTP/1.1 connections of a worker |
 //! | `pending_connections`, `wait_queue` | which request gets which connection |
+//! | `pool` | keeps and closes an endpoint's idle connections |
 //! | `response_body` | returns the connection when both bodies are complete |
 
 pub(super) mod connect;
@@ -14,6 +15,7 @@ pub(super) mod connection;
 mod counted_stream;
 pub(super) mod idle;
 pub(super) mod pending_connections;
+mod pool;
 pub(super) mod response_body;
 pub(super) mod wait_queue;
 
@@ -27,7 +29,7 @@ use std::time::{Duration, Instant};
 
 use http::Request;
 use tokio::sync::oneshot;
-use tokio::task::{spawn_local, yield_now};
+use tokio::task::spawn_local;
 use tokio::time::timeout;
 
 use self::connection::{Channel, Connection};
@@ -35,9 +37,10 @@ use self::idle::IdleBudget;
 use self::pending_connections::{Opening, Spare};
 use self::wait_queue::WaitQueue;
 use super::addresses::{EndpointId, ResolvedEndpoint, Target};
+use super::balance::{PeakLatency, stable_hash};
 use super::body::RequestBody;
 use super::error::{ExchangeError, SendError, SendFailure};
-use super::http1::{Http1, IdleInput};
+use super::http1::Http1;
 use super::http2::{self, Http2Pool};
 use super::monitor::health::{EndpointHealth, Exclusion};
 use super::overload::{ServiceLoad, Slot};
@@ -48,11 +51,6 @@ use crate::observe::Counter;
 
 /// The maximum time that a connection stays idle.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
-
-/// How long connection reuse is suspended after an endpoint sends bytes beyond the end of a
-/// response. Such bytes could arrive just after the next request has taken the connection, and be
-/// mistaken for the response to that request.
-const NO_REUSE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Selects the pooled connections that a request may use. An endpoint may close an idle connection
 /// just as a request is sent on it.
@@ -81,6 +79,9 @@ pub struct Endpoint {
     id: EndpointId,
     /// The name of the endpoint in errors and logs.
     pub(super) label: Box<str>,
+    /// The [`stable_hash`] of the label.
+    hash: u64,
+    latency: Cell<Option<PeakLatency>>,
     pub(super) target: Target,
     health: Arc<EndpointHealth>,
     /// Present if the service limits its connections.
@@ -110,8 +111,11 @@ impl Endpoint {
         load: Option<Arc<ServiceLoad>>,
     ) -> Rc<Endpoint> {
         let ResolvedEndpoint { id, target, .. } = resolved;
+        let label = id.to_string();
         let endpoint = Rc::new(Endpoint {
-            label: id.to_string().into(),
+            hash: stable_hash(label.as_bytes()),
+            latency: Cell::new(None),
+            label: label.into(),
             target: target.clone(),
             health,
             load,
@@ -135,6 +139,21 @@ impl Endpoint {
     /// Returns `host:port` as written in the service's spec.
     pub fn address(&self) -> &str {
         &self.id.address
+    }
+
+    /// Returns a number that identifies the endpoint on all nodes.
+    pub(crate) fn hash(&self) -> u64 {
+        self.hash
+    }
+
+    /// Returns this worker's recent time to the response headers, in seconds.
+    pub(super) fn latency(&self, now: Instant) -> Option<f64> {
+        self.latency.get().map(|latency| latency.seconds(now))
+    }
+
+    pub(super) fn note_latency(&self, latency: Duration, now: Instant) {
+        self.latency
+            .set(Some(PeakLatency::with(self.latency.get(), latency, now)));
     }
 
     /// Returns the ID of the endpoint within its service.
@@ -420,122 +439,6 @@ impl Endpoint {
             self.connects.failed.inc()
         }
         opened
-    }
-
-    /// Drops the connections that were idle for too long or were closed by the backend.
-    pub(super) fn sweep(&self, now: Instant) {
-        let mut idle = self.idle.borrow_mut();
-        let before = idle.len();
-        idle.retain_mut(|(since, connection)| {
-            now.duration_since(*since) < IDLE_MAX && connection.listen() == IdleInput::Nothing
-        });
-        self.budget.remove(before - idle.len());
-        self.shared.sweep(now, IDLE_MAX);
-    }
-
-    /// Removes the endpoint from use. Idle connections close now, and busy ones when their requests
-    /// finish.
-    pub(super) fn retire(&self) {
-        self.is_retired.set(true);
-        let idle = std::mem::take(&mut *self.idle.borrow_mut());
-        self.budget.remove(idle.len());
-        self.shared.release_all();
-    }
-
-    fn take_idle(&self) -> Option<Box<Http1>> {
-        loop {
-            // Reuse the most recently returned connection first.
-            let (since, mut connection) = self.idle.borrow_mut().pop_back()?;
-            self.budget.remove(1);
-            match connection.listen() {
-                IdleInput::Nothing => return Some(connection),
-                // Extra bytes are suspicious only if they arrive right after a response, because
-                // some backends send a 408 before they close an idle connection.
-                IdleInput::Bytes if since == self.budget.now() => self.distrust(),
-                IdleInput::Bytes | IdleInput::End => {}
-            }
-        }
-    }
-
-    /// Ends the exchange on `connection`, and returns it to the pool if it can be reused.
-    pub(super) fn take_back(self: &Rc<Self>, mut connection: Box<Http1>) {
-        if connection.has_extra_bytes() {
-            self.distrust();
-        }
-        if connection.end() {
-            self.keep(connection);
-        }
-    }
-
-    /// Hands `connection` to a waiting request, or stores it for the next one.
-    pub(super) fn keep(self: &Rc<Self>, mut connection: Box<Http1>) {
-        if self.waiting.is_empty() {
-            return self.set_aside(connection);
-        }
-        let endpoint = Rc::clone(self);
-        spawn_local(async move {
-            // Yield so that the runtime polls for I/O and notices any bytes that followed the last
-            // response.
-            yield_now().await;
-            match connection.listen() {
-                IdleInput::Nothing if endpoint.is_distrusted() => connection.spare_port(),
-                IdleInput::Nothing => endpoint
-                    .waiting
-                    .hand_over(connection)
-                    .into_iter()
-                    .for_each(|unneeded| endpoint.set_aside(unneeded)),
-                IdleInput::Bytes => endpoint.distrust(),
-                IdleInput::End => {}
-            }
-        });
-    }
-
-    /// Stops reusing connections to this endpoint for [`NO_REUSE_PERIOD`].
-    fn distrust(&self) {
-        if !self.is_distrusted() {
-            tracing::warn!(service = %self.connects.service, endpoint = %self.label, "received bytes after the end of a response; suspending connection reuse for \
-                 one minute");
-        }
-        self.distrusted_since.set(Some(self.budget.now()));
-        let idle = std::mem::take(&mut *self.idle.borrow_mut());
-        self.budget.remove(idle.len());
-    }
-
-    fn is_distrusted(&self) -> bool {
-        self.distrusted_since.get().is_some_and(|since| {
-            self.budget.now().saturating_duration_since(since) < NO_REUSE_PERIOD
-        })
-    }
-
-    fn set_aside(&self, connection: Box<Http1>) {
-        if self.is_distrusted() {
-            return connection.spare_port();
-        }
-        if self.is_retired.get() || self.is_crowded() {
-            return;
-        }
-        if self.budget.is_full(self.idle.borrow().len()) {
-            self.close_oldest();
-        }
-        self.budget.add();
-        self.idle
-            .borrow_mut()
-            .push_back((self.budget.now(), connection));
-    }
-
-    /// Returns the time when the oldest idle connection became idle.
-    pub(super) fn oldest(&self) -> Option<Instant> {
-        self.idle.borrow().front().map(|(since, _)| *since)
-    }
-
-    /// Closes the oldest idle connection.
-    pub(super) fn close_oldest(&self) {
-        if let Some((_, connection)) = self.idle.borrow_mut().pop_front() {
-            // If every request opens a new connection, one connection per request is also closed
-            // here, so avoid leaving sockets in `TIME_WAIT`.
-            connection.spare_port();
-            self.budget.remove(1);
-        }
     }
 
     /// Builds the error for a failed exchange. `is_unsent` is true if it is certain that no part of

@@ -110,6 +110,17 @@ impl EndpointRegistry {
         new
     }
 
+    /// Returns the number of requests that count against any endpoint.
+    #[cfg(test)]
+    pub(crate) fn requests_in_flight(&self) -> u32 {
+        let services = self.services.lock().unwrap();
+        let all = services
+            .values()
+            .flat_map(HashMap::values)
+            .filter_map(Weak::upgrade);
+        all.map(|health| health.requests_in_flight()).sum()
+    }
+
     /// Returns the load of a service that has limits or a breaker. This takes a lock, so do not
     /// call it per request.
     pub(in crate::upstream) fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {

@@ -19,7 +19,7 @@ async function unreachable({ page }) {
     document.onkeyup = () => window.pending.delete(document.activeElement);
     return document.querySelectorAll('a, button, input, select, textarea, [tabindex]').length;
   });
-  for (let presses = 0; presses < count + 3; presses++) await page.keyboard.press('Tab');
+  for (let presses = 0; presses < 2 * count + 6 && (await page.evaluate(() => window.pending.size)); presses++) await page.keyboard.press('Tab');
   return page.evaluate(() => (document.activeElement.blur(), [...window.pending].filter((control) => control.isConnected).length));
 }
 

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::parse::{CONSISTENCIES, FORMATS, RECORDS, TYPES};
 use super::spec::DropGuard;
 use crate::model::Kind;
-use crate::model::kinds::service;
+use crate::model::kinds::{route, service};
 use crate::model::limits::{DEPLOY_OPTIONS_LEVEL, SECURED_DNS_LEVEL};
 use crate::model::schema::duration::format_duration;
 use crate::model::schema::{Field, Protection, Type};
@@ -176,6 +176,7 @@ fn guard() -> Type {
 }
 
 fn routes() -> Type {
+    let [send_prefix, restore_prefix] = route::fields::prefix_options();
     let service = service::fields::spec().without(|name| FROM_REGISTRY.contains(&name));
     Type::object([
         Field::new(
@@ -224,6 +225,8 @@ fn routes() -> Type {
             "If `true`, the service receives the full path. Otherwise the prefix is removed.",
         )
         .or(false),
+        send_prefix,
+        restore_prefix,
         Field::new(
             "forgetAfter",
             up_to_a_day(),

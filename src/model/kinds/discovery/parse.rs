@@ -11,6 +11,7 @@ use serde_json::json;
 use super::fields::FROM_REGISTRY;
 use crate::model::Name;
 use crate::model::kinds::route::parse::lookalikes::path_warning;
+use crate::model::kinds::route::parse::rewrite::prefix_options;
 use crate::model::kinds::route::parse_route;
 use crate::model::kinds::service::parse::{service, tls};
 use crate::model::schema::cursor::{Cursor, Object};
@@ -230,6 +231,10 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
     let metadata = object.require("metadata", report)?.texts(report);
     let path = text(&object.require("path", report)?, report)?;
     let keep_prefix = object.boolean("keepPrefix", report);
+    let removes_prefix = keep_prefix != Some(true) && path != "/";
+    let problem =
+        (!removes_prefix).then_some("needs a `path` other than `/`, without `keepPrefix`");
+    let [send_prefix, restore_prefix] = prefix_options(&object, problem, report);
     let forget_after = object.duration("forgetAfter", report);
     if !path.contains(SERVICE) && !hostnames.iter().any(|hostname| hostname.contains(SERVICE)) {
         cursor.fail(
@@ -286,6 +291,8 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
         hostnames,
         path,
         keep_prefix: keep_prefix?,
+        send_prefix,
+        restore_prefix,
         forget_after: forget_after?,
         service: json!({}),
     })

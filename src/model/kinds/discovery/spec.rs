@@ -42,6 +42,10 @@ pub struct RouteTemplate {
     pub path: String,
     /// Whether the path prefix is kept in the request that is sent to the service.
     pub keep_prefix: bool,
+    /// Whether the service gets the removed prefix in `X-Forwarded-Prefix`.
+    pub send_prefix: bool,
+    /// Whether the removed prefix is restored in `Location` and cookie paths.
+    pub restore_prefix: bool,
     /// How long a route is kept after its service disappears from the registry.
     pub forget_after: Duration,
     /// The spec of the generated services, without endpoints.

@@ -11,6 +11,7 @@ use super::fields::FILTERS;
 use crate::model::kinds::route::parse::{
     SeenInRoute, backend_refs, filters, matches, rule_matches, rule_name, spec_of,
 };
+use crate::model::kinds::route::session;
 use crate::model::schema::cursor::{Cursor, Object};
 use crate::model::schema::report::Report;
 use crate::model::spec::Pattern;
@@ -27,7 +28,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         .get("name")
         .and_then(|field| rule_name(&field, seen, report));
     let matches = rule_matches(&object, grpc_match, seen, report);
-    let filters = if has_known_filters(&object, report) {
+    let mut filters = if has_known_filters(&object, report) {
         filters::of_rule(&object, None, report)
     } else {
         Vec::new()
@@ -40,6 +41,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         );
     }
     let backend_refs = backend_refs(cursor, &backends, "UNAVAILABLE", filters_of_backend, report);
+    filters.extend(session::of_rule(&object, report));
     Some(Rule {
         name,
         matches: matches?.into(),
@@ -308,8 +310,8 @@ mod tests {
                 "unknown field",
             ),
             (
-                json!({"rules": [{"sessionPersistence": {}}]}),
-                "/rules/0/sessionPersistence",
+                json!({"rules": [{"sessionPersistence": {"idleTimeout": "1m"}}]}),
+                "/rules/0/sessionPersistence/idleTimeout",
                 "not supported yet",
             ),
             (

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::error_pages;
 use super::jwt::SignatureAlgorithm;
 use super::parse::CODINGS;
 use super::parse::jwt::ENCODINGS;
@@ -79,6 +80,7 @@ pub(super) fn spec() -> Type {
             compression(),
             "Settings for compressing responses.",
         ),
+        error_pages::field(),
     ])
 }
 

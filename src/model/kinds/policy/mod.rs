@@ -1,6 +1,7 @@
 //! The `Policy` kind: checks of requests, and processing of responses.
 
 pub(crate) mod compression;
+pub(crate) mod error_pages;
 pub(super) mod fields;
 pub(crate) mod jwk;
 pub(crate) mod jwt;

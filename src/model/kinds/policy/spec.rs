@@ -10,6 +10,7 @@ use http::{HeaderName, HeaderValue, Method, StatusCode};
 use crate::model::Name;
 use crate::model::spec::Compression;
 use crate::model::spec::Cors;
+use crate::model::spec::ErrorPage;
 use crate::model::spec::Networks;
 use crate::model::spec::{ClaimPath, JwtMethod};
 use crate::model::spec::{Filter, RouteSpec};
@@ -43,6 +44,8 @@ pub struct PolicySpec {
     pub security_headers: Option<SecurityHeaders>,
     /// The settings for compressing responses.
     pub compression: Option<Arc<Compression>>,
+    /// The bodies of error responses.
+    pub error_pages: Box<[Arc<ErrorPage>]>,
 }
 
 /// A reference to a policy from a rule, a route or a service.

@@ -7,8 +7,10 @@ use serde_json::{Map, Value, json};
 use super::parse::cors::ENTRY_BYTES_MAX;
 use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SCHEMES, TYPES};
 use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
+use super::parse::rewrite::inserts_groups;
+use super::session;
 use crate::model::kinds::policy;
-use crate::model::limits::{BACKEND_REDIRECT_LEVEL, POLICY_LEVEL};
+use crate::model::limits::{BACKEND_REDIRECT_LEVEL, EDGE_LEVEL, POLICY_LEVEL};
 use crate::model::schema::{Field, Reach, Type};
 use crate::model::{Kind, units};
 
@@ -54,7 +56,8 @@ pub(super) fn spec() -> Type {
         Field::new("limits", limits(), "The limits on the size of a request."),
     ];
     let rules = parts.rules(own_fields);
-    route(Field::new("rules", rules, RULES).or([json!({})]))
+    let rules = Field::new("rules", rules, RULES).or([json!({})]);
+    route(rules.since_if((inserts_groups, "replaceFullPath"), EDGE_LEVEL))
 }
 
 /// The description of the field `rules`.
@@ -123,10 +126,9 @@ impl RuleParts {
                 "The services that receive the requests. Without a service, a redirect or a fixed \
                  response, the rule responds with 500, or with UNAVAILABLE to gRPC calls.",
             ),
+            session::field(),
         ];
-        Type::object(shared_fields.into_iter().chain(own_fields))
-            .planned(&["sessionPersistence"])
-            .list(ENTRIES_MAX)
+        Type::object(shared_fields.into_iter().chain(own_fields)).list(ENTRIES_MAX)
     }
 
     fn filters(&self, is_of_backend: bool) -> Type {
@@ -260,15 +262,26 @@ pub(crate) fn header() -> Type {
 }
 
 fn modifier() -> Type {
+    let header = Type::object([
+        Field::required("name", HEADER_NAME, "The header's name."),
+        Field::new("value", HEADER_VALUE, "The header's value.").confidential(),
+        Field::new(
+            "template",
+            HEADER_VALUE,
+            "A value with variables such as `{address}`, instead of `value`.",
+        )
+        .confidential()
+        .since(EDGE_LEVEL),
+    ]);
     Type::object([
         Field::new(
             "set",
-            header().list(ENTRIES_MAX),
+            header.clone().list(ENTRIES_MAX),
             "The headers to set, replacing their values.",
         ),
         Field::new(
             "add",
-            header().list(ENTRIES_MAX),
+            header.list(ENTRIES_MAX),
             "The headers to add to existing values.",
         ),
         Field::new(
@@ -293,7 +306,8 @@ fn new_path() -> Field {
         Field::new(
             "replaceFullPath",
             Type::Text(0..=PATH_BYTES_MAX),
-            "The whole new path, in which `{name}` inserts a parameter of a `PathTemplate`.",
+            "The whole new path, in which `{name}` inserts a parameter of a `PathTemplate`, and \
+             `{1}` or `{name}` a group of a `RegularExpression`.",
         ),
         Field::new(
             "replacePrefixMatch",
@@ -325,7 +339,23 @@ fn redirect() -> Type {
 }
 
 fn rewrite() -> Type {
-    Type::object([new_hostname(), new_path()])
+    Type::object(
+        [new_hostname(), new_path()]
+            .into_iter()
+            .chain(prefix_options()),
+    )
+}
+
+/// Returns the fields for an application whose prefix is replaced.
+pub(crate) fn prefix_options() -> [Field; 2] {
+    [
+        ("sendPrefix", "If `true`, the backend gets the matched prefix in `X-Forwarded-Prefix`."),
+        (
+            "restorePrefix",
+            "If `true`, the matched prefix is restored in the response's `Location` and cookie paths.",
+        ),
+    ]
+    .map(|(name, doc)| Field::new(name, Type::Bool, doc).or(false).since(EDGE_LEVEL))
 }
 
 pub(crate) fn cors() -> Type {

@@ -6,7 +6,9 @@ pub(super) mod fields;
 pub(crate) mod mirror;
 pub(super) mod parse;
 pub(crate) mod pattern;
+pub(crate) mod session;
 pub(crate) mod spec;
+pub(crate) mod variable;
 
 use itertools::Itertools as _;
 use serde_json::Value;

@@ -191,6 +191,27 @@ impl Pattern {
         }
     }
 
+    /// Returns the index of the group with this name or number. Group 0 is the whole value.
+    pub(crate) fn group_index(&self, name: &str) -> Option<usize> {
+        let Form::Whole(regex) = &self.form else {
+            return None;
+        };
+        match name.parse() {
+            Ok(index) => (index < regex.captures_len()).then_some(index),
+            Err(_) => regex.capture_names().position(|own| own == Some(name)),
+        }
+    }
+
+    /// Returns the part of `value` that a group matches, which is empty for an unused group.
+    pub(crate) fn group<'v>(&self, name: &str, value: &'v str) -> Option<&'v str> {
+        let Form::Whole(regex) = &self.form else {
+            return None;
+        };
+        let index = self.group_index(name)?;
+        let found = regex.captures(value.as_bytes())?.get(index);
+        value.get(found.map_or(0..0, |found| found.range()))
+    }
+
     /// Returns the number of compiled expressions in the pattern.
     pub fn regex_count(&self) -> usize {
         match &self.form {

@@ -19,6 +19,7 @@ use crate::model::spec::Cors;
 use crate::model::spec::Pattern;
 use crate::model::spec::PolicyRef;
 use crate::model::spec::RequestMirror;
+use crate::model::spec::{HeaderTemplate, SessionPersistence};
 
 /// A parsed route, ready to be served.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -76,6 +77,14 @@ impl Rule {
     /// Returns the rule's timeouts, which are all disabled by default.
     pub fn timeouts(&self) -> Timeouts {
         self.timeouts.as_deref().copied().unwrap_or_default()
+    }
+
+    /// Returns the settings that keep a client on one endpoint.
+    pub fn session_persistence(&self) -> Option<&SessionPersistence> {
+        self.filters.iter().find_map(|filter| match filter {
+            Filter::SessionPersistence(settings) => Some(&**settings),
+            _ => None,
+        })
     }
 
     /// Returns the maximum size of a request body, or `None` if the listener's limit applies.
@@ -258,6 +267,9 @@ pub enum Filter {
     RequestMirror(RequestMirror),
     /// Applies a policy to the rule, or disables one. May be repeated.
     Policy(PolicyRef),
+    /// The rule's `sessionPersistence`. It follows the written filters, because a field would enlarge
+    /// every rule.
+    SessionPersistence(Box<SessionPersistence>),
 }
 
 /// Header changes, applied in the order set, add, remove. Each name occurs in at most one list.
@@ -269,6 +281,8 @@ pub struct HeaderModifier {
     pub add: Vec<HeaderValue>,
     /// Headers that are removed.
     pub remove: Vec<HeaderName>,
+    /// Headers whose values are computed for each request.
+    pub templates: Box<[HeaderTemplate]>,
 }
 
 /// A header name and value.
@@ -312,12 +326,16 @@ pub struct UrlRewrite {
     pub hostname: Option<String>,
     /// The new path.
     pub path: Option<PathModifier>,
+    /// Whether the backend gets the replaced prefix in `X-Forwarded-Prefix`.
+    pub send_prefix: bool,
+    /// Whether the replaced prefix is restored in the response's `Location` and cookie paths.
+    pub restore_prefix: bool,
 }
 
 /// A change to the path. The query is preserved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PathModifier {
-    /// Replaces the whole path. `{name}` inserts a parameter of the rule's `PathTemplate` matches.
+    /// Replaces the whole path. `{name}` inserts a parameter of a template or a group of an expression.
     ReplaceFullPath(String),
     /// Replaces the matched prefix. The rule must have exactly one match, of type `PathPrefix`.
     ReplacePrefixMatch(String),

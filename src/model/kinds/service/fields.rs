@@ -1,5 +1,6 @@
 //! Declares the fields of a `Service`, of its TLS settings, and of a registration.
 
+use super::balancing;
 use super::health_check::PassiveCheck;
 use super::parse::PROTOCOLS;
 use super::parse::health_check::TYPES;
@@ -49,7 +50,7 @@ pub(crate) fn spec() -> Type {
         .since(TLS_LEVEL),
         Field::new(
             "loadBalancing",
-            load_balancing(),
+            balancing::declaration(),
             "The way in which an endpoint is chosen.",
         ),
         // It cannot be disabled, because a connection attempt would then wait for the kernel's much
@@ -123,17 +124,6 @@ fn weight() -> Field {
     .or(1)
 }
 
-fn load_balancing() -> Type {
-    let policies = Type::choice(&[("RoundRobin", ())]);
-    let policies = policies.planned(&["LeastRequest", "Random", "ConsistentHash", "PeakEwma"]);
-    let policy = Field::new(
-        "policy",
-        policies,
-        "The algorithm, which respects the weights.",
-    );
-    Type::object([policy.or("RoundRobin")]).planned(&["hashOn"])
-}
-
 /// Returns the type of a TLS client's settings. `if_missing` is the effect of a client certificate
 /// that does not exist.
 pub(crate) fn tls(if_missing: &'static str) -> Type {
@@ -192,7 +182,6 @@ fn health_check() -> Type {
         )
         .or(0),
     ])
-    .planned(&["slowStart"])
 }
 
 fn active_check() -> Type {

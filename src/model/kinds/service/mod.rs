@@ -1,6 +1,7 @@
 //! The `Service` kind: a backend and its endpoints. Endpoints that register themselves send a
 //! document that is declared here too.
 
+pub(crate) mod balancing;
 pub(super) mod fields;
 pub(crate) mod health_check;
 pub(crate) mod overload;

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use crate::model::Name;
 use crate::model::spec::HealthCheck;
+use crate::model::spec::LoadBalancing;
 use crate::model::spec::OverloadPolicy;
 use crate::model::spec::ServiceDiscovery;
 use crate::model::spec::ServiceTls;
+use crate::model::spec::Variable;
 
 /// A parsed service, ready to be served.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +31,8 @@ pub struct ServiceSpec {
     pub overload: Option<Arc<OverloadPolicy>>,
     /// The policies that apply to every request for this service.
     pub policies: Box<[Name]>,
+    /// The balancing settings, or `None` for plain round robin.
+    pub load_balancing: Option<Arc<LoadBalancing>>,
 }
 
 /// One address of a service. Addresses are unique within a service.
@@ -69,6 +73,11 @@ impl ServiceSpec {
         self.health_check
             .as_deref()
             .unwrap_or_else(|| HealthCheck::standard())
+    }
+
+    /// Returns the key of consistent hashing, if the service uses that policy.
+    pub fn hash_on(&self) -> Option<&Variable> {
+        self.load_balancing.as_ref()?.hash_on.as_ref()
     }
 
     /// Returns the name of the `Certificate` resource that the gateway presents to the endpoints.

@@ -170,11 +170,7 @@ fn errors_name_the_field_and_the_fix() {
             "/active/headers/0/value",
             "control characters",
         ),
-        (
-            json!({"slowStart": "30s"}),
-            "/slowStart",
-            "not supported yet",
-        ),
+        (json!({"slowStart": "30s"}), "/slowStart", "unknown field"),
     ] {
         let document = json!({"endpoints": [{"address": "a:1"}], "healthCheck": health_check});
         assert_bad_service(&document, &[(&format!("/healthCheck{path}"), message)]);

@@ -4,6 +4,7 @@ mod backends;
 mod cors;
 mod declarations;
 mod discovery;
+mod edge;
 mod filters;
 mod health_check;
 mod levels;
@@ -135,8 +136,11 @@ fn invalid_route_structure_is_reported() {
             vec![("/rules/0/a~1b~0c", "unknown field \"a/b~c\"")],
         ),
         (
-            with_rule(json!({"sessionPersistence": {}})),
-            vec![("/rules/0/sessionPersistence", "not supported yet")],
+            with_rule(json!({"sessionPersistence": {"idleTimeout": "1m"}})),
+            vec![(
+                "/rules/0/sessionPersistence/idleTimeout",
+                "not supported yet",
+            )],
         ),
         (
             with_rule(json!({"name": "A"})),

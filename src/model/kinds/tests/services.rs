@@ -21,7 +21,7 @@ fn invalid_services_are_reported() {
         (
             json!({"loadBalancing": {"policy": "Random"}}),
             "/loadBalancing/policy",
-            "not supported yet",
+            "valid values are RoundRobin, LeastRequest, PeakEwma, ConsistentHash",
         ),
         (
             json!({"loadBalancing": {"policy": "Best"}}),
@@ -31,7 +31,7 @@ fn invalid_services_are_reported() {
         (
             json!({"loadBalancing": {"hashOn": {}}}),
             "/loadBalancing/hashOn",
-            "not supported yet",
+            "applies only to",
         ),
         (
             json!({"connectTimeout": "0s"}),
@@ -114,6 +114,7 @@ fn good_services_are_resolved() {
     assert_eq!(
         empty,
         ServiceSpec {
+            load_balancing: None,
             policies: Box::default(),
             endpoints: vec![],
             protocol,

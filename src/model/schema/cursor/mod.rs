@@ -461,27 +461,20 @@ impl<'a> Cursor<'a> {
         let Type::Choice(choices) = self.ty else {
             return self.misdeclared(report);
         };
-        let not_yet = choices.planned;
         let text = self.string(report)?;
         let found = served
             .iter()
             .find(|(name, _)| *name == text)
             .map(|(_, value)| *value);
-        if found.is_none() && not_yet.contains(&text) {
-            self.fail(report, format!("{text:?} is not supported yet"));
-        } else if found.is_none() {
-            let known: Vec<&str> = served
-                .iter()
-                .map(|(name, _)| *name)
-                .chain(not_yet.iter().copied())
-                .collect();
+        if found.is_none() {
+            let problem = match choices.planned.contains(&text) {
+                true => format!("{text:?} is not supported yet"),
+                false => format!("unknown value {}", shown(text)),
+            };
+            let valid: Vec<&str> = served.iter().map(|(name, _)| *name).collect();
             self.fail(
                 report,
-                format!(
-                    "unknown value {}; valid values are {}",
-                    shown(text),
-                    known.join(", ")
-                ),
+                format!("{problem}; valid values are {}", valid.join(", ")),
             );
         }
         found

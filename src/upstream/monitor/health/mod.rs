@@ -139,6 +139,13 @@ pub(in crate::upstream) struct EndpointHealth {
     attempts: AtomicU64,
     /// The number of all failed requests.
     failures: AtomicU64,
+    /// The number of requests in flight, if the service's policy compares loads.
+    in_flight: AtomicU32,
+    /// The time at which this node learned of the endpoint.
+    created: u64,
+    /// The time at which the endpoint was added to a service in use, or recovered. Zero if it has
+    /// been usable from the start.
+    in_use_since: AtomicU64,
     details: Mutex<Details>,
 }
 
@@ -202,6 +209,7 @@ impl EndpointHealth {
             };
             EndpointHealth {
                 owner: Some(owner),
+                created: stamp(Instant::now()),
                 ..EndpointHealth::default()
             }
         })
@@ -241,6 +249,10 @@ impl EndpointHealth {
             Ordering::Relaxed,
         );
         let before = self.exclusions.swap(exclusions, Ordering::Relaxed);
+        if before != 0 && exclusions == 0 {
+            self.in_use_since
+                .store(stamp(Instant::now()), Ordering::Relaxed);
+        }
         if let Some(Owner {
             health, excluded, ..
         }) = &self.owner
@@ -356,6 +368,30 @@ impl EndpointHealth {
         if is_failure {
             self.failures.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    pub(in crate::upstream) fn begin_request(&self) {
+        self.in_flight.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(in crate::upstream) fn end_request(&self) {
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    pub(in crate::upstream) fn requests_in_flight(&self) -> u32 {
+        self.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Records that the endpoint joined a service that was in use. Each worker notices this at its
+    /// own time, which must not restart a slow start.
+    pub(in crate::upstream) fn note_added(&self) {
+        self.in_use_since.fetch_max(self.created, Ordering::Relaxed);
+    }
+
+    /// Returns the time since the endpoint was added or recovered, if either has happened.
+    pub(in crate::upstream) fn time_in_use(&self, now: Instant) -> Option<Duration> {
+        let since = self.in_use_since.load(Ordering::Relaxed);
+        (since != 0).then(|| Duration::from_millis(stamp(now).saturating_sub(since)))
     }
 
     /// Returns the numbers of all requests and of failed ones.

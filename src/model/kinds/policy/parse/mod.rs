@@ -11,7 +11,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 
 use super::networks::{Networks, parse_network};
-use super::{KIND, is_section};
+use super::{KIND, error_pages, is_section};
 use crate::model::Name;
 use crate::model::kinds::route::parse::matches::{METHODS, header_name};
 use crate::model::kinds::route::parse::{backend, cors};
@@ -59,6 +59,9 @@ pub(crate) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
     let compression = object.optional("compression", |field| {
         compression(field, report).map(Arc::new)
     });
+    let page =
+        |field: &Cursor<'_>, report: &mut Report| error_pages::page(field, report).map(Arc::new);
+    let error_pages = object.each("errorPages", page, report);
     if object.get("authentication").is_none()
         && access
             .iter()
@@ -90,6 +93,7 @@ pub(crate) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
         cors: cors?,
         security_headers: security_headers?,
         compression: compression?,
+        error_pages,
     })
 }
 
@@ -158,7 +162,7 @@ fn fixed_response(cursor: &Cursor<'_>, report: &mut Report) -> Option<FixedRespo
     })
 }
 
-fn content_type(text: &str) -> Result<HeaderValue, &'static str> {
+pub(super) fn content_type(text: &str) -> Result<HeaderValue, &'static str> {
     let is_type = text.split(';').next().is_some_and(|kind| {
         kind.trim()
             .split('/')

@@ -106,6 +106,7 @@ fn refuse_cors_header_changes(filter: &Filter, rule: Pointer, report: &mut Repor
         .map(|field| &field.name);
     if let Some(name) = written
         .chain(&modifier.remove)
+        .chain(modifier.templates.iter().map(|template| &template.name))
         .find(|name| name.as_str().starts_with("access-control-"))
     {
         let message = format!(

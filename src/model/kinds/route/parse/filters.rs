@@ -6,12 +6,13 @@ use super::matches::header_name;
 use super::{cors, mirror, rewrite};
 use crate::model::hostname;
 use crate::model::kinds::policy::parse as policy;
+use crate::model::kinds::route::variable::template_parts;
 use crate::model::schema::cursor::{Cursor, Object, Pointer};
 use crate::model::schema::report::Report;
 use crate::model::schema::{Type, host};
 use crate::model::spec::{
-    Filter, HeaderModifier, HeaderValue, PathModifier, RedirectScheme, RequestRedirect, RouteMatch,
-    UrlRewrite,
+    Filter, HeaderModifier, HeaderTemplate, HeaderValue, PathModifier, RedirectScheme,
+    RequestRedirect, RouteMatch, TemplatePart, UrlRewrite, Variable,
 };
 
 pub(crate) const SCHEMES: [(&str, RedirectScheme); 2] = [
@@ -48,6 +49,9 @@ const RESERVED_HEADERS: [&str; 8] = [
     "transfer-encoding",
     "upgrade",
 ];
+
+const CONTROL_CHARACTERS: &str =
+    "a header value must not contain control characters other than tabs (RFC 9110 5.5)";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FilterType {
@@ -138,10 +142,10 @@ fn filters(
         seen.push((filter_type, cursor.path()));
         filters.extend(match filter_type {
             FilterType::RequestHeaderModifier => {
-                modifier(&settings, true, report).map(Filter::RequestHeaderModifier)
+                modifier(&settings, true, matches, report).map(Filter::RequestHeaderModifier)
             }
             FilterType::ResponseHeaderModifier => {
-                modifier(&settings, false, report).map(Filter::ResponseHeaderModifier)
+                modifier(&settings, false, matches, report).map(Filter::ResponseHeaderModifier)
             }
             FilterType::RequestRedirect => {
                 redirect(&settings, matches, report).map(Filter::RequestRedirect)
@@ -192,25 +196,80 @@ fn settings_of<'a>(cursor: &Cursor<'a>, report: &mut Report) -> Option<(FilterTy
         .map(|settings| (filter_type, settings))
 }
 
-fn modifier(cursor: &Cursor<'_>, is_request: bool, report: &mut Report) -> Option<HeaderModifier> {
+fn modifier(
+    cursor: &Cursor<'_>,
+    is_request: bool,
+    matches: Option<&[RouteMatch]>,
+    report: &mut Report,
+) -> Option<HeaderModifier> {
     let object = cursor.object(report)?;
     let mut seen: Vec<HeaderName> = Vec::new();
-    let set = object.each(
-        "set",
-        |entry, report| header_value(entry, true, &mut seen, report),
-        report,
-    );
-    let add = object.each(
-        "add",
-        |entry, report| header_value(entry, !is_request, &mut seen, report),
-        report,
-    );
+    let mut templates = Vec::new();
+    let [set, add] = [("set", false), ("add", true)].map(|(list, is_added)| {
+        let mut values = Vec::new();
+        for entry in object.list(list, report) {
+            if entry.peek("template").is_some() {
+                templates.extend(header_template(
+                    &entry, is_added, matches, &mut seen, report,
+                ));
+            } else {
+                values.extend(header_value(
+                    &entry,
+                    !(is_added && is_request),
+                    &mut seen,
+                    report,
+                ));
+            }
+        }
+        values
+    });
     let remove = object.each(
         "remove",
         |entry, report| modified_name(entry, !is_request, &mut seen, report),
         report,
     );
-    Some(HeaderModifier { set, add, remove })
+    Some(HeaderModifier {
+        set,
+        add,
+        remove,
+        templates: templates.into(),
+    })
+}
+
+fn header_template(
+    cursor: &Cursor<'_>,
+    is_added: bool,
+    matches: Option<&[RouteMatch]>,
+    seen: &mut Vec<HeaderName>,
+    report: &mut Report,
+) -> Option<HeaderTemplate> {
+    let object = cursor.object(report)?;
+    let name = modified_name(&object.require("name", report)?, true, seen, report);
+    let field = object.require("template", report)?;
+    if object.get("value").is_some() {
+        field.fail(
+            report,
+            "cannot be combined with `value`: remove one of them",
+        );
+    }
+    if name == Some(http::header::HOST) {
+        field.fail(report, "`host` cannot have a template: use `value`");
+    }
+    let read = |text: &str| {
+        FieldValue::from_str(text).map_err(|_| CONTROL_CHARACTERS)?;
+        let parts = template_parts(text)?;
+        for part in &parts {
+            if let TemplatePart::Variable(Variable::Capture(name)) = part {
+                rewrite::check_capture(name, matches)?;
+            }
+        }
+        Ok::<_, String>(parts)
+    };
+    Some(HeaderTemplate {
+        parts: field.read(read, report)?,
+        name: name?,
+        is_added,
+    })
 }
 
 pub(crate) fn header_value(
@@ -239,9 +298,7 @@ pub(crate) fn header_value(
         );
         return None;
     }
-    let value = FieldValue::from_str(text).map_err(
-        |_| "a header value must not contain control characters other than tabs (RFC 9110 5.5)",
-    );
+    let value = FieldValue::from_str(text).map_err(|_| CONTROL_CHARACTERS);
     Some(HeaderValue {
         value: field.check(report, value)?,
         name: name?,
@@ -250,7 +307,7 @@ pub(crate) fn header_value(
 
 /// Parses the name of a header that a modifier may change. `Host` is allowed only if `host` is
 /// true.
-fn modified_name(
+pub(crate) fn modified_name(
     cursor: &Cursor<'_>,
     host: bool,
     seen: &mut Vec<HeaderName>,
@@ -347,7 +404,15 @@ fn url_rewrite(
     let path = object
         .get("path")
         .and_then(|field| path_modifier(&field, matches, report));
-    Some(UrlRewrite { hostname, path })
+    let replaces_prefix = matches!(path, Some(PathModifier::ReplacePrefixMatch(_)));
+    let problem = (!replaces_prefix).then_some("needs a `path` of type ReplacePrefixMatch");
+    let [send_prefix, restore_prefix] = rewrite::prefix_options(&object, problem, report);
+    Some(UrlRewrite {
+        hostname,
+        path,
+        send_prefix,
+        restore_prefix,
+    })
 }
 
 fn hostname(object: &Object<'_>, report: &mut Report) -> Option<String> {

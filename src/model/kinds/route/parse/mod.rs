@@ -6,10 +6,11 @@ pub(crate) mod lookalikes;
 pub(crate) mod matches;
 mod mirror;
 mod retry;
-mod rewrite;
+pub(crate) mod rewrite;
 
 use std::collections::BTreeMap;
 
+use super::session;
 use crate::model::Name;
 use crate::model::kinds::policy::parse as policy;
 use crate::model::schema::cursor::{Cursor, Object, Pointer};
@@ -121,7 +122,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         .get("name")
         .and_then(|field| rule_name(&field, seen, report));
     let matches = rule_matches(&object, matches::route_match, seen, report);
-    let filters = filters::of_rule(&object, matches.as_deref(), report);
+    let mut filters = filters::of_rule(&object, matches.as_deref(), report);
     let backends = object.list("backendRefs", report);
     let is_redirect = filters
         .iter()
@@ -143,6 +144,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         filters::of_backend(backend, matches.as_deref(), report)
     };
     let backend_refs = backend_refs(cursor, &backends, "500", backend_filters, report);
+    filters.extend(session::of_rule(&object, report));
     let timeouts = object.optional("timeouts", |field| timeouts(field, report).map(Box::new));
     let retry = object.optional("retry", |field| retry::retry(field, report).map(Box::new))?;
     let limits = object.optional("limits", |field| limits(field, report).map(Box::new));

@@ -1,7 +1,9 @@
 //! Validates the path replacements of rewrites and redirects.
 
 use crate::model::path::{self, EscapedSlashes};
-use crate::model::spec::{PathMatchType, RouteMatch};
+use crate::model::schema::cursor::Object;
+use crate::model::schema::report::Report;
+use crate::model::spec::{Document, PathMatchType, RouteMatch};
 use crate::model::template::{Template, parameter_name};
 
 /// Normalises a `replaceFullPath` value. `{name}` inserts a captured parameter, so every match in
@@ -16,15 +18,63 @@ pub(crate) fn full_path(text: &str, matches: Option<&[RouteMatch]>) -> Result<St
         normal.push('/');
         normal.push_str(&full_path_element(element, &mut names)?);
     }
-    for route_match in matches.unwrap_or_default() {
-        if let Some(missing) = names.iter().find(|name| !has_parameter(route_match, name)) {
-            return Err(format!(
-                "`{{{missing}}}` must be a parameter of every match in the rule (path type \
-                 PathTemplate)"
-            ));
-        }
+    for name in names {
+        check_capture(&name, matches)?;
     }
     Ok(normal)
+}
+
+/// Checks that every match of the rule captures `name`.
+pub(super) fn check_capture(name: &str, matches: Option<&[RouteMatch]>) -> Result<(), String> {
+    let mut matches = matches.unwrap_or_default().iter();
+    match matches.all(|route_match| has_parameter(route_match, name)) {
+        true => Ok(()),
+        false => Err(format!(
+            "`{{{name}}}` must be a parameter of every match in the rule (path type \
+             PathTemplate), or a group of its RegularExpression"
+        )),
+    }
+}
+
+/// Returns true if a rule matches an expression, and inserts captures into a path.
+pub(crate) fn inserts_groups(rule: &Document<'_>) -> bool {
+    fn has(value: &Document<'_>, name: &str, test: fn(&str) -> bool) -> bool {
+        match value {
+            Document::Object(fields) => fields.iter().any(|(own, value)| {
+                (own == name && value.as_str().is_some_and(test)) || has(value, name, test)
+            }),
+            Document::Array(values) => values.iter().any(|value| has(value, name, test)),
+            _ => false,
+        }
+    }
+    fn field<'d>(object: &'d Document<'d>, name: &str) -> Option<&'d Document<'d>> {
+        match object {
+            Document::Object(fields) => fields.get(name),
+            _ => None,
+        }
+    }
+    let Some(Document::Array(matches)) = field(rule, "matches") else {
+        return false;
+    };
+    let mut paths = matches.iter().filter_map(|found| field(found, "path"));
+    paths.any(|path| has(path, "type", |text| text == "RegularExpression"))
+        && has(rule, "replaceFullPath", |text| text.contains('{'))
+}
+
+/// Reads `sendPrefix` and `restorePrefix`. If there is a `problem`, it is reported for each one that
+/// is true.
+pub(crate) fn prefix_options(
+    owner: &Object<'_>,
+    problem: Option<&str>,
+    report: &mut Report,
+) -> [bool; 2] {
+    ["sendPrefix", "restorePrefix"].map(|name| {
+        let is_set = owner.boolean(name, report) == Some(true);
+        if let Some((field, problem)) = owner.get(name).zip(problem).filter(|_| is_set) {
+            field.fail(report, problem);
+        }
+        is_set
+    })
 }
 
 /// Normalises a `replacePrefixMatch` value. An empty value means `/`.
@@ -61,7 +111,10 @@ fn full_path_element(element: &str, names: &mut Vec<String>) -> Result<String, S
             .strip_prefix('{')
             .and_then(|inner| inner.split_once('}'))
             .ok_or_else(unpaired)?;
-        let name = parameter_name(name)?;
+        let name = match name.parse::<u8>() {
+            Ok(group) => group.to_string(),
+            Err(_) => parameter_name(name)?,
+        };
         normal.push_str(&text_of_element(text)?);
         normal.push_str(&format!("{{{name}}}"));
         names.push(name);
@@ -84,6 +137,9 @@ fn text_of_element(text: &str) -> Result<String, String> {
 }
 
 fn has_parameter(route_match: &RouteMatch, name: &str) -> bool {
+    if let Some(pattern) = &route_match.path.pattern {
+        return pattern.group_index(name).is_some();
+    }
     route_match.path.match_type == PathMatchType::PathTemplate
         && Template::parse(&route_match.path.value)
             .is_ok_and(|template| template.parameters().any(|known| known == name))

@@ -195,7 +195,10 @@ fn path(text: &str) -> Result<String, &'static str> {
 }
 
 /// Parses a list of statuses and status ranges such as `"200-299"`.
-fn statuses(cursor: &Cursor<'_>, report: &mut Report) -> Option<Vec<RangeInclusive<u16>>> {
+pub(crate) fn statuses(
+    cursor: &Cursor<'_>,
+    report: &mut Report,
+) -> Option<Vec<RangeInclusive<u16>>> {
     let fields = cursor.list(report)?;
     let read = |field: &Cursor<'_>, report: &mut Report| match field.is_string() {
         true => field.read(range_of_statuses, report),

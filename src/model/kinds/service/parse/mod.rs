@@ -8,13 +8,14 @@ pub(crate) mod tls;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::balancing;
 use super::schemes::split_url;
 use crate::model::kinds::{discovery, policy};
 use crate::model::schema::cursor::{Cursor, Object, Pointer};
 use crate::model::schema::host;
 use crate::model::schema::report::Report;
 use crate::model::spec::ServiceTls;
-use crate::model::spec::{Endpoint, Protocol, ServiceSpec};
+use crate::model::spec::{Endpoint, LoadBalancing, Protocol, ServiceSpec};
 
 pub(super) const PROTOCOLS: [Protocol; 4] = [
     Protocol::Http1,
@@ -30,12 +31,10 @@ pub(crate) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<Servic
     let protocol = object.choice("protocol", &protocols, report);
     let endpoints = endpoints(&object, protocol, report);
     let tls = protocol.and_then(|protocol| tls_of(&object, protocol, &endpoints, report));
-    if let Some(balancing) = object
+    let load_balancing = object
         .get("loadBalancing")
-        .and_then(|field| field.object(report))
-    {
-        balancing.choice("policy", &[("RoundRobin", ())], report);
-    }
+        .and_then(|field| balancing::parse(&field, endpoints.len(), report))
+        .filter(|settings| *settings != LoadBalancing::default());
     let connect_timeout = object.duration("connectTimeout", report);
     let health_check = object.optional("healthCheck", |field| {
         health_check::health_check(field, protocol, report).map(Arc::new)
@@ -54,6 +53,7 @@ pub(crate) fn service(cursor: &Cursor<'_>, report: &mut Report) -> Option<Servic
         discovery: discovery?,
         overload: overload?,
         policies,
+        load_balancing: load_balancing.map(Arc::new),
     })
 }
 

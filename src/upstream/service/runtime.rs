@@ -1,262 +1,45 @@
-//! A worker's runtime state for the services to which it has sent requests.
+//! One service's endpoints on one worker, its round robin, and the fallbacks for excluded endpoints.
 
-use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
-use std::sync::{Arc, PoisonError};
-use std::time::Instant;
+use std::sync::Arc;
 
 use itertools::{Itertools as _, izip};
 
-use super::addresses::{EndpointId, ResolvedEndpoint, resolve};
-use super::balance::{Points, RoundRobin, choose};
-use super::endpoint::idle::IdleBudget;
-use super::endpoint::{Connects, Endpoint};
-use super::monitor::health::Exclusion;
-use super::monitor::host_name::HostName;
-use super::monitor::registry::EndpointRegistry;
-use super::overload::ServiceLoad;
-use super::tls::TlsClients;
-use crate::model::{Name, spec};
-use crate::observe::CounterVec;
-use crate::table::{Certificate, Service, Snapshot};
+use super::Upstreams;
+use super::policy::Tier;
+use crate::model::spec;
+use crate::table::{Certificate, Service};
+use crate::upstream::addresses::{EndpointId, ResolvedEndpoint, resolve};
+use crate::upstream::balance::{Points, RoundRobin, choose};
+use crate::upstream::endpoint::{Connects, Endpoint};
+use crate::upstream::monitor::health::Exclusion;
+use crate::upstream::monitor::host_name::HostName;
 
 /// The maximum number of round-robin turns to skip in search of a usable endpoint. After that, all
 /// endpoints are scanned.
 const TURNS_SKIPPED_MAX: usize = 4;
 
-/// All services of one worker.
-#[derive(Debug)]
-pub struct Upstreams {
-    services: RefCell<HashMap<Name, Runtime, foldhash::fast::RandomState>>,
-    budget: Rc<IdleBudget>,
-    clients: Arc<TlsClients>,
-    registry: Arc<EndpointRegistry>,
-    /// Services with limits or a breaker.
-    limited: RefCell<HashMap<Name, Arc<ServiceLoad>>>,
-    /// The value of [`HostNames::changes`](super::monitor::host_name::HostNames::changes) when the
-    /// names were last applied.
-    names_seen: Cell<u64>,
-    connects: CounterVec,
-}
-
 /// The runtime state of one service: the service it was built from, and its endpoints and weights
 /// in spec order.
 #[derive(Debug)]
-struct Runtime {
-    service: Arc<Service>,
+pub(super) struct Runtime {
+    pub(super) service: Arc<Service>,
     certificate: Option<Arc<Certificate>>,
-    endpoints: Vec<Rc<Endpoint>>,
-    weights: Vec<u32>,
-    priorities: Vec<u32>,
+    pub(super) endpoints: Vec<Rc<Endpoint>>,
+    pub(super) weights: Vec<u32>,
+    pub(super) priorities: Vec<u32>,
     /// The host names from which some of the endpoints were resolved.
-    names: Vec<Arc<HostName>>,
+    pub(super) names: Vec<Arc<HostName>>,
     /// The round robin over the endpoints with the lowest priority value.
-    robin: RoundRobin,
+    pub(super) robin: RoundRobin,
     points: Points,
-}
-
-impl Upstreams {
-    /// Creates an empty set. A service is added on its first request. All workers share the TLS
-    /// `clients` and the `registry`. `connects` counts connection attempts by service and result.
-    pub fn new(
-        clients: Arc<TlsClients>,
-        registry: Arc<EndpointRegistry>,
-        connects: CounterVec,
-    ) -> Upstreams {
-        Upstreams {
-            services: RefCell::default(),
-            budget: Rc::default(),
-            clients,
-            registry,
-            limited: RefCell::default(),
-            names_seen: Cell::default(),
-            connects,
-        }
-    }
-
-    /// Returns the endpoint for a request's next attempt. `tried` lists the endpoints that the
-    /// request has already tried, in order.
-    ///
-    /// Excluded endpoints are skipped if there is an alternative, and endpoints that were already
-    /// tried come last. Connections present `certificate`, which must come from the same snapshot
-    /// as `service`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if no endpoint has a nonzero weight, or if all such endpoints are failing their health
-    /// checks.
-    pub fn endpoint(
-        &self,
-        service: &Arc<Service>,
-        certificate: Option<&Arc<Certificate>>,
-        tried: &[Rc<Endpoint>],
-    ) -> Result<Rc<Endpoint>, NoEndpoint> {
-        let mut services = self.services.borrow_mut();
-        let runtime = match services.get_mut(&service.id.name) {
-            Some(runtime) => {
-                runtime.follow(service, certificate, self);
-                runtime
-            }
-            None => services
-                .entry(service.id.name.clone())
-                .or_insert(Runtime::new(service, certificate, &[], self)),
-        };
-        if !tried.is_empty() {
-            // A retry does not use a round-robin turn. Otherwise the next request would start at
-            // the endpoint that just failed.
-            let first = runtime
-                .weighted()
-                .next()
-                .map(|(_, endpoint)| Rc::clone(endpoint))
-                .ok_or(NoEndpoint::None)?;
-            return Ok(runtime.select_by_weight(tried).unwrap_or(first));
-        }
-        let next = &runtime.endpoints[runtime.robin.pick().ok_or(NoEndpoint::None)?];
-        match next.is_excluded() {
-            false => Ok(Rc::clone(next)),
-            true => runtime.select(Rc::clone(next)).ok_or(NoEndpoint::Unhealthy),
-        }
-    }
-
-    /// Records a failure that counts against `endpoint`. After too many failures, the endpoint is
-    /// ejected if the service has other usable endpoints.
-    #[cold]
-    pub fn note_error(&self, service: &Service, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
-        let policy = &service.spec.health_check().passive;
-        let now = Instant::now();
-        if !endpoint.health().note_error(policy, now) {
-            return;
-        }
-        let services = self.services.borrow();
-        let Some(runtime) = services
-            .get(&service.id.name)
-            .filter(|runtime| runtime.service.id == service.id)
-        else {
-            return;
-        };
-        let _one_at_a_time = self
-            .registry
-            .ejecting
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let mut all = 0_usize;
-        let mut ejected = 1_usize;
-        let mut others = 0_usize;
-        for (_, other) in runtime.weighted() {
-            all += 1;
-            ejected += usize::from(other.exclusion() == Some(Exclusion::Ejected));
-            others += usize::from(!other.is_excluded() && !Rc::ptr_eq(other, endpoint));
-        }
-        if others == 0 || ejected * 100 > all * policy.max_ejected_percent as usize {
-            return;
-        }
-        if let Some(time) = endpoint
-            .health()
-            .eject(policy, reason, now, fastrand::f64())
-        {
-            let reason = reason.to_string();
-            tracing::warn!(service = %service.id.name, endpoint = %endpoint.label, reason, ?time, "ejecting the endpoint after consecutive failed requests");
-        }
-    }
-
-    /// Returns true if [`endpoint`](Upstreams::endpoint) would return an endpoint that is not in
-    /// `tried`.
-    pub fn has_untried(&self, service: &Service, tried: &[Rc<Endpoint>]) -> bool {
-        let services = self.services.borrow();
-        let is_new = |runtime: &Runtime| {
-            let is_panic = runtime.is_panic();
-            runtime
-                .weighted()
-                .any(|(_, endpoint)| !is_in(endpoint, tried) && may_be_chosen(endpoint, is_panic))
-        };
-        services.get(&service.id.name).is_some_and(is_new)
-    }
-
-    /// Returns the service's load across all workers, if the service has limits or a breaker.
-    pub fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
-        let known = self
-            .services
-            .borrow()
-            .get(&service.id.name)
-            .is_some_and(|runtime| runtime.service.id == service.id);
-        let load = self
-            .limited
-            .borrow()
-            .get(&service.id.name)
-            .filter(|_| known)
-            .cloned();
-        load.or_else(|| self.registry.load(service))
-    }
-
-    /// Applies changes to the addresses of host names, and closes idle connections whose slots are
-    /// needed by other requests. Called about every 100 ms.
-    pub fn tick(&self) {
-        self.follow_names();
-        for name in self
-            .limited
-            .borrow()
-            .iter()
-            .filter(|(_, load)| load.wants_connections())
-            .map(|(name, _)| name)
-        {
-            let services = self.services.borrow();
-            services
-                .get(name)
-                .iter()
-                .flat_map(|runtime| &runtime.endpoints)
-                .for_each(|endpoint| endpoint.make_room());
-        }
-    }
-
-    fn follow_names(&self) {
-        let changes = self.registry.names.changes();
-        if self.names_seen.replace(changes) == changes {
-            return;
-        }
-        for runtime in self
-            .services
-            .borrow_mut()
-            .values_mut()
-            .filter(|runtime| !runtime.names.is_empty())
-        {
-            runtime.resolve_again(self);
-        }
-    }
-
-    /// Closes the connection that has been idle longest. Returns false if there is none.
-    pub fn close_idle(&self) -> bool {
-        self.budget.close_oldest()
-    }
-
-    /// Forgets services that are not in `snapshot`, and closes connections that were idle for too
-    /// long. Called about once per second.
-    pub fn sweep(&self, snapshot: &Snapshot, now: Instant) {
-        let mut services = self.services.borrow_mut();
-        services.retain(|name, runtime| {
-            let is_present = snapshot
-                .service(name)
-                .is_some_and(|present| present.id == runtime.service.id);
-            if !is_present {
-                runtime
-                    .endpoints
-                    .drain(..)
-                    .for_each(|endpoint| endpoint.retire());
-                self.registry.forget(&runtime.service.id);
-                self.limited.borrow_mut().remove(name);
-            }
-            is_present
-        });
-        services
-            .values()
-            .flat_map(|runtime| &runtime.endpoints)
-            .for_each(|endpoint| endpoint.sweep(now));
-        self.budget.sweep(now);
-    }
+    /// The endpoints by priority, if the service has `loadBalancing`.
+    pub(super) tiers: Vec<Tier>,
 }
 
 impl Runtime {
-    fn new(
+    pub(super) fn new(
         service: &Arc<Service>,
         certificate: Option<&Arc<Certificate>>,
         known: &[Rc<Endpoint>],
@@ -290,6 +73,7 @@ impl Runtime {
                 && endpoint.is_secured_by(client.as_ref())
                 && endpoint.is_limited() == connections.is_some()
         };
+        let is_update = !known.is_empty();
         let known: HashMap<&EndpointId, &Rc<Endpoint>, foldhash::fast::RandomState> = known
             .iter()
             .filter(is_compatible)
@@ -306,6 +90,9 @@ impl Runtime {
         };
         let make = |new: &ResolvedEndpoint| {
             let health = all.registry.health(service, &new.id);
+            if is_update {
+                health.note_added();
+            }
             Endpoint::new(
                 new,
                 protocol,
@@ -341,7 +128,7 @@ impl Runtime {
         });
         let robin = RoundRobin::new(preferred.collect(), fastrand::u64(..));
         let points = Points::new(fastrand::u64(..));
-        Runtime {
+        let mut runtime = Runtime {
             service: Arc::clone(service),
             certificate: certificate.cloned(),
             endpoints,
@@ -350,12 +137,17 @@ impl Runtime {
             names,
             robin,
             points,
+            tiers: Vec::new(),
+        };
+        if service.spec.load_balancing.is_some() {
+            runtime.tiers = runtime.group_by_priority();
         }
+        runtime
     }
 
     /// Switches to another version of the service or its certificate. Endpoints with the same
     /// address keep their state, unless the service was deleted and recreated.
-    fn follow(
+    pub(super) fn follow(
         &mut self,
         service: &Arc<Service>,
         certificate: Option<&Arc<Certificate>>,
@@ -380,7 +172,7 @@ impl Runtime {
     }
 
     /// Applies the current addresses of the endpoints' host names.
-    fn resolve_again(&mut self, all: &Upstreams) {
+    pub(super) fn resolve_again(&mut self, all: &Upstreams) {
         let next = Runtime::new(
             &self.service,
             self.certificate.as_ref(),
@@ -435,14 +227,14 @@ impl Runtime {
     }
 
     /// Returns the eligible endpoints with their weights.
-    fn weighted(&self) -> impl Iterator<Item = (u32, &Rc<Endpoint>)> {
+    pub(super) fn weighted(&self) -> impl Iterator<Item = (u32, &Rc<Endpoint>)> {
         self.eligible()
             .map(|(weight, _, endpoint)| (weight, endpoint))
     }
 
     /// Returns true if so few endpoints pass their checks that the failing endpoints also get
     /// requests (panic mode).
-    fn is_panic(&self) -> bool {
+    pub(super) fn is_panic(&self) -> bool {
         let percent = self.service.spec.health_check().panic_percent as usize;
         if percent == 0 {
             return false;
@@ -454,7 +246,7 @@ impl Runtime {
     }
 
     /// Probes an unreachable endpoint if a probe is due.
-    fn probe(&self, endpoint: &Rc<Endpoint>) {
+    pub(super) fn probe(&self, endpoint: &Rc<Endpoint>) {
         // An instance that is both unlisted and unreachable is considered gone until the registry
         // lists it again.
         if endpoint.exclusion() != Some(Exclusion::Unreachable)
@@ -466,7 +258,7 @@ impl Runtime {
 
     /// Selects a replacement for `next`, an excluded endpoint that the round robin picked.
     #[cold]
-    fn select(&mut self, mut next: Rc<Endpoint>) -> Option<Rc<Endpoint>> {
+    pub(super) fn select(&mut self, mut next: Rc<Endpoint>) -> Option<Rc<Endpoint>> {
         let is_panic = self.is_panic();
         // Skipping turns preserves the shares of the other endpoints.
         for _ in 0..TURNS_SKIPPED_MAX {
@@ -489,7 +281,7 @@ impl Runtime {
 
     /// Selects an endpoint by weight, preferring those that are not in `tried`.
     #[cold]
-    fn select_by_weight(&mut self, tried: &[Rc<Endpoint>]) -> Option<Rc<Endpoint>> {
+    pub(super) fn select_by_weight(&mut self, tried: &[Rc<Endpoint>]) -> Option<Rc<Endpoint>> {
         let is_panic = self.is_panic();
         let point = self.points.next_point();
         let is_new = |endpoint: &Rc<Endpoint>| !is_in(endpoint, tried);
@@ -548,7 +340,7 @@ impl Runtime {
 }
 
 /// Returns true if the endpoint takes part in normal load balancing.
-fn gets_requests(endpoint: &Endpoint, is_panic: bool) -> bool {
+pub(super) fn gets_requests(endpoint: &Endpoint, is_panic: bool) -> bool {
     match endpoint.exclusion() {
         None => true,
         Some(Exclusion::Unhealthy) => is_panic,
@@ -557,19 +349,10 @@ fn gets_requests(endpoint: &Endpoint, is_panic: bool) -> bool {
 }
 
 /// Returns true if the endpoint may be used as a fallback when all endpoints are excluded.
-fn may_be_chosen(endpoint: &Endpoint, is_panic: bool) -> bool {
+pub(super) fn may_be_chosen(endpoint: &Endpoint, is_panic: bool) -> bool {
     is_panic || endpoint.exclusion() != Some(Exclusion::Unhealthy)
 }
 
-/// The reason why a service has no endpoint for a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NoEndpoint {
-    /// No endpoint has a nonzero weight.
-    None,
-    /// All endpoints are failing their health checks.
-    Unhealthy,
-}
-
-fn is_in(endpoint: &Rc<Endpoint>, list: &[Rc<Endpoint>]) -> bool {
+pub(super) fn is_in(endpoint: &Rc<Endpoint>, list: &[Rc<Endpoint>]) -> bool {
     list.iter().any(|other| Rc::ptr_eq(other, endpoint))
 }

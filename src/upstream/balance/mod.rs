@@ -1,7 +1,13 @@
 //! Weighted load balancing. This module is pure: counters and seeds are passed as arguments.
 
+mod load;
+mod rendezvous;
+
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+
+pub(crate) use self::load::{Load, PeakLatency, slow_start_share};
+pub(crate) use self::rendezvous::{Rendezvous, stable_hash};
 
 /// The maximum number of endpoints for which a pick uses a linear scan if their weights differ.
 const SCANNED_MAX: usize = 64;

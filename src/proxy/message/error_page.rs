@@ -1,0 +1,124 @@
+//! Replaces the body of an error response with a page, if the client accepts the page's type.
+
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use http::header::{
+    ACCEPT_RANGES, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH,
+    CONTENT_TYPE, ETAG, LAST_MODIFIED, TRAILER, VARY,
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+
+use super::compression::weighted;
+use crate::model::spec::ErrorPage;
+
+const HTML: &str = "text/html";
+
+/// The page for browsers if no policy has one. It names nothing internal, and loads nothing.
+static BUILT_IN: LazyLock<ErrorPage> = LazyLock::new(|| ErrorPage {
+    status_codes: vec![400..=599],
+    content_type: HeaderValue::from_static("text/html; charset=utf-8"),
+    body: include_str!("error_page.html").into(),
+    from_backend: false,
+});
+
+/// The headers that describe the body that a page replaces.
+const OF_BODY: [HeaderName; 10] = [
+    ACCEPT_RANGES,
+    CONTENT_DISPOSITION,
+    CONTENT_ENCODING,
+    CONTENT_LANGUAGE,
+    CONTENT_LENGTH,
+    ETAG,
+    LAST_MODIFIED,
+    TRAILER,
+    HeaderName::from_static("content-digest"),
+    HeaderName::from_static("repr-digest"),
+];
+
+/// The source of an error response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Backend,
+    /// A policy that responds without a body.
+    Policy,
+    Gateway,
+}
+
+/// Returns the body that replaces the one of `head`, and updates the headers to match. `pages` is
+/// in the order of precedence.
+pub(crate) fn replace(
+    head: &mut Response<()>,
+    source: Source,
+    pages: &[Arc<ErrorPage>],
+    accept: Option<&HeaderValue>,
+    request_id: &HeaderValue,
+) -> Option<Bytes> {
+    let status = head.status();
+    let built_in = (source == Source::Gateway).then_some(&*BUILT_IN);
+    let pages = pages
+        .iter()
+        .map(Arc::as_ref)
+        .chain(built_in)
+        .filter(|page| {
+            let mut ranges = page.status_codes.iter();
+            (page.from_backend || source != Source::Backend)
+                && ranges.any(|it| it.contains(&status.as_u16()))
+        });
+    let weighed = pages.map(|page| (weight_of(page, accept), page));
+    let (weight, page) = weighed.min_by_key(|(weight, _)| std::cmp::Reverse(*weight))?;
+    head.headers_mut()
+        .append(VARY, HeaderValue::from_static("accept"));
+    (weight > 0).then(|| {
+        describe(page, head.headers_mut());
+        render(page, status, request_id)
+    })
+}
+
+/// Returns true if a client wants HTML more than JSON, as a browser does when it loads a page.
+pub(crate) fn prefers_html(accept: Option<&HeaderValue>) -> bool {
+    let json = ["application/json", "application/problem+json"].map(|it| weight(accept, it));
+    weight(accept, HTML) > json[0].max(json[1])
+}
+
+/// Returns the client's preference for a page. `*/*` alone does not request HTML, because most API
+/// clients send it.
+fn weight_of(page: &ErrorPage, accept: Option<&HeaderValue>) -> u16 {
+    let (media_type, _) = weighted(page.content_type.to_str().unwrap_or_default());
+    match media_type.eq_ignore_ascii_case(HTML) && !prefers_html(accept) {
+        true => 0,
+        false => weight(accept, media_type),
+    }
+}
+
+/// Returns the weight of the most specific range that covers `media_type` (RFC 9110 §12.5.1).
+fn weight(accept: Option<&HeaderValue>, media_type: &str) -> u16 {
+    let accept = accept.and_then(|it| it.to_str().ok()).unwrap_or("*/*");
+    let family = format!("{}/*", media_type.split('/').next().unwrap_or_default());
+    let found = [media_type, &family, "*/*"].into_iter().find_map(|wanted| {
+        let mut ranges = accept.split(',').map(weighted);
+        ranges.find(|(range, _)| range.eq_ignore_ascii_case(wanted))
+    });
+    found.map_or(0, |(_, weight)| weight)
+}
+
+fn describe(page: &ErrorPage, headers: &mut HeaderMap) {
+    for name in OF_BODY {
+        headers.remove(name);
+    }
+    headers.insert(CONTENT_TYPE, page.content_type.clone());
+}
+
+fn render(page: &ErrorPage, status: StatusCode, request_id: &HeaderValue) -> Bytes {
+    // The client can choose the ID. These references are plain text in HTML, JSON and scripts.
+    let escape = |byte: &u8| match *byte {
+        byte if byte.is_ascii_alphanumeric() || b"-_.:=+/".contains(&byte) => {
+            char::from(byte).to_string()
+        }
+        byte => format!("&#{byte};"),
+    };
+    let request_id: String = request_id.as_bytes().iter().map(escape).collect();
+    let body = page.body.replace("{status}", status.as_str());
+    let body = body.replace("{reason}", status.canonical_reason().unwrap_or("Error"));
+    body.replace("{requestId}", &request_id).into()
+}

@@ -1,0 +1,132 @@
+//! Keeps and closes the idle connections of one endpoint.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use tokio::task::{spawn_local, yield_now};
+
+use super::{Endpoint, IDLE_MAX};
+use crate::upstream::http1::{Http1, IdleInput};
+
+/// How long connection reuse is suspended after an endpoint sends bytes beyond the end of a
+/// response. Such bytes could arrive just after the next request has taken the connection, and be
+/// mistaken for the response to that request.
+const NO_REUSE_PERIOD: Duration = Duration::from_secs(60);
+
+impl Endpoint {
+    /// Drops the connections that were idle for too long or were closed by the backend.
+    pub(in crate::upstream) fn sweep(&self, now: Instant) {
+        let mut idle = self.idle.borrow_mut();
+        let before = idle.len();
+        idle.retain_mut(|(since, connection)| {
+            now.duration_since(*since) < IDLE_MAX && connection.listen() == IdleInput::Nothing
+        });
+        self.budget.remove(before - idle.len());
+        self.shared.sweep(now, IDLE_MAX);
+    }
+
+    /// Removes the endpoint from use. Idle connections close now, and busy ones when their requests
+    /// finish.
+    pub(in crate::upstream) fn retire(&self) {
+        self.is_retired.set(true);
+        let idle = std::mem::take(&mut *self.idle.borrow_mut());
+        self.budget.remove(idle.len());
+        self.shared.release_all();
+    }
+
+    pub(super) fn take_idle(&self) -> Option<Box<Http1>> {
+        loop {
+            // Reuse the most recently returned connection first.
+            let (since, mut connection) = self.idle.borrow_mut().pop_back()?;
+            self.budget.remove(1);
+            match connection.listen() {
+                IdleInput::Nothing => return Some(connection),
+                // Extra bytes are suspicious only if they arrive right after a response, because
+                // some backends send a 408 before they close an idle connection.
+                IdleInput::Bytes if since == self.budget.now() => self.distrust(),
+                IdleInput::Bytes | IdleInput::End => {}
+            }
+        }
+    }
+
+    /// Ends the exchange on `connection`, and returns it to the pool if it can be reused.
+    pub(in crate::upstream) fn take_back(self: &Rc<Self>, mut connection: Box<Http1>) {
+        if connection.has_extra_bytes() {
+            self.distrust();
+        }
+        if connection.end() {
+            self.keep(connection);
+        }
+    }
+
+    /// Hands `connection` to a waiting request, or stores it for the next one.
+    pub(in crate::upstream) fn keep(self: &Rc<Self>, mut connection: Box<Http1>) {
+        if self.waiting.is_empty() {
+            return self.set_aside(connection);
+        }
+        let endpoint = Rc::clone(self);
+        spawn_local(async move {
+            // Yield so that the runtime polls for I/O and notices any bytes that followed the last
+            // response.
+            yield_now().await;
+            match connection.listen() {
+                IdleInput::Nothing if endpoint.is_distrusted() => connection.spare_port(),
+                IdleInput::Nothing => endpoint
+                    .waiting
+                    .hand_over(connection)
+                    .into_iter()
+                    .for_each(|unneeded| endpoint.set_aside(unneeded)),
+                IdleInput::Bytes => endpoint.distrust(),
+                IdleInput::End => {}
+            }
+        });
+    }
+
+    /// Stops reusing connections to this endpoint for [`NO_REUSE_PERIOD`].
+    pub(super) fn distrust(&self) {
+        if !self.is_distrusted() {
+            tracing::warn!(service = %self.connects.service, endpoint = %self.label, "received bytes after the end of a response; suspending connection reuse for \
+                 one minute");
+        }
+        self.distrusted_since.set(Some(self.budget.now()));
+        let idle = std::mem::take(&mut *self.idle.borrow_mut());
+        self.budget.remove(idle.len());
+    }
+
+    pub(super) fn is_distrusted(&self) -> bool {
+        self.distrusted_since.get().is_some_and(|since| {
+            self.budget.now().saturating_duration_since(since) < NO_REUSE_PERIOD
+        })
+    }
+
+    pub(super) fn set_aside(&self, connection: Box<Http1>) {
+        if self.is_distrusted() {
+            return connection.spare_port();
+        }
+        if self.is_retired.get() || self.is_crowded() {
+            return;
+        }
+        if self.budget.is_full(self.idle.borrow().len()) {
+            self.close_oldest();
+        }
+        self.budget.add();
+        self.idle
+            .borrow_mut()
+            .push_back((self.budget.now(), connection));
+    }
+
+    /// Returns the time when the oldest idle connection became idle.
+    pub(in crate::upstream) fn oldest(&self) -> Option<Instant> {
+        self.idle.borrow().front().map(|(since, _)| *since)
+    }
+
+    /// Closes the oldest idle connection.
+    pub(in crate::upstream) fn close_oldest(&self) {
+        if let Some((_, connection)) = self.idle.borrow_mut().pop_front() {
+            // If every request opens a new connection, one connection per request is also closed
+            // here, so avoid leaving sockets in `TIME_WAIT`.
+            connection.spare_port();
+            self.budget.remove(1);
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! A worker's runtime state for the services to which it has sent requests.
+
+mod in_flight;
+mod policy;
+mod runtime;
+#[cfg(test)]
+mod tests;
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+pub(crate) use self::in_flight::InFlight;
+use self::in_flight::RecentFailures;
+use self::runtime::{Runtime, is_in, may_be_chosen};
+use super::endpoint::Endpoint;
+use super::endpoint::idle::IdleBudget;
+use super::monitor::health::Exclusion;
+use super::monitor::registry::EndpointRegistry;
+use super::overload::ServiceLoad;
+use super::tls::TlsClients;
+use crate::model::Name;
+use crate::model::spec::BalancingPolicy;
+use crate::observe::CounterVec;
+use crate::table::{Certificate, Service, Snapshot};
+
+/// All services of one worker.
+#[derive(Debug)]
+pub struct Upstreams {
+    services: RefCell<HashMap<Name, Runtime, foldhash::fast::RandomState>>,
+    budget: Rc<IdleBudget>,
+    clients: Arc<TlsClients>,
+    registry: Arc<EndpointRegistry>,
+    /// Services with limits or a breaker.
+    limited: RefCell<HashMap<Name, Arc<ServiceLoad>>>,
+    /// The value of [`HostNames::changes`](super::monitor::host_name::HostNames::changes) when the
+    /// names were last applied.
+    names_seen: Cell<u64>,
+    connects: CounterVec,
+    failures: RecentFailures,
+}
+
+impl Upstreams {
+    /// Creates an empty set. A service is added on its first request. All workers share the TLS
+    /// `clients` and the `registry`. `connects` counts connection attempts by service and result.
+    pub fn new(
+        clients: Arc<TlsClients>,
+        registry: Arc<EndpointRegistry>,
+        connects: CounterVec,
+    ) -> Upstreams {
+        Upstreams {
+            services: RefCell::default(),
+            budget: Rc::default(),
+            clients,
+            registry,
+            limited: RefCell::default(),
+            names_seen: Cell::default(),
+            connects,
+            failures: RecentFailures::default(),
+        }
+    }
+
+    /// Returns the endpoint for a request's next attempt. `tried` lists the endpoints that the
+    /// request has already tried, in order.
+    ///
+    /// Excluded endpoints are skipped if there is an alternative, and endpoints that were already
+    /// tried come last. Connections present `certificate`, which must come from the same snapshot
+    /// as `service`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if no endpoint has a nonzero weight, or if all such endpoints are failing their health
+    /// checks.
+    pub fn endpoint(
+        &self,
+        service: &Arc<Service>,
+        certificate: Option<&Arc<Certificate>>,
+        tried: &[Rc<Endpoint>],
+    ) -> Result<Rc<Endpoint>, NoEndpoint> {
+        self.endpoint_for(service, certificate, None, tried)
+    }
+
+    /// Like [`Upstreams::endpoint`], but with the hash of the request's key for consistent hashing.
+    pub(crate) fn endpoint_for(
+        &self,
+        service: &Arc<Service>,
+        certificate: Option<&Arc<Certificate>>,
+        key: Option<u64>,
+        tried: &[Rc<Endpoint>],
+    ) -> Result<Rc<Endpoint>, NoEndpoint> {
+        self.with_runtime(service, certificate, |runtime| {
+            if let Some(settings) = &service.spec.load_balancing
+                && let Some(chosen) = runtime.choose(settings, key, tried, Instant::now())
+            {
+                return Ok(chosen);
+            }
+            if !tried.is_empty() {
+                // A retry does not use a round-robin turn. Otherwise the next request would start at
+                // the endpoint that just failed.
+                let first = runtime
+                    .weighted()
+                    .next()
+                    .map(|(_, endpoint)| Rc::clone(endpoint))
+                    .ok_or(NoEndpoint::None)?;
+                return Ok(runtime.select_by_weight(tried).unwrap_or(first));
+            }
+            let next = &runtime.endpoints[runtime.robin.pick().ok_or(NoEndpoint::None)?];
+            match next.is_excluded() {
+                false => Ok(Rc::clone(next)),
+                true => runtime.select(Rc::clone(next)).ok_or(NoEndpoint::Unhealthy),
+            }
+        })
+    }
+
+    /// Returns the endpoint of a session by its [`Endpoint::hash`], unless it is gone or excluded.
+    pub(crate) fn pinned(
+        &self,
+        service: &Arc<Service>,
+        certificate: Option<&Arc<Certificate>>,
+        hash: u64,
+    ) -> Option<Rc<Endpoint>> {
+        self.with_runtime(service, certificate, |runtime| runtime.pinned(hash))
+    }
+
+    fn with_runtime<T>(
+        &self,
+        service: &Arc<Service>,
+        certificate: Option<&Arc<Certificate>>,
+        work: impl FnOnce(&mut Runtime) -> T,
+    ) -> T {
+        let mut services = self.services.borrow_mut();
+        let runtime = match services.get_mut(&service.id.name) {
+            Some(runtime) => {
+                runtime.follow(service, certificate, self);
+                runtime
+            }
+            None => services
+                .entry(service.id.name.clone())
+                .or_insert(Runtime::new(service, certificate, &[], self)),
+        };
+        work(runtime)
+    }
+
+    /// Counts a request against `endpoint`, if the service's policy compares loads.
+    pub(crate) fn begin_request(service: &Service, endpoint: &Rc<Endpoint>) -> Option<InFlight> {
+        let policy = service.spec.load_balancing.as_ref()?.policy;
+        matches!(
+            policy,
+            BalancingPolicy::LeastRequest | BalancingPolicy::PeakEwma
+        )
+        .then(|| InFlight::new(endpoint, Instant::now()))
+    }
+
+    /// Keeps counting a failed request as if it had taken a second.
+    pub(crate) fn note_failed_request(&self, request: InFlight) {
+        self.failures.add(request, Instant::now());
+    }
+
+    /// Records a failure that counts against `endpoint`. After too many failures, the endpoint is
+    /// ejected if the service has other usable endpoints.
+    #[cold]
+    pub fn note_error(&self, service: &Service, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
+        let policy = &service.spec.health_check().passive;
+        let now = Instant::now();
+        if !endpoint.health().note_error(policy, now) {
+            return;
+        }
+        let services = self.services.borrow();
+        let Some(runtime) = services
+            .get(&service.id.name)
+            .filter(|runtime| runtime.service.id == service.id)
+        else {
+            return;
+        };
+        let _one_at_a_time = self
+            .registry
+            .ejecting
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = 0_usize;
+        let mut ejected = 1_usize;
+        let mut others = 0_usize;
+        for (_, other) in runtime.weighted() {
+            all += 1;
+            ejected += usize::from(other.exclusion() == Some(Exclusion::Ejected));
+            others += usize::from(!other.is_excluded() && !Rc::ptr_eq(other, endpoint));
+        }
+        if others == 0 || ejected * 100 > all * policy.max_ejected_percent as usize {
+            return;
+        }
+        if let Some(time) = endpoint
+            .health()
+            .eject(policy, reason, now, fastrand::f64())
+        {
+            let reason = reason.to_string();
+            tracing::warn!(service = %service.id.name, endpoint = %endpoint.label, reason, ?time, "ejecting the endpoint after consecutive failed requests");
+        }
+    }
+
+    /// Returns true if [`endpoint`](Upstreams::endpoint) would return an endpoint that is not in
+    /// `tried`.
+    pub fn has_untried(&self, service: &Service, tried: &[Rc<Endpoint>]) -> bool {
+        let services = self.services.borrow();
+        let is_new = |runtime: &Runtime| {
+            let is_panic = runtime.is_panic();
+            runtime
+                .weighted()
+                .any(|(_, endpoint)| !is_in(endpoint, tried) && may_be_chosen(endpoint, is_panic))
+        };
+        services.get(&service.id.name).is_some_and(is_new)
+    }
+
+    /// Returns the service's load across all workers, if the service has limits or a breaker.
+    pub fn load(&self, service: &Service) -> Option<Arc<ServiceLoad>> {
+        let known = self
+            .services
+            .borrow()
+            .get(&service.id.name)
+            .is_some_and(|runtime| runtime.service.id == service.id);
+        let load = self
+            .limited
+            .borrow()
+            .get(&service.id.name)
+            .filter(|_| known)
+            .cloned();
+        load.or_else(|| self.registry.load(service))
+    }
+
+    /// Applies changes to the addresses of host names, and closes idle connections whose slots are
+    /// needed by other requests. Called about every 100 ms.
+    pub fn tick(&self) {
+        self.follow_names();
+        self.failures.expire(Instant::now());
+        for name in self
+            .limited
+            .borrow()
+            .iter()
+            .filter(|(_, load)| load.wants_connections())
+            .map(|(name, _)| name)
+        {
+            let services = self.services.borrow();
+            services
+                .get(name)
+                .iter()
+                .flat_map(|runtime| &runtime.endpoints)
+                .for_each(|endpoint| endpoint.make_room());
+        }
+    }
+
+    fn follow_names(&self) {
+        let changes = self.registry.names.changes();
+        if self.names_seen.replace(changes) == changes {
+            return;
+        }
+        for runtime in self
+            .services
+            .borrow_mut()
+            .values_mut()
+            .filter(|runtime| !runtime.names.is_empty())
+        {
+            runtime.resolve_again(self);
+        }
+    }
+
+    /// Closes the connection that has been idle longest. Returns false if there is none.
+    pub fn close_idle(&self) -> bool {
+        self.budget.close_oldest()
+    }
+
+    /// Forgets services that are not in `snapshot`, and closes connections that were idle for too
+    /// long. Called about once per second.
+    pub fn sweep(&self, snapshot: &Snapshot, now: Instant) {
+        let mut services = self.services.borrow_mut();
+        services.retain(|name, runtime| {
+            let is_present = snapshot
+                .service(name)
+                .is_some_and(|present| present.id == runtime.service.id);
+            if !is_present {
+                runtime
+                    .endpoints
+                    .drain(..)
+                    .for_each(|endpoint| endpoint.retire());
+                self.registry.forget(&runtime.service.id);
+                self.limited.borrow_mut().remove(name);
+            }
+            is_present
+        });
+        services
+            .values()
+            .flat_map(|runtime| &runtime.endpoints)
+            .for_each(|endpoint| endpoint.sweep(now));
+        self.budget.sweep(now);
+    }
+}
+
+/// The reason why a service has no endpoint for a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoEndpoint {
+    /// No endpoint has a nonzero weight.
+    None,
+    /// All endpoints are failing their health checks.
+    Unhealthy,
+}

@@ -1,0 +1,129 @@
+//! Tests the shares that the policies give to endpoints. `proxy::tests::balancing` sends requests.
+
+use std::time::Duration;
+
+use itertools::Itertools as _;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::model::Revision;
+use crate::model::spec::parse_service;
+use crate::observe::Metrics;
+use crate::table::ServiceId;
+
+const PICKS: usize = 20_000;
+
+fn upstreams() -> Upstreams {
+    Upstreams::new(
+        Arc::default(),
+        Arc::default(),
+        Metrics::new().upstream_connects,
+    )
+}
+
+/// Returns a service whose endpoints have the ports from 1 up, and these further fields.
+fn service(settings: &Value, endpoints: &[Value]) -> Arc<Service> {
+    let endpoints = endpoints
+        .iter()
+        .cloned()
+        .zip(1..)
+        .map(|(mut endpoint, port)| {
+            endpoint["address"] = json!(format!("127.0.0.1:{port}"));
+            endpoint
+        });
+    let spec = json!({"loadBalancing": settings, "endpoints": endpoints.collect_vec()});
+    Arc::new(Service {
+        id: ServiceId {
+            name: Name::new("s").unwrap(),
+            created_revision: Revision(1),
+        },
+        spec: parse_service(&spec).unwrap().spec,
+        all_endpoints: None,
+        held: Box::default(),
+        awaits_registry: false,
+    })
+}
+
+fn endpoint(all: &Upstreams, service: &Arc<Service>, index: usize) -> Rc<Endpoint> {
+    all.with_runtime(service, None, |runtime| {
+        Rc::clone(&runtime.endpoints[index])
+    })
+}
+
+/// Asserts the percentage of requests that the last endpoint gets in `seconds` from now.
+#[track_caller]
+fn assert_share(all: &Upstreams, service: &Arc<Service>, seconds: u64, expected: usize) {
+    fastrand::seed(1);
+    let settings = service.spec.load_balancing.as_deref().unwrap();
+    let last = endpoint(all, service, service.endpoints().len() - 1);
+    let now = Instant::now() + Duration::from_secs(seconds);
+    let pick = |runtime: &mut Runtime| runtime.choose(settings, None, &[], now).unwrap();
+    let picks = (0..PICKS).map(|_| all.with_runtime(service, None, pick));
+    let share = picks.filter(|it| Rc::ptr_eq(it, &last)).count() * 100 / PICKS;
+    assert!(share.abs_diff(expected) <= 2, "{share}% after {seconds} s");
+}
+
+#[test]
+fn a_new_endpoint_starts_slowly_but_not_at_the_start_of_a_node() {
+    for (policy, shares) in [("RoundRobin", [3, 15, 25]), ("LeastRequest", [2, 14, 25])] {
+        let settings = json!({"policy": policy, "slowStart": "1000s"});
+        let [three, four] = [3, 4].map(|count| service(&settings, &vec![json!({}); count]));
+        assert_share(&upstreams(), &four, 0, 25);
+        let all = upstreams();
+        assert_share(&all, &three, 0, 33);
+        for (seconds, share) in [0, 500, 1000].into_iter().zip(shares) {
+            assert_share(&all, &four, seconds, share);
+        }
+    }
+}
+
+#[test]
+fn a_recovered_endpoint_starts_slowly() {
+    let all = upstreams();
+    let service = service(&json!({"slowStart": "1000s"}), &[json!({}), json!({})]);
+    let last = endpoint(&all, &service, 1);
+    assert!(
+        last.health()
+            .note_failed(Instant::now(), Instant::now(), &"refused")
+    );
+    assert!(last.health().note_opened(Instant::now()));
+    assert_share(&all, &service, 0, 9);
+}
+
+// APISIX 12217 and 7301: the counts were lost when the service grew.
+#[test]
+fn open_requests_still_count_after_the_service_has_grown() {
+    let all = upstreams();
+    let settings = json!({"policy": "LeastRequest"});
+    let [one, two] = [1, 2].map(|count| service(&settings, &vec![json!({}); count]));
+    let open = Upstreams::begin_request(&one, &endpoint(&all, &one, 0));
+    assert_share(&all, &two, 0, 100);
+    drop(open);
+    assert_share(&all, &two, 0, 50);
+}
+
+#[test]
+fn an_idle_service_respects_weights_and_priorities() {
+    let settings = json!({"policy": "LeastRequest"});
+    for (last, share) in [(json!({"weight": 3}), 75), (json!({"priority": 1}), 0)] {
+        assert_share(
+            &upstreams(),
+            &service(&settings, &[json!({}), last]),
+            0,
+            share,
+        );
+    }
+}
+
+#[test]
+fn peak_ewma_avoids_a_slow_endpoint() {
+    let all = upstreams();
+    let service = service(&json!({"policy": "PeakEwma"}), &[json!({}), json!({})]);
+    for (index, millis) in [10, 30].into_iter().enumerate() {
+        endpoint(&all, &service, index).note_latency(Duration::from_millis(millis), Instant::now());
+    }
+    assert_share(&all, &service, 0, 0);
+    let busy = [(); 3].map(|()| Upstreams::begin_request(&service, &endpoint(&all, &service, 0)));
+    assert_share(&all, &service, 0, 100);
+    drop(busy);
+}
