@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
 # Instructions in user mode that the proxy's worker spends on one GET, by valgrind. Compare programs of one profile. Needs valgrind, nginx and curl.
 # Usage: [TAIL=QUERY] benches/instructions.sh PROGRAM...    (with TAIL, eight clients follow /v1/tail?QUERY)
+# With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`.
 set -euo pipefail
 . "$(dirname "$0")/three-nodes.sh"
 need valgrind nginx curl
 requests=5000
-start_nginx "server { listen 127.0.0.1:18570; return 200 ok; }"
+start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) return 200 ok; }"
 for program in "$@"; do
     rm -rf "$work/data" "$work"/counts*
     RAFTGATE_WORKERS=1 RAFTGATE_CLUSTER__INITIAL_MEMBERS='{1 = "127.0.0.1:18571"}' \
@@ -13,10 +14,14 @@ for program in "$@"; do
         --peer-address 127.0.0.1:18571 --admin-address 127.0.0.1:18581 --address 127.0.0.1:18591 2>"$work/log" & node=$! pids+=($!)
     curl -fs --retry 60 --retry-delay 1 --retry-all-errors -o /dev/null 127.0.0.1:18581/readyz/control
     "$program" --server 127.0.0.1:18581 --timeout 30s route set all --to 127.0.0.1:18570 --wait >/dev/null
+    if [ -n "${BALANCING-}" ]; then
+        echo "{kind: Service, name: all, spec: {loadBalancing: $BALANCING, endpoints: [$(printf '"127.0.2.%s:18570",' {1..100})]}}" |
+            "$program" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
+    fi
     for _ in ${TAIL+1 2 3 4 5 6 7 8}; do
         curl -fsN "127.0.0.1:18581/v1/tail?$TAIL" >/dev/null & pids+=($!)
     done
-    curl -fs '127.0.0.1:18591/[1-500]' >/dev/null
+    curl -fs '127.0.0.1:18591/[1-1000]' >/dev/null
     callgrind_control --zero "$node" >/dev/null 2>&1
     curl -fs "127.0.0.1:18591/[1-$requests]" >/dev/null
     callgrind_control --dump "$node" >/dev/null 2>&1

@@ -276,7 +276,7 @@ address = "{admin}"
 
 [[listener]]
 address = "{http}"
-# Keeps the names of services, routes and policies out of error responses. The access log has them.
+# Keeps internal names out of the body and Proxy-Status of errors. The access log has them.
 hide_names = {is_public}
 # Redirects all requests to HTTPS, except ACME challenges.
 {off}redirect_to_https = true

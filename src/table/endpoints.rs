@@ -162,9 +162,10 @@ fn discovered(service: &Service, state: &State) -> BTreeMap<String, Discovered> 
         let gets_requests = is_ready(&instance) && !(instance.is_flapping && has_stable);
         let endpoint = Discovered {
             weight: if gets_requests { instance.weight } else { 0 },
-            // Sessions stay on an endpoint without a weight, unless it is in reserve.
-            priority: if instance.is_reserve() || instance.status == InstanceStatus::Unready {
+            priority: if instance.is_reserve() {
                 Endpoint::RESERVE
+            } else if instance.status == InstanceStatus::Unready {
+                instance.priority | Endpoint::UNREADY
             } else {
                 instance.priority
             },

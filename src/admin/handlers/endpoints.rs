@@ -94,7 +94,7 @@ pub(super) fn view(
             ids,
             held: found.is_held(address),
             reserve: priority == Endpoint::RESERVE,
-            priority: (priority != Endpoint::RESERVE).then_some(priority),
+            priority: (priority != Endpoint::RESERVE).then_some(priority & !Endpoint::UNREADY),
         }
     };
     let body = api::ServiceEndpoints {

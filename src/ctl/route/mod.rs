@@ -12,6 +12,7 @@ use anyhow::ensure;
 use reqwest::Method;
 
 use self::change::{change_route, change_service};
+use self::shares::Share;
 use super::apply::print_written;
 use super::arguments::RouteArguments;
 use super::client::{CallError, Client};
@@ -80,7 +81,16 @@ fn completed_address(text: &str) -> Option<String> {
 /// Creates or edits the route. If an address is given, also writes the route's service in the same
 /// transaction.
 pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::Result<()> {
-    let is_split = !shares::parse(&arguments.to)?.is_empty();
+    let shares = shares::parse(&arguments.to)?;
+    // A mistyped name would send a share of the live requests nowhere.
+    for Share { service, .. } in &shares {
+        let exists = find(client, "services", service).await?.is_some();
+        ensure!(
+            exists,
+            "--to: no service is named {service:?}; create it first"
+        );
+    }
+    let is_split = !shares.is_empty();
     let target = match arguments.to.first().filter(|_| !is_split) {
         Some(text) => Some(Target::of(client, text).await?),
         None => None,

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 /// A service and its weight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Share<'a> {
-    service: &'a str,
+    pub(super) service: &'a str,
     weight: u32,
 }
 

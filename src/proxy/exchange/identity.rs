@@ -83,12 +83,6 @@ impl CallerHeaders {
         &self.callers
     }
 
-    /// Returns the values that policies have given to a header.
-    pub(super) fn values(&self, name: &HeaderName) -> impl Iterator<Item = &HeaderValue> {
-        let own = self.claims.iter().filter(move |(own, _)| own == name);
-        own.map(|(_, value)| value)
-    }
-
     /// Stores the result of the policies, and removes the credentials that they replace.
     pub(super) fn accept(
         &mut self,

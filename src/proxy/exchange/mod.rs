@@ -322,15 +322,16 @@ async fn run<'c>(
     if let Some(sub_path) = &sub_path {
         sub_path.restore(&backend.service, response.headers_mut());
     }
-    if let Some(session) = &backend.session {
-        session.write(&backend.service.id.name, response.headers_mut());
-    }
-    respond(
+    let mut reply = respond(
         connection,
         backend.all_filters(),
         response,
         deadline,
         takes_trailers,
         options.upgrade.as_ref(),
-    )
+    )?;
+    if let Some(session) = &backend.session {
+        session.write(&backend.service.id.name, reply.head.headers_mut());
+    }
+    Ok(reply)
 }

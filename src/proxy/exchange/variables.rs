@@ -69,20 +69,16 @@ impl<'a> Variables<'a> {
         })
     }
 
-    /// Joins the values of a header. A header that a policy sets replaces the client's.
+    /// Returns a header. A header that a policy sets replaces the client's.
     fn header(&self, name: &HeaderName) -> Option<Cow<'a, [u8]>> {
-        let separator: &[u8] = if name == COOKIE { b"; " } else { b", " };
-        let joined = |values: &mut dyn Iterator<Item = &'a HeaderValue>| {
-            let mut joined = Cow::Borrowed(values.next()?.as_bytes());
-            for value in values {
-                joined
-                    .to_mut()
-                    .extend([separator, value.as_bytes()].concat());
-            }
-            Some(joined)
-        };
-        let of_policies = self.caller.and_then(|it| joined(&mut it.values(name)));
-        of_policies.or_else(|| joined(&mut self.head.headers.get_all(name).iter()))
+        let of_policies = self.caller.and_then(|caller| {
+            let mut identity = HeaderMap::new();
+            caller.write(&mut identity);
+            joined(&identity, name).map(Cow::into_owned)
+        });
+        of_policies
+            .map(Cow::Owned)
+            .or_else(|| joined(&self.head.headers, name))
     }
 
     /// Replaces each template in `filters` with its value. Copies the filters only if they have one.
@@ -134,4 +130,16 @@ impl<'a> Variables<'a> {
         }
         HeaderValue::from_bytes(bytes.trim_ascii()).ok()
     }
+}
+
+fn joined<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<Cow<'a, [u8]>> {
+    let separator: &[u8] = if name == COOKIE { b"; " } else { b", " };
+    let mut values = headers.get_all(name).iter();
+    let mut joined = Cow::Borrowed(values.next()?.as_bytes());
+    for value in values {
+        joined
+            .to_mut()
+            .extend([separator, value.as_bytes()].concat());
+    }
+    Some(joined)
 }

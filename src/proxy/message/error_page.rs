@@ -55,17 +55,16 @@ pub(crate) fn replace(
     request_id: &HeaderValue,
 ) -> Option<Bytes> {
     let status = head.status();
-    let built_in = (source == Source::Gateway).then_some(&*BUILT_IN);
-    let pages = pages
-        .iter()
-        .map(Arc::as_ref)
-        .chain(built_in)
-        .filter(|page| {
-            let mut ranges = page.status_codes.iter();
-            (page.from_backend || source != Source::Backend)
-                && ranges.any(|it| it.contains(&status.as_u16()))
-        });
-    let weighed = pages.map(|page| (weight_of(page, accept), page));
+    let pages = pages.iter().map(Arc::as_ref).filter(|page| {
+        let mut ranges = page.status_codes.iter();
+        (page.from_backend || source != Source::Backend)
+            && ranges.any(|it| it.contains(&status.as_u16()))
+    });
+    let built_in =
+        (source == Source::Gateway).then(|| (weight_of(&BUILT_IN, accept).min(1), &*BUILT_IN));
+    let weighed = pages
+        .map(|page| (weight_of(page, accept), page))
+        .chain(built_in);
     let (weight, page) = weighed.min_by_key(|(weight, _)| std::cmp::Reverse(*weight))?;
     head.headers_mut()
         .append(VARY, HeaderValue::from_static("accept"));

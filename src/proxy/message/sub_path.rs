@@ -18,6 +18,8 @@ pub(crate) struct SubPath {
     /// The prefix that the backend gets.
     internal: String,
     sends: bool,
+    /// The value of `X-Forwarded-Prefix`, once it has been sent.
+    sent: Option<String>,
     restores: bool,
     /// The host and port that the client requested.
     public_host: Option<HeaderValue>,
@@ -54,6 +56,7 @@ impl SubPath {
                 .to_owned(),
             internal: internal.trim_end_matches('/').to_owned(),
             sends: *send_prefix,
+            sent: None,
             restores: *restore_prefix,
             public_host: None,
             internal_host: None,
@@ -83,7 +86,8 @@ impl SubPath {
             .get(X_FORWARDED_PREFIX)
             .and_then(|it| it.to_str().ok());
         let outer = outer.unwrap_or_default().trim_end_matches('/');
-        if let Ok(prefix) = HeaderValue::try_from([outer, &self.public].concat()) {
+        let sent = self.sent.insert([outer, &self.public].concat());
+        if let Ok(prefix) = HeaderValue::from_str(sent) {
             headers.insert(X_FORWARDED_PREFIX, prefix);
         }
     }
@@ -130,7 +134,7 @@ impl SubPath {
     /// Replaces the prefix of a path, which may have a query. Returns `None` if it lacks the prefix.
     fn public_path(&self, path: &str) -> Option<String> {
         // An application that has used `X-Forwarded-Prefix` needs no help.
-        if self.sends && !self.public.is_empty() && after_prefix(path, &self.public).is_some() {
+        if (self.sent.as_ref()).is_some_and(|sent| after_prefix(path, sent).is_some()) {
             return Some(path.to_owned());
         }
         let restored = [&self.public, after_prefix(path, &self.internal)?].concat();

@@ -274,9 +274,16 @@ impl Upstreams {
     pub fn sweep(&self, snapshot: &Snapshot, now: Instant) {
         let mut services = self.services.borrow_mut();
         services.retain(|name, runtime| {
-            let is_present = snapshot
+            let present = snapshot
                 .service(name)
-                .is_some_and(|present| present.id == runtime.service.id);
+                .filter(|it| it.id == runtime.service.id);
+            // A slow start must begin with the change, even if there is no request then.
+            if let Some(service) = present.filter(|it| it.spec.slow_start().is_some())
+                && let Ok(certificate) = snapshot.client_certificate(service)
+            {
+                runtime.follow(service, certificate, self);
+            }
+            let is_present = present.is_some();
             if !is_present {
                 runtime
                     .endpoints

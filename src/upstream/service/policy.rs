@@ -48,7 +48,7 @@ impl Runtime {
     pub(super) fn pinned(&self, hash: u64) -> Option<Rc<Endpoint>> {
         let index = self.endpoints.iter().position(|it| it.hash() == hash)?;
         let endpoint = &self.endpoints[index];
-        let is_listed = self.priorities[index] != spec::Endpoint::RESERVE;
+        let is_listed = self.priorities[index] < spec::Endpoint::UNREADY;
         (is_listed && self.is_usable(endpoint, || self.is_panic())).then(|| Rc::clone(endpoint))
     }
 

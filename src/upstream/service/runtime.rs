@@ -191,6 +191,14 @@ impl Runtime {
     }
 
     fn replace_by(&mut self, next: Runtime) {
+        if next.service.spec.slow_start().is_some() {
+            let unused = izip!(&self.weights, &self.endpoints).filter(|(weight, _)| **weight == 0);
+            let unused: HashSet<_> = unused.map(|(_, endpoint)| Rc::as_ptr(endpoint)).collect();
+            let resumed = next
+                .ranked()
+                .filter(|(.., it)| unused.contains(&Rc::as_ptr(it)));
+            resumed.for_each(|(.., endpoint)| endpoint.health().note_recovered());
+        }
         let kept: HashSet<*const Endpoint> = next.endpoints.iter().map(Rc::as_ptr).collect();
         let old = std::mem::replace(self, next).endpoints;
         old.iter()

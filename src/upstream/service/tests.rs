@@ -90,6 +90,20 @@ fn a_recovered_endpoint_starts_slowly() {
     assert_share(&all, &service, 0, 9);
 }
 
+#[test]
+fn an_endpoint_that_gets_a_weight_starts_slowly() {
+    let all = upstreams();
+    for (weight, share) in [(0, 0), (1, 9)] {
+        let endpoints = [json!({}), json!({"weight": weight})];
+        assert_share(
+            &all,
+            &service(&json!({"slowStart": "1000s"}), &endpoints),
+            0,
+            share,
+        );
+    }
+}
+
 // APISIX 12217 and 7301: the counts were lost when the service grew.
 #[test]
 fn open_requests_still_count_after_the_service_has_grown() {

@@ -41,7 +41,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         );
     }
     let backend_refs = backend_refs(cursor, &backends, "UNAVAILABLE", filters_of_backend, report);
-    filters.extend(session::of_rule(&object, report));
+    filters.extend(session::of_rule(&object, &backend_refs, report));
     Some(Rule {
         name,
         matches: matches?.into(),

@@ -48,7 +48,7 @@ pub(super) fn field() -> Field {
     Field::new(
         "errorPages",
         page.list(16),
-        "The bodies of error responses. The first page that suits the status and the client is used.",
+        "The bodies of error responses. Of the pages for a status, the client gets the first one with the type that it prefers.",
     )
     .since(EDGE_LEVEL)
 }

@@ -4,6 +4,7 @@ use std::hash::Hasher as _;
 use std::time::Duration;
 
 use http::HeaderName;
+use itertools::Itertools as _;
 use serde_json::{Map, Value};
 use siphasher::sip::SipHasher13;
 
@@ -13,7 +14,7 @@ use crate::model::limits::EDGE_LEVEL;
 use crate::model::schema::cursor::{Cursor, Object};
 use crate::model::schema::report::Report;
 use crate::model::schema::{Field, Type};
-use crate::model::spec::Filter;
+use crate::model::spec::{BackendRef, Filter};
 
 /// The key of the status document with the secret that authenticates sessions. Backups omit it.
 pub(crate) const SESSION_KEY: &str = "transient/session-key";
@@ -138,8 +139,20 @@ fn from_version_1_6(fields: &mut Map<String, Value>) {
 }
 
 /// Parses the field of a rule. Returns `None` if it is absent or invalid.
-pub(crate) fn of_rule(rule: &Object<'_>, report: &mut Report) -> Option<Filter> {
-    let object = rule.get("sessionPersistence")?.object(report)?;
+pub(crate) fn of_rule(
+    rule: &Object<'_>,
+    backends: &[BackendRef],
+    report: &mut Report,
+) -> Option<Filter> {
+    let field = rule.get("sessionPersistence")?;
+    if let Some(name) = backends.iter().map(|it| &it.name).duplicates().next() {
+        let reason = "a session identifies its backend by the service";
+        field.fail(
+            report,
+            format!("service {name} may occur only once in `backendRefs`, because {reason}"),
+        );
+    }
+    let object = field.object(report)?;
     let absolute_timeout = object.optional("absoluteTimeout", |field| field.duration(report))?;
     let carrier = if object.tag(&TYPES, report)? {
         cookie(&object.require("cookie", report)?, absolute_timeout, report)?
@@ -165,15 +178,20 @@ fn cookie(
     let same_site = object.choice("sameSite", &SAME_SITE, report);
     let lifetime = object.require("lifetimeType", report)?;
     let is_permanent = lifetime.choice(&LIFETIMES, report)?;
-    let mut attributes = format!("; Path={}; HttpOnly; SameSite={}", path?, same_site?);
+    let name = name?.unwrap_or_default();
+    let path = path?;
+    if name.starts_with("__Host-") && path != "/" {
+        cursor.fail(
+            report,
+            "browsers accept a `__Host-` cookie only with the path `/`",
+        );
+    }
+    let mut attributes = format!("; Path={path}; HttpOnly; SameSite={}", same_site?);
     if is_permanent {
         let timeout = lifetime.check(report, timeout.ok_or("needs an `absoluteTimeout`"))?;
         attributes += &format!("; Max-Age={}", timeout.as_secs());
     }
-    Some(SessionCarrier::Cookie {
-        name: name?.unwrap_or_default(),
-        attributes,
-    })
+    Some(SessionCarrier::Cookie { name, attributes })
 }
 
 fn cookie_name(text: &str) -> Result<String, &'static str> {

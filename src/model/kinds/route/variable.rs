@@ -108,5 +108,13 @@ pub(super) fn template_parts(template: &str) -> Result<Vec<TemplatePart>, String
         rest = after;
     }
     parts.push(TemplatePart::Text(rest.to_owned()));
-    Ok(parts)
+    match parts
+        .iter()
+        .any(|part| matches!(part, TemplatePart::Variable(_)))
+    {
+        true => Ok(parts),
+        false => Err(
+            "has no variable: write one in braces, such as `{address}`, or use `value`".to_owned(),
+        ),
+    }
 }

@@ -51,7 +51,10 @@ pub(super) fn declaration() -> Type {
     Type::object([
         Field::new(
             "policy",
-            Type::choice_since(policies),
+            Type::choice_since(policies).aliases(&[
+                ("least_conn", "LeastRequest"),
+                ("leastconn", "LeastRequest"),
+            ]),
             "The algorithm, which respects the weights.",
         )
         .or("RoundRobin"),
@@ -82,7 +85,7 @@ pub(super) fn parse(
     let slow_start = slow_start.filter(|time| !time.is_zero());
     let mut hash_on = None;
     if policy == BalancingPolicy::ConsistentHash {
-        hash_on = object.read("hashOn", str::parse, report);
+        hash_on = object.read("hashOn", key, report);
         if let Some(field) = slow_start.and(object.get("slowStart")) {
             let reason = "cannot be combined with ConsistentHash, because nodes would then \
                           disagree about a key's endpoint";
@@ -103,4 +106,13 @@ pub(super) fn parse(
         hash_on,
         slow_start,
     })
+}
+
+fn key(text: &str) -> Result<Variable, String> {
+    match text.parse()? {
+        Variable::RequestId | Variable::UnixMillis => Err(
+            "differs for every request: choose a key such as `address` or `header:NAME`".to_owned(),
+        ),
+        variable => Ok(variable),
+    }
 }

@@ -51,6 +51,9 @@ pub struct Endpoint {
 impl Endpoint {
     /// The priority of instances that the guard holds in reserve.
     pub const RESERVE: u32 = u32::MAX;
+    /// The bit in the priority of an instance that fails its registry's checks. Like a draining
+    /// instance it has no weight, but it also loses its sessions.
+    pub(crate) const UNREADY: u32 = 1 << 31;
 }
 
 /// The protocol that a service's endpoints speak.
@@ -73,6 +76,11 @@ impl ServiceSpec {
         self.health_check
             .as_deref()
             .unwrap_or_else(|| HealthCheck::standard())
+    }
+
+    /// Returns the time in which a new or recovered endpoint reaches its full weight.
+    pub fn slow_start(&self) -> Option<Duration> {
+        self.load_balancing.as_ref()?.slow_start
     }
 
     /// Returns the key of consistent hashing, if the service uses that policy.

@@ -154,6 +154,23 @@ fn a_setting_without_an_effect_is_refused() {
             registry(&json!({"keepPrefix": true, "sendPrefix": true})),
             "without `keepPrefix`",
         ),
+        (template("$remote_addr"), "has no variable"),
+        (
+            balancing(&json!({"policy": "ConsistentHash", "hashOn": "requestId"})),
+            "differs for every request",
+        ),
+        (
+            session(&json!({"cookie": {"name": "__Host-a", "path": "/a"}})),
+            "only with the path",
+        ),
+        (
+            rule(&json!({"sessionPersistence": {}, "backendRefs": [{"name": "a"}, {"name": "a"}]})),
+            "may occur only once",
+        ),
+        (
+            rewrite("RegularExpression", "/(.*)", &full_path("/a?b={1}")),
+            "cannot change the query",
+        ),
         (page(&json!([302])), "from 400 to 599"),
         (page(&json!([])), "from 400 to 599"),
     ] {

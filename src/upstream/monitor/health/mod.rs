@@ -250,8 +250,7 @@ impl EndpointHealth {
         );
         let before = self.exclusions.swap(exclusions, Ordering::Relaxed);
         if before != 0 && exclusions == 0 {
-            self.in_use_since
-                .store(stamp(Instant::now()), Ordering::Relaxed);
+            self.note_recovered();
         }
         if let Some(Owner {
             health, excluded, ..
@@ -386,6 +385,12 @@ impl EndpointHealth {
     /// own time, which must not restart a slow start.
     pub(in crate::upstream) fn note_added(&self) {
         self.in_use_since.fetch_max(self.created, Ordering::Relaxed);
+    }
+
+    /// Records that the endpoint gets requests again.
+    pub(in crate::upstream) fn note_recovered(&self) {
+        self.in_use_since
+            .store(stamp(Instant::now()), Ordering::Relaxed);
     }
 
     /// Returns the time since the endpoint was added or recovered, if either has happened.

@@ -213,6 +213,15 @@ fn modifier(
                     &entry, is_added, matches, &mut seen, report,
                 ));
             } else {
+                let value = entry
+                    .peek("value")
+                    .and_then(|it| it.string(&mut Report::default()));
+                if value.is_some_and(|text| template_parts(text).is_ok()) {
+                    report.warn(
+                        entry.path(),
+                        "`value` is literal; use `template` for variables",
+                    );
+                }
                 values.extend(header_value(
                     &entry,
                     !(is_added && is_request),
@@ -435,6 +444,16 @@ fn path_modifier(
     let field = object.require(own, report)?;
     let text = field.string(report)?;
     if own == "replaceFullPath" {
+        let has_expression = matches
+            .into_iter()
+            .flatten()
+            .any(|it| it.path.pattern.is_some());
+        if has_expression && ["$1", "${", "\\1"].iter().any(|other| text.contains(other)) {
+            report.warn(
+                field.path(),
+                "`$` and `\\` are literal; write `{1}` to insert a group",
+            );
+        }
         return field
             .check(report, rewrite::full_path(text, matches))
             .map(PathModifier::ReplaceFullPath);

@@ -144,7 +144,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         filters::of_backend(backend, matches.as_deref(), report)
     };
     let backend_refs = backend_refs(cursor, &backends, "500", backend_filters, report);
-    filters.extend(session::of_rule(&object, report));
+    filters.extend(session::of_rule(&object, &backend_refs, report));
     let timeouts = object.optional("timeouts", |field| timeouts(field, report).map(Box::new));
     let retry = object.optional("retry", |field| retry::retry(field, report).map(Box::new))?;
     let limits = object.optional("limits", |field| limits(field, report).map(Box::new));

@@ -12,6 +12,12 @@ pub(crate) fn full_path(text: &str, matches: Option<&[RouteMatch]>) -> Result<St
     let Some(rest) = text.strip_prefix('/') else {
         return Err("must start with `/`".to_owned());
     };
+    if text.contains('?') {
+        return Err(
+            "cannot change the query, which is always kept; write `%3F` for a `?` in the path"
+                .to_owned(),
+        );
+    }
     let mut normal = String::with_capacity(text.len());
     let mut names = Vec::new();
     for element in rest.split('/') {
