@@ -135,7 +135,7 @@ fn a_setting_without_an_effect_is_refused() {
         (template("a\r\nb: {host}"), "control characters"),
         (template("{capture:id}"), "parameter of every match"),
         (
-            header(&json!({"name": "a", "value": "b", "template": "c"})),
+            header(&json!({"name": "a", "value": "b", "template": "{host}"})),
             "cannot be combined with `value`",
         ),
         (

@@ -206,7 +206,7 @@ fn invalid_redirects_and_rewrites_are_reported() {
         (
             json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/a?b"}}),
             "/path/replaceFullPath",
-            "encoded",
+            "cannot change the query",
         ),
         (
             json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": "/{id}"}}),
