@@ -41,6 +41,13 @@ impl Backend<'_> {
         [&self.rule_filters, &self.filters]
     }
 
+    /// Returns true if there are no filters and no balancing settings, as for most requests.
+    pub(super) fn is_plain(&self) -> bool {
+        self.rule_filters.is_empty()
+            && self.filters.is_empty()
+            && self.service.spec.load_balancing.is_none()
+    }
+
     /// Computes the values that depend on the request and its caller.
     pub(super) fn evaluate(&mut self, variables: &Variables<'_>) {
         variables.fill_templates(&mut self.rule_filters);

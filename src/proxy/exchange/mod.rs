@@ -274,8 +274,11 @@ async fn run<'c>(
         // The redirect replaces this backend, so nothing is forwarded or mirrored.
         return redirected(&variables, redirect, &backend.filters);
     }
-    backend.evaluate(&variables);
-    let mut sub_path = SubPath::of(backend.all_filters(), &matched);
+    let mut sub_path = None;
+    if !backend.is_plain() {
+        backend.evaluate(&variables);
+        sub_path = SubPath::of(backend.all_filters(), &matched);
+    }
     if let Some(sub_path) = &sub_path
         && let Some(location) = sub_path.missing_slash(&head, admitted.path.of(&head.uri))
     {
@@ -329,9 +332,9 @@ async fn run<'c>(
         deadline,
         takes_trailers,
         options.upgrade.as_ref(),
-    )?;
-    if let Some(session) = &backend.session {
+    );
+    if let (Some(session), Ok(reply)) = (&backend.session, &mut reply) {
         session.write(&backend.service.id.name, reply.head.headers_mut());
     }
-    Ok(reply)
+    reply
 }

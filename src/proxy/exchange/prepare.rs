@@ -150,7 +150,9 @@ fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
         head.headers.remove(EXPECT);
     }
     headers::join_cookies(&mut head.headers, present);
-    headers::write_length_plainly(&mut head.headers);
+    if present.has(HeaderSet::CONTENT_LENGTH) {
+        headers::write_length_plainly(&mut head.headers);
+    }
 }
 
 /// Returns `head` with `filters` applied, or `None` if the result is invalid.
@@ -262,6 +264,9 @@ fn apply<'a>(
     path: &str,
     matched: &Matched,
 ) -> Result<Option<Cow<'a, str>>, ProxyError> {
+    if filters.is_empty() {
+        return Ok(None);
+    }
     filter::modify_request(filters, headers)
         .map_err(|_| ProxyError::configuration("the rewritten host is not valid"))?;
     let modifier = filter::url_rewrite(filters).and_then(|rewrite| rewrite.path.as_ref());

@@ -2,6 +2,7 @@
 
 use http::header::HOST;
 use http::{HeaderValue, Version, request};
+use smol_str::SmolStr;
 
 use super::error::ProxyError;
 use crate::model::hostname::{host_of, without_dot};
@@ -11,10 +12,8 @@ use crate::model::hostname::{host_of, without_dot};
 pub(crate) struct Authority {
     /// The `Host` value to forward, exactly as the client sent it, including the port.
     pub(crate) field: HeaderValue,
-    /// The length of the host within `field`.
-    host_bytes: usize,
-    /// The host in lower case, if the client used upper-case letters.
-    lower: Option<Box<str>>,
+    /// The host in lower case, without the port or a trailing dot.
+    host: SmolStr,
     /// Whether the value came from the request's `Host` header.
     pub(crate) is_host: bool,
 }
@@ -23,13 +22,12 @@ impl Authority {
     /// Creates an authority from `field`, which must start with `host`.
     fn new(field: HeaderValue, host: &str, is_host: bool) -> Authority {
         let host = without_dot(host);
-        let lower = host
-            .bytes()
-            .any(|byte| byte.is_ascii_uppercase())
-            .then(|| host.to_ascii_lowercase().into());
+        let host = match host.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            true => host.to_ascii_lowercase().into(),
+            false => SmolStr::new(host),
+        };
         Authority {
-            host_bytes: host.len(),
-            lower,
+            host,
             is_host,
             field,
         }
@@ -37,15 +35,7 @@ impl Authority {
 
     /// Returns the host in lower case, without the port or a trailing dot.
     pub(crate) fn host(&self) -> &str {
-        match &self.lower {
-            Some(lower) => lower,
-            None => self
-                .field
-                .to_str()
-                .unwrap_or_default()
-                .get(..self.host_bytes)
-                .unwrap_or_default(),
-        }
+        &self.host
     }
 }
 

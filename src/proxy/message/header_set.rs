@@ -2,8 +2,8 @@
 //! replaces about twenty lookups for headers that are usually absent.
 
 use http::header::{
-    CONNECTION, COOKIE, EXPECT, FORWARDED, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRAILER,
-    TRANSFER_ENCODING, UPGRADE, VIA,
+    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, FORWARDED, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION,
+    TE, TRAILER, TRANSFER_ENCODING, UPGRADE, VIA,
 };
 use http::{HeaderMap, HeaderName};
 
@@ -33,6 +33,7 @@ impl HeaderSet {
     pub(crate) const GRPC_TIMEOUT: HeaderSet = HeaderSet(1 << 12);
     /// Headers that identify the consumer, such as `X-Consumer`.
     pub(crate) const CONSUMER: HeaderSet = HeaderSet(1 << 13);
+    pub(crate) const CONTENT_LENGTH: HeaderSet = HeaderSet(1 << 14);
 
     /// Returns the set for the names in `headers`.
     pub(crate) fn of(headers: &HeaderMap) -> HeaderSet {
@@ -54,6 +55,7 @@ impl HeaderSet {
             TRANSFER_ENCODING => HeaderSet::TRANSFER_ENCODING,
             UPGRADE => HeaderSet::UPGRADE,
             PROXY_AUTHENTICATE | PROXY_AUTHORIZATION => HeaderSet::OTHER_HOP_BY_HOP,
+            CONTENT_LENGTH => HeaderSet::CONTENT_LENGTH,
             COOKIE => HeaderSet::COOKIE,
             EXPECT => HeaderSet::EXPECT,
             FORWARDED => HeaderSet::FORWARDING,

@@ -22,7 +22,14 @@ const REQUEST_ID_BYTES_MAX: usize = 256;
 /// or response.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap, present: HeaderSet) {
     if present.has(HeaderSet::CONNECTION) {
-        remove_listed(headers);
+        // The most common value lists nothing that is not removed anyway.
+        if headers
+            .get_all(CONNECTION)
+            .iter()
+            .any(|value| value != "keep-alive")
+        {
+            remove_listed(headers);
+        }
         headers.remove(CONNECTION);
     }
     if present.has(HeaderSet::TE) {
@@ -84,10 +91,8 @@ fn remove_listed(headers: &mut HeaderMap) {
         .get_all(CONNECTION)
         .iter()
         .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    // Skip `keep-alive`: it is the most common value, and that header is removed anyway.
-    let listed = listed
-        .map(<[u8]>::trim_ascii)
-        .filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
+    let listed = listed.map(<[u8]>::trim_ascii);
+    let listed = listed.filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
     let names = listed.filter_map(|name| HeaderName::from_bytes(name).ok());
     let listed: Vec<HeaderName> = names.filter(|name| !is_protected(name)).collect();
     for name in listed {
