@@ -91,9 +91,15 @@ impl Upstreams {
         tried: &[Rc<Endpoint>],
     ) -> Result<Rc<Endpoint>, NoEndpoint> {
         self.with_runtime(service, certificate, |runtime| {
-            if let Some(settings) = &service.spec.load_balancing
-                && let Some(chosen) = runtime.choose(settings, key, tried, Instant::now())
-            {
+            let chosen = service
+                .spec
+                .load_balancing
+                .as_ref()
+                .and_then(|settings| match key {
+                    Some(key) => runtime.choose_by_key(key, tried),
+                    None => runtime.choose(settings, tried, Instant::now()),
+                });
+            if let Some(chosen) = chosen {
                 return Ok(chosen);
             }
             if !tried.is_empty() {

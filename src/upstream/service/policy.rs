@@ -52,30 +52,40 @@ impl Runtime {
         (is_listed && self.is_usable(endpoint, || self.is_panic())).then(|| Rc::clone(endpoint))
     }
 
-    /// Chooses a usable endpoint that is not in `tried`. `key` is the hash of the request's key.
+    /// Chooses a usable endpoint that is not in `tried`, for the hash of a request's key.
+    pub(super) fn choose_by_key(&self, key: u64, tried: &[Rc<Endpoint>]) -> Option<Rc<Endpoint>> {
+        let is_candidate = self.candidates(tried);
+        let mut tiers = self.tiers.iter();
+        let index = tiers.find_map(|tier| tier.rendezvous.pick(key, &is_candidate))?;
+        Some(Rc::clone(&self.endpoints[index]))
+    }
+
+    /// Chooses a usable endpoint that is not in `tried`, for a request without a key.
     pub(super) fn choose(
         &mut self,
         settings: &LoadBalancing,
-        key: Option<u64>,
         tried: &[Rc<Endpoint>],
         now: Instant,
     ) -> Option<Rc<Endpoint>> {
-        let index = match (settings.policy, key) {
-            (BalancingPolicy::RoundRobin, _) if tried.is_empty() => self.next_turn(settings, now),
-            (BalancingPolicy::RoundRobin, _) | (BalancingPolicy::ConsistentHash, None) => None,
-            _ => {
-                let is_panic = LazyCell::new(|| self.is_panic());
-                let is_usable = |index: usize| {
-                    let endpoint = &self.endpoints[index];
-                    self.is_usable(endpoint, || *is_panic) && !is_in(endpoint, tried)
-                };
-                self.tiers.iter().find_map(|tier| match key {
-                    Some(key) => tier.rendezvous.pick(key, is_usable),
-                    None => self.better_of_two(tier, settings, is_usable, now),
-                })
+        let index = match settings.policy {
+            BalancingPolicy::RoundRobin if tried.is_empty() => self.next_turn(settings, now),
+            BalancingPolicy::RoundRobin | BalancingPolicy::ConsistentHash => None,
+            BalancingPolicy::LeastRequest | BalancingPolicy::PeakEwma => {
+                let is_candidate = self.candidates(tried);
+                let mut tiers = self.tiers.iter();
+                tiers.find_map(|tier| self.better_of_two(tier, settings, &is_candidate, now))
             }
         };
         index.map(|index| Rc::clone(&self.endpoints[index]))
+    }
+
+    /// Returns a test for the indexes of usable endpoints that are not in `tried`.
+    fn candidates(&self, tried: &[Rc<Endpoint>]) -> impl Fn(usize) -> bool {
+        let is_panic = LazyCell::new(|| self.is_panic());
+        move |index| {
+            let endpoint = &self.endpoints[index];
+            self.is_usable(endpoint, || *is_panic) && !is_in(endpoint, tried)
+        }
     }
 
     fn is_usable(&self, endpoint: &Rc<Endpoint>, is_panic: impl FnOnce() -> bool) -> bool {

@@ -57,7 +57,7 @@ fn assert_share(all: &Upstreams, service: &Arc<Service>, seconds: u64, expected:
     let settings = service.spec.load_balancing.as_deref().unwrap();
     let last = endpoint(all, service, service.endpoints().len() - 1);
     let now = Instant::now() + Duration::from_secs(seconds);
-    let pick = |runtime: &mut Runtime| runtime.choose(settings, None, &[], now).unwrap();
+    let pick = |runtime: &mut Runtime| runtime.choose(settings, &[], now).unwrap();
     let picks = (0..PICKS).map(|_| all.with_runtime(service, None, pick));
     let share = picks.filter(|it| Rc::ptr_eq(it, &last)).count() * 100 / PICKS;
     assert!(share.abs_diff(expected) <= 2, "{share}% after {seconds} s");
