@@ -7,6 +7,7 @@ import http from 'node:http';
 import { Console, finish } from '../browser.mjs';
 import { admin, api, proxy, raftgate, serve, startCluster, startNode, until } from '../cluster.mjs';
 
+// .ci/long uses 100,000.
 const KEYS = Number(process.env.KEYS ?? 300);
 const put = (path, spec) => api(admin(1), `PUT /v1/${path}?wait=live`, spec);
 const routeTo = (path, name, more) => ({ rules: [{ matches: [{ path: { value: path } }], backendRefs: [{ name }], ...more }] });

@@ -80,7 +80,7 @@ const requestTable = (requests) =>
     { heading: 'Request', class: 'request', cell: requestCell },
     { heading: 'Route', class: 'wide route', cell: (request) => request.route && resourceLink(request.kind, request.route) },
     { heading: 'Endpoint', class: 'code muted wide address', cell: (request) => request.endpoint },
-    { heading: 'Client', class: 'code muted wide client', cell: (request) => request.consumer ?? request.client },
+    { heading: 'Client', class: 'code muted widest client', cell: (request) => request.consumer ?? request.client },
     { heading: 'Node', class: 'number muted wide status', cell: (request) => request.node },
     { heading: 'Duration', class: 'number short', cell: (request) => duration(request.duration) },
   ]);
