@@ -166,7 +166,7 @@ async fn typos_are_reported_with_suggestions() {
             &["document 1: GRPCRoute", "different `hostnames`"],
         ),
         (
-            "echo '{kind: Route, name: r, spec: {rules: [{sessionPersistance: {}}]}}' | raftgate apply -f -",
+            "echo '{kind: Route, name: r, spec: {rules: [{sessionPersistence: {idleTimout: 1m}}]}}' | raftgate apply -f -",
             1,
             &["!did you mean"],
         ),

@@ -81,7 +81,8 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
             .accepts(&[NAME, CONSISTENCY, IF_CHANGED])
             .status(200, "The resource. In YAML, it has no revisions.")
             .content(JSON, Body::Resource(kind))
-            .content(YAML, Body::Text)
+            // With `Body::Text`, generated clients would type the response as an object or a string.
+            .content(YAML, Body::Resource(kind))
             .header(ETAG)
             .status(304, CURRENT)
             .header(ETAG)
