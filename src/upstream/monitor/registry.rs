@@ -110,6 +110,19 @@ impl EndpointRegistry {
         new
     }
 
+    /// Records that a worker balances over these endpoints. Those that are new start slowly if any
+    /// worker has used the service before.
+    pub(in crate::upstream) fn note_in_use<'a>(
+        &self,
+        service: &ServiceId,
+        endpoints: impl Iterator<Item = &'a EndpointHealth>,
+    ) {
+        let services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = services.get(service).into_iter().flat_map(HashMap::values);
+        let was_in_use = known.filter_map(Weak::upgrade).any(|it| it.is_used());
+        endpoints.for_each(|health| health.note_used(was_in_use));
+    }
+
     /// Returns the number of requests that count against any endpoint.
     #[cfg(test)]
     pub(crate) fn requests_in_flight(&self) -> u32 {

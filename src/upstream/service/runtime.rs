@@ -73,7 +73,6 @@ impl Runtime {
                 && endpoint.is_secured_by(client.as_ref())
                 && endpoint.is_limited() == connections.is_some()
         };
-        let is_update = !known.is_empty();
         let known: HashMap<&EndpointId, &Rc<Endpoint>, foldhash::fast::RandomState> = known
             .iter()
             .filter(is_compatible)
@@ -89,17 +88,13 @@ impl Runtime {
             failed: count("failed"),
         };
         let make = |new: &ResolvedEndpoint| {
-            let health = all.registry.health(service, &new.id);
-            if is_update {
-                health.note_added();
-            }
             Endpoint::new(
                 new,
                 protocol,
                 client.as_ref(),
                 &all.budget,
                 &connects,
-                health,
+                all.registry.health(service, &new.id),
                 connections.cloned(),
             )
         };
@@ -108,7 +103,9 @@ impl Runtime {
                 .get(&new.id)
                 .map_or_else(|| make(new), |known| Rc::clone(known))
         });
-        let endpoints = endpoints.collect();
+        let endpoints: Vec<_> = endpoints.collect();
+        let healths = endpoints.iter().map(|endpoint| endpoint.health());
+        all.registry.note_in_use(&service.id, healths);
         let weights = resolved
             .iter()
             .map(|endpoint| endpoint.weight)

@@ -78,6 +78,20 @@ fn a_new_endpoint_starts_slowly_but_not_at_the_start_of_a_node() {
 }
 
 #[test]
+fn a_new_endpoint_starts_slowly_on_a_worker_that_has_not_used_the_service() {
+    let settings = json!({"slowStart": "1000s"});
+    let [three, four] = [3, 4].map(|count| service(&settings, &vec![json!({}); count]));
+    let busy = upstreams();
+    let quiet = Upstreams {
+        registry: Arc::clone(&busy.registry),
+        ..upstreams()
+    };
+    assert_share(&busy, &three, 0, 33);
+    assert_share(&quiet, &four, 0, 3);
+    assert_share(&busy, &four, 0, 3);
+}
+
+#[test]
 fn a_recovered_endpoint_starts_slowly() {
     let all = upstreams();
     let service = service(&json!({"slowStart": "1000s"}), &[json!({}), json!({})]);

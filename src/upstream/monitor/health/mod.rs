@@ -18,7 +18,7 @@
 mod tests;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -146,6 +146,8 @@ pub(in crate::upstream) struct EndpointHealth {
     /// The time at which the endpoint was added to a service in use, or recovered. Zero if it has
     /// been usable from the start.
     in_use_since: AtomicU64,
+    /// Whether any worker has balanced over the endpoint.
+    is_used: AtomicBool,
     details: Mutex<Details>,
 }
 
@@ -381,10 +383,15 @@ impl EndpointHealth {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Records that the endpoint joined a service that was in use. Each worker notices this at its
-    /// own time, which must not restart a slow start.
-    pub(in crate::upstream) fn note_added(&self) {
-        self.in_use_since.fetch_max(self.created, Ordering::Relaxed);
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    /// Records that a worker balances over the endpoint. Only the first call has an effect.
+    pub(super) fn note_used(&self, starts_slowly: bool) {
+        if !self.is_used.swap(true, Ordering::Relaxed) && starts_slowly {
+            self.in_use_since.fetch_max(self.created, Ordering::Relaxed);
+        }
     }
 
     /// Records that the endpoint gets requests again.
