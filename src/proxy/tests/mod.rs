@@ -2,6 +2,7 @@
 //! `over_tls` repeats many of them with TLS between client and gateway, and `to_tls` with TLS
 //! between gateway and backends.
 
+mod access_log;
 mod authority;
 mod balancing;
 mod blame;
