@@ -25,8 +25,8 @@ for program in "$@"; do
     callgrind_control --zero "$node" >/dev/null 2>&1
     curl -fs "127.0.0.1:18591/[1-$requests]" >/dev/null
     callgrind_control --dump "$node" >/dev/null 2>&1
-    # The worker is the busiest thread.
-    echo "$program: $(($(sed -n 's/^totals: //p' "$work"/counts.1-* | sort -n | tail -1) / requests))"
+    worker=$(grep -l 'ExchangeRecord::begin' "$work"/counts.1-*)
+    echo "$program: $(($(sed -n 's/^totals: //p' "$worker") / requests))"
     kill "$node"
     wait "$node"
 done
