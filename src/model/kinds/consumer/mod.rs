@@ -18,7 +18,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     name: "Consumer",
     plural: "consumers",
     aliases: &[],
-    doc: "A caller and its credentials, which the `authentication` section of a policy checks.",
+    doc: "A caller and its credentials, which policies use for authentication.",
     since: POLICY_LEVEL,
     if_deleted: Some("no client is allowed under its name"),
     is_delegable: false,

@@ -71,8 +71,8 @@ function accountTable(page) {
   const add = (/** @type {Api['Account']} */ { name }) => button('New token', { icon: 'plus', disabled: isWriting(), onclick: () => perform(() => createToken(name)) });
   const rows = table('Accounts', page.items, (account) => account.name, [
     { heading: 'Account', cell: (account) => h('span.name', account.name) },
-    { heading: 'Role', cell: ({ spec }) => badge(spec.role === 'admin' ? 'accent' : 'neutral', spec.role) },
-    { heading: 'Scope', class: 'long', cell: ({ spec }) => (spec.scope ? lists(spec.scope) : h('span.muted', 'everything')) },
+    { heading: 'Role', class: 'wide', cell: ({ spec }) => badge(spec.role === 'admin' ? 'accent' : 'neutral', spec.role) },
+    { heading: 'Scope', class: 'long wide', cell: ({ spec }) => (spec.scope ? lists(spec.scope) : h('span.muted', 'everything')) },
     { heading: 'Credentials', cell: (account) => [account.tokens.map((token) => tokenLine(account, token)), lists(account.spec)] },
     { heading: 'Action', class: 'number', cell: add },
   ]);

@@ -26,10 +26,10 @@ const lineTable = (lines) =>
     { heading: 'Time', class: 'muted', cell: ({ time }) => (day(time) === 'Today' ? clock(time, true) : `${day(time)}, ${clock(time)}`) },
     { heading: 'Status', cell: ({ status }) => badge(!status ? 'neutral' : status < 400 ? 'good' : status === 401 || status === 403 ? 'bad' : 'warning', status ?? 'unknown') },
     { heading: 'Account', cell: (line) => [h('span.name', line.account ?? 'unknown'), h('span.small', [line.address, line.credential].filter((part) => part && part !== 'none').join(' · '))] },
-    { heading: 'Call', class: 'code clipped', cell: (line) => h('span', { title: line.call }, line.call) },
-    { heading: 'Details', class: 'long', cell: detailCell },
-    { heading: 'Node', class: 'number muted', cell: (line) => line.node },
-    { heading: 'Revision', class: 'number', cell: ({ revision, status }) => (revision && status && status < 400 ? h('a.action', { href: href(['history', revision]) }, revision) : '–') },
+    { heading: 'Call', class: 'code clipped folded', cell: (line) => h('span', { title: line.call }, line.call) },
+    { heading: 'Details', class: 'long wide', cell: detailCell },
+    { heading: 'Node', class: 'number muted wide', cell: (line) => line.node },
+    { heading: 'Revision', class: 'number wide', cell: ({ revision, status }) => (revision && status && status < 400 ? h('a.action', { href: href(['history', revision]) }, revision) : '–') },
   ]);
 
 export function auditView() {
