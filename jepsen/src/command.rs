@@ -221,6 +221,7 @@ async fn run(
             isolation,
             nodes: 0,
             spares: 0,
+            ephemeral: false,
             scratch: scratch.to_path_buf(),
             logs: PathBuf::new(),
             environment: arguments.places.environment.clone(),

@@ -77,6 +77,9 @@ pub(crate) enum Op {
         key: Key,
         response: Option<ProxyResponse>,
     },
+    /// A readiness check of an ephemeral node, which is `ok` if the node is ready. `life` is the
+    /// number of times that the node had been started, and `id` is its member ID, if it has one.
+    Ready { life: u32, id: Option<u64> },
     /// A membership change, with its description and the node that it removes, if any.
     Membership { change: String, leaves: Option<u32> },
     /// A fault. Its events record that it began (`invoke`), took effect (`ok`) or had no effect

@@ -69,6 +69,7 @@ mod tests {
             isolation,
             nodes: 3,
             spares: 0,
+            ephemeral: false,
             scratch: PathBuf::new(),
             logs: PathBuf::new(),
             environment: Vec::new(),

@@ -142,7 +142,7 @@ impl fmt::Display for Totals {
 }
 
 /// The workloads. Each is also run with `none` and with `mix`.
-const WORKLOADS: [&str; 9] = [
+const WORKLOADS: [&str; 10] = [
     "register",
     "txn",
     "set",
@@ -152,6 +152,7 @@ const WORKLOADS: [&str; 9] = [
     "endpoints",
     "limits",
     "tokens",
+    "ephemeral",
 ];
 
 /// The number of columns in the table of tests.
@@ -460,7 +461,7 @@ mod tests {
             requests.iter().map(Request::name).collect();
         assert_eq!(
             (names.len(), requests.len()),
-            (18 + Fault::ALL.len(), 18 + Fault::ALL.len())
+            (20 + Fault::ALL.len(), 20 + Fault::ALL.len())
         );
         assert!(
             requests

@@ -142,11 +142,12 @@ pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow
     }
     let mut settings = test_env.settings.clone();
     settings.nodes = request.nodes;
-    settings.spares = if request.workload == "membership" {
-        workload::membership::SPARES
-    } else {
-        0
+    settings.spares = match test.workload {
+        Workload::Membership => workload::membership::SPARES,
+        Workload::Ephemeral => workload::ephemeral::NODES,
+        _ => 0,
     };
+    settings.ephemeral = test.workload == Workload::Ephemeral;
     settings.logs.clone_from(&directory);
     settings.scratch = test_env
         .settings
@@ -315,7 +316,7 @@ async fn set_up(
         workload,
         seed: request.seed,
         nodes: request.nodes,
-        spares: if changes.is_none() {
+        spares: if changes.is_none() && !cluster.settings.ephemeral {
             cluster.settings.spares
         } else {
             0
@@ -382,6 +383,9 @@ async fn conclude(
         }
         if context.workload == Workload::Watch {
             wrong.extend(workload::watches::conclude(context).await?);
+        }
+        if context.workload == Workload::Ephemeral {
+            wrong.extend(workload::ephemeral::conclude(context).await);
         }
         played.invariant = match context.workload {
             Workload::Limits => Some(workload::limits::conclude(context).await?),

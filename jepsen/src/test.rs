@@ -27,6 +27,7 @@ pub(crate) enum Workload {
     Endpoints,
     Limits,
     Tokens,
+    Ephemeral,
 }
 
 /// The output of the checkers.

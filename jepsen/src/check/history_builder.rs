@@ -235,6 +235,7 @@ pub(crate) fn invocation(op: &Op) -> Op {
         Op::Poll { seen } => *seen = None,
         Op::Watch { seen, .. } => *seen = None,
         Op::Request { response, .. } => *response = None,
+        Op::Ready { id, .. } => *id = None,
         Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => {}
     }
     op

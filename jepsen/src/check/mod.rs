@@ -14,6 +14,7 @@ mod availability;
 mod complete;
 mod coverage;
 mod effect;
+mod ephemeral;
 pub(crate) mod fault;
 #[cfg(test)]
 pub(crate) mod history_builder;
@@ -167,6 +168,9 @@ pub(crate) fn judge(test: &Test, history: &[Event]) -> Results {
     ];
     findings.extend(order::check(&operations, &effects, &faults));
     findings.extend(replayed);
+    if test.workload == Workload::Ephemeral {
+        findings.push(ephemeral::check(test, &operations));
+    }
     findings.extend(availability.findings);
     let mut verdicts = verdicts(findings);
     verdicts.extend(complete::own_verdicts(test, history));
@@ -210,6 +214,7 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         Workload::Endpoints => report::FINAL,
         Workload::Limits => report::LIMITS,
         Workload::Tokens => report::TOKENS,
+        Workload::Ephemeral => ephemeral::EPHEMERAL,
     };
     for verdict in verdicts
         .iter_mut()

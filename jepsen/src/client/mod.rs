@@ -130,6 +130,28 @@ impl Client {
         self.end_read(node, polled, op)
     }
 
+    /// Checks whether a node is ready. Returns its member ID if it is ready and has one.
+    pub(crate) async fn ready(&mut self, node: u32) -> Option<u64> {
+        let life = self.cluster.node(node).life();
+        self.invoke(node, Op::Ready { life, id: None });
+        let seen = async {
+            let ready = self
+                .send(self.request(node, Method::GET, "/readyz"))
+                .await?;
+            if !ready.status.is_success() {
+                return Err(Failure::unknown(format!("{} {}", ready.status, ready.body)));
+            }
+            let status = self.cluster.get(node, "/v1/cluster").await;
+            Ok(status.and_then(|status| status["nodeId"].as_u64().filter(|id| *id != 0)))
+        };
+        let seen = seen.await;
+        let op = |id: Option<Option<u64>>| Op::Ready {
+            life,
+            id: id.flatten(),
+        };
+        self.end_read(node, seen, op).flatten()
+    }
+
     /// Sends a request through a node's proxy to the host that corresponds to `key`.
     pub(crate) async fn proxied(&mut self, node: u32, key: Key) -> Option<ProxyResponse> {
         let op = |response| Op::Request { key, response };

@@ -40,6 +40,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_MARGIN: Duration = Duration::from_secs(10);
 /// The interval between checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The silence after which the leader removes an ephemeral node. This is the minimum setting.
+pub(crate) const EPHEMERAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The settings of a cluster under test.
 #[derive(Debug, Clone)]
@@ -52,6 +54,8 @@ pub(crate) struct Settings {
     pub(crate) nodes: u32,
     /// The number of nodes that may join later.
     pub(crate) spares: u32,
+    /// Whether the spares are ephemeral nodes.
+    pub(crate) ephemeral: bool,
     /// The directory for data and configuration files. The caller removes it.
     pub(crate) scratch: PathBuf,
     /// The directory for node logs.
@@ -141,11 +145,15 @@ impl Cluster {
                 peers,
             )
         };
+        let founders = peers
+            .into_iter()
+            .filter(|(id, _)| *id <= settings.nodes)
+            .collect();
         for node in &nodes {
-            let founders = (node.id <= settings.nodes)
-                .then(|| peers.iter().filter(|(id, _)| **id <= settings.nodes));
-            let founders = founders.map(|founders| founders.collect::<BTreeMap<_, _>>());
-            std::fs::write(node.config(), configuration(node, founders.as_ref())?)?;
+            std::fs::write(
+                node.config(),
+                configuration(node, &founders, settings.ephemeral)?,
+            )?;
         }
         let suite_host = if namespaces {
             namespaces::SUITE_HOST.to_owned()
@@ -399,19 +407,30 @@ fn all_equal<T: PartialEq>(mut values: impl Iterator<Item = T>) -> bool {
 
 fn configuration(
     node: &Node,
-    founders: Option<&BTreeMap<&u32, &String>>,
+    founders: &BTreeMap<u32, String>,
+    ephemeral_spares: bool,
 ) -> anyhow::Result<String> {
+    let is_founder = founders.contains_key(&node.id);
     let mut text = format!(
-        "node_id = {}\ndata_dir = {:?}\ninsecure = true\nworkers = 1\n",
-        node.id,
+        "data_dir = {:?}\ninsecure = true\nworkers = 1\n",
         node.data()
     );
+    if is_founder || !ephemeral_spares {
+        writeln!(text, "node_id = {}", node.id)?;
+    }
     writeln!(
         text,
         "[cluster]\nname = \"jepsen\"\npeer_address = \"{}\"",
         node.peer
     )?;
-    if let Some(founders) = founders {
+    if ephemeral_spares && is_founder {
+        let seconds = EPHEMERAL_TIMEOUT.as_secs();
+        writeln!(text, "ephemeral_timeout = \"{seconds}s\"")?;
+    } else if ephemeral_spares {
+        let addresses: Vec<&str> = founders.values().map(String::as_str).collect();
+        writeln!(text, "ephemeral = true\njoin = {:?}", addresses.join(","))?;
+    }
+    if is_founder {
         let members: Vec<String> = founders
             .iter()
             .map(|(id, address)| format!("{id} = \"{address}\""))

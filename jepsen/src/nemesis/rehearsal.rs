@@ -26,6 +26,7 @@ pub(super) async fn cluster(directory: &Path, admin: SocketAddr) -> Cluster {
         isolation: Isolation::Loopback,
         nodes: 0,
         spares: 0,
+        ephemeral: false,
         scratch: directory.to_path_buf(),
         logs: directory.to_path_buf(),
         environment: Vec::new(),

@@ -311,6 +311,8 @@ fn text_of(operation: &Operation<'_>) -> String {
             });
             format!("request {key}{}", response.unwrap_or_default())
         }
+        Op::Ready { id: Some(id), .. } => format!("ready with ID {id}"),
+        Op::Ready { id: None, .. } => "ready".to_owned(),
         Op::Membership { change, .. } => format!("membership: {change}"),
         Op::Fault { name, .. } => name.clone(),
         Op::End { .. } => "end".to_owned(),

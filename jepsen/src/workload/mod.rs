@@ -7,6 +7,7 @@
 mod choice;
 mod drive;
 pub(crate) mod endpoints;
+pub(crate) mod ephemeral;
 pub(crate) mod limits;
 pub(crate) mod membership;
 mod register;
@@ -55,7 +56,8 @@ pub(crate) struct TestContext {
     pub(crate) seed: u64,
     /// The number of initial members. Spares receive requests only after they join.
     pub(crate) nodes: u32,
-    /// The number of nodes that can join, or 0 if the program cannot change its membership.
+    /// The number of nodes that can join as numbered members, or 0 if the program cannot change its
+    /// membership.
     pub(crate) spares: u32,
     /// The backends behind the proxies.
     pub(crate) backends: Arc<Vec<Backend>>,
@@ -131,9 +133,11 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
         let client = context.client()?;
         let choice = Choice::new(context.seed, index);
         match context.workload {
-            Workload::Register | Workload::Watch | Workload::Membership | Workload::Endpoints => {
-                clients.spawn(register::run(context, client, choice))
-            }
+            Workload::Register
+            | Workload::Watch
+            | Workload::Membership
+            | Workload::Endpoints
+            | Workload::Ephemeral => clients.spawn(register::run(context, client, choice)),
             Workload::Txn => clients.spawn(txn::run(context, client, choice)),
             Workload::Set => clients.spawn(set::run(context, client, choice)),
             Workload::Traffic | Workload::Limits | Workload::Tokens => {
@@ -161,6 +165,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     }
     if context.workload == Workload::Tokens {
         tokens::start(context, &mut clients)?;
+    }
+    if context.workload == Workload::Ephemeral {
+        ephemeral::start(context, &mut clients)?;
     }
     for node in 1..=context.nodes + context.spares {
         clients.spawn(traffic::run(context.clone(), node));

@@ -297,7 +297,11 @@ impl Model<'_> {
                     },
                 )
             }
-            Op::Watch { .. } | Op::Membership { .. } | Op::Fault { .. } | Op::End { .. } => {
+            Op::Watch { .. }
+            | Op::Ready { .. }
+            | Op::Membership { .. }
+            | Op::Fault { .. }
+            | Op::End { .. } => {
                 unreachable!("the model's clients never send this operation")
             }
         }

@@ -129,6 +129,7 @@ mod tests {
             .prop_map(|(key, response)| Op::Request { key, response });
         let membership = (".*", any::<Option<u32>>())
             .prop_map(|(change, leaves)| Op::Membership { change, leaves });
+        let ready = any::<(u32, Option<u64>)>().prop_map(|(life, id)| Op::Ready { life, id });
         let fault = (".*", any::<Vec<u32>>(), any::<bool>(), ".*").prop_map(
             |(name, nodes, heals, detail)| Op::Fault {
                 name,
@@ -172,6 +173,7 @@ mod tests {
             poll,
             watch(),
             request,
+            ready,
             membership,
             fault,
             end

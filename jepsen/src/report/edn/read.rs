@@ -132,6 +132,10 @@ fn op(line: &Edn) -> Result<Op, Error> {
                 }),
             })
         }
+        "ready" => Ok(Op::Ready {
+            life: number(line, "life")?,
+            id: optional(line, "value")?,
+        }),
         "membership" => {
             let change = text(line, "value")?.ok_or(Error::Missing("value"))?;
             Ok(Op::Membership {
@@ -311,6 +315,7 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         Workload::Endpoints,
         Workload::Limits,
         Workload::Tokens,
+        Workload::Ephemeral,
     ];
     let requested = keyword(map, "workload")?;
     Ok(Test {

@@ -163,6 +163,10 @@ fn of_op(op: &Op, line: &mut Line) -> (&'static str, Edn) {
             let value = response.as_ref().and_then(|response| response.value);
             ("request", Edn::Vector(vec![(*key).into(), value.into()]))
         }
+        Op::Ready { life, id } => {
+            line.put("life", *life);
+            ("ready", (*id).into())
+        }
         Op::Membership { change, leaves } => {
             if leaves.is_some() {
                 line.put("leaves", *leaves);
@@ -293,5 +297,6 @@ pub(crate) fn workload_name(workload: Workload) -> &'static str {
         Workload::Endpoints => "endpoints",
         Workload::Limits => "limits",
         Workload::Tokens => "tokens",
+        Workload::Ephemeral => "ephemeral",
     }
 }
