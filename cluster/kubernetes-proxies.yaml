@@ -1,0 +1,119 @@
+# Optional ephemeral proxies that join the voters of kubernetes.yaml. The autoscaler needs a metrics server.
+#   raftgate certs proxy
+#   kubectl create secret generic raftgate-proxy-certs --from-file=certs/{ca,proxy,proxy-key}.pem
+#   kubectl apply -f cluster/kubernetes-proxies.yaml
+# The pods have their own label, so the voters' Services and disruption budget do not select them.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: raftgate-proxies}
+data:
+  node.toml: |
+    data_dir = "/var/lib/raftgate/data"
+    shutdown_delay = "5s"
+    workers = 2
+
+    [cluster]
+    ephemeral = true
+    # These names are in the voters' certificates.
+    join = "raftgate-1.raftgate-peers:7081,raftgate-2.raftgate-peers:7081,raftgate-3.raftgate-peers:7081"
+    # The node advertises its pod's IP address.
+    peer_address = "0.0.0.0:7081"
+    tls = { ca = "/etc/raftgate/ca.pem", cert = "/etc/raftgate/proxy.pem", key = "/etc/raftgate/proxy-key.pem" }
+
+    [admin]
+    address = "0.0.0.0:9081"
+    # The certificate names no host, but probes do not verify it.
+    tls = { cert = "/etc/raftgate/proxy.pem", key = "/etc/raftgate/proxy-key.pem", client_ca = "/etc/raftgate/ca.pem" }
+
+    [[listener]]
+    address = "0.0.0.0:8081"
+
+    [[listener]]
+    name = "https"
+    address = "0.0.0.0:8441"
+    tls = true
+---
+# Send clients to this Service instead of `raftgate`. It has no admin port, because proxies refuse admin writes.
+apiVersion: v1
+kind: Service
+metadata: {name: raftgate-proxies}
+spec:
+  type: LoadBalancer
+  # Keeps the addresses of clients.
+  externalTrafficPolicy: Local
+  selector: {app.kubernetes.io/name: raftgate-proxies}
+  ports:
+  - {name: http, port: 80, targetPort: http}
+  - {name: https, port: 443, targetPort: https}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: raftgate-proxies}
+spec:
+  maxUnavailable: 25%
+  selector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {name: raftgate-proxies}
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: raftgate-proxies}
+  minReplicas: 2
+  # With the three voters, these are 100 nodes.
+  maxReplicas: 97
+  metrics:
+  - type: Resource
+    resource: {name: cpu, target: {type: Utilization, averageUtilization: 70}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: raftgate-proxies}
+spec:
+  # `replicas` is absent, because every apply would otherwise override the autoscaler.
+  strategy: {rollingUpdate: {maxSurge: 25%, maxUnavailable: 0}}
+  selector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
+  template:
+    metadata: {labels: {app.kubernetes.io/name: raftgate-proxies}}
+    spec:
+      automountServiceAccountToken: false
+      # After SIGTERM, a node serves for `shutdown_delay`, finishes its requests, and leaves the cluster.
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+      - maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
+      containers:
+      - name: raftgate
+        # The same image as in kubernetes.yaml.
+        image: raftgate
+        imagePullPolicy: IfNotPresent
+        ports:
+        - {name: peer, containerPort: 7081}
+        - {name: admin, containerPort: 9081}
+        - {name: http, containerPort: 8081}
+        - {name: https, containerPort: 8441}
+        startupProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 60}
+        livenessProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, timeoutSeconds: 5}
+        readinessProbe: {httpGet: {path: /readyz, port: admin, scheme: HTTPS}, periodSeconds: 2}
+        # The autoscaler's target is a percentage of this CPU request.
+        resources: {requests: {cpu: "1", memory: 256Mi}}
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities: {drop: [ALL]}
+        volumeMounts:
+        - {name: config, mountPath: /etc/raftgate, readOnly: true}
+        - {name: data, mountPath: /var/lib/raftgate}
+      volumes:
+      - name: config
+        projected:
+          # The files belong to root and to fsGroup, so only the node can read its key.
+          defaultMode: 0440
+          sources: [{configMap: {name: raftgate-proxies}}, {secret: {name: raftgate-proxy-certs}}]
+      - {name: data, emptyDir: {}}
