@@ -1,9 +1,12 @@
 # The steps of `run`. Node N listens on 127.0.1.N, and `./old` and `./new` are the two programs.
+# Nodes 1 to 3 are voters, 4 and 5 are learners, and 6 is ephemeral.
 set -Eeuo pipefail
 trap 'echo "failed at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND"' ERR
 ip link set lo up
 export no_proxy='*'
 SERVERS=127.0.1.1:9081,127.0.1.2:9081,127.0.1.3:9081
+NODES=(1 2 3 4 5)
+FIRST_EPHEMERAL_ID=4294967296
 CLIENTS=(get-new get-reused post-new post-reused writes)
 declare -a pids client_pids
 
@@ -19,11 +22,29 @@ within() {
 # Usage: ctl old|new ARGUMENT...
 ctl() { RAFTGATE_SERVER=$SERVERS RAFTGATE_CA=certs/ca.pem RAFTGATE_TOKEN=full-secret "./$1" "${@:2}"; }
 
-# Usage: admin NODE PATH
-admin() { curl -fsS -m 10 --cacert certs/ca.pem -H 'Authorization: Bearer full-secret' "https://127.0.1.$1:9081$2"; }
+# Usage: admin NODE PATH [CURL_OPTION...]
+admin() { curl -fsS -m 10 --cacert certs/ca.pem -H 'Authorization: Bearer full-secret' "https://127.0.1.$1:9081$2" "${@:3}"; }
 
 # Usage: has_level NODE LEVEL
 has_level() { admin "$1" /v1/cluster | jq -e ".featureLevel == $2"; }
+
+# Usage: agrees NODE ID... Checks that the node lists exactly these members, all reachable and with its own digest.
+agrees() {
+    admin "$1" /v1/cluster | jq -e '.digest as $digest | .diverged == null
+        and [.members[].id] == $ARGS.positional
+        and [.members[] | select(.role == "voter") | .id] == [1, 2, 3]
+        and all(.members[]; .reachable and .diverged == null and .digest == $digest)' --jsonargs "${@:2}"
+}
+
+# Usage: is_live_on ID... Checks that a write becomes live on exactly these members.
+is_live_on() {
+    admin 1 '/v1/services/probe?wait=live' -X PUT -H 'Content-Type: application/json' \
+        -d "{\"endpoints\": [{\"address\": \"127.0.0.1:$((10000 + RANDOM))\"}]}" |
+        jq -e '.live and [.members[] | select(.live) | .id] == $ARGS.positional' --jsonargs "$@"
+}
+
+# Usage: has_routes NODE. Checks that the node's own state has exactly the routes in the file `routes`.
+has_routes() { admin "$1" '/v1/config?consistency=local' | jq -r '.items[] | select(.kind == "Route") | .name' | sort | diff routes -; }
 
 # Usage: start_node NODE old|new
 start_node() {
@@ -31,8 +52,8 @@ start_node() {
     pids[$1]=$!
 }
 
-# Checks that HAProxy sends requests to all three nodes.
-all_are_up() { test "$(curl -fs 'http://127.0.0.1:8404/;csv' | grep -cE '^raftgate,node.*,UP,')" = 3; }
+# Checks that HAProxy sends requests to all numbered nodes.
+all_are_up() { test "$(curl -fs 'http://127.0.0.1:8404/;csv' | grep -cE '^raftgate,node.*,UP,')" = ${#NODES[@]}; }
 
 # Usage: has_lines FILE COUNT
 has_lines() { (($(wc -l < "$1") >= $2)); }
@@ -77,6 +98,7 @@ upgrade_node() {
     start_node "$1" new
     within 30 admin "$1" /readyz
     within 30 all_are_up
+    within 30 is_live_on "${NODES[@]}"
     await_traffic
 }
 
@@ -91,15 +113,17 @@ wait $!
 ./old certs client operator
 ./old certs ca --dir other-certs
 ./old certs client operator --dir other-certs
-for n in 1 2 3; do
+for n in "${NODES[@]}"; do
     ./old certs node $n --host 127.0.1.$n
+    members='initial_members = { 1 = "127.0.1.1:7081", 2 = "127.0.1.2:7081", 3 = "127.0.1.3:7081" }'
+    ((n <= 3)) || members='join = "127.0.1.1:7081"'
     cat > node$n.toml <<END
 node_id = $n
 data_dir = "data$n"
 shutdown_delay = "3s"
 [cluster]
 peer_address = "127.0.1.$n:7081"
-initial_members = { 1 = "127.0.1.1:7081", 2 = "127.0.1.2:7081", 3 = "127.0.1.3:7081" }
+$members
 tls = { ca = "certs/ca.pem", cert = "certs/node$n.pem", key = "certs/node$n-key.pem" }
 [admin]
 address = "127.0.1.$n:9081"
@@ -117,6 +141,10 @@ done
 sha256sum node?.toml certs/* > files.sha256
 for n in 1 2 3; do start_node $n old; done
 for n in 1 2 3; do within 30 admin $n /readyz/control; done
+for n in 4 5; do
+    start_node $n old
+    within 30 admin $n /readyz/control
+done
 old_level=$(admin 1 /v1/cluster | jq -e .featureLevel)
 ((old_level < newest_level))
 
@@ -142,6 +170,8 @@ listen raftgate
     server node1 127.0.1.1:8081
     server node2 127.0.1.2:8081
     server node3 127.0.1.3:8081
+    server node4 127.0.1.4:8081
+    server node5 127.0.1.5:8081
 listen stats
     mode http
     bind 127.0.0.1:8404
@@ -165,20 +195,26 @@ for client in "${CLIENTS[@]}"; do
 done
 await_traffic
 
-# Node 1 stops as the leader of old nodes, and node 3 as the last old node and the leader of new ones.
+# Node 1 stops as the leader of old nodes, and node 3 as the last old voter and the leader of new ones.
+# Learner 4 is new among old voters, and learner 5 is old among new voters.
 ctl old cluster transfer 1
+upgrade_node 4
 upgrade_node 1
 check_rights one-new 1 2
 upgrade_node 2
 check_rights two-new 2 3
 ctl new cluster transfer 3
 upgrade_node 3
+# An old learner prevents the new level.
+if ctl new cluster raise-feature-level "$newest_level"; then exit 1; fi
+upgrade_node 5
 has_level 3 "$old_level"
 check_rights all-new 1 3
 ctl new cluster raise-feature-level "$newest_level"
-for n in 1 2 3; do within 30 has_level $n "$newest_level"; done
+for n in "${NODES[@]}"; do within 30 has_level $n "$newest_level"; done
+within 30 is_live_on "${NODES[@]}"
 await_traffic
-check_rights raised 1 2 3
+check_rights raised "${NODES[@]}"
 touch stop
 for pid in "${client_pids[@]}"; do wait "$pid"; done
 
@@ -194,9 +230,37 @@ sha256sum --quiet -c files.sha256
 
 # Every node has every route that was acknowledged.
 { echo echo; sed -n 's/^ok //p' writes.outcomes; } | sort > routes
-for n in 1 2 3; do
-    admin $n /v1/config | jq -r '.items[] | select(.kind == "Route") | .name' | sort | diff routes -
+for n in "${NODES[@]}"; do
+    within 30 agrees $n "${NODES[@]}"
+    has_routes $n
 done
+
+# An ephemeral node joins with a certificate from the old CA, serves the routes, and leaves.
+./new certs proxy
+cat > node6.toml <<END
+data_dir = "data6"
+[cluster]
+ephemeral = true
+join = "127.0.1.1:7081,127.0.1.2:7081,127.0.1.3:7081"
+peer_address = "127.0.1.6:7081"
+tls = { ca = "certs/ca.pem", cert = "certs/proxy.pem", key = "certs/proxy-key.pem" }
+[admin]
+address = "127.0.1.6:9081"
+[[listener]]
+address = "127.0.1.6:8081"
+END
+start_node 6 new
+within 30 curl -fs http://127.0.1.6:9081/readyz
+test "$(curl -fsS http://127.0.1.6:8081/echo/ephemeral)" = /echo/ephemeral
+within 30 is_live_on "${NODES[@]}" $FIRST_EPHEMERAL_ID
+for n in "${NODES[@]}"; do within 30 agrees $n "${NODES[@]}" $FIRST_EPHEMERAL_ID; done
+# The old command line can show the large ID.
+ctl old cluster status | grep $FIRST_EPHEMERAL_ID
+kill -TERM "${pids[6]}"
+wait "${pids[6]}"
+for n in "${NODES[@]}"; do within 30 agrees $n "${NODES[@]}"; done
+echo "result: learners 4 and 5 agree with the voters, and ephemeral node $FIRST_EPHEMERAL_ID joined and left"
+
 # The old command line can still write to the upgraded cluster.
 ctl old route set last --path /last --to echo --wait
 test ! -s differences.log
