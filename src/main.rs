@@ -72,7 +72,7 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
         |_: &NodeConfig| {}
     };
     let stop_with_stdin = arguments.stop_with_stdin;
-    let runtime = server::runtime()?;
+    let runtime = server::runtime_for(&config)?;
     let outcome = runtime.block_on(async {
         let terminated = server::terminated()?;
         let stdin_closed = async {

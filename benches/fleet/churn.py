@@ -141,12 +141,16 @@ async def route_names(node: Node) -> set[str]:
 
 
 async def state_size(node: Node) -> tuple[int, int]:
-    """Returns the records and bytes of a backup without its history. src/store/snapshot/file.rs has the format."""
-    status, backup = await node.admin.send("GET", "/v1/backup")
-    if status != 200 or not backup.startswith(b"RGSNAP\0\1"):
-        raise ClusterError(f"the backup has status {status} and starts with {backup[:200]!r}")
+    """Returns the records and bytes of a new snapshot without its history. src/store/snapshot/file.rs has the format.
+
+    A backup would not do, because it omits the removed members.
+    """
+    started = (await node.admin.call("GET", "/v1/cluster"))["appliedIndex"]
+    while (await node.admin.call("GET", "/v1/cluster"))["snapshotIndex"] <= started:
+        await node.admin.call("PUT", "/v1/policies/padding", {"respond": {"body": "x" * 60_000}})
+    snapshot = max(node.data.glob("snapshots/*.snapshot")).read_bytes()
     # A chunk has a length and a checksum, and a record has only a length. The first chunk has no records.
-    records = [record for chunk in split(backup[8:], "<II")[1:] for record in split(chunk, "<I")]
+    records = [record for chunk in split(snapshot[8:], "<II")[1:] for record in split(chunk, "<I")]
     sizes = [len(record) for record in records if record[0] not in HISTORY_RECORDS]
     return len(sizes), sum(sizes)
 

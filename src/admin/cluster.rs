@@ -115,6 +115,14 @@ pub trait Cluster: Send + Sync + 'static {
     fn silence_of(&self, _id: NodeId) -> Option<Duration> {
         None
     }
+    /// Returns true if this node joins and leaves by itself.
+    fn is_ephemeral(&self) -> bool {
+        false
+    }
+    /// Fetches the details of all members for [`Cluster::status`].
+    fn refresh_status(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 }
 
 impl Cluster for Node {
@@ -202,5 +210,13 @@ impl Cluster for Node {
 
     fn silence_of(&self, id: NodeId) -> Option<Duration> {
         Node::silence_of(self, id)
+    }
+
+    fn is_ephemeral(&self) -> bool {
+        Node::is_ephemeral(self)
+    }
+
+    fn refresh_status(&self) -> BoxFuture<'_, ()> {
+        Box::pin(Node::refresh_status(self))
     }
 }

@@ -82,7 +82,8 @@ pub(crate) struct Member {
     pub(crate) published: Option<Revision>,
     /// The number of log entries by which the member lags behind.
     pub(crate) lag_entries: u64,
-    /// Whether the member has responded within the last second.
+    /// Whether the member has responded within the last second, or three seconds if it or this node
+    /// is a learner.
     pub(crate) reachable: bool,
     /// A description of the difference, if the member's state differs from the majority's.
     pub(crate) diverged: Option<String>,

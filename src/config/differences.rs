@@ -66,6 +66,8 @@ fn of_cluster(
         advertise,
         initial_members,
         join,
+        ephemeral,
+        ephemeral_timeout,
         heartbeat,
         election_timeout_min,
         election_timeout_max,
@@ -80,6 +82,11 @@ fn of_cluster(
             *initial_members == new.initial_members,
         ),
         ("cluster.join", *join == new.join),
+        ("cluster.ephemeral", *ephemeral == new.ephemeral),
+        (
+            "cluster.ephemeral_timeout",
+            *ephemeral_timeout == new.ephemeral_timeout,
+        ),
         ("cluster.heartbeat", *heartbeat == new.heartbeat),
         (
             "cluster.election_timeout_min",

@@ -49,6 +49,9 @@ pub(super) struct ClusterFile {
     #[serde(default)]
     pub(super) initial_members: BTreeMap<String, String>,
     pub(super) join: Option<String>,
+    #[serde(default)]
+    pub(super) ephemeral: bool,
+    pub(super) ephemeral_timeout: Option<Span>,
     pub(super) advertise: Option<String>,
     pub(super) heartbeat: Option<Span>,
     pub(super) election_timeout_min: Option<Span>,

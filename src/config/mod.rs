@@ -166,15 +166,22 @@ pub struct ClusterConfig {
     /// The address on which this node listens for its peers.
     pub peer_address: SocketAddr,
     /// The `host:port` at which peers reach this node when it joins a running cluster. Default:
-    /// `peer_address`.
+    /// `peer_address`. If that is a wildcard, an ephemeral node uses the IP address from which it
+    /// reaches `join`.
     pub advertise: Option<String>,
     /// The `host:port` of every member of a new cluster, including this node. If empty, this node
     /// joins a running cluster.
     pub initial_members: BTreeMap<u64, String>,
-    /// The peer address of any member of the cluster to join. If neither this key nor
-    /// `initial_members` is set, an empty node waits to be added. Ignored once the node belongs to
-    /// a cluster.
+    /// The peer addresses of members of the cluster to join, separated by commas. If neither this
+    /// key nor `initial_members` is set, an empty node waits to be added. Ignored once a numbered
+    /// node belongs to a cluster.
     pub join: Option<String>,
+    /// Whether this node is an ephemeral proxy, which gets a new ID at each start and
+    /// leaves when it stops. Requires `join`. Default false.
+    pub ephemeral: bool,
+    /// The silence after which this node removes an ephemeral node, if it is the leader. At least
+    /// 5 s. Default 60 s.
+    pub ephemeral_timeout: Duration,
     /// The interval between the leader's heartbeats. Default 50 ms.
     pub heartbeat: Duration,
     /// The minimum time without a leader before an election starts. Default 150 ms.

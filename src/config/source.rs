@@ -46,6 +46,8 @@ pub struct Overrides {
     pub data_dir: Option<PathBuf>,
     /// The value of `--join`.
     pub join: Option<String>,
+    /// Whether `--ephemeral` was given.
+    pub ephemeral: bool,
     /// The value of `--peer-address`.
     pub peer_address: Option<SocketAddr>,
     /// The value of `--admin-address`.
@@ -316,6 +318,9 @@ fn flags(overrides: Overrides) -> Vec<(&'static str, Value)> {
             .join
             .map(|address| ("cluster.join", Value::String(address))),
     );
+    if overrides.ephemeral {
+        flags.push(("cluster.ephemeral", Value::Boolean(true)));
+    }
     flags.extend(
         overrides
             .peer_address

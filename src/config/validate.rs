@@ -19,6 +19,7 @@ use super::{
     NodeConfig, OnStorageFailure, PeerTlsConfig, SecretsConfig, TracingConfig,
 };
 use crate::model::hostname::to_ascii;
+use crate::model::limits::EPHEMERAL_TIMEOUT;
 use crate::model::spec::{canonical_network, hostname_or_wildcard};
 
 /// The maximum duration that any key accepts.
@@ -151,6 +152,7 @@ fn secrets(file: SecretsFile) -> Checked<SecretsConfig> {
 }
 
 fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
+    check_ephemeral(&file, node_id)?;
     let name = file.name.unwrap_or_else(|| "raftgate".to_owned());
     if name.is_empty()
         || name.len() > 253
@@ -165,13 +167,11 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
         ));
     }
     let initial_members = members(file.initial_members, node_id)?;
-    for (key, address) in [
-        ("cluster.join", &file.join),
-        ("cluster.advertise", &file.advertise),
-    ] {
-        address
-            .as_ref()
-            .map_or(Ok(()), |address| host_and_port(key, address))?;
+    for address in file.join.iter().flat_map(|list| list.split(',')) {
+        host_and_port("cluster.join", address.trim())?;
+    }
+    if let Some(address) = &file.advertise {
+        host_and_port("cluster.advertise", address)?;
     }
     if file.join.is_some() && !initial_members.is_empty() {
         let message = "cannot be combined with `cluster.initial_members`; either join a running cluster \
@@ -217,7 +217,7 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
         ));
     }
     let peer_address = address("cluster.peer_address", file.peer_address)?;
-    let is_advertised = file.advertise.is_some() || !initial_members.is_empty();
+    let is_advertised = file.advertise.is_some() || !initial_members.is_empty() || file.ephemeral;
     if peer_address.ip().is_unspecified() && !is_advertised {
         let message = format!(
             "is missing; peers cannot reach this node at {peer_address}, so set it to the \
@@ -233,6 +233,13 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
         advertise,
         initial_members,
         join,
+        ephemeral: file.ephemeral,
+        ephemeral_timeout: span(
+            "cluster.ephemeral_timeout",
+            file.ephemeral_timeout.map(|s| s.0),
+            EPHEMERAL_TIMEOUT,
+            Duration::from_secs(5),
+        )?,
         heartbeat,
         election_timeout_min,
         election_timeout_max,
@@ -240,6 +247,36 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
             .tls
             .map(|PeerTlsFile { ca, cert, key }| PeerTlsConfig { ca, cert, key }),
     })
+}
+
+/// Rejects the keys that an ephemeral node cannot use.
+fn check_ephemeral(file: &ClusterFile, node_id: Option<u64>) -> Checked<()> {
+    let (key, message) = if !file.ephemeral {
+        return Ok(());
+    } else if node_id.is_some() {
+        (
+            "node_id",
+            "cannot be set on an ephemeral node, which gets its ID from the cluster; remove it",
+        )
+    } else if !file.initial_members.is_empty() {
+        (
+            "cluster.initial_members",
+            "cannot be set on an ephemeral node; use `cluster.join` instead",
+        )
+    } else if file.join.is_none() {
+        (
+            "cluster.join",
+            "is missing; an ephemeral node needs the peer addresses of voters (--join A,B,C)",
+        )
+    } else if file.ephemeral_timeout.is_some() {
+        (
+            "cluster.ephemeral_timeout",
+            "has no effect on an ephemeral node; set it on the voters",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(ConfigError::key(key, message))
 }
 
 fn members(file: BTreeMap<String, String>, node_id: Option<u64>) -> Checked<BTreeMap<u64, String>> {

@@ -75,6 +75,9 @@ pub(crate) trait Replica: Send + Sync + 'static {
     /// Returns the node's current role.
     fn role(&self) -> Role;
 
+    /// Waits until the node's role is not `role`.
+    fn role_changed(&self, role: Role) -> BoxFuture<'_, ()>;
+
     /// Returns the latest term that the node has seen, or `None` if Raft is not running.
     fn term(&self) -> Option<u64>;
 

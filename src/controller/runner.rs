@@ -2,13 +2,8 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::{Controller, Leadership, Replica, Role};
-
-/// The interval at which the role is checked. The role is polled because a quorum is lost through
-/// silence, which causes no event.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs `controller` according to the role of `replica`, until the future is dropped.
 pub(crate) async fn run<C: Controller>(replica: impl Replica, controller: &C) {
@@ -27,14 +22,9 @@ pub(crate) async fn run<C: Controller>(replica: impl Replica, controller: &C) {
             }
             pending().await
         };
-        let role_changed = async {
-            while replica.role() == role {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
         tokio::select! {
             biased;
-            () = role_changed => {}
+            () = replica.role_changed(role) => {}
             () = work => {}
         }
         replica.reports().remove(C::NAME);

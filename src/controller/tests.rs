@@ -131,6 +131,10 @@ impl Replica for Unaware {
         Role::Leader { term: self.term }
     }
 
+    fn role_changed(&self, _: Role) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
+
     fn term(&self) -> Option<u64> {
         Some(self.term)
     }

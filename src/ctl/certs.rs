@@ -88,6 +88,15 @@ pub(super) fn run(command: &CertsCommand) -> anyhow::Result<()> {
             out(for_node(*id, cluster, &common.dir, &pair));
             Ok(())
         }
+        CertsCommand::Proxy {
+            cluster,
+            common,
+            days,
+        } => {
+            let pair = issue(common, "proxy", Subject::Proxy { cluster }, *days)?;
+            out(for_proxies(cluster, &common.dir, &pair));
+            Ok(())
+        }
         CertsCommand::Client { name, common, days } => {
             let pair = issue(
                 common,
@@ -157,6 +166,18 @@ fn for_node(id: u64, cluster: &str, dir: &Path, pair: &Pair) -> String {
          }}\n\nTo renew the certificate, repeat this command with --force; a running node \
          reloads the files automatically.",
         ca.display()
+    )
+}
+
+/// Returns instructions for configuring ephemeral nodes.
+fn for_proxies(cluster: &str, dir: &Path, pair: &Pair) -> String {
+    let ca = dir.join("ca.pem");
+    let cert = &pair.certificate;
+    let key = &pair.key;
+    format!(
+        "Configure every ephemeral node with it:\n\n[cluster]\nname = {cluster:?}\nephemeral = \
+         true\njoin = \"VOTER:7081\"\ntls = {{ ca = {ca:?}, cert = {cert:?}, key = {key:?} \
+         }}\n\nKeep the key secret: its holder can read all data and private keys of the cluster."
     )
 }
 

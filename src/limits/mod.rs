@@ -158,10 +158,11 @@ impl Limits {
     pub fn take(&self, key: u64, rate: Rate, now: Instant) -> Verdict {
         let now = self.nanos(now);
         let charge = self.charge(rate);
-        let taken = self
-            .buckets
-            .get_or_init(Buckets::new)
-            .take(key, charge, now);
+        let first_use = || {
+            self.urgent.notify_one();
+            Buckets::new()
+        };
+        let taken = self.buckets.get_or_init(first_use).take(key, charge, now);
         if taken.is_urgent {
             self.urgent.notify_one();
         }
@@ -180,7 +181,12 @@ impl Limits {
         }
     }
 
-    /// Waits until there is an urgent count to send to other members.
+    /// Returns true once any request or count has arrived.
+    pub(crate) fn is_used(&self) -> bool {
+        self.buckets.get().is_some()
+    }
+
+    /// Waits until there is an urgent count to send to other members, or the first count.
     pub async fn is_urgent(&self) {
         self.urgent.notified().await;
     }

@@ -26,11 +26,21 @@ use std::time::Duration;
 /// | 15 | accounts, and the message of a revision |
 /// | 16 | `ACMEIssuer`, a certificate's `acme`, and status documents |
 /// | 17 | balancing policies and `slowStart`; `sessionPersistence`; `errorPages`; header templates; `sendPrefix` and `restorePrefix`; groups of expressions in paths |
+/// | 18 | ephemeral nodes; learners exchange status and counts with one voter |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    18
+    19
 } else {
-    17
+    18
 };
+
+/// The feature level required for ephemeral nodes, and for learners that talk to only one voter.
+pub const SCALE_LEVEL: u32 = 18;
+
+/// The default silence after which the leader removes an ephemeral node.
+pub const EPHEMERAL_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);
+
+/// The maximum number of ephemeral members. Every change of members stores the whole list.
+pub const EPHEMERAL_NODES_MAX: usize = 500;
 
 /// The feature level required for balancing policies, sessions, error pages, header templates and
 /// applications under a sub-path.

@@ -55,7 +55,7 @@ pub use endpoints::{
     EndpointChanges, EndpointKey, EndpointSource, Endpoints,
 };
 pub use history::{Change, ChangeCounts, HistoryEntry, Version};
-pub use ids::{NodeId, Revision, Timestamp};
+pub use ids::{EPHEMERAL_IDS, NodeId, Revision, Timestamp};
 pub use kinds::{Kind, KindInfo};
 pub use method::{MethodRefusal, known_method};
 pub use outcome::{Outcome, Refusal, ResultItem};

@@ -106,6 +106,8 @@ pub enum StateRecord {
         /// The document.
         document: Bytes,
     },
+    /// The number of IDs that were given to ephemeral nodes. Requires feature level 18.
+    EphemeralIds(u64),
     /// The state's note. Requires the first unreleased feature level.
     #[cfg(feature = "next-format")]
     Note(String),
@@ -219,6 +221,7 @@ impl StateBuilder {
             StateRecord::Status { key, document } => {
                 self.state.status_mut().set(&key, Some(document));
             }
+            StateRecord::EphemeralIds(count) => self.state.restore_ephemeral_ids(count),
             #[cfg(feature = "next-format")]
             StateRecord::Note(note) => self.state.restore_note(note),
             StateRecord::Footer {

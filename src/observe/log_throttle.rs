@@ -91,7 +91,7 @@ impl<K: Eq + Hash> LogThrottle<K> {
 }
 
 /// A filter that lets each warning from the Raft and HTTP/2 libraries through once a minute. The
-/// Raft library warns on every heartbeat to an unreachable peer, and the HTTP/2 library warns on
+/// Raft library warns on every append to an unreachable peer, and the HTTP/2 library warns on
 /// every connection that resets too many streams.
 #[derive(Debug, Default)]
 pub(super) struct LibraryWarnings {
@@ -99,6 +99,12 @@ pub(super) struct LibraryWarnings {
 }
 
 impl LibraryWarnings {
+    /// Returns true for the warnings that are never logged, because most heartbeats to learners are
+    /// skipped on purpose. An unreachable peer has its own warning.
+    fn is_about_a_heartbeat(metadata: &Metadata<'_>) -> bool {
+        LibraryWarnings::applies_to(metadata) && metadata.target().ends_with("heartbeat::worker")
+    }
+
     fn applies_to(metadata: &Metadata<'_>) -> bool {
         let level = *metadata.level();
         let is_of_library = ["openraft", "h2::"]
@@ -109,12 +115,14 @@ impl LibraryWarnings {
 }
 
 impl<S: Subscriber> Filter<S> for LibraryWarnings {
-    fn enabled(&self, _metadata: &Metadata<'_>, _context: &Context<'_, S>) -> bool {
-        true
+    fn enabled(&self, metadata: &Metadata<'_>, _context: &Context<'_, S>) -> bool {
+        !LibraryWarnings::is_about_a_heartbeat(metadata)
     }
 
     fn callsite_enabled(&self, metadata: &'static Metadata<'static>) -> Interest {
-        if LibraryWarnings::applies_to(metadata) {
+        if LibraryWarnings::is_about_a_heartbeat(metadata) {
+            Interest::never()
+        } else if LibraryWarnings::applies_to(metadata) {
             Interest::sometimes()
         } else {
             Interest::always()

@@ -207,9 +207,11 @@ families! {
     raft_is_leader: Gauge = "raftgate_raft_is_leader";
     /// 1 if this node knows a leader that a quorum follows.
     raft_has_quorum: Gauge = "raftgate_raft_has_quorum";
-    /// 1 if the member has responded to this node within the last second. `role` is voter or
-    /// learner.
+    /// 1 if the member has responded to this node within the last second, or three seconds if either
+    /// is a learner. `role` is voter or learner. Ephemeral nodes have no series.
     member_reachable: GaugeVec = "raftgate_member_reachable" ["member", "role"];
+    /// The number of ephemeral members. `state` is reachable or silent.
+    ephemeral_members: GaugeVec = "raftgate_ephemeral_members" ["state"];
     /// Raft terms started. `starved` is true if, just before, this process got no CPU time for more
     /// than half of the shortest election timeout.
     raft_elections: CounterVec = "raftgate_raft_elections_total" ["starved"];

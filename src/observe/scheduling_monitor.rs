@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::Metrics;
 
 /// The time that the thread sleeps between measurements.
-const INTERVAL: Duration = Duration::from_millis(10);
+const INTERVAL: Duration = Duration::from_millis(25);
 /// The length of a measurement window. The reported gap is the worst one in the current and
 /// previous windows.
 const WINDOW: Duration = Duration::from_secs(1);
@@ -63,6 +63,15 @@ pub struct SchedulingMonitor {
 impl SchedulingMonitor {
     /// Starts the monitor thread.
     pub fn start(metrics: &Metrics) -> io::Result<SchedulingMonitor> {
+        SchedulingMonitor::with_interval(metrics, INTERVAL)
+    }
+
+    /// Starts a monitor thread that measures rarely, for a node that takes no part in elections.
+    pub(crate) fn relaxed(metrics: &Metrics) -> io::Result<SchedulingMonitor> {
+        SchedulingMonitor::with_interval(metrics, WINDOW)
+    }
+
+    fn with_interval(metrics: &Metrics, interval: Duration) -> io::Result<SchedulingMonitor> {
         let gap = SchedulingGap::default();
         let stop = Arc::new(AtomicBool::new(false));
         let noted = gap.clone();
@@ -74,8 +83,8 @@ impl SchedulingMonitor {
                 let mut window = Instant::now();
                 while !stopped.load(Ordering::Relaxed) {
                     let slept = Instant::now();
-                    thread::sleep(INTERVAL);
-                    let late = slept.elapsed().saturating_sub(INTERVAL);
+                    thread::park_timeout(interval);
+                    let late = slept.elapsed().saturating_sub(interval);
                     noted.note(late);
                     histogram.observe(late.as_secs_f64());
                     if window.elapsed() >= WINDOW {
@@ -101,6 +110,7 @@ impl Drop for SchedulingMonitor {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
             // The thread cannot panic, and a panic would need no cleanup.
             let _ = thread.join();
         }

@@ -46,6 +46,9 @@ const CHECK_RESOURCES: usize = 256;
 const CHECK_STEP: usize = 8;
 /// The pause between complete passes of the consistency check.
 const CHECK_PAUSE: Duration = Duration::from_secs(2);
+/// The pause after a pass is at least this many times the duration of the pass, so that a large
+/// table at rest costs a tenth of a percent of a core.
+const CHECK_PAUSE_FACTOR: u32 = 9;
 
 /// A handle to the publisher thread, which stops when this handle or the state's sender is dropped.
 #[derive(Debug)]
@@ -142,12 +145,15 @@ struct Check {
     /// The last resource of the previous batch.
     after: Option<ResourceKey>,
     due: tokio::time::Instant,
+    /// The number of batches in this pass.
+    batch_count: u32,
 }
 
 impl Check {
     fn new() -> Check {
         Check {
             after: None,
+            batch_count: 0,
             due: tokio::time::Instant::now() + CHECK_PAUSE,
         }
     }
@@ -247,14 +253,18 @@ impl PublisherTask {
         let live = self.live.load();
         match self.check_batch(&live) {
             Ok(after) => {
-                let pause = if after.is_some() {
-                    CHECK_INTERVAL
-                } else {
-                    CHECK_PAUSE
+                let done = self.check.batch_count + 1;
+                let (pause, batch_count) = match after {
+                    Some(_) => (CHECK_INTERVAL, done),
+                    None => (
+                        CHECK_PAUSE.max(CHECK_INTERVAL * done * CHECK_PAUSE_FACTOR),
+                        0,
+                    ),
                 };
                 self.check = Check {
                     after,
                     due: tokio::time::Instant::now() + pause,
+                    batch_count,
                 };
             }
             Err(what) => {

@@ -1,7 +1,5 @@
 //! Connects the node to the controller runner.
 
-use std::sync::Arc;
-
 use futures_util::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
@@ -15,22 +13,30 @@ use crate::model::{Command, State};
 /// Runs the lease controller until the node stops. Every node runs it, because every node accepts
 /// renewals ([`Node::renew_endpoint`]).
 pub(super) async fn run_leases(node: Node) {
-    let shared = Arc::clone(&node.shared);
+    let shared = node.shared();
     let runner = controller::run(node, &shared.leases);
     shared.stopping.run_until_cancelled(runner).await;
 }
 
 impl Replica for Node {
     fn role(&self) -> Role {
-        match self.leading_term() {
-            Some(term) => Role::Leader { term },
-            None if self.has_leader() => Role::Follower,
-            None => Role::Leaderless,
-        }
+        *self.shared().role.borrow()
+    }
+
+    fn role_changed(&self, role: Role) -> BoxFuture<'_, ()> {
+        let mut roles = self.shared().role.subscribe();
+        // The wait cannot fail, because `self` keeps the sender alive.
+        Box::pin(async move { drop(roles.wait_for(|new| *new != role).await) })
     }
 
     fn term(&self) -> Option<u64> {
-        Some(self.shared.raft()?.metrics().borrow_watched().current_term)
+        Some(
+            self.shared()
+                .raft()?
+                .metrics()
+                .borrow_watched()
+                .current_term,
+        )
     }
 
     fn states(&self) -> watch::Receiver<State> {
@@ -53,10 +59,10 @@ impl Replica for Node {
             status_version: version,
             ..Awaited::default()
         };
-        Box::pin(async move { drop(self.shared.wait_live(awaited, deadline).await) })
+        Box::pin(async move { drop(self.shared().wait_live(awaited, deadline).await) })
     }
 
     fn reports(&self) -> &Reports {
-        &self.shared.reports
+        &self.reports
     }
 }

@@ -22,7 +22,7 @@ pub trait Inspector: fmt::Debug + Send + Sync {
 impl Node {
     /// Passes the queries of other members to `inspector`. Later calls have no effect.
     pub fn serve_inspections(&self, inspector: Box<dyn Inspector>) {
-        let _ = self.shared.inspector.set(inspector);
+        let _ = self.shared().inspector.set(inspector);
     }
 
     /// Sends `query` to another member, and returns its report.
@@ -45,16 +45,16 @@ impl Node {
             error => error.to_string(),
         };
         let request = pb::InspectRequest {
-            header: Some(self.shared.identity.header(id)),
+            header: Some(self.shared().identity.header(id)),
             query,
         };
-        let mut client = self.shared.member(id).map_err(describe)?.bulk();
+        let mut client = self.shared().member(id).map_err(describe)?.bulk();
         let response = call(limit, client.inspect(request)).await;
         Ok(response.map_err(describe)?.report)
     }
 
     /// Returns the time since another member last responded, or since it was first polled.
     pub fn silence_of(&self, id: NodeId) -> Option<Duration> {
-        Some(self.shared.member_reports.silent_since(id)?.elapsed())
+        Some(self.shared().member_reports.silent_since(id)?.elapsed())
     }
 }

@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `proposals` | batching of commands to the leader; linearizable reads; `wait=live` |
 //! | `membership` | bootstrap, joining, promotion and removal; leader transfer; feature level |
+//! | `ephemeral` | nodes that come and go: their admission and removal, and joining again |
 //! | `health` | member status, digest comparison, snapshots and log compaction |
 //! | `peers` | TLS, plaintext or simulated connections; identity checks; messages (`wire`) |
 //!
@@ -24,6 +25,7 @@
 //! on clocks, and forwarding over more than one hop.
 
 mod controllers;
+mod ephemeral;
 mod error;
 mod health;
 mod inspection;
@@ -37,13 +39,17 @@ mod renewals;
 mod reports;
 mod server;
 mod shared;
+mod start;
 mod status;
 mod supervision;
 #[cfg(test)]
 pub(crate) mod tests;
+mod tiers;
+mod timers;
 
 pub use self::membership::MemberChange;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};
+pub(crate) use ephemeral::{Ephemeral, Replacement};
 pub use error::{MemberError, NotAppliedKind, ProposeError, ReadError, StartError};
 pub use inspection::Inspector;
 pub use node::Node;

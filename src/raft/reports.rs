@@ -53,7 +53,7 @@ impl Shared {
         let reports = if leader == self.node_id() {
             own
         } else {
-            self.member_reports.report(leader)?.registries
+            self.member_reports.report(leader)?.registries.clone()
         };
         Some((leader, reports))
     }

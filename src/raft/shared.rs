@@ -14,8 +14,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::ephemeral::roster::Roster;
 use super::health::divergence::Divergence;
-use super::health::member_status::MemberReports;
+use super::health::member_reports::MemberReports;
 use super::inspection::Inspector;
 use super::membership::cluster_keys::KeySharing;
 use super::membership::join::Invitation;
@@ -26,13 +27,15 @@ use super::proposals::Admission;
 use super::proposals::batches::Lanes;
 use super::proposals::reads::{RoundResult, Rounds};
 use super::rate_limits::CountSharing;
-use crate::controller::Reports;
+use super::tiers::Tiers;
 use crate::controller::leases::Leases;
+use crate::controller::{Reports, Role};
 use crate::model::{NodeId, Published, State};
 use crate::observe::{Metrics, SchedulingGap};
 use crate::pb::peer as pb;
 use crate::store::{
-    AppliedState, Blocking, Failure, Samples, SnapshotDirectory, StateMachine, TypeConfig,
+    AppliedState, Blocking, ClusterId, Failure, LogCloser, Samples, SnapshotDirectory,
+    StateMachine, TypeConfig,
 };
 
 /// The Raft core.
@@ -43,11 +46,12 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before retrying a call that found no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// The shared state of a node. Each node has one instance, behind an `Arc`.
+/// The shared state of a node. An ephemeral node replaces it when it joins again.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) identity: Arc<Identity>,
     pub(super) peers: Arc<Peers>,
+    pub(super) tiers: Tiers,
     pub(super) cluster_name: Arc<str>,
     pub(super) initial_members: BTreeMap<NodeId, String>,
     /// The hash of the cluster name and the initial members.
@@ -94,15 +98,27 @@ pub(super) struct Shared {
     pub(super) handing_over: watch::Sender<usize>,
     /// The lock that serialises membership changes.
     pub(super) membership_lock: Arc<Mutex<()>>,
+    /// The lock that operators' changes share with those of ephemeral nodes. It is fair, so that
+    /// churn cannot starve an operator.
+    pub(super) membership_queue: Arc<Mutex<()>>,
+    /// The requests of ephemeral nodes to join and to leave.
+    pub(super) roster: Roster,
+    /// The only cluster that this node may join, if it has been a member before.
+    pub(super) former_cluster: Option<ClusterId>,
+    /// The arrival time of the last append from a current leader.
+    pub(super) leader_heard_at: watch::Sender<Option<Instant>>,
     /// The encryption keys for secrets, if this node shares them with other members.
-    pub(super) key_sharing: OnceLock<KeySharing>,
+    pub(super) key_sharing: Arc<OnceLock<KeySharing>>,
     /// The rate limit counts, if this node serves requests.
-    pub(super) count_sharing: OnceLock<Arc<CountSharing>>,
+    pub(super) count_sharing: Arc<OnceLock<Arc<CountSharing>>>,
     /// The receiver of the admin API's queries, once that API is running.
-    pub(super) inspector: OnceLock<Box<dyn Inspector>>,
+    pub(super) inspector: Arc<OnceLock<Box<dyn Inspector>>>,
+    pub(super) closer: LogCloser,
     pub(super) leases: Leases,
     /// The reports of the controllers that run on this node.
-    pub(super) reports: Reports,
+    pub(super) reports: Arc<Reports>,
+    /// This node's role for controllers. It is polled, because silence causes no event.
+    pub(super) role: watch::Sender<Role>,
     pub(super) metrics: Metrics,
     pub(super) scheduling_gap: SchedulingGap,
     pub(super) settings: RaftSettings,
@@ -120,6 +136,13 @@ impl Shared {
 
     pub(super) fn raft(&self) -> Option<Raft> {
         self.raft.borrow().clone()
+    }
+
+    /// Waits until the Raft core is running. Returns `None` if the node stops first.
+    pub(super) async fn started(&self) -> Option<Raft> {
+        let mut raft = self.raft.subscribe();
+        let started = async { raft.wait_for(Option::is_some).await.ok()?.clone() };
+        self.stopping.run_until_cancelled(started).await?
     }
 
     pub(super) fn storage_failure(&self) -> Option<String> {
@@ -173,6 +196,17 @@ impl Shared {
                 .is_some_and(|acked| acked.elapsed() < self.settings.election_timeout_max)
     }
 
+    /// Returns the current term if this node is the leader and has a quorum.
+    pub(super) fn leading_term(&self) -> Option<u64> {
+        let term = self.raft()?.metrics().borrow_watched().current_term;
+        self.leads_with_quorum().then_some(term)
+    }
+
+    /// Returns true if this node or node `id` talks to only one voter.
+    pub(super) fn involves_learner(&self, id: NodeId) -> bool {
+        self.tiers.is_learner(id) || self.tiers.is_learner(self.node_id())
+    }
+
     /// Returns the connections to a member.
     pub(super) fn member(&self, id: NodeId) -> Result<Arc<Peer>, CallError> {
         let address = {
@@ -189,7 +223,7 @@ impl Shared {
         };
         let address =
             address.ok_or_else(|| CallError::NotSent(format!("node {id} is not a member")))?;
-        self.peers.get(id, &address)
+        self.peers.get(id, &address, self.involves_learner(id))
     }
 
     /// Returns the connections to a member once the bulk connection is established.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
 
-use super::health::member_status::Report;
+use super::health::report::Report;
 use super::server::VERSION;
 use super::shared::Shared;
-use crate::model::{Digest, NodeId, Revision};
+use crate::model::{Digest, EPHEMERAL_IDS, NodeId, Revision};
 
 /// The status of the cluster as this node sees it.
 #[derive(Debug, Clone, Default)]
@@ -90,7 +90,8 @@ pub struct MemberStatus {
     pub published: Option<Revision>,
     /// The number of entries by which the member lags behind the last log index known to this node.
     pub lag_entries: u64,
-    /// Whether the member has responded within the last second.
+    /// Whether the member has responded within the last second, or three seconds if it or this node
+    /// is a learner.
     pub reachable: bool,
     /// A description of how the member differs from the majority, or from this node if no majority
     /// is known. It is `None` if the member agrees.
@@ -109,6 +110,20 @@ pub struct MemberLive {
     pub live: bool,
     /// The reason that the member is not live, or `None` if it is live.
     pub reason: Option<String>,
+}
+
+/// The start of [`MemberLive::reason`] for a member that does not respond.
+pub(super) const SILENT: &str = "no response";
+
+impl MemberLive {
+    /// Returns true if the member is live, or is a silent ephemeral node, which no wait depends on.
+    pub fn is_settled(&self) -> bool {
+        let is_silent = self
+            .reason
+            .as_ref()
+            .is_some_and(|it| it.starts_with(SILENT));
+        self.live || (is_silent && EPHEMERAL_IDS.contains(&self.id))
+    }
 }
 
 impl Shared {
@@ -153,7 +168,6 @@ impl Shared {
                 .collect()
         });
         let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
-        let reports = self.member_reports.reports();
         // A removed node still has the old membership, which includes itself.
         let known = metrics
             .membership_config
@@ -174,7 +188,7 @@ impl Shared {
                 digest: None,
                 published: None,
                 lag_entries: status.last_log_index,
-                reachable: false,
+                reachable: self.is_reachable(id),
                 diverged: diverged.members.remove(&id),
             };
             if id == self.node_id() {
@@ -188,8 +202,8 @@ impl Shared {
                     .max(status.committed_index)
                     .saturating_sub(status.applied_index);
                 member_status.reachable = true;
-            } else if let Some(report) = reports.get(&id) {
-                member_status.fill(report, status.last_log_index);
+            } else if let Some(report) = self.member_reports.report(id) {
+                member_status.fill(&report, status.last_log_index);
             }
             status.members.push(member_status);
         }
@@ -198,6 +212,16 @@ impl Shared {
 }
 
 impl MemberStatus {
+    /// Returns true if the member is unreachable and needs an operator. The leader removes an
+    /// ephemeral one by itself.
+    pub(crate) fn is_missed(&self) -> bool {
+        !self.reachable && !self.is_ephemeral()
+    }
+
+    pub(crate) fn is_ephemeral(&self) -> bool {
+        self.role == Role::Learner && EPHEMERAL_IDS.contains(&self.id)
+    }
+
     fn fill(&mut self, report: &Report, last_log_index: u64) {
         self.version.clone_from(&report.version);
         self.admin_address.clone_from(&report.admin_address);
@@ -205,7 +229,6 @@ impl MemberStatus {
         self.digest = Some(report.digest);
         self.published = Some(report.published);
         self.lag_entries = last_log_index.saturating_sub(report.applied.map_or(0, |id| id.index));
-        self.reachable = report.is_fresh();
         if self.diverged.is_none() {
             self.diverged = report
                 .stands_aside

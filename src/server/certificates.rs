@@ -18,7 +18,7 @@ use super::{ServerError, system};
 use crate::config::{AdminTlsConfig, NodeConfig, PeerTlsConfig};
 use crate::model::NodeId;
 use crate::observe::{Gauge, Metrics};
-use crate::tls::{AdminFiles, AdminTls, FileError, PeerFiles, PeerTls, Validity};
+use crate::tls::{ANY_EPHEMERAL, AdminFiles, AdminTls, FileError, PeerFiles, PeerTls, Validity};
 
 /// The interval between checks for changed files.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -71,12 +71,17 @@ impl Certificates {
     }
 
     /// Returns this node's ID from the configuration, falling back to the ID in the certificate.
-    /// Fails if the two IDs differ.
-    pub(super) fn node_id(
-        &self,
-        configured: Option<NodeId>,
-    ) -> Result<Option<NodeId>, ServerError> {
-        match (configured, self.peer.as_ref().map(|peer| peer.node_id())) {
+    /// Fails if the two IDs differ, or if the certificate is for the other kind of node.
+    pub(super) fn node_id(&self, config: &NodeConfig) -> Result<Option<NodeId>, ServerError> {
+        match (
+            config.node_id,
+            self.peer.as_ref().map(|peer| peer.node_id()),
+        ) {
+            (_, Some(ANY_EPHEMERAL)) if config.cluster.ephemeral => Ok(None),
+            (_, Some(ANY_EPHEMERAL)) => Err(ServerError::ProxyCertificate),
+            (_, Some(certified)) if config.cluster.ephemeral => {
+                Err(ServerError::NumberedCertificate(certified))
+            }
             (Some(configured), Some(certified)) if configured != certified => {
                 Err(ServerError::OtherNode {
                     configured,

@@ -7,7 +7,7 @@
 //! The state on disk can be far behind, though. A joining node receives the log from its beginning
 //! and would return 404 for routes created later. The disk is therefore used only if its state
 //! lists this node as a member. A node that belongs to no cluster has no committed state and keeps
-//! waiting.
+//! waiting, and so does an ephemeral node, which has no earlier state.
 
 use std::time::Duration;
 
@@ -23,6 +23,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Waits until the table may be published.
 pub(super) async fn wait(node: &Node, cold_start_wait: Duration) {
+    if node.is_ephemeral() {
+        // A voter sends the keys for secrets before it shows a leader.
+        while !node.has_leader() {
+            sleep(RETRY_INTERVAL).await;
+        }
+        return up_to_date(node).await;
+    }
     let deadline = Instant::now() + cold_start_wait;
     tokio::select! {
         () = up_to_date(node) => info!("recovered: the table is up to date"),

@@ -44,6 +44,24 @@ pub enum ServerError {
         /// The node id in the certificate.
         certified: NodeId,
     },
+    /// A numbered node has the certificate of ephemeral nodes.
+    #[error(
+        "configuration key `cluster.tls.cert`: the certificate is for ephemeral nodes; start this \
+         node with --ephemeral, or give it its own certificate (raftgate certs node)"
+    )]
+    ProxyCertificate,
+    /// An ephemeral node has the certificate of a numbered node.
+    #[error(
+        "configuration key `cluster.tls.cert`: the certificate is for node {0}, but an ephemeral \
+         node needs the one from `raftgate certs proxy`"
+    )]
+    NumberedCertificate(NodeId),
+    /// An ephemeral node has the data directory of a numbered node.
+    #[error(
+        "configuration key `data_dir`: {0} contains the data of a numbered node; give this \
+         ephemeral node another directory"
+    )]
+    NumberedData(PathBuf),
     /// A listener's TLS settings are invalid.
     #[error("configuration key `{key}`: {source}")]
     Tls {

@@ -21,12 +21,14 @@
 //!
 //! Shutdown proceeds in reverse order. The node reports that it is not ready, rejects admin writes,
 //! hands over leadership and waits for `shutdown_delay`. It then drains the proxy while continuing
-//! to vote, and finally stops Raft and the store.
+//! to vote, and finally stops Raft and the store. An ephemeral node leaves the cluster before that.
 
 mod addresses;
 mod admin_threads;
+mod advertised;
 mod certificates;
 mod cold_start;
+mod control_threads;
 mod error;
 mod huge_pages;
 mod preflight;
@@ -35,14 +37,12 @@ mod reload;
 mod series;
 mod signals;
 mod sinks;
+mod storage;
 
-use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::Signal;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{self, JoinSet};
@@ -51,80 +51,36 @@ use tracing::{error, info};
 
 use self::addresses::{Bound, Site};
 use self::admin_threads::AdminThreads;
+use self::advertised::Advertised;
 use self::certificates::Certificates;
 use self::error::system;
 use self::sinks::Sinks;
+use self::storage::Storage;
 use crate::acme;
 use crate::admin::{self, AdminState, Callers, Phase, RouterOptions, Secured};
-use crate::config::{ClusterConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
+use crate::config::{ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
 use crate::controller::{ControllerThread, SessionKey};
 use crate::descriptors;
 use crate::discovery::{self, Discovery};
 use crate::jwks::Issuers;
 use crate::limits::Limits;
-use crate::model::NodeId;
-use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::observe::{Metrics, SchedulingMonitor, logging};
 use crate::policy::IssuerKeys;
 use crate::proxy::{self, BoundListener, Proxy, ProxyHandle, ProxyOptions, Publisher};
-use crate::raft::{Node, NodeOptions, RaftSettings, Transport};
+use crate::raft::{Node, NodeOptions, RaftSettings};
 use crate::secrets::{ClusterKeys, Keyring};
-use crate::store::{self, StoreOptions};
 use crate::table::Live;
 use crate::upstream::EndpointRegistry;
 
+pub use control_threads::{runtime, runtime_for};
 pub use error::ServerError;
 pub use huge_pages::disable_huge_pages;
 pub use preflight::{check_data_dir, check_files};
 pub use recovery::{Recovery, RestoreError, Restored, recover, restore};
 pub use signals::{stdin_closed, terminated};
 
-/// The number of control threads. Raft needs little CPU, but a second thread keeps one slow peer
-/// call from delaying heartbeats.
-const CONTROL_THREADS: usize = 2;
-
-/// The amount by which the control threads' nice value is lowered.
-const CONTROL_PRECEDENCE: i32 = 10;
-
 /// The maximum time that shutdown waits for a new leader.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
-
-/// Builds the runtime for [`run`].
-///
-/// # Errors
-///
-/// Fails if the threads cannot be created.
-pub fn runtime() -> Result<Runtime, ServerError> {
-    let mut builder = Builder::new_multi_thread();
-    builder
-        .worker_threads(CONTROL_THREADS)
-        .thread_name("control")
-        .on_thread_start(priorities())
-        .enable_all();
-    builder.build().map_err(system("the control runtime"))
-}
-
-/// Returns a thread-start hook that raises the priority of the control threads, if permitted
-/// (CAP_SYS_NICE). Without this, a heartbeat could queue behind busy threads at every hop and cause
-/// an election. Blocking threads would inherit the raised priority, so they are reset to the
-/// process's normal priority.
-fn priorities() -> impl Fn() + Send + Sync + 'static {
-    // On Linux, these calls affect only the calling thread.
-    let own = rustix::process::getpriority_process(None).unwrap_or(0);
-    let started = AtomicUsize::new(0);
-    move || {
-        // The runtime starts its workers before any other thread.
-        let is_control = started.fetch_add(1, Ordering::Relaxed) < CONTROL_THREADS;
-        let wanted = if is_control {
-            own - CONTROL_PRECEDENCE
-        } else {
-            own
-        };
-        if let Err(error) = rustix::process::setpriority_process(None, wanted) {
-            tracing::debug!(%error, "cannot raise the priority of the control threads");
-        }
-    }
-}
 
 /// A function that reloads the configuration.
 pub type Reread = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>;
@@ -158,7 +114,10 @@ pub async fn run_announced(
     limit_files(&config)?;
     let mut hangups = signals::hangups()?;
     let rotations = signals::Rotations::new()?;
-    let mut server = Server::start(config).await?;
+    let mut shutdown = pin!(shutdown);
+    let Some(mut server) = Server::start(config, &mut shutdown).await? else {
+        return Ok(());
+    };
     server.sinks.reopen_on(rotations);
     let outcome = tokio::select! {
         outcome = server.serve(&reread, &mut hangups, announce) => outcome,
@@ -203,7 +162,7 @@ struct Server {
     callers: Callers,
     publisher: Publisher,
     discovery: Discovery,
-    controllers: [ControllerThread; 2],
+    controllers: Vec<ControllerThread>,
     scheduling_monitor: SchedulingMonitor,
     gate: Option<oneshot::Sender<()>>,
     /// The bound sockets, which reserve their ports but refuse clients until the proxy starts.
@@ -217,15 +176,20 @@ struct Server {
     certificates: Certificates,
     /// Background tasks that run for the lifetime of the node.
     _tasks: JoinSet<()>,
+    _storage: Arc<Storage>,
 }
 
 impl Server {
-    async fn start(config: NodeConfig) -> Result<Server, ServerError> {
+    /// Returns `None` if `shutdown` completes while the node is waiting for its address.
+    async fn start(
+        config: NodeConfig,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<Option<Server>, ServerError> {
         let metrics = Metrics::new();
         metrics.describe_process();
         logging::count_dropped(&metrics.log_dropped);
         let certificates = Certificates::load(&config, &metrics).await?;
-        let node_id = certificates.node_id(config.node_id)?;
+        let node_id = certificates.node_id(&config)?;
         let bound = Bound::take(&config).await?;
         let addresses = bound.addresses()?;
         let keyring = keyring(&config)?;
@@ -233,57 +197,59 @@ impl Server {
         for error in config.admin.placeholder_errors() {
             error!(%error, "an admin token will be rejected until it is replaced with a real token");
         }
+        let scheduling_monitor = match config.cluster.ephemeral {
+            true => SchedulingMonitor::relaxed(&metrics),
+            false => SchedulingMonitor::start(&metrics),
+        };
         let scheduling_monitor =
-            SchedulingMonitor::start(&metrics).map_err(system("the scheduling monitor thread"))?;
+            scheduling_monitor.map_err(system("the scheduling monitor thread"))?;
         if preflight::forms_cluster(&config) {
             info!(data_dir = %preflight::absolute(&config.data_dir).display(), "forming a new cluster: the data directory is empty");
         }
-        let opened = open_store(&config, node_id, &metrics).await?;
+        let advertised = tokio::select! {
+            biased;
+            advertised = Advertised::of(&config, &addresses) => advertised,
+            () = shutdown => return Ok(None),
+        };
+        let storage = Arc::new(Storage::prepare(&config, &metrics)?);
+        let opened = storage.open(node_id).await?;
+        let ephemeral = storage.ephemeral(&bound.peer, certificates.peer.clone())?;
+        let states = ephemeral
+            .as_ref()
+            .map_or_else(|| opened.states.clone(), |it| it.states());
         addresses
             .write(&config.data_dir)
             .map_err(system("addresses.json in the data directory"))?;
-        let cluster_keys = Arc::new(ClusterKeys::open(&config.data_dir, Arc::clone(&keyring))?);
+        let cluster_keys = Arc::new(ClusterKeys::open(&storage.dir, Arc::clone(&keyring))?);
         let sinks = Sinks::open(&config, &metrics)?;
         let mut tasks = JoinSet::new();
         tasks.spawn(certificates.clone().watch());
-        tasks.spawn(huge_pages::enable_for_large_table(opened.states.clone()));
+        tasks.spawn(huge_pages::enable_for_large_table(states.clone()));
         let live = Arc::new(Live::with_keyring(keyring));
         // Start the publisher first, so that it builds a table from the snapshot while the node
         // reads the log.
         let (gate, begin) = oneshot::channel();
-        let publisher = Publisher::start(
-            opened.states.clone(),
-            begin,
-            Arc::clone(&live),
-            metrics.clone(),
-        );
+        let publisher = Publisher::start(states, begin, Arc::clone(&live), metrics.clone());
         let publisher = publisher.map_err(system("the publisher's thread"))?;
-        let transport = match certificates.peer.clone() {
-            None => Transport::Tcp(bound.peer),
-            Some(identity) => Transport::Tls {
-                listener: bound.peer,
-                identity,
-            },
-        };
-        let node = Node::start(NodeOptions {
+        let options = NodeOptions {
             node_id,
             cluster_name: config.cluster.name.clone(),
             initial_members: config.cluster.initial_members.clone(),
             join: config.cluster.join.clone(),
-            peer_address: config
-                .cluster
-                .advertise
-                .clone()
-                .unwrap_or_else(|| addresses.peer.to_string()),
+            peer_address: advertised.peer,
             settings: raft_settings(&config),
             opened,
-            admin_address: advertised_admin(&config, &addresses),
+            admin_address: advertised.admin,
             published: live.published(),
             scheduling_gap: scheduling_monitor.gap(),
-            transport,
+            transport: storage::transport(bound.peer, certificates.peer.clone()),
             metrics: metrics.clone(),
-        })
-        .await?;
+        };
+        let node = match ephemeral {
+            Some(ephemeral) => Node::start_ephemeral(options, ephemeral).await?,
+            None => Node::start(options).await?,
+        };
+        node.set_ephemeral_timeout(config.cluster.ephemeral_timeout);
         node.share_keys(cluster_keys, certificates.peer.is_some());
         let options = discovery::Options {
             node: node.clone(),
@@ -291,10 +257,7 @@ impl Server {
             metrics: metrics.clone(),
         };
         let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
-        let acme = acme::start(node.clone(), Arc::clone(&live), metrics.clone());
-        let acme = acme.map_err(system("the ACME thread"))?;
-        let session_key = ControllerThread::start(node.clone(), || SessionKey);
-        let session_key = session_key.map_err(system("the session key thread"))?;
+        let controllers = start_controllers(&node, &live, &metrics)?;
         tasks.spawn(series::maintain(
             node.clone(),
             Arc::clone(&live),
@@ -340,7 +303,7 @@ impl Server {
         let listeners = bound.listeners;
         let sites = bound.sites;
         let proxy = None;
-        Ok(Server {
+        Ok(Some(Server {
             config,
             node,
             live,
@@ -353,7 +316,7 @@ impl Server {
             callers,
             publisher,
             discovery,
-            controllers: [acme, session_key],
+            controllers,
             scheduling_monitor,
             gate,
             listeners,
@@ -364,7 +327,8 @@ impl Server {
             addresses,
             certificates,
             _tasks: tasks,
-        })
+            _storage: storage,
+        }))
     }
 
     /// Publishes the first table, starts the proxy, and runs until a fatal error occurs.
@@ -495,6 +459,23 @@ impl Server {
     }
 }
 
+/// Starts the controllers that only a leader runs.
+fn start_controllers(
+    node: &Node,
+    live: &Arc<Live>,
+    metrics: &Metrics,
+) -> Result<Vec<ControllerThread>, ServerError> {
+    if node.is_ephemeral() {
+        return Ok(Vec::new());
+    }
+    let acme = acme::start(node.clone(), Arc::clone(live), metrics.clone());
+    let session_key = ControllerThread::start(node.clone(), || SessionKey);
+    Ok(vec![
+        acme.map_err(system("the ACME thread"))?,
+        session_key.map_err(system("the session key thread"))?,
+    ])
+}
+
 /// Starts listening. Connections are queued until the proxy takes over the listeners.
 fn listen(listeners: &[BoundListener]) -> Result<(), ServerError> {
     let listening = listeners.iter().try_for_each(BoundListener::listen);
@@ -510,23 +491,6 @@ async fn reason_of(reasons: &mut watch::Receiver<Option<String>>) -> String {
     }
 }
 
-async fn open_store(
-    config: &NodeConfig,
-    node_id: Option<NodeId>,
-    metrics: &Metrics,
-) -> Result<store::Opened, ServerError> {
-    let options = StoreOptions {
-        dir: config.data_dir.clone(),
-        node_id,
-        cluster_name: config.cluster.name.clone(),
-        feature_level_max: FEATURE_LEVEL_MAX,
-        metrics: metrics.clone(),
-    };
-    let opened = task::spawn_blocking(move || store::open(options)).await;
-    let opened = opened.map_err(|panic| system("opening the store")(io::Error::other(panic)))?;
-    Ok(opened?)
-}
-
 /// Loads the sealing keys. This runs before the store is opened, so that a missing key fails early.
 fn keyring(config: &NodeConfig) -> Result<Arc<Keyring>, ServerError> {
     let keyring = Keyring::load(
@@ -537,34 +501,6 @@ fn keyring(config: &NodeConfig) -> Result<Arc<Keyring>, ServerError> {
         info!(sealing, ?opening, "encryption keys loaded");
     }
     Ok(Arc::new(keyring))
-}
-
-/// Returns the admin API address to advertise to clients, with `https://` if it uses TLS.
-fn advertised_admin(config: &NodeConfig, addresses: &addresses::Addresses) -> String {
-    let own = addresses.admin;
-    // Clients cannot connect to a wildcard address, so use the host at which peers reach the node.
-    let host = peers_host(config).filter(|_| own.ip().is_unspecified());
-    let bound = host.map_or_else(|| own.to_string(), |host| format!("{host}:{}", own.port()));
-    let address = config.admin.advertise.clone().unwrap_or(bound);
-    if config.admin.tls.is_some() {
-        format!("https://{address}")
-    } else {
-        address
-    }
-}
-
-/// Returns the host at which peers reach this node, if configured. IPv6 addresses keep their
-/// brackets.
-fn peers_host(config: &NodeConfig) -> Option<&str> {
-    let ClusterConfig {
-        advertise,
-        initial_members,
-        ..
-    } = &config.cluster;
-    let address = advertise
-        .as_ref()
-        .or_else(|| initial_members.get(&config.node_id?))?;
-    address.rsplit_once(':').map(|(host, _)| host)
 }
 
 fn raft_settings(config: &NodeConfig) -> RaftSettings {

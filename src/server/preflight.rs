@@ -18,7 +18,8 @@ use crate::store::IdentityFile;
 pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
     Certificates::load(config, &Metrics::new())
         .await?
-        .node_id(config.node_id)?;
+        .node_id(config)?;
+    super::storage::check_unused(config)?;
     keyring(config)?;
     Callers::of(&config.admin)?;
     Group::all(&config.listeners)

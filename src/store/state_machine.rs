@@ -61,9 +61,12 @@ impl AppliedState {
             DecodedPayload::Blank => None,
             DecodedPayload::Membership(membership) => {
                 for (&id, member) in self.membership.nodes() {
-                    if membership.get_node(&id).is_none() {
+                    if membership.get_node(&id).is_none() && !self.state.is_ephemeral(id) {
                         self.state.remember_removed_member(id, member.incarnation.0);
                     }
+                }
+                for (&id, _) in membership.nodes() {
+                    self.state.note_member(id);
                 }
                 if membership.get_joint_config().len() > 1 {
                     crash_point("members-joint");

@@ -15,7 +15,7 @@ use rcgen::{
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use super::names::{Validity, node_uri};
+use super::names::{Validity, node_uri, proxy_uri};
 use crate::model::NodeId;
 use crate::model::pem::{self, PemError};
 
@@ -83,6 +83,11 @@ pub enum Subject<'a> {
     },
     /// An admin API client. The history records the client's writes under this name.
     Caller(&'a str),
+    /// All ephemeral nodes of a cluster. The certificate names no host.
+    Proxy {
+        /// The cluster's name.
+        cluster: &'a str,
+    },
 }
 
 /// A CA with its key.
@@ -148,26 +153,13 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         match subject {
             Subject::Node { cluster, id, hosts } => {
-                if cluster.is_empty()
-                    || !cluster
-                        .bytes()
-                        .all(|b| b.is_ascii_alphanumeric() || b"-._".contains(&b))
-                {
-                    return Err(AuthorityError::Cluster(cluster.to_owned()));
-                }
-                params.distinguished_name = common_name(&format!("node-{id}"));
-                params.subject_alt_names = hosts
-                    .iter()
-                    .map(|host| alternative(host))
-                    .collect::<Result<_, _>>()?;
-                params
-                    .subject_alt_names
-                    .push(SanType::URI(node_uri(cluster, id).try_into()?));
-                // A node acts as both TLS server and TLS client towards its peers.
-                params.extended_key_usages = vec![
-                    ExtendedKeyUsagePurpose::ServerAuth,
-                    ExtendedKeyUsagePurpose::ClientAuth,
-                ];
+                let uri = node_uri(checked(cluster)?, id);
+                let hosts = hosts.iter().map(|host| alternative(host));
+                params.subject_alt_names = hosts.collect::<Result<_, _>>()?;
+                name_peer(&mut params, &format!("node-{id}"), uri)?;
+            }
+            Subject::Proxy { cluster } => {
+                name_peer(&mut params, "proxy", proxy_uri(checked(cluster)?))?;
             }
             Subject::Caller(name) => {
                 let is_valid = (1..=64).contains(&name.len())
@@ -183,6 +175,25 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer)?;
         issued(&certificate, &key)
     }
+}
+
+fn checked(cluster: &str) -> Result<&str, AuthorityError> {
+    let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b"-._".contains(&b);
+    if cluster.is_empty() || !cluster.bytes().all(is_allowed) {
+        return Err(AuthorityError::Cluster(cluster.to_owned()));
+    }
+    Ok(cluster)
+}
+
+fn name_peer(params: &mut CertificateParams, name: &str, uri: String) -> Result<(), rcgen::Error> {
+    params.distinguished_name = common_name(name);
+    params.subject_alt_names.push(SanType::URI(uri.try_into()?));
+    // A node acts as both TLS server and TLS client towards its peers.
+    params.extended_key_usages = vec![
+        ExtendedKeyUsagePurpose::ServerAuth,
+        ExtendedKeyUsagePurpose::ClientAuth,
+    ];
+    Ok(())
 }
 
 fn issued(certificate: &Certificate, key: &KeyPair) -> Result<Issued, AuthorityError> {

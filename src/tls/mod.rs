@@ -38,6 +38,7 @@ mod files;
 mod handshake_limit;
 mod names;
 mod peer;
+mod peer_verifier;
 mod renewal;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -52,6 +53,7 @@ pub use authority::{Authority, AuthorityError, Issued, Subject};
 pub use client::{ClientFiles, client_config};
 pub use failure::{HandshakeError, advice};
 pub use files::FileError;
+pub(crate) use names::ANY_EPHEMERAL;
 pub use names::{CallerName, Validity};
 pub use peer::{PeerFiles, PeerTls};
 

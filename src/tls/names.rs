@@ -11,6 +11,9 @@ use x509_parser::prelude::FromDer as _;
 
 use crate::model::NodeId;
 
+/// The ID that stands for the proxy certificate, which all ephemeral nodes share.
+pub(crate) const ANY_EPHEMERAL: NodeId = 0;
+
 /// The scheme of the URI that identifies a node.
 const SCHEME: &str = "raftgate://";
 
@@ -23,6 +26,11 @@ const CALLER_BYTES_MAX: usize = 128;
 /// Returns the URI that identifies a node in its certificate.
 pub(super) fn node_uri(cluster: &str, node: NodeId) -> String {
     format!("{SCHEME}{cluster}/node/{node}")
+}
+
+/// Returns the URI of the proxy certificate.
+pub(super) fn proxy_uri(cluster: &str) -> String {
+    format!("{SCHEME}{cluster}/proxy")
 }
 
 fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, String> {
@@ -39,7 +47,7 @@ fn alternative_names<'a>(certificate: &'a X509Certificate<'a>) -> &'a [GeneralNa
 }
 
 /// Returns the node id in a certificate. The certificate must name exactly one node, which must
-/// belong to `cluster`.
+/// belong to `cluster`. Returns [`ANY_EPHEMERAL`] for the proxy certificate.
 pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result<NodeId, String> {
     let parsed = parse(certificate)?;
     let uris: Vec<&str> = alternative_names(&parsed)
@@ -56,6 +64,11 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result
             "does not identify a node: its subject alternative names must include the URI \
              {prefix}N (`raftgate certs node` adds it)"
         )),
+        [uri] if uri == proxy_uri(cluster) => Ok(ANY_EPHEMERAL),
+        [uri] if is_proxy_uri(uri) => Err(format!(
+            "is for {uri}, but cluster.name requires {}",
+            proxy_uri(cluster)
+        )),
         [uri] => {
             let id = uri.strip_prefix(prefix).and_then(|id| {
                 id.parse::<NodeId>()
@@ -68,14 +81,24 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>, cluster: &str) -> Result
     }
 }
 
+fn is_proxy_uri(uri: &str) -> bool {
+    uri.starts_with(SCHEME) && uri.ends_with("/proxy")
+}
+
 /// The name of a client that presented a certificate, as recorded in the history: 1 to 128 visible
 /// ASCII characters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallerName(pub Arc<str>);
 
-/// Returns the subject's common name, or else the first usable subject alternative name.
+/// Returns the subject's common name, or else the first usable subject alternative name. The proxy
+/// certificate of any cluster has no name, so it is no admin credential.
 pub(super) fn caller_of(certificate: &CertificateDer<'_>) -> Option<CallerName> {
     let parsed = parse(certificate).ok()?;
+    let is_proxy =
+        |name: &GeneralName<'_>| matches!(name, GeneralName::URI(uri) if is_proxy_uri(uri));
+    if alternative_names(&parsed).iter().any(is_proxy) {
+        return None;
+    }
     let common = parsed
         .subject()
         .iter_common_name()

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::Resumption;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::SingleCertAndKey;
@@ -24,10 +24,11 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use super::failure::HandshakeError;
 use super::files::{FileError, Problem, Reader, identity};
-use super::names::{Validity, node_of};
+use super::names::{ANY_EPHEMERAL, Validity, node_of};
+use super::peer_verifier::PeerVerifier;
 use super::provider;
 use super::renewal::Renewing;
-use crate::model::NodeId;
+use crate::model::{EPHEMERAL_IDS, NodeId};
 
 /// The application protocol that peers negotiate.
 const ALPN: &[u8] = b"h2";
@@ -94,7 +95,7 @@ impl PeerTls {
         })
     }
 
-    /// Returns the node id in the certificate. A renewal cannot change it.
+    /// Returns the node id in the certificate, or 0 for the proxy certificate. A renewal cannot change it.
     pub fn node_id(&self) -> NodeId {
         self.renewing.current().node_id
     }
@@ -175,6 +176,10 @@ impl PeerTls {
             .map_err(HandshakeError::of)?;
         let found = self.node_of(stream.get_ref().1.peer_certificates())?;
         match node {
+            Some(node) if found == ANY_EPHEMERAL && EPHEMERAL_IDS.contains(&node) => Ok(stream),
+            _ if found == ANY_EPHEMERAL => Err(HandshakeError::Certificate(
+                "is for ephemeral nodes, but a numbered node was expected".to_owned(),
+            )),
             Some(node) if node != found => Err(HandshakeError::Certificate(format!(
                 "is for node {found}, but node {node} was expected"
             ))),
@@ -224,11 +229,18 @@ impl Current {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
+        let standard = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
+        let standard = standard.build();
+        let verifier = PeerVerifier {
+            standard: standard.map_err(|error| ca.error(Problem::Unsuitable(error.to_string())))?,
+            cluster: cluster.to_owned(),
+        };
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(failed)?;
         let mut client = client
-            .with_root_certificates(roots)
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_cert_resolver(resolver);
         client.alpn_protocols = vec![ALPN.to_vec()];
         client.resumption = Resumption::disabled();

@@ -401,3 +401,9 @@ async fn a_data_directory_of_level_17_opens_with_its_sessions_and_error_pages() 
     let (mut cluster, expected) = unpack("level-17.tar.gz");
     check(&mut cluster, &expected).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_data_directory_of_level_18_opens_with_its_counter_of_ephemeral_ids() {
+    let (mut cluster, expected) = unpack("level-18.tar.gz");
+    check(&mut cluster, &expected).await;
+}

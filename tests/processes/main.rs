@@ -18,6 +18,7 @@ mod counterparts;
 mod crashes;
 mod disk;
 mod dns_server;
+mod ephemeral;
 mod external_auth;
 mod first_start;
 mod floods;

@@ -83,6 +83,12 @@ async fn a_node_serves_and_stops_while_its_output_is_not_read() {
         for response in responses {
             assert_eq!(response.unwrap().status(), 404);
         }
+        // An idle node logs little, even at the most verbose level.
+        for _ in 0..20 {
+            cluster
+                .put(0, "/v1/routes/r", &crate::harness::route("/r", "s"))
+                .await;
+        }
         let log = counted(&cluster, "raftgate_log_dropped_total").await;
         let entries = counted(&cluster, "raftgate_access_log_dropped_total").await;
         if log > Some(0) && entries > Some(0) {

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::harness::{Backend, Cluster, eventually, route};
 
-async fn wait_for_verdict(cluster: &Cluster, index: usize, verdict: &str) {
+pub(crate) async fn wait_for_verdict(cluster: &Cluster, index: usize, verdict: &str) {
     let explain = format!(
         "explain {} --source-address 127.0.0.1",
         cluster.nodes[index].proxy("/")

@@ -16,14 +16,14 @@ use crate::harness::{Cluster, Node, eventually};
 const PADS: usize = 75;
 
 /// A certificate and key for one host, with byte patterns that would reveal a leak of the key.
-struct TestCertificate {
-    spec: Value,
+pub(crate) struct TestCertificate {
+    pub(crate) spec: Value,
     chain_line: String,
     /// Fragments of the key, in base64 and as raw bytes.
     traces: Vec<Vec<u8>>,
 }
 
-fn new_certificate(host: &str) -> TestCertificate {
+pub(crate) fn new_certificate(host: &str) -> TestCertificate {
     let key = KeyPair::generate().unwrap();
     let chain = CertificateParams::new(vec![host.to_owned()])
         .unwrap()
@@ -389,6 +389,13 @@ async fn members_without_a_key_file_generate_a_key_and_share_it() {
         .command(0, &format!("backup {}", backup.display()))
         .await;
     assert!(code == Some(0) && text.contains("secrets export"), "{text}");
+    eventually("the third node knows that the key is shared", || async {
+        cluster.nodes[2]
+            .log()
+            .contains("all members now share an encryption key")
+            .then_some(())
+    })
+    .await;
     let run = |arguments: &[&str], config: &Path| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_raftgate"));
         let output = command

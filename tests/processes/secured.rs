@@ -18,7 +18,7 @@ impl Cluster {
     }
 
     /// Prepares the files of three TLS nodes, and a client that they trust.
-    fn prepare_secured() -> (Cluster, Authority) {
+    pub(crate) fn prepare_secured() -> (Cluster, Authority) {
         let mut cluster = Cluster::prepare();
         let authority = Authority::create(cluster.path().join("certs"));
         for index in 0..3 {

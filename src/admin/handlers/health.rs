@@ -47,11 +47,12 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> R
         Phase::Draining => vec!["draining: this node is stopping".to_owned()],
     };
     let status = shared.admin.cluster.status();
-    // A removed node never receives another table update.
+    // A removed node never receives another table update, unless it joins again.
     reasons.extend(
         status
             .removed
             .iter()
+            .filter(|_| !shared.admin.cluster.is_ephemeral())
             .map(|reason| format!("removed: {reason}")),
     );
     let mut warnings = visible(
@@ -62,7 +63,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> R
         true => warnings.extend(details),
         false => warnings.extend((!details.is_empty()).then(|| summary.to_owned())),
     };
-    let silent = status.members.iter().filter(|member| !member.reachable);
+    let silent = status.members.iter().filter(|member| member.is_missed());
     let silent = silent.map(|it| format!("node {} at {} is unreachable", it.id, it.peer_address));
     add("a member is unreachable", silent.collect());
     let table = shared.admin.live.load();

@@ -39,7 +39,20 @@ pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
 }
 
 fn sample_cluster(shared: &Shared, metrics: &Metrics) {
-    for member in shared.admin.cluster.status().members {
+    let members = shared.admin.cluster.status().members.into_iter();
+    // A series per ephemeral node would grow with churn.
+    let (ephemeral, numbered): (Vec<_>, Vec<_>) = members.partition(|it| it.is_ephemeral());
+    for (state, reachable) in [("reachable", true), ("silent", false)] {
+        let count = ephemeral
+            .iter()
+            .filter(|it| it.reachable == reachable)
+            .count();
+        metrics
+            .ephemeral_members
+            .with_label_values(&[state])
+            .set(count as i64);
+    }
+    for member in numbered {
         let labels = [member.id.to_string(), member.role.as_str().to_owned()];
         let gauge = metrics.member_reachable.with_label_values(&labels);
         gauge.set(member.reachable.into());

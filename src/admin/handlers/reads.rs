@@ -279,6 +279,7 @@ pub(crate) async fn cluster(
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
     only_local(&call)?;
+    shared.admin.cluster.refresh_status().await;
     let status = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
     let table_divergence = shared.admin.live.divergence();

@@ -111,7 +111,7 @@ pub(crate) fn is_write(request: &Request) -> bool {
     !reads && request.uri().path() != "/v1/explain"
 }
 
-/// Authenticates the client, requires `right`, rejects writes while the node is stopping, and limits
+/// Authenticates the client, requires `right`, rejects writes if the node is stopping or ephemeral, and limits
 /// in-flight calls.
 pub(crate) async fn admit(
     State((shared, right)): State<(Arc<Shared>, Right)>,
@@ -134,6 +134,9 @@ pub(crate) async fn admit(
     if let Err(problem) = principal.check(right, request.uri().path()) {
         return problem.into_response();
     }
+    if is_write(&request) && shared.admin.cluster.is_ephemeral() {
+        return ephemeral_refusal(&shared).into_response();
+    }
     if is_write(&request) && *shared.admin.phase.borrow() == Phase::Draining {
         return Problem::unavailable("this node is stopping").into_response();
     }
@@ -142,6 +145,16 @@ pub(crate) async fn admit(
     };
     request.extensions_mut().insert(Arc::new(principal));
     next.run(request).await
+}
+
+fn ephemeral_refusal(shared: &Shared) -> Problem {
+    let members = shared.admin.cluster.status().members.into_iter();
+    let voters = members.filter(|member| member.role == crate::raft::Role::Voter);
+    let voters: String = voters.map(|it| format!(" {}", it.admin_address)).collect();
+    let separator = if voters.is_empty() { "" } else { ":" };
+    Problem::conflict(format!(
+        "this node is ephemeral, so it accepts no writes; send them to a voter{separator}{voters}"
+    ))
 }
 
 /// Reads the call options and the query, which may only contain the parameters in `known`. Waits

@@ -62,7 +62,7 @@ impl Served {
         match self {
             Served::Here => None,
             Served::NotHere => Some(false),
-            Served::By(members) => Some(members.iter().all(|member| member.live)),
+            Served::By(members) => Some(members.iter().all(MemberLive::is_settled)),
         }
     }
 

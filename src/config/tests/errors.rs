@@ -32,6 +32,21 @@ fn errors_name_the_key_and_the_problem() {
         ),
         (
             "[cluster]",
+            "[cluster]\njoin = \"h:1, g\"",
+            "`cluster.join`: `g` is not host:port",
+        ),
+        (
+            "[cluster]",
+            "[cluster]\nephemeral = true",
+            "`node_id`: cannot be set on an ephemeral node",
+        ),
+        (
+            "[cluster]",
+            "[cluster]\nephemeral_timeout = \"1s\"",
+            "`cluster.ephemeral_timeout`: must be",
+        ),
+        (
+            "[cluster]",
             "[cluster]\nadvertise = \"h\"",
             "`cluster.advertise`: `h` is not host:port",
         ),

@@ -174,7 +174,7 @@ pub(in crate::ctl) fn check_live(
     if live == Some(true) {
         out(format!(
             "live on {} of {} members",
-            members.len(),
+            members.len() - behind.len(),
             members.len()
         ));
         return Ok(());

@@ -41,6 +41,18 @@ pub enum CertsCommand {
         #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
         days: u32,
     },
+    /// Create the certificate that all ephemeral nodes share (proxy.pem and proxy-key.pem)
+    Proxy {
+        /// The cluster's name (key `cluster.name`)
+        #[arg(long, value_name = "NAME", default_value = "raftgate")]
+        cluster: String,
+        /// Output options
+        #[command(flatten)]
+        common: CertsArguments,
+        /// Validity period in days
+        #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
+        days: u32,
+    },
     /// Create a client certificate for the admin API (client-NAME.pem and client-NAME-key.pem)
     Client {
         /// Client name, as shown in the history

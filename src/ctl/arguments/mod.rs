@@ -257,9 +257,12 @@ pub struct ServeArguments {
     /// The node to run
     #[command(flatten)]
     pub node: NodeArguments,
-    /// Join a running cluster through the member at this peer address (key `cluster.join`)
-    #[arg(long, value_name = "HOST:PORT")]
+    /// Join a running cluster through any of these peer addresses (key `cluster.join`)
+    #[arg(long, value_name = "HOST:PORT,...")]
     pub join: Option<String>,
+    /// Join as a proxy that gets a new ID and leaves when it stops (key `cluster.ephemeral`)
+    #[arg(long)]
+    pub ephemeral: bool,
     /// Address on which to listen for other nodes (key `cluster.peer_address`)
     #[arg(long, value_name = "IP:PORT")]
     pub peer_address: Option<SocketAddr>,
@@ -280,6 +283,7 @@ impl ServeArguments {
     pub fn overrides(&self) -> Overrides {
         Overrides {
             join: self.join.clone(),
+            ephemeral: self.ephemeral,
             peer_address: self.peer_address,
             admin_address: self.admin_address,
             listener_address: self.address,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use super::EPHEMERAL_IDS;
 use super::access::Access;
 use super::digest::{Digest, SetHash};
 use super::endpoints::Endpoints;
@@ -15,6 +16,7 @@ use super::history::{Change, History, HistoryEntry};
 use super::idempotency::{IdempotencyMemory, Remembered};
 use super::ids::{NodeId, Revision, Timestamp};
 use super::kinds::Kind;
+use super::limits::SCALE_LEVEL;
 use super::record::StateRecord;
 use super::resource::{Name, Resource, ResourceKey};
 use super::staging::{StagedChunk, Staging, UploadId};
@@ -40,6 +42,8 @@ pub struct State {
     staging: Staging,
     /// The removed members and their incarnations. Their ids are never reused.
     removed_members: OrdMap<NodeId, [u8; 16]>,
+    /// The number of IDs that were given to ephemeral nodes.
+    ephemeral_ids: u64,
     /// The dynamic endpoints, which are not part of the configuration.
     endpoints: Endpoints,
     /// The accounts, which are not part of the configuration either.
@@ -98,6 +102,10 @@ impl State {
             true => digest,
             false => Digest::of_parts([digest.0.as_slice(), self.status.digest().0.as_slice()]),
         };
+        let digest = match self.ephemeral_ids {
+            0 => digest,
+            count => Digest::of_parts([digest.0.as_slice(), count.to_le_bytes().as_slice()]),
+        };
         #[cfg(feature = "next-format")]
         if !self.note.is_empty() {
             return Digest::of_parts([digest.0.as_slice(), self.note.as_bytes()]);
@@ -124,6 +132,27 @@ impl State {
     /// so that all nodes record it at the same log id.
     pub fn remember_removed_member(&mut self, id: NodeId, incarnation: [u8; 16]) {
         self.removed_members.insert(id, incarnation);
+    }
+
+    /// Returns true if `id` belongs to an ephemeral node, or is reserved for one.
+    pub(crate) fn is_ephemeral(&self, id: NodeId) -> bool {
+        self.feature_level >= SCALE_LEVEL && EPHEMERAL_IDS.contains(&id)
+    }
+
+    /// Returns the ID for the next ephemeral node. A lower ID that is no member counts as removed.
+    pub(crate) fn next_ephemeral_id(&self) -> NodeId {
+        EPHEMERAL_IDS.start.saturating_add(self.ephemeral_ids)
+    }
+
+    /// Advances the counter past `id`, if that member is ephemeral.
+    pub(crate) fn note_member(&mut self, id: NodeId) {
+        if self.is_ephemeral(id) {
+            self.ephemeral_ids = self.ephemeral_ids.max(id - EPHEMERAL_IDS.start + 1);
+        }
+    }
+
+    pub(super) fn restore_ephemeral_ids(&mut self, count: u64) {
+        self.ephemeral_ids = count;
     }
 
     /// Returns the dynamic (registered or discovered) endpoints.
@@ -387,6 +416,9 @@ impl State {
             .chain(self.endpoint_records())
             .chain(self.access_records())
             .chain(self.status_records())
+            .chain(
+                (self.ephemeral_ids > 0).then_some(StateRecord::EphemeralIds(self.ephemeral_ids)),
+            )
             .chain(self.later_records())
             .chain(std::iter::once(footer))
     }

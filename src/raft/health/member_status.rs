@@ -1,200 +1,124 @@
-//! The latest status report from each of the other members.
+//! Keeps the reports of the other members up to date, and derives the metrics and this node's role.
 //!
-//! One task polls every member once per [`POLL_INTERVAL`]. The reports are shown in `/v1/cluster`
-//! and used to compare digests ([`super::divergence`]). They also tell a leader whether a transfer
-//! target is alive, and tell a follower whether there is a quorum.
+//! A voter polls the other voters. A learner talks to one voter instead ([`super::exchange`]). The
+//! reports are shown in `/v1/cluster` and used to compare digests ([`super::divergence`]). They also
+//! tell a leader whether a transfer target is alive, and tell a follower whether there is a quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::{Instant, sleep_until};
 
-use crate::model::{Digest, NodeId, Revision};
+use super::exchange::Uplink;
+use super::report::Report;
+use crate::controller::Role;
+use crate::model::NodeId;
 use crate::observe::LogThrottle;
 use crate::pb::peer as pb;
-use crate::raft::membership::cluster_keys::KeyReport;
-use crate::raft::peers::wire::{self, WireError};
 use crate::raft::peers::{CallError, call};
-use crate::raft::reports::{self, RegistryStatus};
-use crate::raft::shared::Shared;
-use crate::store::{LogId, Sample};
+use crate::raft::shared::{Raft, Shared};
 
-/// The interval between status requests to one member.
+/// The interval between status requests to one member, while there is no leader and below feature
+/// level 18.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval between status requests otherwise.
+const CALM_POLL_INTERVAL: Duration = Duration::from_millis(330);
 /// The timeout for a single status request.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a member is considered reachable after its last response.
-const REACHABLE_FOR: Duration = Duration::from_secs(1);
-/// The maximum number of samples read from one response.
-const SAMPLES_MAX: usize = 64;
-/// The maximum stored length of a peer's isolation reason, in characters.
-const REASON_CHARS_MAX: usize = 500;
 
-/// The latest status that a member reported.
-#[derive(Debug, Clone)]
-pub(crate) struct Report {
-    pub(crate) answered_at: Instant,
-    pub(crate) leads: bool,
-    pub(crate) revision: Revision,
-    pub(crate) digest: Digest,
-    pub(crate) applied: Option<LogId>,
-    /// The digests of the member's state at recent log IDs.
-    pub(crate) samples: Vec<Sample>,
-    /// The reason why the member has isolated itself, if it has.
-    pub(crate) stands_aside: Option<String>,
-    pub(crate) published: Revision,
-    pub(crate) version: String,
-    pub(crate) admin_address: String,
-    pub(crate) feature_level_max: u32,
-    pub(crate) keys: KeyReport,
-    /// The status of the service registries. Only the leader reports it.
-    pub(crate) registries: Vec<RegistryStatus>,
-}
-
-impl Report {
-    fn read(message: pb::StatusResponse) -> Result<Report, WireError> {
-        let revision = Revision(message.revision);
-        let digest = wire::read_digest(&message.digest)?;
-        let applied = wire::read_optional_log_id(message.applied.as_ref())?;
-        let state_digest = wire::read_digest(&message.state_digest)?;
-        let mut samples = message
-            .samples
-            .iter()
-            .take(SAMPLES_MAX)
-            .map(wire::read_sample)
-            .collect::<Result<Vec<_>, _>>()?;
-        samples.extend(applied.map(|log_id| Sample {
-            log_id,
-            state_digest,
-            revision,
-            digest,
-        }));
-        let reason = Some(message.stands_aside).filter(|reason| !reason.is_empty());
-        Ok(Report {
-            answered_at: Instant::now(),
-            leads: message.leads,
-            revision,
-            digest,
-            applied,
-            samples,
-            stands_aside: reason.map(|reason| reason.chars().take(REASON_CHARS_MAX).collect()),
-            published: Revision(message.published_revision),
-            version: message.version,
-            admin_address: message.admin_address,
-            feature_level_max: message.feature_level_max,
-            keys: KeyReport {
-                takes_keys: message.takes_keys,
-                is_configured: message.key_is_configured,
-                keys: message.keys,
-                shared_keys: message.shared_keys,
-            },
-            registries: reports::read(message.registries),
-        })
-    }
-
-    pub(crate) fn is_fresh(&self) -> bool {
-        self.answered_at.elapsed() <= REACHABLE_FOR
-    }
-}
-
-/// The latest report from each member.
+/// The results of the previous observation.
 #[derive(Debug, Default)]
-pub(crate) struct MemberReports {
-    inner: Mutex<Inner>,
-}
-
-#[derive(Debug, Default)]
-struct Inner {
-    reports: BTreeMap<NodeId, Report>,
-    /// The time when each member was first polled.
-    first_polled_at: BTreeMap<NodeId, Instant>,
-    /// The term at the previous observation.
+struct Observed {
     term: Option<u64>,
-    /// The most recently observed term and its leader.
-    last_leader: Option<(u64, NodeId)>,
+    /// The most recent term with a leader, and that leader.
+    leader: Option<(u64, NodeId)>,
 }
 
-impl MemberReports {
-    fn inner(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn reports(&self) -> BTreeMap<NodeId, Report> {
-        self.inner().reports.clone()
-    }
-
-    /// Returns the highest log index that another member reports as applied.
-    ///
-    /// A node that the leader cannot reach does not learn about commits through Raft, but it can
-    /// still poll the other members.
-    pub(crate) fn applied_elsewhere(&self) -> u64 {
-        self.inner()
-            .reports
-            .values()
-            .filter_map(|report| report.applied)
-            .map(|id| id.index)
-            .max()
-            .unwrap_or(0)
-    }
-
-    pub(crate) fn report(&self, id: NodeId) -> Option<Report> {
-        self.inner().reports.get(&id).cloned()
-    }
-
-    /// Returns the time of a member's last response, or of the first poll if it has never
-    /// responded. Returns `None` if it has not been polled yet.
-    pub(crate) fn silent_since(&self, id: NodeId) -> Option<Instant> {
-        let inner = self.inner();
-        inner
-            .reports
-            .get(&id)
-            .map(|report| report.answered_at)
-            .or_else(|| inner.first_polled_at.get(&id).copied())
-    }
-
-    /// Records a member's published revision that was learned from a call other than the status
-    /// poll.
-    pub(crate) fn note_published(&self, id: NodeId, published: Revision) {
-        if let Some(report) = self.inner().reports.get_mut(&id) {
-            report.published = published;
-        }
-    }
-}
-
-/// Polls all members until the node stops.
+/// Collects reports until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
+    if let Some(raft) = shared.started().await {
+        shared
+            .stopping
+            .run_until_cancelled(collect(&shared, &raft))
+            .await;
+    }
+}
+
+async fn collect(shared: &Arc<Shared>, raft: &Raft) {
     let mut polls = JoinSet::new();
     let mut in_flight = BTreeSet::new();
+    let mut uplink = Uplink::default();
+    let mut observed = Observed::default();
     let throttle = LogThrottle::default();
-    let mut ticks = tokio::time::interval(POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut due = Instant::now();
+    let mut roles = (None, Vec::new());
     loop {
         tokio::select! {
             biased;
-            () = shared.stopping.cancelled() => return,
-            _ = ticks.tick() => {
-                shared.observe();
-                for id in shared.other_members() {
-                    if in_flight.insert(id) {
-                        let shared = Arc::clone(&shared);
-                        polls.spawn(async move { (id, shared.poll(id, POLL_TIMEOUT).await) });
+            Some(polled) = polls.join_next() => {
+                let polled: Result<(NodeId, Option<CallError>), _> = polled;
+                match polled {
+                    Ok((id, error)) => {
+                        in_flight.remove(&id);
+                        shared.log_reachability(&throttle, id, error.as_ref());
+                    }
+                    Err(error) => {
+                        // The error does not identify the member, so allow new polls of all members.
+                        tracing::error!(%error, "failed to poll a peer");
+                        in_flight.clear();
                     }
                 }
+                shared.publish_role();
+                continue;
             }
-            Some(polled) = polls.join_next() => match polled {
-                Ok((id, response)) => {
-                    in_flight.remove(&id);
-                    shared.log_reachability(&throttle, id, response.err().as_ref());
-                }
-                Err(error) => {
-                    // The error does not identify the member, so allow new polls of all members.
-                    tracing::error!(%error, "failed to poll a peer");
-                    in_flight.clear();
+            () = sleep_until(due) => {}
+            changed = roles_after(raft, &roles) => roles = changed,
+        }
+        let others = shared.follow_members();
+        let pause = if shared.tiers.is_learner(shared.node_id()) {
+            let log = |id, error: Option<&CallError>| shared.log_reachability(&throttle, id, error);
+            uplink.exchange(shared, raft, log).await
+        } else {
+            shared.member_reports.set_voter(None);
+            for id in others {
+                if !shared.tiers.is_learner(id) && in_flight.insert(id) {
+                    let shared = Arc::clone(shared);
+                    polls.spawn(async move { (id, shared.poll(id, POLL_TIMEOUT).await.err()) });
                 }
             }
+            match shared.tiers.is_active() && shared.leader_with_quorum().is_some() {
+                true => CALM_POLL_INTERVAL,
+                false => POLL_INTERVAL,
+            }
+        };
+        due = Instant::now() + pause;
+        shared.observe(raft, &mut observed);
+    }
+}
+
+/// The leader and the voters.
+type Roles = (Option<NodeId>, Vec<NodeId>);
+
+/// Waits until the leader or the voters differ from `known`, and returns them.
+async fn roles_after(raft: &Raft, known: &Roles) -> Roles {
+    let mut metrics = raft.server_metrics();
+    loop {
+        let roles = {
+            let server = metrics.borrow_and_update();
+            (
+                server.current_leader,
+                server.membership_config.voter_ids().collect(),
+            )
+        };
+        if roles != *known {
+            return roles;
+        }
+        if metrics.changed().await.is_err() {
+            return pending().await;
         }
     }
 }
@@ -214,59 +138,47 @@ impl Shared {
             return;
         };
         tracing::debug!(peer = id, %error, "status request to a peer failed");
+        if matches!(error, CallError::Removed(_)) {
+            return;
+        }
         // A single lost or late response is not worth a warning.
-        let is_unreachable = self
-            .member_reports
-            .silent_since(id)
-            .is_none_or(|since| since.elapsed() > REACHABLE_FOR);
-        if is_unreachable && let Some(questions) = throttle.note(id, std::time::Instant::now()) {
+        if self.is_silent(id)
+            && let Some(questions) = throttle.note(id, std::time::Instant::now())
+        {
             tracing::warn!(peer = id, %error, questions, "peer unreachable");
         }
     }
 
     /// Returns the IDs of all members except this node.
     pub(crate) fn other_members(&self) -> Vec<NodeId> {
-        let raft = self.raft.borrow();
-        let Some(raft) = raft.as_ref() else {
-            return Vec::new();
-        };
-        let metrics = raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        metrics
-            .membership_config
-            .nodes()
-            .map(|(id, _)| *id)
-            .filter(|&id| id != self.node_id())
-            .collect()
+        let membership = self.tiers.membership();
+        let all = membership.nodes().map(|(id, _)| *id);
+        all.filter(|&id| id != self.node_id()).collect()
+    }
+
+    /// Forgets everything about former members, so that churn leaves nothing behind. Returns the
+    /// other members.
+    fn follow_members(&self) -> Vec<NodeId> {
+        let others = self.other_members();
+        let is_member = |id| others.binary_search(&id).is_ok();
+        self.member_reports.follow(&others);
+        self.peers.retain(is_member);
+        self.divergence
+            .retain(|id| is_member(id) || id == self.node_id());
+        others
     }
 
     /// Requests one member's status and stores the report.
-    pub(crate) async fn poll(&self, id: NodeId, limit: Duration) -> Result<Report, CallError> {
-        self.member_reports
-            .inner()
-            .first_polled_at
-            .entry(id)
-            .or_insert_with(Instant::now);
-        let peer = self.member(id)?;
+    pub(crate) async fn poll(&self, id: NodeId, limit: Duration) -> Result<Arc<Report>, CallError> {
         let request = pb::StatusRequest {
             header: Some(self.identity.header(id)),
         };
-        let mut client = peer.control();
-        let response = call(limit, client.status(request))
-            .await
-            .inspect_err(|error| {
-                if let CallError::Removed(reason) = error {
-                    self.note_removed(reason);
-                }
-            })?;
-        let report =
-            Report::read(response).map_err(|error| CallError::Broken(error.to_string()))?;
-        self.compare(id, &report.samples);
-        self.member_reports
-            .inner()
-            .reports
-            .insert(id, report.clone());
-        Ok(report)
+        let mut client = self.member(id)?.control();
+        let response = call(limit, client.status(request)).await;
+        let mut status = response.inspect_err(|error| self.note_refusal(error))?;
+        let stored = self.store_relayed(std::mem::take(&mut status.learners));
+        let stored = stored.and_then(|()| self.store_status(id, status, Duration::ZERO));
+        stored.map_err(|error| CallError::Broken(error.to_string()))
     }
 
     /// Returns the leader that a quorum follows, as far as this node knows. Raft's own metrics
@@ -284,8 +196,8 @@ impl Shared {
     }
 
     /// Counts the terms that have started since the previous observation.
-    fn count_elections(&self, term: u64) {
-        let Some(before) = self.member_reports.inner().term.replace(term) else {
+    fn count_elections(&self, term: u64, observed: &mut Observed) {
+        let Some(before) = observed.term.replace(term) else {
             return;
         };
         let starved = self.scheduling_gap.worst() > self.settings.election_timeout_min / 2;
@@ -294,14 +206,28 @@ impl Shared {
             .raft_elections
             .with_label_values(&[label])
             .inc_by(term.saturating_sub(before));
-        if starved && term > before {
+        if starved && term > before && !self.tiers.is_learner(self.node_id()) {
             tracing::warn!(term, gap = ?self.scheduling_gap.worst(), "an election occurred while this process was starved of CPU time");
         }
     }
 
-    /// Updates the Prometheus metrics from the Raft state.
-    fn observe(&self) {
-        let Some(raft) = self.raft() else { return };
+    /// Notifies the controllers if this node's role has changed.
+    fn publish_role(&self) {
+        let role = match self.leading_term() {
+            Some(term) => Role::Leader { term },
+            None if self.leader_with_quorum().is_some() => Role::Follower,
+            None => Role::Leaderless,
+        };
+        self.role
+            .send_if_modified(|old| std::mem::replace(old, role) != role);
+        self.metrics
+            .raft_has_quorum
+            .set(i64::from(role != Role::Leaderless));
+    }
+
+    /// Updates the role and the Prometheus metrics from the Raft state.
+    fn observe(&self, raft: &Raft, observed: &mut Observed) {
+        self.publish_role();
         let (term, last, applied, leader) = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -313,14 +239,9 @@ impl Shared {
                 metrics.current_leader,
             )
         };
-        self.count_elections(term);
+        self.count_elections(term, observed);
         if let Some(leader) = leader
-            && self
-                .member_reports
-                .inner()
-                .last_leader
-                .replace((term, leader))
-                != Some((term, leader))
+            && observed.leader.replace((term, leader)) != Some((term, leader))
         {
             tracing::info!(leader, term, "the cluster has a leader");
         }
@@ -329,9 +250,6 @@ impl Shared {
         self.metrics
             .raft_is_leader
             .set(i64::from(leader == Some(self.node_id())));
-        self.metrics
-            .raft_has_quorum
-            .set(i64::from(self.leader_with_quorum().is_some()));
         self.metrics.raft_applied_index.set(gauge(applied));
         self.metrics
             .raft_diverged

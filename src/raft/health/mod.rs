@@ -2,4 +2,7 @@
 
 pub(super) mod compaction;
 pub(super) mod divergence;
+pub(super) mod exchange;
+pub(super) mod member_reports;
 pub(super) mod member_status;
+pub(super) mod report;

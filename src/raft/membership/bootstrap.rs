@@ -129,7 +129,7 @@ impl Shared {
     async fn request_hello(&self, id: NodeId, address: &str) -> Result<Hello, String> {
         let peer = self
             .peers
-            .get(id, address)
+            .get(id, address, false)
             .map_err(|error| error.to_string())?;
         let response = self
             .say_hello(peer.control(), id, HELLO_TIMEOUT)

@@ -3,24 +3,25 @@
 //! The leader creates a key once all members can accept keys, provided that no member has a key
 //! yet. Each member sends its keys to the members that lack them, but never sends them unencrypted
 //! to another machine. A key is used for encryption only after all members have it
-//! ([`ClusterKeys::confirm`]).
+//! ([`ClusterKeys::confirm`]). Ephemeral nodes do not count: a voter sends them its keys whenever
+//! their status shows that they lack one.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::async_runtime::WatchReceiver;
-use tokio::time::MissedTickBehavior;
 
 use crate::model::NodeId;
 use crate::pb::peer as pb;
-use crate::raft::health::member_status::Report;
+use crate::raft::health::report::Report;
 use crate::raft::peers::call;
 use crate::raft::shared::Shared;
 use crate::secrets::ClusterKeys;
 
 const INTERVAL: Duration = Duration::from_millis(200);
+/// The interval once this node's keys are settled, when only a new voter could need them.
+const SETTLED_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This node's keys, and whether its connections to other members are encrypted.
@@ -43,6 +44,11 @@ pub(crate) struct KeyReport {
 }
 
 impl KeySharing {
+    fn is_settled(&self) -> bool {
+        let keys = self.keys.keys();
+        keys.iter().all(|key| key.is_shared) && (!keys.is_empty() || self.keys.is_configured())
+    }
+
     pub(crate) fn report(&self) -> KeyReport {
         let keys = self.keys.keys();
         let ids = |is_wanted: fn(bool) -> bool| {
@@ -62,16 +68,19 @@ impl KeySharing {
 
 /// Creates and distributes keys until the node stops.
 pub(crate) async fn run(shared: Arc<Shared>) {
-    let mut ticks = tokio::time::interval(INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            biased;
-            () = shared.stopping.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+    let mut pause = Duration::ZERO;
+    while shared
+        .stopping
+        .run_until_cancelled(tokio::time::sleep(pause))
+        .await
+        .is_some()
+    {
+        pause = INTERVAL;
         if let Some(sharing) = shared.key_sharing.get() {
             shared.share_keys(sharing).await;
+            if shared.tiers.is_active() && sharing.is_settled() {
+                pause = SETTLED_INTERVAL;
+            }
         }
     }
 }
@@ -81,24 +90,17 @@ impl Shared {
         let others: Vec<_> = self
             .other_members()
             .into_iter()
+            .filter(|id| !self.tiers.is_ephemeral(*id))
             .map(|id| (id, self.member_reports.report(id)))
             .collect();
         let own = sharing.keys.keys();
         for (id, report) in &others {
-            let Some(report) = report
-                .as_ref()
-                .filter(|report| report.is_fresh() && report.keys.takes_keys)
-            else {
-                continue;
-            };
-            for key in own.iter().filter(|key| !report.keys.keys.contains(&key.id)) {
-                if self.is_confidential(*id, sharing) {
-                    self.send_key(*id, sharing, &key.id).await;
-                }
+            if let Some(report) = report.as_ref().filter(|report| report.is_fresh()) {
+                self.send_missing_keys(*id, report).await;
             }
         }
         for key in own.iter().filter(|key| !key.is_shared) {
-            let has = |report: &Option<Report>| {
+            let has = |report: &Option<Arc<Report>>| {
                 report
                     .as_ref()
                     .is_some_and(|report| report.keys.keys.contains(&key.id))
@@ -121,7 +123,7 @@ impl Shared {
                 }
             }
         }
-        let can_begin = |(id, report): &(NodeId, Option<Report>)| {
+        let can_begin = |(id, report): &(NodeId, Option<Arc<Report>>)| {
             let is_ready =
                 |keys: &KeyReport| keys.takes_keys && !keys.is_configured && keys.keys.is_empty();
             report
@@ -134,6 +136,18 @@ impl Shared {
             let keys = Arc::clone(&sharing.keys);
             if let Err(error) = self.blocking.run(move || keys.create()).await {
                 tracing::error!(%error, "failed to create an encryption key");
+            }
+        }
+    }
+
+    /// Sends the keys that are missing from a member's `report`.
+    pub(crate) async fn send_missing_keys(&self, id: NodeId, report: &Report) {
+        let Some(sharing) = self.key_sharing.get().filter(|_| report.keys.takes_keys) else {
+            return;
+        };
+        for key in sharing.keys.keys() {
+            if !report.keys.keys.contains(&key.id) && self.is_confidential(id, sharing) {
+                self.send_key(id, sharing, &key.id).await;
             }
         }
     }
@@ -155,19 +169,9 @@ impl Shared {
 
     /// Returns true if messages to the member are encrypted or stay on this machine.
     fn is_confidential(&self, id: NodeId, sharing: &KeySharing) -> bool {
-        let address = {
-            let raft = self.raft.borrow();
-            let Some(raft) = raft.as_ref() else {
-                return false;
-            };
-            let metrics = raft.server_metrics();
-            let metrics = metrics.borrow_watched();
-            metrics
-                .membership_config
-                .get_node(&id)
-                .map(|member| member.peer_address.clone())
-        };
-        sharing.is_encrypted || address.is_some_and(|address| is_own_machine(&address))
+        let membership = self.tiers.membership();
+        let member = membership.get_node(&id);
+        sharing.is_encrypted || member.is_some_and(|it| is_own_machine(&it.peer_address))
     }
 }
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use super::MEMBER_POLL_TIMEOUT;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{Command, CommandBody, NodeId, Timestamp};
+use crate::model::limits::{FEATURE_LEVEL_MAX, SCALE_LEVEL};
+use crate::model::{Command, CommandBody, EPHEMERAL_IDS, NodeId, Timestamp};
 use crate::raft::error::MemberError;
-use crate::raft::health::member_status::Report;
+use crate::raft::health::report::Report;
 use crate::raft::shared::Shared;
 
 impl Shared {
@@ -26,9 +26,19 @@ impl Shared {
             );
             return Err(MemberError::Refused(reason));
         }
+        if let Some(id) = self
+            .member_with_reserved_id()
+            .filter(|_| level >= SCALE_LEVEL)
+        {
+            return Err(MemberError::Conflict(format!(
+                "from feature level {SCALE_LEVEL}, the ID of node {id} is reserved for ephemeral \
+                 nodes: replace that node with one whose ID is below {}",
+                EPHEMERAL_IDS.start
+            )));
+        }
         for (id, report) in self.poll_others().await? {
             if report.feature_level_max < level {
-                let version = report.version;
+                let version = &report.version;
                 let known = report.feature_level_max;
                 return Err(MemberError::Conflict(format!(
                     "node {id} runs version {version}, which supports feature levels up to \
@@ -64,14 +74,29 @@ impl Shared {
         let level = others
             .iter()
             .map(|(_, report)| report.feature_level_max)
+            .chain(self.member_with_reserved_id().map(|_| SCALE_LEVEL - 1))
             .fold(FEATURE_LEVEL_MAX, u32::min);
         self.propose_feature_level(level, deadline).await?;
         Ok(level)
     }
 
-    async fn poll_others(&self) -> Result<Vec<(NodeId, Report)>, MemberError> {
+    /// Returns a numbered member whose ID would make it ephemeral.
+    fn member_with_reserved_id(&self) -> Option<NodeId> {
+        let membership = self.tiers.membership();
+        let mut ids = membership.nodes().map(|(id, _)| *id);
+        ids.find(|id| EPHEMERAL_IDS.contains(id) && !self.tiers.is_active())
+    }
+
+    /// Returns the reports of all other members, except for silent ephemeral nodes.
+    async fn poll_others(&self) -> Result<Vec<(NodeId, Arc<Report>)>, MemberError> {
+        self.refresh_reports().await;
         let mut reports = Vec::new();
         for id in self.other_members() {
+            if self.tiers.is_ephemeral(id) {
+                let report = self.member_reports.report(id).filter(|it| it.is_fresh());
+                reports.extend(report.map(|report| (id, report)));
+                continue;
+            }
             let report = self.poll(id, MEMBER_POLL_TIMEOUT).await;
             let report = report.map_err(|error| {
                 MemberError::Conflict(format!(

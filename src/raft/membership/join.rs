@@ -22,22 +22,18 @@ use tokio::time::Instant;
 
 use super::bootstrap::HELLO_TIMEOUT;
 use super::{Proposed, describe};
-use crate::model::NodeId;
-use crate::model::limits::FEATURE_LEVEL_MAX;
+use crate::model::limits::SCALE_LEVEL;
+use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::pb::peer as pb;
-use crate::raft::NOT_A_PEER_ADDRESS;
+use crate::raft::ephemeral::roster::Change;
 use crate::raft::error::{MemberError, NotAppliedKind};
 use crate::raft::peers::identity::PROTOCOL;
-use crate::raft::peers::{CallError, call, wire};
+use crate::raft::peers::{CallError, Peer, call, wire};
 use crate::raft::shared::Shared;
 use crate::store::{AppliedState, ClusterId, Incarnation, Member};
 
-/// The delay between join requests.
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// The timeout for a single join request.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The number of join requests between log lines that explain the wait.
-const ATTEMPTS_PER_LOG_LINE: u32 = 25;
+/// The maximum length of an advertised address.
+const ADDRESS_BYTES_MAX: usize = 300;
 
 /// A node that has requested to join.
 #[derive(Debug, Clone)]
@@ -71,6 +67,11 @@ impl Candidate {
             return refused(format!(
                 "the joining node's version supports feature levels up to {known}, but the \
                  cluster is at level {feature_level}"
+            ));
+        }
+        if request.peer_address.len().max(request.admin_address.len()) > ADDRESS_BYTES_MAX {
+            return refused(format!(
+                "an advertised address is longer than {ADDRESS_BYTES_MAX} bytes"
             ));
         }
         let incarnation = wire::read_incarnation(&request.incarnation);
@@ -140,8 +141,8 @@ fn decide_join(
         None => Ok(JoinDecision::Admit(
             members
                 .keys()
-                .next_back()
                 .copied()
+                .rfind(|id| !EPHEMERAL_IDS.contains(id))
                 .max(last_removed)
                 .unwrap_or(0)
                 + 1,
@@ -162,20 +163,29 @@ impl Shared {
     pub(crate) async fn admit(
         self: &Arc<Self>,
         request: pb::JoinRequest,
+        is_ephemeral: bool,
         deadline: Instant,
     ) -> Result<(ClusterId, NodeId), MemberError> {
         let cluster = self.identity.cluster_id();
         let later = |reason: &str| MemberError::not_applied(NotAppliedKind::NoLeader, reason);
         let cluster = cluster.ok_or_else(|| later("this node does not belong to a cluster yet"))?;
+        if self.tiers.is_own_ephemeral {
+            return Err(later("this node is ephemeral: join through a voter"));
+        }
+        if !request.cluster_id.is_empty() && request.cluster_id[..] != cluster.0 {
+            let reason = format!("the joining node was a member of another cluster than {cluster}");
+            return Err(MemberError::Refused(reason));
+        }
         self.raft_to_propose()?;
         let level = self.states.borrow().feature_level();
         let candidate = Candidate::read(&request, &self.cluster_name, level)?;
         let leader = self.leader().ok_or_else(|| later("no leader"))?;
         if leader == self.node_id() {
-            return self
-                .admit_here(candidate, deadline)
-                .await
-                .map(|id| (cluster, id));
+            let admitted = match is_ephemeral {
+                true => self.admit_ephemeral(candidate, deadline).await,
+                false => self.admit_here(candidate, deadline).await,
+            };
+            return admitted.map(|id| (cluster, id));
         }
         if request.forwarded {
             return Err(later("this node is no longer the leader"));
@@ -183,17 +193,35 @@ impl Shared {
         let peer = self
             .member(leader)
             .map_err(|error| later(&error.to_string()))?;
-        let mut client = peer.bulk();
         let wait = deadline.saturating_duration_since(Instant::now());
-        let response = call(
-            wait,
-            client.join(pb::JoinRequest {
-                forwarded: true,
-                ..request
-            }),
-        )
-        .await;
-        read_response(response)
+        let request = pb::JoinRequest {
+            forwarded: true,
+            ..request
+        };
+        read_response(send_join(&peer, request, is_ephemeral, wait).await)
+    }
+
+    async fn admit_ephemeral(
+        &self,
+        mut candidate: Candidate,
+        deadline: Instant,
+    ) -> Result<NodeId, MemberError> {
+        if !self.tiers.is_active() {
+            let reason = format!(
+                "ephemeral nodes need feature level {SCALE_LEVEL}: upgrade all members, and run \
+                 `raftgate cluster raise-feature-level`"
+            );
+            return Err(MemberError::not_applied(
+                NotAppliedKind::Unsupported,
+                reason,
+            ));
+        }
+        // With TLS, this requires the proxy certificate at the advertised address.
+        candidate.node_id = Some(EPHEMERAL_IDS.start);
+        self.verify_address(&candidate).await?;
+        self.roster
+            .submit(Change::Join(candidate.member), deadline)
+            .await
     }
 
     async fn admit_here(
@@ -202,7 +230,7 @@ impl Shared {
         deadline: Instant,
     ) -> Result<NodeId, MemberError> {
         let raft = self.raft_to_propose()?;
-        let turn = self.turn()?;
+        let turn = self.turn(deadline).await?;
         let seen = self.settled(&raft, deadline).await?;
         let members = seen
             .nodes()
@@ -222,6 +250,12 @@ impl Shared {
             JoinDecision::Member(id) => return Ok(id),
             JoinDecision::Admit(id) => id,
         };
+        if self.tiers.is_ephemeral(id) {
+            return Err(MemberError::Refused(format!(
+                "the ID {id} is reserved for ephemeral nodes: use one below {}",
+                EPHEMERAL_IDS.start
+            )));
+        }
         self.verify_address(&candidate).await?;
         let changes = ChangeMembers::AddNodes(BTreeMap::from([(id, candidate.member)]));
         let proposed = Proposed {
@@ -320,6 +354,9 @@ impl Shared {
         if let Some(cluster) = self.identity.cluster_text() {
             return refuse(format!("it already belongs to cluster {cluster}"));
         }
+        if self.tiers.is_own_ephemeral {
+            return refuse("it is ephemeral, so it joins by itself".to_owned());
+        }
         if request.protocol != PROTOCOL {
             return refuse(format!(
                 "it uses protocol {PROTOCOL}, not {}",
@@ -353,7 +390,7 @@ impl Shared {
     }
 }
 
-/// The address of the member to contact for joining, and the ID to request.
+/// The addresses of the members to contact for joining, separated by commas, and the ID to request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Invitation {
     pub(crate) address: String,
@@ -369,70 +406,16 @@ fn member_id<'a>(
         .map(|(id, _)| *id)
 }
 
-/// Sends join requests until this node is admitted, or returns the reason why it can never be
-/// admitted. The caller must sync the identity and then start Raft.
-pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), String> {
-    let mut invitation = shared.invitation.subscribe();
-    let mut attempts = 0;
-    loop {
-        if invitation.borrow().is_none() {
-            tracing::info!(
-                "this node does not belong to a cluster and is waiting to be added (raftgate \
-                 cluster add); alternatively, start it with --join ADDRESS or \
-                 cluster.initial_members"
-            );
-        }
-        let waited = invitation
-            .wait_for(Option::is_some)
-            .await
-            .map(|invitation| invitation.clone());
-        let Ok(Some(Invitation { address, node_id })) = waited else {
-            return Err("this node is stopping".to_owned());
-        };
-        match request_join(shared, &address, node_id).await {
-            Ok(joined) => return Ok(joined),
-            Err(MemberError::Refused(reason)) => {
-                return Err(format!(
-                    "the cluster at {address} refused to admit this node: {reason}"
-                ));
-            }
-            Err(error) if attempts % ATTEMPTS_PER_LOG_LINE == 0 => {
-                tracing::info!(address, %error, "this node has not been admitted yet")
-            }
-            Err(_) => {}
-        }
-        attempts += 1;
-        tokio::time::sleep(RETRY_DELAY).await;
-    }
-}
-
-async fn request_join(
-    shared: &Shared,
-    address: &str,
-    node_id: Option<NodeId>,
-) -> Result<(ClusterId, NodeId), MemberError> {
-    let own = Some(shared.node_id()).filter(|&id| id != 0);
-    let request = pb::JoinRequest {
-        node_id: own.or(node_id).unwrap_or(0),
-        cluster_name: shared.cluster_name.to_string(),
-        peer_address: shared.peer_address.clone(),
-        admin_address: shared.admin_address.clone(),
-        incarnation: Bytes::copy_from_slice(&shared.identity.incarnation().0),
-        protocol: PROTOCOL,
-        forwarded: false,
-        wait_ms: u64::try_from(JOIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
-        feature_level_max: FEATURE_LEVEL_MAX,
-    };
-    let peer = shared
-        .peers
-        .at(address, None)
-        .map_err(|error| MemberError::Refused(error.to_string()))?;
+pub(super) async fn send_join(
+    peer: &Peer,
+    request: pb::JoinRequest,
+    is_ephemeral: bool,
+    limit: Duration,
+) -> Result<pb::JoinResponse, CallError> {
     let mut client = peer.bulk();
-    match call(JOIN_TIMEOUT, client.join(request)).await {
-        Err(CallError::Refused(reason)) if reason.starts_with(NOT_A_PEER_ADDRESS) => {
-            Err(MemberError::Refused(reason))
-        }
-        response => read_response(response),
+    match is_ephemeral {
+        true => call(limit, client.join_ephemeral(request)).await,
+        false => call(limit, client.join(request)).await,
     }
 }
 
@@ -452,7 +435,7 @@ pub(crate) fn response(result: Result<(ClusterId, NodeId), MemberError>) -> pb::
     }
 }
 
-fn read_response(
+pub(super) fn read_response(
     response: Result<pb::JoinResponse, CallError>,
 ) -> Result<(ClusterId, NodeId), MemberError> {
     use pb::join_response::Result as JoinResult;

@@ -14,6 +14,7 @@ pub(super) mod bootstrap;
 pub(super) mod cluster_keys;
 pub(super) mod feature_level;
 pub(super) mod join;
+pub(super) mod joining;
 pub(super) mod leader_transfer;
 
 use std::collections::BTreeSet;
@@ -26,13 +27,13 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::Precondition;
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use self::leader_transfer::HAND_OVER_TIMEOUT;
 use super::error::{MemberError, NotAppliedKind};
 use super::peers::{CallError, call, wire_outcome};
 use super::shared::{Raft, Shared};
-use crate::model::NodeId;
+use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::pb::peer as pb;
 use crate::store::{LogId, Member, StoredMembership, TypeConfig};
 
@@ -99,8 +100,8 @@ enum Plan {
     HandOver(Option<NodeId>),
 }
 
-/// A lock guard that blocks all other membership changes.
-pub(super) type Turn = OwnedMutexGuard<()>;
+/// The lock guards that block all other membership changes.
+pub(super) type Turn = Vec<OwnedMutexGuard<()>>;
 
 impl Shared {
     /// Makes a change from any node, and waits until this node's status reflects it.
@@ -172,12 +173,19 @@ impl Shared {
         deadline: Instant,
     ) -> Result<u64, MemberError> {
         let raft = self.raft_to_propose()?;
+        if let MemberChange::Promote(id) | MemberChange::Lead(id) = change
+            && self.tiers.is_ephemeral(id)
+        {
+            return Err(MemberError::Refused(format!(
+                "node {id} is ephemeral, so it cannot vote or lead: add a node without --ephemeral"
+            )));
+        }
         if let MemberChange::Promote(id) = change {
             // Wait before taking the lock, so that a learner that never catches up does not block
             // other changes, including its own removal.
             self.wait_caught_up(&raft, id, deadline).await?;
         }
-        let turn = self.turn()?;
+        let turn = self.turn(deadline).await?;
         let seen = self.settled(&raft, deadline).await?;
         match self.plan(change, &raft, &seen).await? {
             Plan::Done => Ok(seen.log_id().map_or(0, |id| id.index)),
@@ -210,11 +218,15 @@ impl Shared {
         }
     }
 
-    pub(super) fn turn(&self) -> Result<Turn, MemberError> {
+    /// Fails if another operator's change is in progress, but waits for one of ephemeral nodes.
+    pub(super) async fn turn(&self, deadline: Instant) -> Result<Turn, MemberError> {
         let busy = || MemberError::Conflict("another membership change is in progress".to_owned());
-        Arc::clone(&self.membership_lock)
+        let own = Arc::clone(&self.membership_lock)
             .try_lock_owned()
-            .map_err(|_| busy())
+            .map_err(|_| busy())?;
+        let queued = Arc::clone(&self.membership_queue).lock_owned();
+        let queued = tokio::time::timeout_at(deadline, queued).await;
+        Ok(vec![own, queued.map_err(|_| busy())?])
     }
 
     /// Waits until the membership is committed, applied on this node and not joint, and returns it.
@@ -357,11 +369,7 @@ impl Shared {
                 .unwrap_or(0)
                 .saturating_sub(matched.map_or(0, |id| id.index))
         };
-        let reason = if !self
-            .member_reports
-            .report(id)
-            .is_some_and(|report| report.is_fresh())
-        {
+        let reason = if !self.is_reachable(id) {
             "does not respond".to_owned()
         } else if behind > CAUGHT_UP_ENTRIES {
             format!("is {behind} entries behind")
@@ -430,7 +438,7 @@ impl Shared {
             if let MemberChange::Lead(id) = change
                 && id != self.node_id()
             {
-                // The regular poll runs every 100 ms, but a transfer takes less time than that.
+                // A transfer takes less time than the regular poll's interval.
                 let _ = self.poll(id, MEMBER_POLL_TIMEOUT).await;
             }
             if self.is_visible(change, index) || !self.pause(give_up).await {
@@ -456,14 +464,18 @@ impl Shared {
         known >= index && !matches!(change, MemberChange::Lead(id) if !leads(id))
     }
 
-    /// Records that the cluster has removed this node, which then stops taking part in Raft.
-    pub(super) fn note_removed(&self, reason: &str) {
+    /// Checks whether a peer's refusal says that the cluster has removed this node, which then stops
+    /// taking part in Raft.
+    pub(super) fn note_refusal(&self, error: &CallError) {
+        let CallError::Removed(reason) = error else {
+            return;
+        };
         let is_first = self.removed.send_if_modified(|removed| {
             let is_first = removed.is_none();
             removed.get_or_insert_with(|| reason.to_owned());
             is_first
         });
-        if is_first {
+        if is_first && !self.tiers.is_own_ephemeral {
             tracing::error!(
                 reason,
                 "this node was removed from the cluster, so it no longer votes or receives \
@@ -531,33 +543,46 @@ fn text<'a>(
     voters: &BTreeSet<NodeId>,
     members: impl Iterator<Item = (&'a NodeId, &'a Member)>,
 ) -> String {
-    let learners: Vec<NodeId> = members
+    let (ephemeral, learners): (Vec<NodeId>, Vec<NodeId>) = members
         .map(|(id, _)| *id)
         .filter(|id| !voters.contains(id))
-        .collect();
-    format!("voters {voters:?}, learners {learners:?}")
+        .partition(|id| EPHEMERAL_IDS.contains(id));
+    match ephemeral.len() {
+        0 => format!("voters {voters:?}, learners {learners:?}"),
+        count => format!("voters {voters:?}, learners {learners:?}, {count} ephemeral"),
+    }
 }
 
 /// Completes abandoned joint configurations whenever this node is the leader, until the node stops.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut ticks = tokio::time::interval(JOINT_CHECK_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while shared
-        .stopping
-        .run_until_cancelled(ticks.tick())
-        .await
-        .is_some()
-    {
-        let Some(raft) = shared.raft().filter(|_| shared.leads_with_quorum()) else {
-            continue;
-        };
-        let effective = Arc::clone(&raft.metrics().borrow_watched().membership_config);
-        if effective.membership().get_joint_config().len() < 2 {
+    if let Some(raft) = shared.started().await {
+        shared
+            .stopping
+            .run_until_cancelled(finish_abandoned(&shared, &raft))
+            .await;
+    }
+}
+
+async fn finish_abandoned(shared: &Shared, raft: &Raft) {
+    let is_joint =
+        |membership: &StoredMembership| membership.membership().get_joint_config().len() > 1;
+    let mut metrics = raft.server_metrics();
+    loop {
+        while !is_joint(&metrics.borrow_and_update().membership_config) {
+            if metrics.changed().await.is_err() {
+                return;
+            }
+        }
+        tokio::time::sleep(JOINT_CHECK_INTERVAL).await;
+        let effective = shared.tiers.membership();
+        if !is_joint(&effective) || !shared.leads_with_quorum() {
             continue;
         }
         // If another task holds the lock, that task completes the change.
-        let Ok(_turn) = shared.turn() else { continue };
-        if let Err(error) = shared.finish_joint(&raft, &effective).await {
+        let Ok(_turn) = shared.turn(Instant::now()).await else {
+            continue;
+        };
+        if let Err(error) = shared.finish_joint(raft, &effective).await {
             tracing::debug!(%error, "could not complete a joint configuration yet");
         }
     }

@@ -4,6 +4,7 @@
 //!
 //! - its sender differs from the node in the TLS certificate;
 //! - its cluster, receiver or protocol version is wrong;
+//! - its sender is an ephemeral node, and the call is not meant for one;
 //! - its sender was removed from the cluster;
 //! - its sender is known under a different incarnation, because its data directory was wiped;
 //! - it is addressed to a different incarnation of this node; or
@@ -22,10 +23,11 @@ use tonic::metadata::MetadataValue;
 
 use super::transport::Proved;
 use super::wire;
-use crate::model::NodeId;
+use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::observe::{KnownBug, LogThrottle, Metrics};
 use crate::pb::peer::{Header, VoteState};
 use crate::store::{AppliedState, ClusterId, Incarnation};
+use crate::tls::ANY_EPHEMERAL;
 
 /// The version of the messages in `proto/peer.proto`. A node refuses all other versions.
 pub(crate) const PROTOCOL: u32 = 1;
@@ -148,6 +150,27 @@ impl Identity {
     /// Checks an incoming header against the authenticated `sender`. If the message is refused, the
     /// refusal is counted and the returned status explains why.
     pub(crate) fn admit(&self, header: Option<&Header>, sender: Proved) -> Result<(), Status> {
+        self.check_numbered(header.map(|header| header.sender), sender)?;
+        self.admit_any(header, sender)
+    }
+
+    /// Checks that neither the certificate nor the `claimed` ID is that of an ephemeral node.
+    pub(crate) fn check_numbered(
+        &self,
+        claimed: Option<NodeId>,
+        sender: Proved,
+    ) -> Result<(), Status> {
+        let is_ephemeral = |id| self.applied.borrow().state.is_ephemeral(id);
+        if sender.0 == Some(ANY_EPHEMERAL) || claimed.is_some_and(is_ephemeral) {
+            let detail =
+                "an ephemeral node may only join, leave, read, and report its status and counts";
+            return Err(self.refuse("ephemeral", detail.to_owned(), claimed));
+        }
+        Ok(())
+    }
+
+    /// Like [`Identity::admit`], but for the calls that ephemeral nodes may make too.
+    pub(crate) fn admit_any(&self, header: Option<&Header>, sender: Proved) -> Result<(), Status> {
         self.check_claim(header.map(|header| header.sender), sender)?;
         match self.refusal(header) {
             None => Ok(()),
@@ -164,6 +187,13 @@ impl Identity {
         sender: Proved,
     ) -> Result<(), Status> {
         match (claimed, sender.0) {
+            (Some(claimed), Some(ANY_EPHEMERAL)) if EPHEMERAL_IDS.contains(&claimed) => Ok(()),
+            (Some(claimed), Some(ANY_EPHEMERAL)) => {
+                let detail = format!(
+                    "the message is from node {claimed}, but the certificate is for ephemeral nodes"
+                );
+                Err(self.refuse("certificate", detail, Some(claimed)))
+            }
             (Some(claimed), Some(proved)) if claimed != proved => {
                 let detail = format!(
                     "the message is from node {claimed}, but the certificate belongs to node \
@@ -207,7 +237,10 @@ impl Identity {
             // These refusals are expected. Peers retry until this node knows its cluster, and a
             // removed node retries until it learns of its removal.
             tracing::debug!(reason, detail, sender, "peer message refused");
-        } else if let Some(count) = self.refused.note((reason, sender), Instant::now()) {
+        } else if let Some(count) = self
+            .refused
+            .note((reason, sender.map(kind_of)), Instant::now())
+        {
             tracing::warn!(reason, detail, sender, count, "peer messages refused");
         }
         let mut status = Status::failed_precondition(detail);
@@ -270,7 +303,11 @@ impl Identity {
             Err(error) => return Some(("malformed", error.to_string())),
         };
         let applied = self.applied.borrow();
-        match applied.state.removed_member(header.sender) {
+        let known = applied.membership.membership().get_node(&header.sender);
+        let has_left = known.is_none()
+            && (EPHEMERAL_IDS.start..applied.state.next_ephemeral_id()).contains(&header.sender);
+        let removed = applied.state.removed_member(header.sender);
+        match removed.or(has_left.then_some(incarnation.0)) {
             Some(removed) if removed == incarnation.0 => {
                 return Some((
                     REMOVED,
@@ -287,7 +324,7 @@ impl Identity {
             }
             _ => {}
         }
-        let known = applied.membership.membership().get_node(&header.sender)?;
+        let known = known?;
         let detail = || {
             format!(
                 "node {} is known with a different data directory: remove that member and add \
@@ -297,6 +334,15 @@ impl Identity {
         };
         let is_other = known.incarnation != incarnation && !KnownBug::IdReuse.is_on();
         is_other.then(|| ("incarnation", detail()))
+    }
+}
+
+/// Maps all ephemeral IDs to one, so that churn cannot fill the log.
+fn kind_of(sender: NodeId) -> NodeId {
+    if EPHEMERAL_IDS.contains(&sender) {
+        ANY_EPHEMERAL
+    } else {
+        sender
     }
 }
 

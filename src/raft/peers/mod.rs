@@ -5,10 +5,12 @@
 //! never causes an election.
 //!
 //! Connections are established on first use and again after a failure. HTTP/2 pings detect a dead
-//! connection within [`PING_INTERVAL`] + [`PING_TIMEOUT`], long before TCP would.
+//! connection within [`PING_INTERVAL`] + [`PING_TIMEOUT`], long before TCP would. Idle
+//! connections to and from learners send no pings, because there may be hundreds of them.
 
 pub(super) mod handshakes;
 pub(super) mod identity;
+pub(super) mod learner_link;
 pub(super) mod network;
 pub(super) mod plaintext;
 pub(super) mod rejected_peers;
@@ -37,6 +39,8 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// The factor for both ping times on connections to and from learners.
+const RELAXED_SLOWDOWN: u32 = 3;
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
@@ -44,6 +48,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 #[derive(Debug)]
 pub(super) struct Peer {
     address: String,
+    is_relaxed: bool,
     control: PeerClient<Channel>,
     bulk: PeerClient<Channel>,
     /// The number of live connections of the `bulk` client.
@@ -51,9 +56,14 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    fn new(address: &str, node: Option<NodeId>, dialer: &Dialer) -> Result<Peer, CallError> {
+    fn new(
+        address: &str,
+        node: Option<NodeId>,
+        is_relaxed: bool,
+        dialer: &Dialer,
+    ) -> Result<Peer, CallError> {
         let client = || {
-            let (channel, connections) = dialer.channel(endpoint(address)?, node);
+            let (channel, connections) = dialer.channel(endpoint(address, is_relaxed)?, node);
             let client = PeerClient::new(channel);
             let client = client
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -64,6 +74,7 @@ impl Peer {
         let (bulk, connections) = client()?;
         Ok(Peer {
             address: address.to_owned(),
+            is_relaxed,
             control,
             bulk,
             connections,
@@ -86,13 +97,14 @@ impl Peer {
     }
 }
 
-fn endpoint(address: &str) -> Result<Endpoint, CallError> {
+fn endpoint(address: &str, is_relaxed: bool) -> Result<Endpoint, CallError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| CallError::NotSent(format!("address \"{address}\": {error}")))?;
+    let slowdown = if is_relaxed { RELAXED_SLOWDOWN } else { 1 };
     Ok(endpoint
-        .http2_keep_alive_interval(PING_INTERVAL)
-        .keep_alive_timeout(PING_TIMEOUT)
-        .keep_alive_while_idle(true)
+        .http2_keep_alive_interval(PING_INTERVAL * slowdown)
+        .keep_alive_timeout(PING_TIMEOUT * slowdown)
+        .keep_alive_while_idle(!is_relaxed)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))
 }
@@ -117,21 +129,36 @@ impl Peers {
     }
 
     /// Returns the connections to node `id` at `address`. If the node has cached connections to a
-    /// different address, they are dropped.
-    pub(super) fn get(&self, id: NodeId, address: &str) -> Result<Arc<Peer>, CallError> {
+    /// different address or with different pings, they are dropped.
+    pub(super) fn get(
+        &self,
+        id: NodeId,
+        address: &str,
+        is_relaxed: bool,
+    ) -> Result<Arc<Peer>, CallError> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(peer) = known.get(&id).filter(|peer| peer.address == address) {
+        if let Some(peer) = known
+            .get(&id)
+            .filter(|peer| peer.address == address && peer.is_relaxed == is_relaxed)
+        {
             return Ok(Arc::clone(peer));
         }
-        let peer = Arc::new(self.at(address, Some(id))?);
+        let _entered = self.runtime.enter();
+        let peer = Arc::new(Peer::new(address, Some(id), is_relaxed, &self.dialer)?);
         known.insert(id, Arc::clone(&peer));
         Ok(peer)
+    }
+
+    /// Drops the connections to nodes that are no longer members.
+    pub(super) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|id, _| is_member(*id));
     }
 
     /// Creates uncached, lazy connections to `address`. If `node` is `None`, any node may respond.
     pub(super) fn at(&self, address: &str, node: Option<NodeId>) -> Result<Peer, CallError> {
         let _entered = self.runtime.enter();
-        Peer::new(address, node, &self.dialer)
+        Peer::new(address, node, false, &self.dialer)
     }
 }
 
@@ -214,7 +241,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         drop(listener);
-        let peer = peers().get(2, &address).unwrap();
+        let peer = peers().get(2, &address, false).unwrap();
         let mut client = peer.control();
         let result = call(
             Duration::from_secs(5),
@@ -267,7 +294,7 @@ mod tests {
                 }
             }
         });
-        let peer = peers().get(2, &address).unwrap();
+        let peer = peers().get(2, &address, false).unwrap();
         let mut client = peer.control();
         let result = call(
             Duration::from_secs(5),

@@ -8,26 +8,34 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use openraft::errors::{
     ErrorSource, NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
+use openraft::network::stream_append_sequential;
 use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::StreamAppendResult;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RaftTypeConfig, StorageError};
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::identity::Identity;
+use super::identity::{Identity, PROTOCOL};
+use super::learner_link::LearnerLink;
 use super::wire::{self, WireError};
 use super::{CallError, Peer, Peers, call};
 use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::snapshot_request::Part;
+use crate::raft::tiers::Tiers;
 use crate::store::{
-    Blocking, Entry, Incarnation, Member, Snapshot, SnapshotFile, TypeConfig, Vote,
+    Blocking, Entry, Member, Snapshot, SnapshotFile, SnapshotTrigger, TypeConfig, Vote,
 };
 
 /// The maximum total size of the entries in one append. A single larger entry is sent alone.
@@ -42,10 +50,18 @@ const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 pub(crate) const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for the receiver to install a fully transferred snapshot.
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The first and subsequent delays between attempts to reach an unreachable peer. They are short
-/// because a refused connection is cheap, and a restarted peer should not have to wait.
-const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(100)];
+/// The first delay between attempts to reach an unreachable peer. It doubles up to a maximum that
+/// is short, because a refused connection is cheap, and a restarted peer should not have to wait.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+const VOTER_RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
+const LEARNER_RETRY_DELAY_MAX: Duration = Duration::from_millis(800);
+/// The maximum number of learners that receive a snapshot at the same time.
+pub(crate) const LEARNER_SNAPSHOTS_MAX: usize = 4;
+/// The time for a learner to show that it is alive, before it may wait for a snapshot.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
+type AppendResults<'a> =
+    BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 type Source = <TypeConfig as RaftTypeConfig>::ErrorSource;
 
 /// Creates a [`Network`] for each peer.
@@ -54,19 +70,29 @@ pub(crate) struct NetworkFactory {
     pub(crate) identity: Arc<Identity>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) blocking: Blocking,
+    pub(crate) tiers: Tiers,
+    pub(crate) snapshot_trigger: SnapshotTrigger,
+    /// One permit per learner that is receiving a snapshot.
+    pub(crate) transfers: Arc<Semaphore>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
     type Network = Network;
 
     async fn new_client(&mut self, target: NodeId, member: &Member) -> Network {
-        let peer = self.peers.get(target, &member.peer_address);
         Network {
-            identity: Arc::clone(&self.identity),
+            node: self.clone(),
             target,
-            incarnation: member.incarnation,
-            peer,
-            blocking: self.blocking,
+            member: member.clone(),
+            is_for_heartbeats: false,
+            link: LearnerLink::default(),
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: NodeId, member: &Member) -> Network {
+        Network {
+            is_for_heartbeats: true,
+            ..self.new_client(target, member).await
         }
     }
 }
@@ -74,23 +100,45 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
 /// Sends openraft's messages to one peer.
 #[derive(Debug)]
 pub(crate) struct Network {
-    identity: Arc<Identity>,
+    node: NetworkFactory,
     target: NodeId,
-    incarnation: Incarnation,
-    peer: Result<Arc<Peer>, CallError>,
-    blocking: Blocking,
+    member: Member,
+    is_for_heartbeats: bool,
+    link: LearnerLink,
 }
 
 impl Network {
-    fn peer(&self) -> Result<&Peer, RPCError<TypeConfig>> {
-        match &self.peer {
-            Ok(peer) => Ok(peer),
-            Err(error) => Err(RPCError::Unreachable(Unreachable::new(error))),
+    fn is_learner(&self) -> bool {
+        self.node.tiers.is_learner(self.target)
+    }
+
+    fn peer(&self) -> Result<Arc<Peer>, RPCError<TypeConfig>> {
+        let address = &self.member.peer_address;
+        let peer = self.node.peers.get(self.target, address, self.is_learner());
+        peer.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
+    }
+
+    /// Fails if a learner needs entries that are due to be purged.
+    ///
+    /// openraft does not purge while it streams such entries, which a slow learner could prolong
+    /// without a limit. After the failure it purges, and sends a snapshot instead.
+    fn check_lag(
+        &self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<(), RPCError<TypeConfig>> {
+        let purge_upto = self.node.snapshot_trigger.advice().purge_upto;
+        match !rpc.entries.is_empty() && rpc.prev_log_id < purge_upto {
+            true => Err(withheld(
+                "the learner is too far behind, and gets a snapshot",
+            )),
+            false => Ok(()),
         }
     }
 
     fn header(&self) -> pb::Header {
-        self.identity.header_to(self.target, self.incarnation)
+        self.node
+            .identity
+            .header_to(self.target, self.member.incarnation)
     }
 
     /// Converts a call error to an openraft error. `Unreachable` makes openraft back off, whereas a
@@ -99,7 +147,7 @@ impl Network {
         match error {
             CallError::Timeout(timeout) => RPCError::Timeout(Timeout {
                 action,
-                id: self.identity.node_id(),
+                id: self.node.identity.node_id(),
                 target: self.target,
                 timeout,
             }),
@@ -109,6 +157,10 @@ impl Network {
             }
         }
     }
+}
+
+fn withheld(reason: &str) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&CallError::NotSent(reason.to_owned())))
 }
 
 fn malformed(error: WireError) -> RPCError<TypeConfig> {
@@ -128,28 +180,62 @@ fn count_fitting(entries: &[Entry]) -> usize {
 impl RaftNetworkV2<TypeConfig> for Network {
     type SnapshotData = SnapshotFile;
 
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendResults<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
+    {
+        if self.is_for_heartbeats && self.is_learner() && !self.link.take_heartbeat(Instant::now())
+        {
+            // openraft counts an empty stream as no response.
+            return std::future::ready(Ok(stream::empty().boxed())).boxed();
+        }
+        stream_append_sequential(self, input, option)
+    }
+
     async fn append_entries(
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let is_learner = self.is_learner();
+        if is_learner && !self.is_for_heartbeats {
+            self.check_lag(&rpc)?;
+            self.link.pace(self.node.tiers.learner_count()).await;
+        }
         let count = count_fitting(&rpc.entries);
         let partial = (count < rpc.entries.len()).then(|| rpc.entries[count - 1].log_id);
         rpc.entries.truncate(count);
         let peer = self.peer()?;
-        let (mut client, limit) = if count == 0 {
-            (peer.control(), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN))
-        } else {
-            (peer.bulk(), APPEND_TIMEOUT)
+        let (mut client, limit) = match count {
+            // A busy learner would otherwise miss the commit until its next heartbeat.
+            0 if is_learner => (peer.control(), APPEND_TIMEOUT),
+            0 => (peer.control(), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN)),
+            _ => (peer.bulk(), APPEND_TIMEOUT),
         };
+        let previous = rpc.prev_log_id;
+        let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
+        if self.is_for_heartbeats {
+            self.link.note_matched(previous);
+        }
         let request = wire::append_request(self.header(), rpc);
         let response = call(limit, client.append(request))
             .await
             .map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
-        match (
-            wire::read_append_response(response).map_err(malformed)?,
-            partial,
-        ) {
+        let response = wire::read_append_response(response).map_err(malformed)?;
+        if self.node.tiers.is_ephemeral(self.target) && !self.link.is_harmless(&response, previous)
+        {
+            return Err(withheld("ignoring the response of an ephemeral node"));
+        }
+        if self.is_for_heartbeats {
+            self.link.note_heartbeat_response(Instant::now());
+        } else if response == AppendEntriesResponse::Success {
+            self.link.note_matched(last);
+        }
+        match (response, partial) {
             (AppendEntriesResponse::Success, Some(last)) => {
                 Ok(AppendEntriesResponse::PartialSuccess(Some(last)))
             }
@@ -218,10 +304,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        let [first, then] = RETRY_DELAYS;
-        Some(Backoff::new(
-            std::iter::once(first).chain(std::iter::repeat(then)),
-        ))
+        let longest = match self.is_learner() {
+            true => LEARNER_RETRY_DELAY_MAX,
+            false => VOTER_RETRY_DELAY_MAX,
+        };
+        let next = move |delay: &Duration| Some(longest.min(*delay * 2));
+        Some(Backoff::new(std::iter::successors(Some(RETRY_DELAY), next)))
     }
 }
 
@@ -232,6 +320,19 @@ impl Network {
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.peer()?.bulk();
+        let permit = match self.is_learner() {
+            true => {
+                let probe = pb::HelloRequest {
+                    sender: self.node.identity.node_id(),
+                    receiver: self.target,
+                    protocol: PROTOCOL,
+                };
+                let probed = call(PROBE_TIMEOUT, client.hello(probe)).await;
+                probed.map_err(|error| self.rpc_error(RPCTypes::InstallSnapshot, error))?;
+                self.node.transfers.acquire().await.ok()
+            }
+            false => None,
+        };
         let file = snapshot.snapshot;
         let crc32c = self.read_file(&file, |file| file.crc32c()).await?;
         let head = pb::SnapshotHead {
@@ -253,6 +354,7 @@ impl Network {
                 None
             }
         };
+        drop(permit);
         let transfer = async {
             match early_response {
                 Some(early_response) => early_response,
@@ -264,9 +366,11 @@ impl Network {
             .map_err(|error| {
                 StreamingError::from(self.rpc_error(RPCTypes::InstallSnapshot, error))
             })?;
-        let vote = wire::read_vote(response.vote.as_ref())
-            .map_err(|error| StreamingError::from(malformed(error)))?;
-        Ok(SnapshotResponse::new(vote))
+        let theirs = wire::read_vote(response.vote.as_ref()).map_err(malformed)?;
+        if theirs != vote && self.node.tiers.is_ephemeral(self.target) {
+            return Err(withheld("ignoring the vote of an ephemeral node").into());
+        }
+        Ok(SnapshotResponse::new(theirs))
     }
 
     /// Sends the snapshot to the stream in chunks. Fails if the receiver accepts nothing for
@@ -310,7 +414,7 @@ impl Network {
         read: impl FnOnce(&SnapshotFile) -> std::io::Result<T> + Send + 'static,
     ) -> Result<T, StreamingError<TypeConfig>> {
         let file = file.clone();
-        let result = self.blocking.run(move || read(&file)).await;
+        let result = self.node.blocking.run(move || read(&file)).await;
         result.map_err(|error| {
             StreamingError::StorageError(StorageError::read_snapshot(
                 None,

@@ -7,17 +7,21 @@
 
 use std::io;
 use std::io::IoSlice;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::vec;
 
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::dns::{GaiAddrs, GaiResolver};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::TcpIncoming;
 use tower::Service as _;
+use tower::util::MapResponse;
 
 use super::rejected_peers::RejectedPeers;
 use super::transport::{CONNECT_TIMEOUT, Connection, Dialer};
@@ -26,9 +30,26 @@ use crate::observe::Metrics;
 /// The possible first bytes of a TLS record (RFC 8446 §5.1).
 const TLS_RECORDS: std::ops::RangeInclusive<u8> = 20..=23;
 
+/// A resolver that shuffles the addresses of a name, so that one unresponsive voter behind
+/// `cluster.join` does not get every attempt.
+type Resolver = MapResponse<GaiResolver, fn(GaiAddrs) -> vec::IntoIter<SocketAddr>>;
+
+fn shuffled(found: GaiAddrs) -> vec::IntoIter<SocketAddr> {
+    let mut addresses: Vec<_> = found.collect();
+    // The system's preferred address family stays first.
+    if let Some(preferred) = addresses
+        .chunk_by_mut(|a, b| a.is_ipv4() == b.is_ipv4())
+        .next()
+    {
+        fastrand::shuffle(preferred);
+    }
+    addresses.into_iter()
+}
+
 /// Returns a TCP connector for peers, which accepts hostnames and IP addresses.
-pub(crate) fn connector() -> HttpConnector {
-    let mut connector = HttpConnector::new();
+pub(crate) fn connector() -> HttpConnector<Resolver> {
+    let mut connector =
+        HttpConnector::new_with_resolver(Resolver::new(GaiResolver::new(), shuffled));
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
     connector

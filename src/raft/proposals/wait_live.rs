@@ -10,7 +10,7 @@ use crate::model::{NodeId, Published, Revision};
 use crate::pb::peer as pb;
 use crate::raft::peers::call;
 use crate::raft::shared::Shared;
-use crate::raft::status::MemberLive;
+use crate::raft::status::{MemberLive, SILENT};
 
 /// How long a member may wait before responding to each request. The wait is short so that regular
 /// responses show that the member is alive.
@@ -105,6 +105,8 @@ impl Shared {
         let mut responded_at = self
             .member_reports
             .silent_since(id)
+            // A learner's reports are a second apart, so their age alone does not show silence.
+            .filter(|_| !self.involves_learner(id) || self.is_silent(id))
             .unwrap_or_else(Instant::now);
         let mut last_try = responded_at.elapsed() >= SILENCE_MAX;
         loop {
@@ -113,10 +115,9 @@ impl Shared {
             let now = Instant::now();
             let silent_at = responded_at + SILENCE_MAX;
             let reason = if now >= silent_at && !last_try {
-                Some(format!(
-                    "no response for {} s",
-                    (now - responded_at).as_secs()
-                ))
+                Some(format!("{SILENT} for {} s", (now - responded_at).as_secs()))
+            } else if self.tiers.is_ephemeral(id) && self.member(id).is_err() {
+                Some(format!("{SILENT}: it has left the cluster"))
             } else {
                 (now >= deadline).then(|| "not published in time".to_owned())
             };

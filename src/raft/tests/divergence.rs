@@ -126,6 +126,30 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diverged_learner_is_found_through_its_voter() {
+    let mut cluster = Cluster::start(3).await;
+    let victim = cluster.add_learner(4).await;
+    let stream = WriteStream::start(&cluster);
+    stream.more(30).await;
+    cluster.running[&victim]
+        .tamper
+        .store(true, Ordering::Relaxed);
+    let started = Instant::now();
+    eventually("every node knows", || {
+        let is_known = |running: &Running| running.node.status().members[3].diverged.is_some();
+        cluster.running.values().all(is_known)
+            && cluster.running[&victim].metrics.raft_stands_aside.get() == 1
+    })
+    .await;
+    assert!(started.elapsed() < FOUND_WITHIN, "{:?}", started.elapsed());
+    stream.finish().await;
+    for id in 1..=3 {
+        cluster.node(id).read(Instant::now() + SOON).await.unwrap();
+    }
+    cluster.stop().await;
+}
+
 /// Makes one node diverge under a stream of writes.
 async fn diverge(pick: impl Fn(NodeId) -> NodeId) -> (Cluster, NodeId) {
     let cluster = Cluster::start(3).await;

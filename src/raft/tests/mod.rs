@@ -2,8 +2,10 @@
 
 mod bootstrap;
 mod divergence;
+mod ephemeral;
 mod failures;
 mod leadership;
+mod learners;
 mod members;
 mod secured;
 mod snapshots;
@@ -56,6 +58,10 @@ pub(crate) struct Cluster {
     /// The TLS identities by node. Nodes without an identity use plaintext.
     identities: BTreeMap<NodeId, Arc<PeerTls>>,
     settings: RaftSettings,
+    /// The nodes that start as ephemeral nodes.
+    ephemeral: BTreeSet<u64>,
+    /// The addresses that nodes advertise instead of their own.
+    advertised: BTreeMap<u64, String>,
 }
 
 impl Cluster {
@@ -104,6 +110,8 @@ impl Cluster {
             running: BTreeMap::new(),
             identities: BTreeMap::new(),
             settings: RaftSettings::default(),
+            ephemeral: BTreeSet::new(),
+            advertised: BTreeMap::new(),
         }
     }
 
@@ -144,6 +152,7 @@ impl Cluster {
         let tamper = opened.tamper.clone();
         let brake = opened.brake.clone();
         let peer_address = peer_listener.local_addr().unwrap().to_string();
+        let peer_address = self.advertised.get(&label).cloned().unwrap_or(peer_address);
         let transport = match self.identities.get(&label) {
             None => Transport::Tcp(peer_listener),
             Some(identity) => Transport::Tls {
@@ -152,7 +161,7 @@ impl Cluster {
             },
         };
         let (published, published_receiver) = watch::channel(Published::default());
-        let node = Node::start(NodeOptions {
+        let options = NodeOptions {
             node_id,
             join,
             peer_address,
@@ -165,9 +174,14 @@ impl Cluster {
             scheduling_gap: SchedulingGap::default(),
             transport,
             metrics: metrics.clone(),
-        })
-        .await
-        .unwrap();
+        };
+        // `tests/processes` covers joining again, which needs the server.
+        let no_store = || Box::pin(std::future::pending()) as _;
+        let node = match self.ephemeral.contains(&label) {
+            true => Box::pin(Node::start_ephemeral(options, Ephemeral::new(no_store))).await,
+            false => Box::pin(Node::start(options)).await,
+        };
+        let node = node.unwrap();
         self.running.insert(
             label,
             Running {

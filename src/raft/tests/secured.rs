@@ -21,9 +21,16 @@ fn tls_failures(running: &Running, place: &str, reason: &str) -> u64 {
 
 /// Returns a client for node 1 that authenticates as node `id` of `pki`.
 async fn client(cluster: &Cluster, pki: &Pki, id: NodeId) -> PeerClient<tonic::transport::Channel> {
+    client_with(cluster, identity(pki, id)).await
+}
+
+pub(super) async fn client_with(
+    cluster: &Cluster,
+    identity: Arc<PeerTls>,
+) -> PeerClient<tonic::transport::Channel> {
     let dialer = Transport::Tls {
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
-        identity: identity(pki, id),
+        identity,
     };
     let endpoint =
         tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.members[&1])).unwrap();

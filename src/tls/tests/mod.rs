@@ -67,6 +67,11 @@ impl Pki {
         PeerTls::load(self.node("test", id, &["127.0.0.1"]), "test").unwrap()
     }
 
+    /// Issues the certificate of the ephemeral nodes of the cluster `test`.
+    pub(crate) fn proxy(&self) -> PeerFiles {
+        self.sign("proxy", Subject::Proxy { cluster: "test" }, 30)
+    }
+
     /// Returns the files for an admin API on 127.0.0.1 that accepts client certificates from this
     /// CA.
     pub(crate) fn admin(&self) -> AdminFiles {

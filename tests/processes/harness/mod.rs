@@ -147,11 +147,18 @@ impl Cluster {
     /// Starts an empty node that has no ID, and has it join via the node at `index`. Returns the
     /// new node's index.
     pub(crate) fn join(&mut self, index: usize) -> usize {
+        let joining = self.prepare_joining(index);
+        self.nodes[joining].start();
+        joining
+    }
+
+    /// Works like `join`, but does not start the node.
+    pub(crate) fn prepare_joining(&mut self, index: usize) -> usize {
         let number = self.nodes.len() + 1;
         let host = self.host(number);
         let dir = self.path().join(format!("node{number}"));
         fs::create_dir(&dir).unwrap();
-        let mut node = Node::new(number, host, dir, "http");
+        let node = Node::new(number, host, dir, "http");
         let config = format!(
             "data_dir = {:?}\n[cluster]\nname = \"test\"\npeer_address = \"{host}:7081\"\njoin = \"{member}:7081\"\n[admin]\naddress = \
              \"{host}:9081\"\n[[listener]]\nname = \"public\"\naddress = \"{host}:8081\"\ndebug_headers = true\n",
@@ -160,7 +167,6 @@ impl Cluster {
             member = self.nodes[index].host,
         );
         fs::write(node.config_file(), config).unwrap();
-        node.start();
         self.nodes.push(node);
         number - 1
     }

@@ -33,7 +33,9 @@ pub(super) fn of_members(shared: &Shared, status: &ClusterStatus, state: &State)
         });
         let found = match member.reachable {
             true => diverged.or_else(|| outdated(member, state)),
-            false => Some(unreachable(shared, status, member)),
+            false => member
+                .is_missed()
+                .then(|| unreachable(shared, status, member)),
         };
         problems.extend(found.map(|alert| Alert {
             nodes: vec![member.id],

@@ -50,7 +50,8 @@ pub(in crate::admin) async fn get(
     Shares(shared): Shares<Arc<Shared>>,
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    let reports = Reports::of_all(&shared, &Query::Status).await;
+    let reports = Reports::of_all(&shared, &Query::Status);
+    let (reports, ()) = tokio::join!(reports, shared.admin.cluster.refresh_status());
     offload(usize::MAX, move || {
         let status = status(&shared, &call.principal, reports);
         Ok(json_at(StatusCode::OK, status.revision, &status))

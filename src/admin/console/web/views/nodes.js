@@ -11,6 +11,8 @@ import { loaded, partial } from '../parts/states.js';
 
 /** @import { Api } from '../core/api.js' */
 
+const FIRST_EPHEMERAL_ID = 2 ** 32;
+
 /**
  * @param {Api['NodeStatus']} node
  * @param {Api['Status']} status
@@ -26,7 +28,7 @@ export function nodeMark(node, status) {
  */
 export function nodeRole(node, status) {
   if (!node.reachable) return badge('bad', 'unreachable');
-  return node.id === status.leader ? badge('accent', 'leader') : badge('neutral', node.role);
+  return node.id === status.leader ? badge('accent', 'leader') : badge('neutral', node.id >= FIRST_EPHEMERAL_ID && node.id < 2 * FIRST_EPHEMERAL_ID ? 'ephemeral' : node.role);
 }
 
 /** @param {Api['Status']} status */

@@ -1,20 +1,23 @@
 //! The gRPC service that handles requests from peers.
 
+mod snapshots;
+
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesResponse;
+use prost::Message as _;
 use tokio::time::Instant;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::membership::cluster_keys::KeySharing;
+use self::snapshots::{install_durably, next_part};
+use super::ephemeral::LEAVE_TIMEOUT;
+use super::ephemeral::roster::Change;
 use super::membership::{MemberChange, join};
-use super::peers::network::SNAPSHOT_CHUNK_TIMEOUT;
 use super::peers::transport::{Connection, Proved, Transport};
 use super::peers::wire::{self, WireError};
 use super::peers::{MESSAGE_BYTES_MAX, wire_outcome};
@@ -23,14 +26,12 @@ use super::proposals::deadline_of;
 use super::proposals::wait_live::Awaited;
 use super::rate_limits::KEYS_MAX;
 use super::renewals::{RENEWALS_MAX, read_renewal};
-use super::reports;
 use super::shared::{Raft, Shared};
-use crate::model::Revision;
-use crate::model::limits::FEATURE_LEVEL_MAX;
+use crate::model::{NodeId, Revision};
 use crate::pb::peer as pb;
 use crate::pb::peer::peer_server::{Peer, PeerServer};
 use crate::pb::peer::snapshot_request::Part;
-use crate::store::{Snapshot, SnapshotFile, Vote};
+use crate::store::Snapshot;
 
 /// The maximum number of concurrent calls on one connection.
 const STREAMS_MAX: u32 = 8192;
@@ -46,13 +47,25 @@ const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// The maximum time that a peer may ask this node to wait for a table to be published.
 const PUBLISHED_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The maximum size of a learner's status, so that those of all learners fit into one message.
+const STATUS_BYTES_MAX: usize = 8 * 1024;
+/// The time that a stopping node waits for its peers to close their connections. A frozen peer
+/// never does.
+const STOP_GRACE: Duration = Duration::from_secs(1);
 /// The version that this node reports.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Serves peers until the node stops, and then lets calls in flight finish.
 pub(super) async fn run(transport: Transport, shared: Arc<Shared>) {
-    if let Err(error) = serve(transport.incoming(&shared.metrics), &shared).await {
-        tracing::error!(address = shared.peer_address, %error, "the peer server has stopped");
+    let grace = async {
+        shared.stopping.cancelled().await;
+        tokio::time::sleep(STOP_GRACE).await;
+    };
+    tokio::select! {
+        served = serve(transport.incoming(&shared.metrics), &shared) => if let Err(error) = served {
+            tracing::error!(address = shared.peer_address, %error, "the peer server has stopped");
+        },
+        () = grace => {}
     }
 }
 
@@ -95,6 +108,10 @@ fn split_request<T>(request: Request<T>) -> (T, Proved) {
     (request.into_inner(), sender)
 }
 
+fn sender_of(header: Option<&pb::Header>) -> NodeId {
+    header.map_or(0, |header| header.sender)
+}
+
 /// Returns the status for a request that was refused without any effect.
 fn refused(reason: impl Into<String>) -> Status {
     Status::failed_precondition(reason)
@@ -108,41 +125,20 @@ fn core_failed(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-/// Installs a snapshot, waits until the entries that it covers are durable, and returns this node's
-/// vote.
-///
-/// Before version 0.10.2, openraft immediately acknowledges a snapshot of entries that it knows to
-/// be committed, even if they are not synced yet. The leader would then count them as stored on
-/// this node. To prevent that, this function submits an empty append, which completes only after
-/// the sync.
-async fn install_durably(raft: &Raft, vote: Vote, snapshot: Snapshot) -> Result<Vote, Status> {
-    let prev_log_id = snapshot.meta.last_log_id;
-    let installed = raft
-        .install_full_snapshot(vote, snapshot)
-        .await
-        .map_err(core_failed)?;
-    if installed.vote != vote {
-        return Ok(installed.vote);
-    }
-    let request = AppendEntriesRequest {
-        vote,
-        prev_log_id,
-        entries: Vec::new(),
-        leader_commit: prev_log_id,
-    };
-    match raft.append_entries(request).await.map_err(core_failed)? {
-        AppendEntriesResponse::Success => Ok(vote),
-        AppendEntriesResponse::HigherVote(higher) => Ok(higher),
-        other => Err(core_failed(format!(
-            "the log does not match the installed snapshot: {other}"
-        ))),
-    }
-}
-
 impl PeerService {
     /// Checks that a peer's message may be processed, and returns the Raft core.
     fn admit(&self, header: Option<&pb::Header>, sender: Proved) -> Result<Raft, Status> {
         self.shared.identity.admit(header, sender)?;
+        self.core()
+    }
+
+    /// Like `admit`, but for the calls that ephemeral nodes may make too.
+    fn admit_any(&self, header: Option<&pb::Header>, sender: Proved) -> Result<Raft, Status> {
+        self.shared.identity.admit_any(header, sender)?;
+        self.core()
+    }
+
+    fn core(&self) -> Result<Raft, Status> {
         if let Some(reason) = self.shared.storage_failure() {
             return Err(refused(format!(
                 "storage failed on node {}: {reason}",
@@ -182,7 +178,13 @@ impl Peer for PeerService {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
         let request = wire::read_append_request(request).map_err(malformed)?;
+        let arrived_at = Some(Instant::now());
         let response = raft.append_entries(request).await.map_err(core_failed)?;
+        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            self.shared
+                .leader_heard_at
+                .send_modify(|at| *at = arrived_at.max(*at));
+        }
         Ok(Response::new(wire::append_response(response)))
     }
 
@@ -305,7 +307,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::ReadIndexResponse>, Status> {
         use pb::read_index_response::Result;
         let (request, sender) = split_request(request);
-        self.admit(request.header.as_ref(), sender)?;
+        self.admit_any(request.header.as_ref(), sender)?;
         let round = self.shared.leader_rounds.join();
         let result = match tokio::time::timeout_at(deadline_of(request.wait_ms), round).await {
             Ok(Ok(id)) => Result::ReadLogId(wire::log_id(id)),
@@ -334,23 +336,75 @@ impl Peer for PeerService {
         request: Request<pb::JoinRequest>,
     ) -> Result<Response<pb::JoinResponse>, Status> {
         let (request, sender) = split_request(request);
+        self.shared.identity.check_numbered(None, sender)?;
         // A forwarded request names the joining node, not its sender.
         self.shared
             .identity
             .check_claim(Some(request.node_id).filter(|_| !request.forwarded), sender)?;
         let deadline = deadline_of(request.wait_ms);
         Ok(Response::new(join::response(
-            self.shared.admit(request, deadline).await,
+            self.shared.admit(request, false, deadline).await,
         )))
+    }
+
+    async fn join_ephemeral(
+        &self,
+        request: Request<pb::JoinRequest>,
+    ) -> Result<Response<pb::JoinResponse>, Status> {
+        let request = request.into_inner();
+        let deadline = deadline_of(request.wait_ms);
+        let admitted = self.shared.admit(request, true, deadline).await;
+        Ok(Response::new(join::response(admitted)))
+    }
+
+    async fn leave(
+        &self,
+        request: Request<pb::LeaveRequest>,
+    ) -> Result<Response<pb::LeaveResponse>, Status> {
+        let (request, sender) = split_request(request);
+        self.admit_any(request.header.as_ref(), sender)?;
+        let id = sender_of(request.header.as_ref());
+        if !self.shared.tiers.is_ephemeral(id) {
+            return Err(refused("only an ephemeral node can leave by itself"));
+        }
+        if !self.shared.leads_with_quorum() {
+            return Err(refused("this node is not the leader"));
+        }
+        let deadline = Instant::now() + LEAVE_TIMEOUT;
+        let left = self.shared.roster.submit(Change::Leave(id), deadline).await;
+        left.map_err(core_failed)?;
+        Ok(Response::new(pb::LeaveResponse {}))
+    }
+
+    async fn exchange_status(
+        &self,
+        request: Request<pb::ExchangeStatusRequest>,
+    ) -> Result<Response<pb::ExchangeStatusResponse>, Status> {
+        let (request, sender) = split_request(request);
+        let raft = self.admit_any(request.header.as_ref(), sender)?;
+        if self.shared.tiers.is_learner(self.shared.node_id()) {
+            return Err(refused("this node is not a voter"));
+        }
+        if request.encoded_len() > STATUS_BYTES_MAX {
+            return Err(refused(format!(
+                "a status may have at most {STATUS_BYTES_MAX} bytes"
+            )));
+        }
+        let learner = sender_of(request.header.as_ref());
+        let response = self
+            .shared
+            .respond_to_learner(&raft, learner, request)
+            .await;
+        response.map(Response::new).map_err(malformed)
     }
 
     async fn invite(
         &self,
         request: Request<pb::InviteRequest>,
     ) -> Result<Response<pb::InviteResponse>, Status> {
-        Ok(Response::new(
-            self.shared.accept_invitation(&request.into_inner()),
-        ))
+        let (request, sender) = split_request(request);
+        self.shared.identity.check_numbered(None, sender)?;
+        Ok(Response::new(self.shared.accept_invitation(&request)))
     }
 
     async fn change_member(
@@ -377,54 +431,9 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let (request, sender) = split_request(request);
         let raft = self.admit(request.header.as_ref(), sender)?;
-        let (term, last_log_index) = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.current_term, metrics.last_log_index.unwrap_or(0))
-        };
-        let applied = self.shared.applied.borrow().clone();
-        let published = *self.shared.published.borrow();
-        let keys = self
-            .shared
-            .key_sharing
-            .get()
-            .map(KeySharing::report)
-            .unwrap_or_default();
         Ok(Response::new(pb::StatusResponse {
-            term,
-            leads: self.shared.leads_with_quorum(),
-            revision: applied.state.revision().0,
-            digest: Bytes::copy_from_slice(&applied.state.digest().0),
-            applied: applied.log_id.map(wire::log_id),
-            state_digest: Bytes::copy_from_slice(&applied.state.state_digest().0),
-            published_revision: published.revision.0,
-            published_digest: Bytes::copy_from_slice(&published.digest.0),
-            last_log_index,
-            version: VERSION.to_owned(),
-            admin_address: self.shared.admin_address.clone(),
-            feature_level_max: FEATURE_LEVEL_MAX,
-            samples: self
-                .shared
-                .samples
-                .told()
-                .iter()
-                .map(wire::sample)
-                .collect(),
-            stands_aside: self
-                .shared
-                .divergence
-                .isolation_reason()
-                .unwrap_or_default(),
-            takes_keys: keys.takes_keys,
-            key_is_configured: keys.is_configured,
-            keys: keys.keys,
-            shared_keys: keys.shared_keys,
-            registries: self
-                .shared
-                .own_registries()
-                .into_iter()
-                .map(reports::message)
-                .collect(),
+            learners: self.shared.relay(&self.shared.member_reports.attached()),
+            ..self.shared.own_status(&raft)
         }))
     }
 
@@ -480,7 +489,7 @@ impl Peer for PeerService {
         let (request, sender) = split_request(request);
         self.shared
             .identity
-            .admit(request.header.as_ref(), sender)?;
+            .admit_any(request.header.as_ref(), sender)?;
         if request.keys.len() > KEYS_MAX {
             return Err(refused(format!(
                 "a call may contain at most {KEYS_MAX} keys"
@@ -491,7 +500,7 @@ impl Peer for PeerService {
             .count_sharing
             .get()
             .ok_or_else(|| refused("this node is not counting rate limits yet"))?;
-        let sender = request.header.as_ref().map_or(0, |header| header.sender);
+        let sender = sender_of(request.header.as_ref());
         Ok(Response::new(sharing.take(sender, &request)))
     }
 
@@ -528,58 +537,5 @@ impl Peer for PeerService {
         let inspector = inspector.ok_or_else(|| refused("it is starting"))?;
         let report = inspector.report(request.query).await.map_err(refused)?;
         Ok(Response::new(pb::InspectResponse { report }))
-    }
-}
-
-impl PeerService {
-    /// Receives a snapshot of at most `byte_count` bytes, and verifies its length and checksum.
-    async fn receive(
-        &self,
-        mut parts: Streaming<pb::SnapshotRequest>,
-        byte_count: u64,
-        crc32c: u32,
-    ) -> Result<SnapshotFile, Status> {
-        let directory = self.shared.snapshots.clone();
-        let blocking = self.shared.blocking;
-        let mut incoming = blocking
-            .run(move || directory.receive())
-            .await
-            .map_err(disk_failed)?;
-        while let Some(part) = next_part(&mut parts).await? {
-            let Part::Data(data) = part else {
-                return Err(Status::invalid_argument(
-                    "a snapshot must have only one header",
-                ));
-            };
-            if incoming.byte_count() + data.len() as u64 > byte_count {
-                return Err(Status::invalid_argument(
-                    "received more bytes than announced",
-                ));
-            }
-            let written = blocking.run(move || {
-                incoming.write(&data)?;
-                Ok(incoming)
-            });
-            incoming = written.await.map_err(disk_failed)?;
-        }
-        let finished = blocking
-            .run(move || Ok(incoming.finish(byte_count, crc32c)))
-            .await
-            .map_err(disk_failed)?;
-        finished.map_err(|error| Status::internal(error.to_string()))
-    }
-}
-
-/// Returns the next part of a snapshot. Fails if the part does not arrive in time.
-async fn next_part(parts: &mut Streaming<pb::SnapshotRequest>) -> Result<Option<Part>, Status> {
-    let message = tokio::time::timeout(SNAPSHOT_CHUNK_TIMEOUT, parts.message())
-        .await
-        .map_err(|_| Status::deadline_exceeded("the snapshot transfer has stalled"))??;
-    match message {
-        None => Ok(None),
-        Some(message) => message
-            .part
-            .map(Some)
-            .ok_or_else(|| Status::invalid_argument("empty part")),
     }
 }

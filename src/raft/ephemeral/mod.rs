@@ -1,0 +1,202 @@
+//! Ephemeral nodes: learners that join and leave by themselves, and leave no record.
+//!
+//! Their IDs come from a counter in the state. The leader admits them, and removes those that leave
+//! or fall silent ([`roster`]). A removed node that is still running replaces its whole Raft node
+//! and store, and joins again. The rest of the process does not notice, because it sees the state
+//! through [`Ephemeral`], which never goes back (invariant I3).
+
+pub(super) mod roster;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::options::NodeOptions;
+use super::peers::transport::Transport;
+use super::peers::{CallError, call};
+use super::shared::Shared;
+use super::start::{Kind, start};
+use crate::model::State;
+use crate::pb::peer as pb;
+use crate::store::{AppliedState, LogId, Opened};
+
+/// The maximum time that a stopping node tries to leave. After that, its silence removes it.
+pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An empty store and a new transport, or the reason why there are none.
+pub(crate) type Replacement = Result<(Opened, Transport), String>;
+
+/// The parts of an ephemeral node that outlive its memberships.
+pub(crate) struct Ephemeral {
+    replace: Box<dyn Fn() -> BoxFuture<'static, Replacement> + Send + Sync>,
+    /// The newest state of any membership.
+    states: watch::Sender<State>,
+    /// The last entry in that state.
+    log_id: watch::Sender<Option<LogId>>,
+    pub(super) storage_failed: watch::Sender<Option<String>>,
+    stopping: CancellationToken,
+    task: TaskTracker,
+}
+
+impl fmt::Debug for Ephemeral {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ephemeral").finish_non_exhaustive()
+    }
+}
+
+impl Ephemeral {
+    /// Prepares a node that calls `replace` before it joins again.
+    pub(crate) fn new(
+        replace: impl Fn() -> BoxFuture<'static, Replacement> + Send + Sync + 'static,
+    ) -> Ephemeral {
+        Ephemeral {
+            replace: Box::new(replace),
+            states: watch::Sender::default(),
+            log_id: watch::Sender::default(),
+            storage_failed: watch::Sender::default(),
+            stopping: CancellationToken::new(),
+            task: TaskTracker::new(),
+        }
+    }
+
+    /// Subscribes to the newest state of any membership.
+    pub(crate) fn states(&self) -> watch::Receiver<State> {
+        self.states.subscribe()
+    }
+
+    /// Publishes a state, unless an earlier membership has got further.
+    pub(super) fn offer(&self, applied: &AppliedState) {
+        self.log_id.send_if_modified(|newest| {
+            if applied.log_id > *newest {
+                *newest = applied.log_id;
+                self.states.send_replace(applied.state.clone());
+            }
+            false
+        });
+    }
+
+    /// Starts the task that keeps this node a member.
+    pub(super) fn supervise(self: &Arc<Self>, current: watch::Sender<Arc<Shared>>, join: String) {
+        let own = Arc::clone(self);
+        self.task.spawn(async move {
+            if let Some(reason) = own
+                .stopping
+                .run_until_cancelled(own.stay(&current, &join))
+                .await
+            {
+                own.storage_failed.send_replace(Some(reason));
+            }
+        });
+    }
+
+    /// Joins again after each removal. Returns the reason if the storage fails.
+    async fn stay(&self, current: &watch::Sender<Arc<Shared>>, join: &str) -> String {
+        loop {
+            let old = Arc::clone(&current.borrow());
+            if let Err(reason) = self.follow(&old).await {
+                return reason;
+            }
+            tracing::warn!(
+                id = old.node_id(),
+                "this node was removed from the cluster; it keeps serving, and joins again under a new ID"
+            );
+            let options = self.options_after(&old, join).await;
+            let started = async {
+                start(options?, Kind::Rejoining(&old))
+                    .await
+                    .map_err(|it| it.to_string())
+            };
+            match started.await {
+                Ok(new) => drop(current.send_replace(new)),
+                Err(reason) => return reason,
+            }
+        }
+    }
+
+    /// Publishes the states of one membership until the node is removed or its storage fails.
+    async fn follow(&self, shared: &Shared) -> Result<(), String> {
+        let mut applied = shared.applied.clone();
+        let mut failed = shared.storage_failed.clone();
+        let mut removed = shared.removed.subscribe();
+        while removed.borrow_and_update().is_none() {
+            self.offer(&applied.borrow_and_update());
+            if let Some(reason) = failed.borrow_and_update().clone() {
+                return Err(reason);
+            }
+            tokio::select! {
+                Ok(()) = applied.changed() => {}
+                Ok(()) = failed.changed() => {}
+                _ = removed.changed() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the `old` node, and returns the options for its successor.
+    async fn options_after(&self, old: &Shared, join: &str) -> Result<NodeOptions, String> {
+        // The configured addresses may be outdated in a process that has run for long.
+        let membership = old.tiers.membership();
+        let voters = membership
+            .voter_ids()
+            .filter_map(|id| membership.get_node(&id));
+        let voters = voters.map(|voter| voter.peer_address.as_str());
+        let join = voters.chain([join]).collect::<Vec<_>>().join(",");
+        old.shutdown().await;
+        let (opened, transport) = (self.replace)().await?;
+        Ok(NodeOptions {
+            node_id: None,
+            cluster_name: old.cluster_name.to_string(),
+            initial_members: old.initial_members.clone(),
+            join: Some(join),
+            peer_address: old.peer_address.clone(),
+            settings: old.settings,
+            opened,
+            admin_address: old.admin_address.clone(),
+            published: old.published.clone(),
+            transport,
+            scheduling_gap: old.scheduling_gap.clone(),
+            metrics: old.metrics.clone(),
+        })
+    }
+
+    /// Stops joining again.
+    pub(super) async fn stop(&self) {
+        self.stopping.cancel();
+        self.task.close();
+        self.task.wait().await;
+    }
+}
+
+impl Shared {
+    /// Asks the leader to remove this node.
+    pub(super) async fn leave(&self) {
+        let deadline = Instant::now() + LEAVE_TIMEOUT;
+        while self.node_id() != 0 && self.removed.borrow().is_none() {
+            match self.request_leave(deadline).await {
+                Ok(()) | Err(CallError::Removed(_)) => return tracing::info!("left the cluster"),
+                Err(_) if self.pause(deadline).await => {}
+                Err(error) => {
+                    return tracing::warn!(%error, "could not leave; the leader will remove this node for its silence");
+                }
+            }
+        }
+    }
+
+    async fn request_leave(&self, deadline: Instant) -> Result<(), CallError> {
+        let leader = self
+            .leader()
+            .ok_or_else(|| CallError::NotSent("no leader".to_owned()))?;
+        let header = Some(self.identity.header(leader));
+        let mut client = self.member(leader)?.bulk();
+        let limit = deadline.saturating_duration_since(Instant::now());
+        call(limit, client.leave(pb::LeaveRequest { header }))
+            .await
+            .map(drop)
+    }
+}

@@ -1,0 +1,230 @@
+//! The leader's part: admits and removes ephemeral nodes, in batches.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::model::limits::{EPHEMERAL_NODES_MAX, EPHEMERAL_TIMEOUT};
+use crate::model::{EPHEMERAL_IDS, NodeId};
+use crate::raft::error::{MemberError, NotAppliedKind};
+use crate::raft::membership::Proposed;
+use crate::raft::shared::Shared;
+use crate::store::Member;
+
+/// The pause after each batch, in which the next one fills.
+const BATCH_PAUSE: Duration = Duration::from_millis(100);
+const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval between checks for silent nodes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The gap between two checks that shows that this node itself was not running.
+const STALL: Duration = Duration::from_secs(3);
+
+/// A change of one ephemeral member.
+#[derive(Debug, Clone)]
+pub(crate) enum Change {
+    /// A node joins. It has responded at its address, so any other node at that address is gone.
+    Join(Member),
+    Leave(NodeId),
+}
+
+type Reply = oneshot::Sender<Result<NodeId, MemberError>>;
+/// The changes that wait for the next batch.
+pub(crate) type Waiting = mpsc::Receiver<(Change, Reply)>;
+
+/// The handle that submits changes to [`run`].
+#[derive(Debug)]
+pub(crate) struct Roster {
+    changes: mpsc::Sender<(Change, Reply)>,
+    /// The silence after which a node is removed.
+    pub(crate) timeout: watch::Sender<Duration>,
+}
+
+impl Roster {
+    pub(crate) fn new() -> (Roster, Waiting) {
+        let (changes, waiting) = mpsc::channel(EPHEMERAL_NODES_MAX);
+        let timeout = watch::Sender::new(EPHEMERAL_TIMEOUT);
+        (Roster { changes, timeout }, waiting)
+    }
+
+    /// Waits until `change` is committed, and returns the ID of its node.
+    pub(crate) async fn submit(
+        &self,
+        change: Change,
+        deadline: Instant,
+    ) -> Result<NodeId, MemberError> {
+        let (reply, result) = oneshot::channel();
+        let busy = |_| MemberError::not_applied(NotAppliedKind::Busy, "too many nodes are waiting");
+        self.changes.try_send((change, reply)).map_err(busy)?;
+        match timeout_at(deadline, result).await {
+            Ok(Ok(result)) => result,
+            _ => Err(MemberError::Unknown(
+                "the change was not committed in time".to_owned(),
+            )),
+        }
+    }
+}
+
+/// Commits batches of changes until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>, mut waiting: Waiting) {
+    let work = async {
+        // The term that this node leads, and the start of its timers.
+        let mut leading: Option<(u64, Instant)> = None;
+        let mut checked_at = Instant::now();
+        loop {
+            let mut batch = Vec::new();
+            let _ = timeout(
+                CHECK_INTERVAL,
+                waiting.recv_many(&mut batch, EPHEMERAL_NODES_MAX),
+            )
+            .await;
+            let now = Instant::now();
+            let has_stalled = now - std::mem::replace(&mut checked_at, now) > STALL;
+            leading = match (shared.leading_term(), leading) {
+                (Some(term), Some((known, _))) if term == known && !has_stalled => leading,
+                (term, _) => term.map(|term| (term, now)),
+            };
+            let (mut changes, replies): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+            changes.extend(
+                leading
+                    .into_iter()
+                    .flat_map(|(_, since)| shared.expired(since)),
+            );
+            if changes.is_empty() {
+                continue;
+            }
+            let results = shared.commit_batch(&changes).await;
+            let results = results.unwrap_or_else(|error| vec![Err(error); changes.len()]);
+            for (reply, result) in replies.into_iter().zip(results) {
+                // The node may have stopped waiting.
+                let _ = reply.send(result);
+            }
+            sleep(BATCH_PAUSE).await;
+        }
+    };
+    shared.stopping.run_until_cancelled(work).await;
+}
+
+impl Shared {
+    /// Returns the removals of the nodes that have been silent for too long while this node led.
+    fn expired(&self, leads_since: Instant) -> Vec<Change> {
+        let limit = *self.roster.timeout.borrow();
+        let has_expired = |id: &NodeId| {
+            let since = self.member_reports.silent_since(*id);
+            since.is_some_and(|since| since.max(leads_since).elapsed() > limit)
+        };
+        let ephemeral = self
+            .other_members()
+            .into_iter()
+            .filter(|id| self.tiers.is_ephemeral(*id));
+        ephemeral
+            .filter(has_expired)
+            .inspect(|id| tracing::info!(id, ?limit, "removing a silent ephemeral node"))
+            .map(Change::Leave)
+            .collect()
+    }
+
+    async fn commit_batch(
+        &self,
+        changes: &[Change],
+    ) -> Result<Vec<Result<NodeId, MemberError>>, MemberError> {
+        let deadline = Instant::now() + BATCH_TIMEOUT;
+        let raft = self.raft_to_propose()?;
+        let turn = timeout_at(deadline, Arc::clone(&self.membership_queue).lock_owned()).await;
+        let turn = turn
+            .map_err(|_| MemberError::Conflict("an operator is changing the members".to_owned()))?;
+        let seen = self.settled(&raft, deadline).await?;
+        let state = self.applied.borrow().state.clone();
+        let is_unused = |id: &NodeId| state.removed_member(*id).is_none();
+        let mut free_ids = (state.next_ephemeral_id()..EPHEMERAL_IDS.end).filter(is_unused);
+        let mut members: BTreeMap<_, _> = seen.nodes().map(|(id, it)| (*id, it.clone())).collect();
+        let results = changes
+            .iter()
+            .map(|change| apply(change, &mut members, &mut free_ids));
+        let results = results.collect();
+        let before = seen.nodes().map(|(id, _)| *id);
+        let left: BTreeSet<_> = before.filter(|id| !members.contains_key(id)).collect();
+        members.retain(|id, _| seen.get_node(id).is_none());
+        if !left.is_empty() || !members.is_empty() {
+            let joined: Vec<_> = members.keys().copied().collect();
+            let removal = ChangeMembers::RemoveNodes(left.clone());
+            let proposed = Proposed {
+                changes: ChangeMembers::Batch(vec![removal, ChangeMembers::AddNodes(members)]),
+                retain: false,
+                seen: *seen.log_id(),
+            };
+            self.propose_members(&raft, vec![turn], proposed, deadline)
+                .await?;
+            tracing::info!(?joined, ?left, "the ephemeral members have changed");
+        }
+        Ok(results)
+    }
+}
+
+/// Applies one change to `members`, and returns the ID of its node.
+fn apply(
+    change: &Change,
+    members: &mut BTreeMap<NodeId, Member>,
+    free_ids: &mut impl Iterator<Item = NodeId>,
+) -> Result<NodeId, MemberError> {
+    let new = match change {
+        Change::Join(member) => member,
+        Change::Leave(id) => {
+            members.remove(id);
+            return Ok(*id);
+        }
+    };
+    let address = &new.peer_address;
+    match members.iter().find(|(_, it)| it.peer_address == *address) {
+        Some((id, _)) if !EPHEMERAL_IDS.contains(id) => {
+            return Err(MemberError::Refused(format!(
+                "{address} is the address of member {id}: remove that member first (raftgate \
+                 cluster remove {id})"
+            )));
+        }
+        Some((&id, known)) if known.incarnation == new.incarnation => return Ok(id),
+        Some((&id, _)) => drop(members.remove(&id)),
+        None => {}
+    }
+    let has_room = members.range(EPHEMERAL_IDS).count() < EPHEMERAL_NODES_MAX;
+    let id = has_room.then(|| free_ids.next()).flatten().ok_or_else(|| {
+        MemberError::Conflict(format!(
+            "the cluster already has {EPHEMERAL_NODES_MAX} ephemeral nodes"
+        ))
+    })?;
+    members.insert(id, new.clone());
+    Ok(id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Incarnation;
+
+    fn member(port: usize, incarnation: u8) -> Member {
+        Member {
+            peer_address: format!("h:{port}"),
+            admin_address: String::new(),
+            incarnation: Incarnation([incarnation; 16]),
+        }
+    }
+
+    #[test]
+    fn a_join_is_repeatable_and_replaces_only_an_ephemeral_member() {
+        let first = EPHEMERAL_IDS.start;
+        let mut members = BTreeMap::from([(1, member(1, 1))]);
+        let mut ids = EPHEMERAL_IDS;
+        let mut join = |member| apply(&Change::Join(member), &mut members, &mut ids);
+        assert_eq!(join(member(2, 2)), Ok(first));
+        assert_eq!(join(member(2, 2)), Ok(first));
+        assert_eq!(join(member(2, 3)), Ok(first + 1));
+        assert!(matches!(join(member(1, 4)), Err(MemberError::Refused(_))));
+        assert!((1..EPHEMERAL_NODES_MAX).all(|port| join(member(port + 2, 5)).is_ok()));
+        assert!(matches!(join(member(0, 6)), Err(MemberError::Conflict(_))));
+        assert!(join(member(2, 7)).is_ok(), "a replacement needs no room");
+        assert!(!members.contains_key(&first) && members.contains_key(&1));
+    }
+}

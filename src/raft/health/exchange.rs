@@ -1,0 +1,132 @@
+//! The exchange of status between a learner and one voter.
+//!
+//! Once a second, the learner sends its own status and receives that of the voters, together with a
+//! list of silent members. Voters pass their learners' status on to each other. The status of all
+//! learners goes to a learner only on demand, because that would be quadratic work.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::report::{ago, millis_since};
+use crate::model::NodeId;
+use crate::pb::peer as pb;
+use crate::raft::peers::wire::WireError;
+use crate::raft::peers::{CallError, call};
+use crate::raft::shared::{Raft, Shared};
+
+/// The interval between exchanges, and the timeout of one.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval while this node knows of no leader with a quorum.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A learner's choice of its voter.
+#[derive(Debug, Default)]
+pub(super) struct Uplink {
+    switch_count: u64,
+    /// The time since which the current voter has not shown a leader with a quorum.
+    leaderless_since: Option<Instant>,
+}
+
+impl Uplink {
+    /// Runs one exchange, and returns the pause until the next. Switches to the next voter if this
+    /// one fails, or has shown no leader for a second.
+    pub(super) async fn exchange(
+        &mut self,
+        shared: &Shared,
+        raft: &Raft,
+        log: impl FnOnce(NodeId, Option<&CallError>),
+    ) -> Duration {
+        let voters = shared.tiers.voters();
+        let turn = shared.node_id().wrapping_add(self.switch_count);
+        let Some(index) = turn.checked_rem(voters.len() as u64) else {
+            return RETRY_INTERVAL;
+        };
+        let voter = voters[index as usize];
+        let exchanged = shared.exchange_status(raft, voter, false).await;
+        log(voter, exchanged.as_ref().err());
+        shared
+            .member_reports
+            .set_voter(exchanged.is_ok().then_some(voter));
+        if exchanged.is_ok() && shared.leader_with_quorum().is_some() {
+            self.leaderless_since = None;
+            // The jitter keeps the learners from waking up together.
+            return INTERVAL.mul_f64(1.0 - fastrand::f64() / 10.0);
+        }
+        let since = *self.leaderless_since.get_or_insert_with(Instant::now);
+        if exchanged.is_err() || since.elapsed() >= INTERVAL {
+            self.switch_count += 1;
+            self.leaderless_since = None;
+        }
+        RETRY_INTERVAL
+    }
+}
+
+impl Shared {
+    /// Fetches the status of all members, if this node is a learner. After a failure, the status
+    /// shows the earlier reports.
+    pub(crate) async fn refresh_reports(&self) {
+        if let Some((raft, voter)) = self.raft().zip(self.member_reports.voter()) {
+            let _ = self.exchange_status(&raft, voter, true).await;
+        }
+    }
+
+    async fn exchange_status(
+        &self,
+        raft: &Raft,
+        voter: NodeId,
+        wants_learners: bool,
+    ) -> Result<(), CallError> {
+        let status = pb::StatusResponse {
+            // Only the leader's view of the registries is shown.
+            registries: Vec::new(),
+            ..self.own_status(raft)
+        };
+        let request = pb::ExchangeStatusRequest {
+            header: Some(self.identity.header(voter)),
+            status: self.storage_failure().is_none().then_some(status),
+            wants_learners,
+        };
+        let mut client = self.member(voter)?.control();
+        let response = call(INTERVAL, client.exchange_status(request)).await;
+        let response = response.inspect_err(|error| self.note_refusal(error))?;
+        let stored = self.store_relayed(response.members);
+        stored.map_err(|error| CallError::Broken(error.to_string()))?;
+        let now = Instant::now();
+        for id in self.other_members() {
+            let silence = response.silent.get(&id).copied().map(Duration::from_millis);
+            self.member_reports.note_heard(id, silence.map_or(now, ago));
+        }
+        Ok(())
+    }
+
+    /// Stores the status of `learner`, sends it the keys that it lacks, and returns this voter's view.
+    pub(crate) async fn respond_to_learner(
+        &self,
+        raft: &Raft,
+        learner: NodeId,
+        request: pb::ExchangeStatusRequest,
+    ) -> Result<pb::ExchangeStatusResponse, WireError> {
+        self.member_reports.note_exchange(learner);
+        if let Some(status) = request.status {
+            let report = self.store_status(learner, status, Duration::ZERO)?;
+            self.send_missing_keys(learner, &report).await;
+        }
+        let others = self.other_members();
+        let mut members = match request.wants_learners {
+            true => self.relay(&others),
+            false => self.relay(&self.tiers.voters()),
+        };
+        members.push(pb::RelayedStatus {
+            node_id: self.node_id(),
+            age_ms: 0,
+            status: Some(self.own_status(raft)),
+        });
+        let silence = |id| Some((id, millis_since(self.member_reports.silent_since(id)?)));
+        let silent = others.into_iter().filter(|id| self.is_silent(*id));
+        Ok(pb::ExchangeStatusResponse {
+            members,
+            silent: silent.filter_map(silence).collect(),
+        })
+    }
+}

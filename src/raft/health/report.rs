@@ -1,0 +1,165 @@
+//! The status that a member reports about itself.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
+
+use crate::model::limits::FEATURE_LEVEL_MAX;
+use crate::model::{Digest, NodeId, Revision};
+use crate::pb::peer as pb;
+use crate::raft::membership::cluster_keys::{KeyReport, KeySharing};
+use crate::raft::peers::wire::{self, WireError};
+use crate::raft::reports::{self, RegistryStatus};
+use crate::raft::server::VERSION;
+use crate::raft::shared::{Raft, Shared};
+use crate::store::{LogId, Sample};
+
+/// The maximum number of samples read from one response.
+const SAMPLES_MAX: usize = 64;
+/// The maximum stored length of a peer's isolation reason, in characters.
+const REASON_CHARS_MAX: usize = 500;
+
+/// The latest status that a member reported.
+#[derive(Debug, Clone)]
+pub(crate) struct Report {
+    pub(crate) answered_at: Instant,
+    /// The time for which the report shows that the member is reachable.
+    fresh_for: Duration,
+    /// The message, for passing it on.
+    message: pb::StatusResponse,
+    pub(crate) leads: bool,
+    pub(crate) revision: Revision,
+    pub(crate) digest: Digest,
+    pub(crate) applied: Option<LogId>,
+    /// The digests of the member's state at recent log IDs.
+    pub(crate) samples: Vec<Sample>,
+    /// The reason why the member has isolated itself, if it has.
+    pub(crate) stands_aside: Option<String>,
+    pub(crate) published: Revision,
+    pub(crate) version: String,
+    pub(crate) admin_address: String,
+    pub(crate) feature_level_max: u32,
+    pub(crate) keys: KeyReport,
+    /// The status of the service registries. Only the leader reports it.
+    pub(crate) registries: Vec<RegistryStatus>,
+}
+
+impl Report {
+    pub(super) fn read(
+        message: pb::StatusResponse,
+        age: Duration,
+        fresh_for: Duration,
+    ) -> Result<Report, WireError> {
+        let revision = Revision(message.revision);
+        let digest = wire::read_digest(&message.digest)?;
+        let applied = wire::read_optional_log_id(message.applied.as_ref())?;
+        let state_digest = wire::read_digest(&message.state_digest)?;
+        let mut samples = message
+            .samples
+            .iter()
+            .take(SAMPLES_MAX)
+            .map(wire::read_sample)
+            .collect::<Result<Vec<_>, _>>()?;
+        samples.extend(applied.map(|log_id| Sample {
+            log_id,
+            state_digest,
+            revision,
+            digest,
+        }));
+        let reason = Some(&message.stands_aside).filter(|reason| !reason.is_empty());
+        Ok(Report {
+            answered_at: ago(age),
+            fresh_for,
+            leads: message.leads,
+            revision,
+            digest,
+            applied,
+            samples,
+            stands_aside: reason.map(|reason| reason.chars().take(REASON_CHARS_MAX).collect()),
+            published: Revision(message.published_revision),
+            version: message.version.clone(),
+            admin_address: message.admin_address.clone(),
+            feature_level_max: message.feature_level_max,
+            keys: KeyReport {
+                takes_keys: message.takes_keys,
+                is_configured: message.key_is_configured,
+                keys: message.keys.clone(),
+                shared_keys: message.shared_keys.clone(),
+            },
+            registries: reports::read(message.registries.clone()),
+            message,
+        })
+    }
+
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.answered_at.elapsed() <= self.fresh_for
+    }
+
+    /// Returns the message that passes this report on. Only voters' samples decide a divergence, so
+    /// those of a learner are omitted.
+    pub(super) fn relayed(&self, node_id: NodeId, is_voter: bool) -> pb::RelayedStatus {
+        let mut status = self.message.clone();
+        if !is_voter {
+            status.samples.clear();
+        }
+        pb::RelayedStatus {
+            node_id,
+            age_ms: millis_since(self.answered_at),
+            status: Some(status),
+        }
+    }
+}
+
+/// Returns the time `age` ago, or a later one if the clock cannot represent that time.
+pub(super) fn ago(age: Duration) -> Instant {
+    let now = Instant::now();
+    let mut ages = std::iter::successors(Some(age), |age| Some(*age / 2));
+    ages.find_map(|age| now.checked_sub(age)).unwrap_or(now)
+}
+
+pub(super) fn millis_since(time: Instant) -> u64 {
+    u64::try_from(time.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Shared {
+    /// Builds this node's own status.
+    pub(crate) fn own_status(&self, raft: &Raft) -> pb::StatusResponse {
+        let (term, last_log_index) = {
+            let metrics = raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.current_term, metrics.last_log_index.unwrap_or(0))
+        };
+        let applied = self.applied.borrow().clone();
+        let published = *self.published.borrow();
+        let keys = self
+            .key_sharing
+            .get()
+            .map(KeySharing::report)
+            .unwrap_or_default();
+        let registries = self.own_registries().into_iter().map(reports::message);
+        pb::StatusResponse {
+            term,
+            leads: self.leads_with_quorum(),
+            revision: applied.state.revision().0,
+            digest: Bytes::copy_from_slice(&applied.state.digest().0),
+            applied: applied.log_id.map(wire::log_id),
+            state_digest: Bytes::copy_from_slice(&applied.state.state_digest().0),
+            published_revision: published.revision.0,
+            published_digest: Bytes::copy_from_slice(&published.digest.0),
+            last_log_index,
+            version: VERSION.to_owned(),
+            admin_address: self.admin_address.clone(),
+            feature_level_max: FEATURE_LEVEL_MAX,
+            samples: self.samples.told().iter().map(wire::sample).collect(),
+            stands_aside: self.divergence.isolation_reason().unwrap_or_default(),
+            takes_keys: keys.takes_keys,
+            key_is_configured: keys.is_configured,
+            keys: keys.keys,
+            shared_keys: keys.shared_keys,
+            registries: registries.collect(),
+            learners: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! The joining node's part of [`super::join`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::bootstrap::HELLO_TIMEOUT;
+use super::join::{Invitation, read_response, send_join};
+use crate::model::NodeId;
+use crate::model::limits::FEATURE_LEVEL_MAX;
+use crate::pb::peer as pb;
+use crate::raft::NOT_A_PEER_ADDRESS;
+use crate::raft::error::MemberError;
+use crate::raft::peers::CallError;
+use crate::raft::peers::identity::PROTOCOL;
+use crate::raft::shared::Shared;
+use crate::store::ClusterId;
+
+/// The delay between join requests.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The timeout for a single join request.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of join requests between log lines that explain the wait.
+const ATTEMPTS_PER_LOG_LINE: usize = 25;
+
+/// Sends join requests until this node is admitted, or returns the reason why it can never be
+/// admitted. The caller must sync the identity and then start Raft.
+pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), String> {
+    let mut invitation = shared.invitation.subscribe();
+    let mut attempts = 0;
+    loop {
+        if invitation.borrow().is_none() {
+            tracing::info!(
+                "this node does not belong to a cluster and is waiting to be added (raftgate \
+                 cluster add); alternatively, start it with --join ADDRESS or \
+                 cluster.initial_members"
+            );
+        }
+        let waited = invitation
+            .wait_for(Option::is_some)
+            .await
+            .map(|invitation| invitation.clone());
+        let Ok(Some(Invitation { address, node_id })) = waited else {
+            return Err("this node is stopping".to_owned());
+        };
+        let addresses: Vec<&str> = address.split(',').map(str::trim).collect();
+        let address = addresses[attempts % addresses.len()];
+        let is_logged = attempts < addresses.len() || attempts % ATTEMPTS_PER_LOG_LINE == 0;
+        match request_join(shared, address, node_id).await {
+            Ok(joined) => return Ok(joined),
+            // A former member is still serving its table, so it must not exit.
+            Err(MemberError::Refused(reason)) if shared.former_cluster.is_none() => {
+                return Err(format!(
+                    "the cluster at {address} refused to admit this node: {reason}"
+                ));
+            }
+            Err(error) if is_logged => {
+                tracing::info!(address, %error, "this node has not been admitted yet")
+            }
+            Err(_) => {}
+        }
+        attempts += 1;
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn request_join(
+    shared: &Shared,
+    address: &str,
+    node_id: Option<NodeId>,
+) -> Result<(ClusterId, NodeId), MemberError> {
+    let own = Some(shared.node_id()).filter(|&id| id != 0);
+    let request = pb::JoinRequest {
+        node_id: own.or(node_id).unwrap_or(0),
+        cluster_name: shared.cluster_name.to_string(),
+        peer_address: shared.peer_address.clone(),
+        admin_address: shared.admin_address.clone(),
+        incarnation: Bytes::copy_from_slice(&shared.identity.incarnation().0),
+        protocol: PROTOCOL,
+        forwarded: false,
+        wait_ms: u64::try_from(JOIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
+        feature_level_max: FEATURE_LEVEL_MAX,
+        cluster_id: shared
+            .former_cluster
+            .map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0)),
+    };
+    let peer = shared
+        .peers
+        .at(address, None)
+        .map_err(|error| MemberError::Refused(error.to_string()))?;
+    let sent = async {
+        // An unresponsive member must not delay the attempt at the next address for long.
+        shared.say_hello(peer.bulk(), 0, HELLO_TIMEOUT).await?;
+        send_join(&peer, request, shared.tiers.is_own_ephemeral, JOIN_TIMEOUT).await
+    };
+    match sent.await {
+        Err(CallError::Broken(reason))
+            if shared.tiers.is_own_ephemeral && reason.starts_with("Unimplemented") =>
+        {
+            Err(MemberError::Conflict(
+                "its version does not support ephemeral nodes: upgrade it".to_owned(),
+            ))
+        }
+        Err(CallError::Refused(reason)) if reason.starts_with(NOT_A_PEER_ADDRESS) => {
+            Err(MemberError::Refused(reason))
+        }
+        response => read_response(response),
+    }
+}

@@ -1,0 +1,295 @@
+//! Tests of ephemeral nodes: their IDs, their removal and the rights of their certificate.
+
+use super::secured::client_with;
+use super::*;
+use crate::model::EPHEMERAL_IDS;
+use crate::tls::tests::Pki;
+
+const FIRST: NodeId = EPHEMERAL_IDS.start;
+
+fn soon() -> Instant {
+    Instant::now() + SOON
+}
+
+fn member_ids(node: &Node) -> Vec<NodeId> {
+    node.status()
+        .members
+        .iter()
+        .map(|member| member.id)
+        .collect()
+}
+
+impl Cluster {
+    async fn add_ephemeral(&mut self, label: u64) -> NodeId {
+        self.ephemeral.insert(label);
+        self.add_learner(label).await
+    }
+
+    /// Stops an ephemeral node without letting it leave.
+    async fn kill(&mut self, label: u64) {
+        self.running
+            .remove(&label)
+            .unwrap()
+            .node
+            .shared()
+            .shutdown()
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ephemeral_ids_come_from_a_counter_and_leave_no_record() {
+    let mut cluster = Cluster::start(1).await;
+    let voter = cluster.node(1);
+    let mut sizes = BTreeSet::new();
+    for round in 0..3 {
+        assert_eq!(cluster.add_ephemeral(10 + round).await, FIRST + round);
+        cluster.stop_node(10 + round).await;
+        eventually("it has left", || member_ids(&voter) == [1]).await;
+        sizes.insert(voter.state().records().count());
+    }
+    assert_eq!(
+        (sizes.len(), voter.state().last_removed_member()),
+        (1, None)
+    );
+    cluster.stop_node(1).await;
+    cluster.start_node(1).await;
+    assert_eq!(cluster.add_ephemeral(20).await, FIRST + 3);
+    assert_eq!(cluster.add_learner(2).await, 2);
+
+    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
+        .await
+        .unwrap();
+    let request = pb::ReadIndexRequest {
+        header: Some(cluster.strange_header(FIRST)),
+        wait_ms: 1000,
+    };
+    let refusal = client.read_index(request).await.unwrap_err();
+    assert!(peers::identity::says_removed(&refusal), "{refusal}");
+    for change in [
+        MemberChange::Promote(FIRST + 3),
+        MemberChange::Lead(FIRST + 3),
+    ] {
+        let refusal = cluster
+            .node(1)
+            .change_member(change, soon())
+            .await
+            .unwrap_err();
+        assert!(refusal.to_string().contains("is ephemeral"), "{refusal}");
+    }
+    cluster.stop_node(20).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_silent_node_blocks_nothing_and_a_new_leader_restarts_its_timer() {
+    const TIMEOUT: Duration = Duration::from_secs(4);
+    let mut cluster = Cluster::start(3).await;
+    cluster.add_ephemeral(10).await;
+    cluster.kill(10).await;
+    let old = cluster.leader().await;
+    let node = cluster.node(old);
+    eventually("it is silent", || node.shared().is_silent(FIRST)).await;
+    let members = node.wait_live(Revision(0), soon()).await;
+    assert!(
+        !members[3].live && members.iter().all(MemberLive::is_settled),
+        "{members:?}"
+    );
+    node.raise_feature_level(FEATURE_LEVEL_MAX, soon())
+        .await
+        .unwrap();
+
+    let new = old % 3 + 1;
+    cluster.node(new).set_ephemeral_timeout(TIMEOUT);
+    let started = Instant::now();
+    node.change_member(MemberChange::Lead(new), soon())
+        .await
+        .unwrap();
+    // Another election must not leave the default in charge.
+    (1..=3).for_each(|id| cluster.node(id).set_ephemeral_timeout(TIMEOUT));
+    eventually("it is removed", || member_ids(&node) == [1, 2, 3]).await;
+    assert!(started.elapsed() >= TIMEOUT);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_join_in_batches_while_an_operator_changes_members() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.add_learner(2).await;
+    let labels = 10..18;
+    cluster.ephemeral.extend(labels.clone());
+    let voter = cluster.node(1);
+    let shared = voter.shared();
+    let held = shared.membership_queue.lock().await;
+    for label in labels.clone() {
+        cluster
+            .start_learner(label, TcpListener::bind("127.0.0.1:0").await.unwrap())
+            .await;
+    }
+    let before = voter.status().last_log_index;
+    let (promoted, ()) = tokio::join!(
+        voter.change_member(MemberChange::Promote(2), soon()),
+        async { drop(held) }
+    );
+    promoted.unwrap();
+    for label in labels.clone() {
+        cluster.joined(label).await;
+    }
+    // The promotion has two entries.
+    assert!(voter.status().last_log_index - before < 2 + 8);
+    for label in labels {
+        cluster.stop_node(label).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removed_node_keeps_its_state_and_does_not_join_another_cluster() {
+    let mut cluster = Cluster::start(1).await;
+    let revision = put_at(&cluster.node(1), "orders", "kept").await;
+    let mut other = Cluster::start(1).await;
+    cluster.add_ephemeral(10).await;
+    other.add_ephemeral(10).await;
+    let removed = cluster.node(10);
+    removed.read(soon()).await.unwrap();
+
+    let metrics = Metrics::new();
+    let store = StoreOptions {
+        dir: cluster.data_dir(11),
+        node_id: None,
+        cluster_name: "test".to_owned(),
+        feature_level_max: FEATURE_LEVEL_MAX,
+        metrics: metrics.clone(),
+    };
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let options = NodeOptions {
+        node_id: None,
+        cluster_name: "test".to_owned(),
+        initial_members: BTreeMap::new(),
+        join: Some(format!("{},{}", other.members[&1], cluster.members[&1])),
+        peer_address: listener.local_addr().unwrap().to_string(),
+        settings: RaftSettings::default(),
+        opened: store::open(store).unwrap(),
+        admin_address: String::new(),
+        published: watch::channel(Published::default()).1,
+        transport: Transport::Tcp(listener),
+        scheduling_gap: SchedulingGap::default(),
+        metrics,
+    };
+    let successor = start::start(options, start::Kind::Rejoining(&removed.shared()))
+        .await
+        .unwrap();
+    eventually("it has joined", || successor.node_id() != 0).await;
+    assert_eq!(successor.identity.cluster_text(), removed.cluster_id());
+    assert_eq!(member_ids(&other.node(1)), [1, FIRST]);
+    successor.shutdown().await;
+
+    let served = Ephemeral::new(|| Box::pin(std::future::pending()));
+    served.offer(&removed.applied().borrow());
+    served.offer(&store::AppliedState::default());
+    assert_eq!(served.states().borrow().revision(), revision);
+    for mut cluster in [cluster, other] {
+        cluster.stop_node(10).await;
+        cluster.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
+    let mut cluster = Cluster::prepare(1).await;
+    let pki = Pki::new();
+    let proxy = Arc::new(PeerTls::load(pki.proxy(), "test").unwrap());
+    cluster.identities.insert(1, Arc::new(pki.peer(1)));
+    cluster.identities.insert(10, Arc::clone(&proxy));
+    cluster.start_node(1).await;
+    cluster.add_ephemeral(10).await;
+    let revision = put_at(&cluster.node(1), "orders", "first").await;
+    assert_eq!(
+        cluster.node(10).read(soon()).await.unwrap().revision(),
+        revision
+    );
+
+    let mut client = client_with(&cluster, Arc::clone(&proxy)).await;
+    let mut called = BTreeSet::from(["Hello", "JoinEphemeral", "Snapshot"].map(str::to_lowercase));
+    macro_rules! refused {
+        ($text:expr, $fields:tt: $($call:ident $message:ident),+) => {$(
+            called.insert(stringify!($call).replace('_', ""));
+            let refusal = client.$call(refused!(@message $message $fields)).await.unwrap_err();
+            assert!(refusal.message().contains($text), "{}: {refusal}", stringify!($call));
+        )+};
+        (@message $message:ident { $($field:ident: $value:expr),* }) => {{
+            #[allow(clippy::needless_update)]
+            let message = pb::$message { $($field: $value,)* ..Default::default() };
+            message
+        }};
+    }
+    let only = "an ephemeral node may only";
+    for header in [
+        cluster.node(10).shared().identity.header(1),
+        cluster.strange_header(2),
+    ] {
+        refused!(only, { header: Some(header.clone()) }:
+            append AppendRequest, vote VoteRequest, pre_vote VoteRequest, transfer_leader TransferLeaderRequest,
+            propose ProposeRequest, change_member ChangeMemberRequest, status StatusRequest,
+            await_published AwaitPublishedRequest, share_key ShareKeyRequest,
+            renew_endpoints RenewEndpointsRequest, inspect InspectRequest);
+        let head = pb::SnapshotHead {
+            header: Some(header),
+            ..Default::default()
+        };
+        let part = pb::SnapshotRequest {
+            part: Some(pb::snapshot_request::Part::Head(head)),
+        };
+        let refusal = client
+            .snapshot(tokio_stream::iter([part]))
+            .await
+            .unwrap_err();
+        assert!(refusal.message().contains(only), "{refusal}");
+    }
+    refused!(only, {}: join JoinRequest, invite InviteRequest);
+    refused!(only, { forwarded: true }: join JoinRequest);
+    refused!("the certificate is for ephemeral nodes", { header: Some(cluster.strange_header(2)) }:
+        read_index ReadIndexRequest, share_counts ShareCountsRequest, leave LeaveRequest,
+        exchange_status ExchangeStatusRequest);
+    let declared = include_str!("../../../proto/peer.proto").lines();
+    let declared = declared.filter_map(|line| {
+        Some(
+            line.strip_prefix("  rpc ")?
+                .split_once('(')?
+                .0
+                .to_lowercase(),
+        )
+    });
+    assert_eq!(called, declared.collect(), "every call is covered");
+
+    // A node that expects a numbered node, or any node, rejects the proxy certificate.
+    let address = cluster.node(10).shared().peer_address.clone();
+    for expected in [None, Some(2)] {
+        let stream = tokio::net::TcpStream::connect(&address).await.unwrap();
+        let error = pki
+            .peer(1)
+            .connect(stream, "127.0.0.1", expected, SOON)
+            .await
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("is for ephemeral nodes"),
+            "{error}"
+        );
+    }
+    // The proxy certificate of another CA is rejected, although no host is checked.
+    let stranger = Pki::new();
+    let files = crate::tls::PeerFiles {
+        ca: stranger.path("ca.pem"),
+        ..pki.node("test", 1, &["127.0.0.1"])
+    };
+    let stream = tokio::net::TcpStream::connect(&address).await.unwrap();
+    let identity = PeerTls::load(files, "test").unwrap();
+    assert!(
+        identity
+            .connect(stream, "127.0.0.1", Some(FIRST), SOON)
+            .await
+            .is_err()
+    );
+    cluster.stop_node(10).await;
+    cluster.stop().await;
+}

@@ -1,0 +1,54 @@
+//! Tells voters and learners apart, once the feature level lets them behave differently.
+//!
+//! From level 18, background work grows linearly with the number of learners: voters talk to each
+//! other, and a learner talks to one voter. Below that level, every member behaves like a voter.
+
+use std::sync::Arc;
+
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+
+use super::shared::Raft;
+use crate::model::limits::SCALE_LEVEL;
+use crate::model::{EPHEMERAL_IDS, NodeId, State};
+use crate::store::StoredMembership;
+
+/// A view of the members' roles that does not keep the node alive.
+#[derive(Debug, Clone)]
+pub(super) struct Tiers {
+    pub(super) raft: watch::Receiver<Option<Raft>>,
+    pub(super) states: watch::Receiver<State>,
+    /// Whether this node is ephemeral, which implies the level even before the log has arrived.
+    pub(super) is_own_ephemeral: bool,
+}
+
+impl Tiers {
+    pub(super) fn is_active(&self) -> bool {
+        self.is_own_ephemeral || self.states.borrow().feature_level() >= SCALE_LEVEL
+    }
+
+    /// Returns the latest membership in the log, which is empty until Raft is running.
+    pub(super) fn membership(&self) -> Arc<StoredMembership> {
+        let raft = self.raft.borrow();
+        raft.as_ref().map_or_else(Arc::default, |raft| {
+            Arc::clone(&raft.server_metrics().borrow_watched().membership_config)
+        })
+    }
+
+    pub(super) fn voters(&self) -> Vec<NodeId> {
+        self.membership().voter_ids().collect()
+    }
+
+    /// Returns true if node `id` talks to only one voter.
+    pub(super) fn is_learner(&self, id: NodeId) -> bool {
+        self.is_active() && self.membership().voter_ids().all(|voter| voter != id)
+    }
+
+    pub(super) fn is_ephemeral(&self, id: NodeId) -> bool {
+        EPHEMERAL_IDS.contains(&id) && self.is_active()
+    }
+
+    pub(super) fn learner_count(&self) -> usize {
+        self.membership().membership().learner_ids().count()
+    }
+}
