@@ -180,6 +180,13 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
             .spawn(roster::run(Arc::clone(&shared), roster_waiting));
         shared.tasks.spawn(cluster_keys::run(Arc::clone(&shared)));
         shared.tasks.spawn(renewals::run(Arc::clone(&shared)));
+    } else {
+        let own = Arc::clone(&shared);
+        shared.tasks.spawn(async move {
+            own.stopping
+                .run_until_cancelled(joining::confirm_membership(&own))
+                .await;
+        });
     }
     if let Some(sharing) = shared.count_sharing.get() {
         shared
@@ -277,7 +284,7 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
         blocking: shared.blocking,
         tiers: shared.tiers.clone(),
         snapshot_trigger: core.snapshot_trigger.clone(),
-        transfers: Arc::new(Semaphore::new(LEARNER_SNAPSHOTS_MAX)),
+        transfers: Arc::new([(); 2].map(|()| Semaphore::new(LEARNER_SNAPSHOTS_MAX))),
     };
     let raft = Raft::new(
         shared.node_id(),

@@ -112,17 +112,13 @@ pub struct MemberLive {
     pub reason: Option<String>,
 }
 
-/// The start of [`MemberLive::reason`] for a member that does not respond.
-pub(super) const SILENT: &str = "no response";
+/// The [`MemberLive::reason`] of an ephemeral node that does not respond.
+pub(super) const SILENT_EPHEMERAL: &str = "no response, but the node is ephemeral";
 
 impl MemberLive {
     /// Returns true if the member is live, or is a silent ephemeral node, which no wait depends on.
     pub fn is_settled(&self) -> bool {
-        let is_silent = self
-            .reason
-            .as_ref()
-            .is_some_and(|it| it.starts_with(SILENT));
-        self.live || (is_silent && EPHEMERAL_IDS.contains(&self.id))
+        self.live || self.reason.as_deref() == Some(SILENT_EPHEMERAL)
     }
 }
 

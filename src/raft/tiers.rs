@@ -1,4 +1,4 @@
-//! Tells voters and learners apart, once the feature level lets them behave differently.
+//! Distinguishes voters from learners, once the feature level lets them behave differently.
 //!
 //! From level 18, background work grows linearly with the number of learners: voters talk to each
 //! other, and a learner talks to one voter. Below that level, every member behaves like a voter.
@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::shared::Raft;
 use crate::model::limits::SCALE_LEVEL;
 use crate::model::{EPHEMERAL_IDS, NodeId, State};
-use crate::store::StoredMembership;
+use crate::store::{LogId, StoredMembership};
 
 /// A view of the members' roles that does not keep the node alive.
 #[derive(Debug, Clone)]
@@ -46,6 +46,12 @@ impl Tiers {
 
     pub(super) fn is_ephemeral(&self, id: NodeId) -> bool {
         EPHEMERAL_IDS.contains(&id) && self.is_active()
+    }
+
+    /// Returns the last entry that member `id` has acknowledged, if this node is the leader.
+    pub(super) fn matched(&self, id: NodeId) -> Option<LogId> {
+        let metrics = self.raft.borrow().as_ref()?.metrics();
+        *metrics.borrow_watched().replication.as_ref()?.get(&id)?
     }
 
     pub(super) fn learner_count(&self) -> usize {

@@ -95,7 +95,8 @@ impl PeerTls {
         })
     }
 
-    /// Returns the node id in the certificate, or 0 for the proxy certificate. A renewal cannot change it.
+    /// Returns the node id in the certificate, or 0 for the proxy certificate. A renewal cannot
+    /// change it.
     pub fn node_id(&self) -> NodeId {
         self.renewing.current().node_id
     }

@@ -111,8 +111,8 @@ pub(crate) fn is_write(request: &Request) -> bool {
     !reads && request.uri().path() != "/v1/explain"
 }
 
-/// Authenticates the client, requires `right`, rejects writes if the node is stopping or ephemeral, and limits
-/// in-flight calls.
+/// Authenticates the client, requires `right`, rejects writes if the node is stopping or
+/// ephemeral, and limits in-flight calls.
 pub(crate) async fn admit(
     State((shared, right)): State<(Arc<Shared>, Right)>,
     mut request: Request,

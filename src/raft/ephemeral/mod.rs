@@ -124,12 +124,20 @@ impl Ephemeral {
         let mut applied = shared.applied.clone();
         let mut failed = shared.storage_failed.clone();
         let mut removed = shared.removed.subscribe();
+        let mut not_joined = shared.bootstrap_failed.subscribe();
         while removed.borrow_and_update().is_none() {
             self.offer(&applied.borrow_and_update());
             if let Some(reason) = failed.borrow_and_update().clone() {
                 return Err(reason);
             }
+            // The server handles a failure of the first join. Later ones fail only on the disk.
+            if let Some(reason) = not_joined.borrow_and_update().clone()
+                && shared.former_cluster.is_some()
+            {
+                return Err(reason);
+            }
             tokio::select! {
+                Ok(()) = not_joined.changed() => {}
                 Ok(()) = applied.changed() => {}
                 Ok(()) = failed.changed() => {}
                 _ = removed.changed() => {}
@@ -174,7 +182,7 @@ impl Ephemeral {
 }
 
 impl Shared {
-    /// Asks the leader to remove this node.
+    /// Requests this node's removal from the leader.
     pub(super) async fn leave(&self) {
         let deadline = Instant::now() + LEAVE_TIMEOUT;
         while self.node_id() != 0 && self.removed.borrow().is_none() {

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+use openraft::{ChangeMembers, Instant as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -115,6 +116,7 @@ impl Shared {
         let has_expired = |id: &NodeId| {
             let since = self.member_reports.silent_since(*id);
             since.is_some_and(|since| since.max(leads_since).elapsed() > limit)
+                && self.heartbeat_age(*id).is_none_or(|age| age > limit)
         };
         let ephemeral = self
             .other_members()
@@ -125,6 +127,14 @@ impl Shared {
             .inspect(|id| tracing::info!(id, ?limit, "removing a silent ephemeral node"))
             .map(Change::Leave)
             .collect()
+    }
+
+    /// Returns the age of the last message that a member has acknowledged. A node that waits for a
+    /// snapshot knows no voter to report to, but is not silent.
+    fn heartbeat_age(&self, id: NodeId) -> Option<Duration> {
+        let metrics = self.raft()?.metrics();
+        let sent_at = (*metrics.borrow_watched().heartbeat.as_ref()?.get(&id)?)?;
+        Some(sent_at.elapsed())
     }
 
     async fn commit_batch(

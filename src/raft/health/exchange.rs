@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use super::report::{ago, millis_since};
 use crate::model::NodeId;
 use crate::pb::peer as pb;
-use crate::raft::peers::wire::WireError;
 use crate::raft::peers::{CallError, call};
 use crate::raft::shared::{Raft, Shared};
 
@@ -100,17 +99,28 @@ impl Shared {
         Ok(())
     }
 
-    /// Stores the status of `learner`, sends it the keys that it lacks, and returns this voter's view.
+    /// Stores the status of `learner`, sends it the keys that it lacks, and returns this voter's view
+    /// or the reason for a refusal.
     pub(crate) async fn respond_to_learner(
         &self,
         raft: &Raft,
         learner: NodeId,
         request: pb::ExchangeStatusRequest,
-    ) -> Result<pb::ExchangeStatusResponse, WireError> {
+    ) -> Result<pb::ExchangeStatusResponse, String> {
+        if self.tiers.membership().get_node(&learner).is_none() {
+            return Err(format!("node {learner} is not a member"));
+        }
         self.member_reports.note_exchange(learner);
-        if let Some(status) = request.status {
-            let report = self.store_status(learner, status, Duration::ZERO)?;
-            self.send_missing_keys(learner, &report).await;
+        if let Some(mut status) = request.status {
+            // Nested messages could exceed the receiver's depth limit when they are passed on.
+            status.learners.clear();
+            let report = self.store_status(learner, status, Duration::ZERO);
+            let report = report.map_err(|error| error.to_string())?;
+            let has_keys = self.send_missing_keys(learner, &report).await;
+            // A new ephemeral node starts to serve after its first successful exchange.
+            if !has_keys && self.tiers.is_ephemeral(learner) && report.published.0 == 0 {
+                return Err("the keys for secrets could not be sent".to_owned());
+            }
         }
         let others = self.other_members();
         let mut members = match request.wants_learners {

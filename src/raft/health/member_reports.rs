@@ -14,7 +14,7 @@ use crate::raft::shared::Shared;
 
 /// How long a member that is polled counts as reachable after its last response.
 const POLLED_REACHABLE_FOR: Duration = Duration::from_secs(1);
-/// The same if a learner is involved, whose exchanges are a second apart and are passed on.
+/// The corresponding time for a learner, whose exchanges are a second apart and are passed on.
 const RELAYED_REACHABLE_FOR: Duration = Duration::from_secs(3);
 
 /// The latest report from each member.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::raft::health::report::Report;
-use crate::raft::peers::call;
+use crate::raft::peers::{CallError, call};
 use crate::raft::shared::Shared;
 use crate::secrets::ClusterKeys;
 
@@ -140,31 +140,33 @@ impl Shared {
         }
     }
 
-    /// Sends the keys that are missing from a member's `report`.
-    pub(crate) async fn send_missing_keys(&self, id: NodeId, report: &Report) {
+    /// Sends the keys that are missing from a member's `report`. Returns false if a call has failed.
+    pub(crate) async fn send_missing_keys(&self, id: NodeId, report: &Report) -> bool {
         let Some(sharing) = self.key_sharing.get().filter(|_| report.keys.takes_keys) else {
-            return;
+            return true;
         };
         for key in sharing.keys.keys() {
-            if !report.keys.keys.contains(&key.id) && self.is_confidential(id, sharing) {
-                self.send_key(id, sharing, &key.id).await;
+            if !report.keys.keys.contains(&key.id)
+                && self.is_confidential(id, sharing)
+                && let Some(bytes) = sharing.keys.bytes(&key.id)
+                && let Err(error) = self.send_key(id, bytes.as_ref()).await
+            {
+                tracing::debug!(peer = id, %error, "failed to send an encryption key");
+                return false;
             }
         }
+        true
     }
 
-    async fn send_key(&self, id: NodeId, sharing: &KeySharing, key: &str) {
-        let (Ok(peer), Some(bytes)) = (self.member(id), sharing.keys.bytes(key)) else {
-            return;
-        };
-        let key = Bytes::copy_from_slice(bytes.as_ref());
+    async fn send_key(&self, id: NodeId, key: &[u8]) -> Result<(), CallError> {
         let request = pb::ShareKeyRequest {
             header: Some(self.identity.header(id)),
-            key,
+            key: Bytes::copy_from_slice(key),
         };
-        let mut client = peer.control();
-        if let Err(error) = call(CALL_TIMEOUT, client.share_key(request)).await {
-            tracing::debug!(peer = id, %error, "failed to send an encryption key");
-        }
+        let mut client = self.member(id)?.control();
+        call(CALL_TIMEOUT, client.share_key(request))
+            .await
+            .map(drop)
     }
 
     /// Returns true if messages to the member are encrypted or stay on this machine.

@@ -19,6 +19,8 @@ use crate::store::ClusterId;
 
 /// The delay between join requests.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The interval at which an ephemeral node without a voter checks that it is still a member.
+const CONFIRM_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for a single join request.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of join requests between log lines that explain the wait.
@@ -65,12 +67,37 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
     }
 }
 
+/// Runs until the node stops, and detects a removal that no voter can report.
+///
+/// An ephemeral node may be removed before it has received a membership, or may know only voters
+/// that have been replaced. It then repeats its join request, which returns another ID if it was
+/// removed.
+pub(crate) async fn confirm_membership(shared: &Shared) {
+    let invitation = shared.invitation.borrow().clone();
+    let addresses = invitation.iter().flat_map(|it| it.address.split(','));
+    for address in addresses.map(str::trim).cycle() {
+        tokio::time::sleep(CONFIRM_INTERVAL).await;
+        let own = shared.node_id();
+        if own != 0
+            && shared.member_reports.voter().is_none()
+            && request_join(shared, address, None)
+                .await
+                .is_ok_and(|(_, id)| id != own)
+        {
+            shared.note_refusal(&CallError::Removed(format!(
+                "node {own} was removed from the cluster"
+            )));
+        }
+    }
+}
+
 async fn request_join(
     shared: &Shared,
     address: &str,
     node_id: Option<NodeId>,
 ) -> Result<(ClusterId, NodeId), MemberError> {
     let own = Some(shared.node_id()).filter(|&id| id != 0);
+    let cluster = shared.identity.cluster_id().or(shared.former_cluster);
     let request = pb::JoinRequest {
         node_id: own.or(node_id).unwrap_or(0),
         cluster_name: shared.cluster_name.to_string(),
@@ -81,9 +108,7 @@ async fn request_join(
         forwarded: false,
         wait_ms: u64::try_from(JOIN_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
         feature_level_max: FEATURE_LEVEL_MAX,
-        cluster_id: shared
-            .former_cluster
-            .map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0)),
+        cluster_id: cluster.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0)),
     };
     let peer = shared
         .peers

@@ -55,7 +55,7 @@ const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 const VOTER_RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 const LEARNER_RETRY_DELAY_MAX: Duration = Duration::from_millis(800);
-/// The maximum number of learners that receive a snapshot at the same time.
+/// The maximum number of learners of one kind that receive a snapshot at the same time.
 pub(crate) const LEARNER_SNAPSHOTS_MAX: usize = 4;
 /// The time for a learner to show that it is alive, before it may wait for a snapshot.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -72,8 +72,9 @@ pub(crate) struct NetworkFactory {
     pub(crate) blocking: Blocking,
     pub(crate) tiers: Tiers,
     pub(crate) snapshot_trigger: SnapshotTrigger,
-    /// One permit per learner that is receiving a snapshot.
-    pub(crate) transfers: Arc<Semaphore>,
+    /// One permit per learner that is receiving a snapshot. Numbered and ephemeral nodes have
+    /// separate permits, so that a crowd of proxies cannot delay the replacement of a voter.
+    pub(crate) transfers: Arc<[Semaphore; 2]>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -211,7 +212,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc.entries.truncate(count);
         let peer = self.peer()?;
         let (mut client, limit) = match count {
-            // A busy learner would otherwise miss the commit until its next heartbeat.
+            // A busy learner would otherwise miss a commit until its next heartbeat. openraft limits
+            // the time of heartbeats itself.
             0 if is_learner => (peer.control(), APPEND_TIMEOUT),
             0 => (peer.control(), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN)),
             _ => (peer.bulk(), APPEND_TIMEOUT),
@@ -226,6 +228,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
             .await
             .map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
         let response = wire::read_append_response(response).map_err(malformed)?;
+        if is_learner && response == AppendEntriesResponse::Conflict {
+            // Snapshots are acknowledged on another stream.
+            self.link.note_matched(self.node.tiers.matched(self.target));
+        }
         if self.node.tiers.is_ephemeral(self.target) && !self.link.is_harmless(&response, previous)
         {
             return Err(withheld("ignoring the response of an ephemeral node"));
@@ -329,7 +335,8 @@ impl Network {
                 };
                 let probed = call(PROBE_TIMEOUT, client.hello(probe)).await;
                 probed.map_err(|error| self.rpc_error(RPCTypes::InstallSnapshot, error))?;
-                self.node.transfers.acquire().await.ok()
+                let kind = usize::from(self.node.tiers.is_ephemeral(self.target));
+                self.node.transfers[kind].acquire().await.ok()
             }
             false => None,
         };

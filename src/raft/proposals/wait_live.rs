@@ -10,7 +10,7 @@ use crate::model::{NodeId, Published, Revision};
 use crate::pb::peer as pb;
 use crate::raft::peers::call;
 use crate::raft::shared::Shared;
-use crate::raft::status::{MemberLive, SILENT};
+use crate::raft::status::{MemberLive, SILENT_EPHEMERAL};
 
 /// How long a member may wait before responding to each request. The wait is short so that regular
 /// responses show that the member is alive.
@@ -22,6 +22,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(1);
 const LAST_TRY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The delay between requests to a member that refuses connections.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The number of consecutive failed requests after which an ephemeral node counts as gone.
+const FAILURES_MAX: u32 = 3;
 
 /// The minimum revision and versions that members must serve.
 #[derive(Debug, Clone, Copy, Default)]
@@ -108,16 +110,21 @@ impl Shared {
             // A learner's reports are a second apart, so their age alone does not show silence.
             .filter(|_| !self.involves_learner(id) || self.is_silent(id))
             .unwrap_or_else(Instant::now);
+        let mut failures = 0;
         let mut last_try = responded_at.elapsed() >= SILENCE_MAX;
         loop {
             responded_at =
                 responded_at.max(self.member_reports.silent_since(id).unwrap_or(responded_at));
             let now = Instant::now();
             let silent_at = responded_at + SILENCE_MAX;
-            let reason = if now >= silent_at && !last_try {
-                Some(format!("{SILENT} for {} s", (now - responded_at).as_secs()))
-            } else if self.tiers.is_ephemeral(id) && self.member(id).is_err() {
-                Some(format!("{SILENT}: it has left the cluster"))
+            let is_silent = now >= silent_at && !last_try;
+            let reason = if self.tiers.is_ephemeral(id) && (is_silent || failures >= FAILURES_MAX) {
+                Some(SILENT_EPHEMERAL.to_owned())
+            } else if is_silent {
+                Some(format!(
+                    "no response for {} s",
+                    (now - responded_at).as_secs()
+                ))
             } else {
                 (now >= deadline).then(|| "not published in time".to_owned())
             };
@@ -158,10 +165,14 @@ impl Shared {
                 }
                 Some((revision, ..)) => {
                     published = Some(revision);
+                    failures = 0;
                     responded_at = Instant::now();
                 }
                 None if last_try => {}
-                None => tokio::time::sleep(RETRY_DELAY).await,
+                None => {
+                    failures += 1;
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
             }
             last_try = false;
         }

@@ -34,7 +34,7 @@ use crate::pb::peer as pb;
 
 /// The interval at which member reachability is checked.
 const TICK: Duration = Duration::from_millis(100);
-/// The same interval until the first request is counted.
+/// The corresponding interval until the first request is counted.
 const IDLE_TICK: Duration = Duration::from_secs(1);
 /// The number of ticks between non-urgent messages.
 const TICKS_PER_SEND: u32 = 3;
@@ -299,7 +299,7 @@ impl Shared {
     }
 }
 
-/// A number of members, and how many of them this node hears.
+/// A number of members, and how many of them are reachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Heard {
     all: usize,
@@ -307,7 +307,8 @@ struct Heard {
 }
 
 /// Returns the numbers for [`Limits::set_members`]. The side with a majority of the voters gets the
-/// whole limit. All other sides together get at most half of it, however many learners they have.
+/// whole limit. The other sides then get at most half of it together, however many learners they
+/// have.
 fn share(members: Heard, voters: Heard) -> Heard {
     if 2 * voters.heard > voters.all {
         return Heard {

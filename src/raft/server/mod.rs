@@ -395,7 +395,7 @@ impl Peer for PeerService {
             .shared
             .respond_to_learner(&raft, learner, request)
             .await;
-        response.map(Response::new).map_err(malformed)
+        response.map(Response::new).map_err(refused)
     }
 
     async fn invite(

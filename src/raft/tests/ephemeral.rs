@@ -113,6 +113,65 @@ async fn a_silent_node_blocks_nothing_and_a_new_leader_restarts_its_timer() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_never_received_a_membership_learns_of_its_removal() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.add_ephemeral(10).await;
+    let voter = cluster.node(1);
+    // The second node gets the ID of a former member, so the leader sends it nothing.
+    cluster.stop_node(10).await;
+    let held = Arc::clone(&voter.shared().membership_queue)
+        .lock_owned()
+        .await;
+    cluster.ephemeral.insert(11);
+    cluster
+        .start_learner(11, TcpListener::bind("127.0.0.1:0").await.unwrap())
+        .await;
+    let shared = cluster.node(11).shared();
+    shared
+        .identity
+        .join(voter.shared().identity.cluster_id().unwrap(), FIRST);
+    drop(held);
+    eventually("it knows", || shared.removed.borrow().is_some()).await;
+    assert!(shared.tiers.voters().is_empty());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_passes_on_neither_nested_statuses_nor_those_of_strangers() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.add_ephemeral(10).await;
+    let learner = cluster.node(10).shared();
+    let status = pb::StatusResponse {
+        learners: vec![pb::RelayedStatus::default()],
+        ..learner.own_status(&learner.raft().unwrap())
+    };
+    let request = |header| pb::ExchangeStatusRequest {
+        header: Some(header),
+        status: Some(status.clone()),
+        wants_learners: true,
+    };
+    let mut client = PeerClient::connect(format!("http://{}", cluster.members[&1]))
+        .await
+        .unwrap();
+    let refusal = client
+        .exchange_status(request(cluster.strange_header(FIRST + 9)))
+        .await
+        .unwrap_err();
+    assert!(refusal.message().contains("is not a member"), "{refusal}");
+    let response = client
+        .exchange_status(request(learner.identity.header(1)))
+        .await
+        .unwrap();
+    let members = response.into_inner().members.into_iter();
+    let nested: Vec<_> = members
+        .map(|it| (it.node_id, it.status.unwrap().learners.len()))
+        .collect();
+    assert_eq!(nested, [(FIRST, 0), (1, 0)]);
+    cluster.stop_node(10).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_join_in_batches_while_an_operator_changes_members() {
     let mut cluster = Cluster::start(1).await;
     cluster.add_learner(2).await;
