@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{NodeId, Revision};
+use crate::model::{EPHEMERAL_IDS, NodeId, Revision};
 
 /// The cluster as one node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -87,6 +87,16 @@ pub(crate) struct Member {
     pub(crate) reachable: bool,
     /// A description of the difference, if the member's state differs from the majority's.
     pub(crate) diverged: Option<String>,
+}
+
+impl Member {
+    /// Returns the role for people to read, which distinguishes ephemeral nodes from other learners.
+    pub(crate) fn shown_role(&self) -> &str {
+        match self.role == "learner" && EPHEMERAL_IDS.contains(&self.id) {
+            true => "ephemeral",
+            false => &self.role,
+        }
+    }
 }
 
 /// The members after a change, as the responding node sees them.

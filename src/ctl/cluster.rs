@@ -193,7 +193,7 @@ fn member_row(member: &Member, leader: Option<NodeId>) -> Vec<String> {
     let role = if leader == Some(member.id) {
         "leader"
     } else {
-        &member.role
+        member.shown_role()
     };
     let digest = or_dash(member.digest.as_ref());
     let reachable = if member.reachable { "yes" } else { "no" };

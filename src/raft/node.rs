@@ -123,6 +123,11 @@ impl Node {
         }
     }
 
+    /// Loads the rate limit counts of this learner's voter, if that voter responds.
+    pub(crate) async fn load_limits(&self) {
+        self.shared().load_levels().await;
+    }
+
     /// Renews the lease of a registered endpoint. Returns the time since a leader last acknowledged
     /// renewals.
     pub fn renew_endpoint(&self, key: EndpointKey) -> Duration {

@@ -28,6 +28,7 @@ pub(super) async fn wait(node: &Node, cold_start_wait: Duration) {
         while !node.has_leader() {
             sleep(RETRY_INTERVAL).await;
         }
+        node.load_limits().await;
         return up_to_date(node).await;
     }
     let deadline = Instant::now() + cold_start_wait;

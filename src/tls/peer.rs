@@ -179,7 +179,8 @@ impl PeerTls {
         match node {
             Some(node) if found == ANY_EPHEMERAL && EPHEMERAL_IDS.contains(&node) => Ok(stream),
             _ if found == ANY_EPHEMERAL => Err(HandshakeError::Certificate(
-                "is for ephemeral nodes, but a numbered node was expected".to_owned(),
+                "is for ephemeral nodes, but a numbered node, such as a voter, was expected"
+                    .to_owned(),
             )),
             Some(node) if node != found => Err(HandshakeError::Certificate(format!(
                 "is for node {found}, but node {node} was expected"

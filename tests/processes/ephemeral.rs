@@ -234,4 +234,28 @@ async fn a_limit_counts_each_request_once_across_voters_and_ephemeral_nodes() {
     for index in 0..cluster.nodes.len() {
         wait_for_verdict(&cluster, index, "10 of 40 left").await;
     }
+
+    // Traefik 8061 and 12036: every new replica granted the limit again.
+    for _ in 0..10 {
+        cluster
+            .client
+            .get(cluster.nodes[0].proxy("/"))
+            .send()
+            .await
+            .unwrap();
+    }
+    for index in 0..3 {
+        wait_for_verdict(&cluster, index, "no requests left").await;
+    }
+    let proxy = cluster.prepare_ephemeral("");
+    cluster.nodes[proxy].start();
+    let first = eventually("the new node serves", || async {
+        cluster
+            .client
+            .get(cluster.nodes[proxy].proxy("/"))
+            .send()
+            .await
+            .ok()
+    });
+    assert_eq!(first.await.status(), StatusCode::TOO_MANY_REQUESTS);
 }

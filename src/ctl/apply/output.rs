@@ -177,6 +177,7 @@ pub(in crate::ctl) fn check_live(
             members.len() - behind.len(),
             members.len()
         ));
+        behind.iter().for_each(out);
         return Ok(());
     }
     let down = members

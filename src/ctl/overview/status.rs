@@ -71,9 +71,9 @@ fn print_problem(alert: &Alert) {
 fn row(node: &NodeStatus, status: &Status) -> Vec<String> {
     let member = &node.member;
     let role = match member.reachable {
-        false => format!("{} (unreachable)", member.role),
+        false => format!("{} (unreachable)", member.shown_role()),
         true if status.leader == Some(member.id) => "leader".to_owned(),
-        true => member.role.clone(),
+        true => member.shown_role().to_owned(),
     };
     let own = [
         member.id.to_string(),

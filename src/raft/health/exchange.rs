@@ -49,6 +49,11 @@ impl Uplink {
             .set_voter(exchanged.is_ok().then_some(voter));
         if exchanged.is_ok() && shared.leader_with_quorum().is_some() {
             self.leaderless_since = None;
+            // Report the first table soon, so that a new node does not look outdated.
+            if shared.published.borrow().revision.0 == 0 && shared.states.borrow().revision().0 > 0
+            {
+                return RETRY_INTERVAL;
+            }
             // The jitter keeps the learners from waking up together.
             return INTERVAL.mul_f64(1.0 - fastrand::f64() / 10.0);
         }

@@ -278,7 +278,10 @@ impl Shared {
             Err(error) => Err(error),
         };
         let hello = response.map_err(|error| {
-            let reason = format!("no response from the joining node at {address}: {error}");
+            let reason = format!(
+                "no response from the joining node at {address}, which the leader must be able to \
+                 reach (see `cluster.advertise`): {error}"
+            );
             MemberError::not_applied(NotAppliedKind::NoLeader, reason)
         })?;
         if hello.incarnation[..] != candidate.member.incarnation.0 {
@@ -428,6 +431,7 @@ pub(crate) fn response(result: Result<(ClusterId, NodeId), MemberError>) -> pb::
             node_id,
         }),
         Err(MemberError::Refused(reason)) => Result::Refused(reason),
+        Err(MemberError::NotApplied { reason, .. }) => Result::Later(reason),
         Err(error) => Result::Later(error.to_string()),
     };
     pb::JoinResponse {

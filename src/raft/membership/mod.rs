@@ -175,6 +175,7 @@ impl Shared {
         let raft = self.raft_to_propose()?;
         if let MemberChange::Promote(id) | MemberChange::Lead(id) = change
             && self.tiers.is_ephemeral(id)
+            && self.tiers.membership().get_node(&id).is_some()
         {
             return Err(MemberError::Refused(format!(
                 "node {id} is ephemeral, so it cannot vote or lead: add a node without --ephemeral"

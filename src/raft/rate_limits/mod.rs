@@ -103,10 +103,20 @@ impl CountSharing {
         }
         drop(links);
         self.received.notify_one();
+        if message.wants_all_levels {
+            let all = self.limits.levels(now).into_iter();
+            let (keys, levels) = all.map(|level| (level.key, level.nanos)).unzip();
+            return pb::ShareCountsResponse {
+                process: self.process,
+                levels,
+                keys,
+            };
+        }
         let keys = message.keys.iter().filter(|_| message.wants_levels);
         pb::ShareCountsResponse {
             process: self.process,
             levels: keys.map(|&key| self.limits.level(key, now)).collect(),
+            keys: Vec::new(),
         }
     }
 
@@ -139,6 +149,7 @@ impl CountSharing {
                 nanos,
                 wants_levels: misses_some && !are_levels,
                 relay: link.relation == Relation::Voter,
+                wants_all_levels: false,
             };
             Some((*id, request))
         });
@@ -238,6 +249,33 @@ pub(super) async fn run(shared: Arc<Shared>, sharing: Arc<CountSharing>) {
 }
 
 impl Shared {
+    /// Adopts all levels of this learner's voter, so that a new node does not start with full
+    /// buckets. After a failure, the levels arrive a little later.
+    pub(super) async fn load_levels(&self) -> Option<()> {
+        let sharing = self.count_sharing.get()?;
+        let voter = self.member_reports.voter()?;
+        let request = pb::ShareCountsRequest {
+            header: Some(self.identity.header(voter)),
+            process: sharing.process,
+            wants_all_levels: true,
+            ..pb::ShareCountsRequest::default()
+        };
+        let mut client = self.member(voter).ok()?.bulk();
+        let response = call(CALL_TIMEOUT, client.share_counts(request))
+            .await
+            .ok()?;
+        self.update_member_counts(&sharing.limits);
+        // The buckets need memory only once there is a level.
+        if !response.keys.is_empty() {
+            let levels = response.keys.into_iter().zip(response.levels);
+            sharing.limits.empty_to(
+                levels.map(|(key, nanos)| Taken { key, nanos }),
+                Instant::now(),
+            );
+        }
+        Some(())
+    }
+
     fn is_member(&self) -> bool {
         self.tiers.membership().get_node(&self.node_id()).is_some()
     }
