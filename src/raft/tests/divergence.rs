@@ -360,7 +360,9 @@ async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
     cluster.start_node(offline).await;
     writers.join_all().await;
     round(&cluster, 3).join_all().await;
-    let revision = cluster.node(leader).state().revision();
+    // The leader may have changed, and would then lag behind.
+    let state = cluster.node(leader).read(Instant::now() + SOON).await;
+    let revision = state.unwrap().revision();
     assert!(revision.0 > 3 * WRITERS * WRITES);
     cluster.all_at(revision).await;
     assert!(
