@@ -1,8 +1,8 @@
 //! Samples of live requests for `GET /v1/tail`.
 //!
-//! Workers test one flag per request, and build an entry only if a tail wants it and has room. A
-//! tail gains room only when it is polled, so a client that stops reading uses no more memory. A
-//! tail that is no longer polled expires.
+//! Workers collect the details of a request only while a tail has room, and otherwise just count
+//! the request. A tail gains room only when it is polled, so a client that stops reading uses no more
+//! memory. A tail that is no longer polled expires.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -72,6 +72,11 @@ impl Tail {
         entries.push(entry);
     }
 
+    /// The host is one of the details, so a tail that filters by it needs them even to count.
+    fn needs_details(&self) -> bool {
+        self.filter.host.is_some() || self.room.load(Ordering::Relaxed) > 0
+    }
+
     fn take_room(&self) -> bool {
         let less = |room: u64| room.checked_sub(1);
         let taken = (self.room).fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
@@ -103,6 +108,7 @@ impl Tail {
 #[derive(Debug, Default)]
 pub(crate) struct Tails {
     is_active: AtomicBool,
+    needs_details: AtomicBool,
     tails: RwLock<Vec<Arc<Tail>>>,
 }
 
@@ -112,6 +118,19 @@ impl Tails {
         self.is_active.load(Ordering::Relaxed)
     }
 
+    /// Returns true if a tail needs the details of a request that begins now.
+    pub(crate) fn needs_details(&self) -> bool {
+        self.needs_details.load(Ordering::Relaxed)
+    }
+
+    /// Counts a request whose details were not collected as skipped by the tails that want it.
+    pub(crate) fn skip(&self, request: &Completed<'_>) {
+        let tails = self.tails.read().unwrap_or_else(PoisonError::into_inner);
+        for tail in tails.iter().filter(|tail| tail.filter.matches(request)) {
+            tail.skipped.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     /// Returns the tails that want a request and have room for it.
     pub(crate) fn reserve(&self, request: &Completed<'_>) -> Vec<Arc<Tail>> {
         if !self.is_active() {
@@ -119,7 +138,12 @@ impl Tails {
         }
         let tails = self.tails.read().unwrap_or_else(PoisonError::into_inner);
         let wanting = tails.iter().filter(|tail| tail.filter.matches(request));
-        wanting.filter(|tail| tail.take_room()).cloned().collect()
+        let reserved: Vec<_> = wanting.filter(|tail| tail.take_room()).cloned().collect();
+        // Room is added only under the write lock, so this cannot hide new room.
+        if !reserved.is_empty() && !tails.iter().any(|tail| tail.needs_details()) {
+            self.needs_details.store(false, Ordering::Relaxed);
+        }
+        reserved
     }
 
     /// Starts the tail `id` if necessary, and returns its new entries and the number of skipped
@@ -130,7 +154,7 @@ impl Tails {
         filter: TailFilter,
         now: Instant,
     ) -> Option<(Vec<AccessEntry>, u64)> {
-        let tail = self.change(|tails| {
+        self.change(|tails| {
             tails.retain(|tail| tail.id == id || !tail.is_expired(now));
             if tails.len() < TAILS_MAX && tails.iter().all(|tail| tail.id != id) {
                 tails.push(Arc::new(Tail {
@@ -142,9 +166,9 @@ impl Tails {
                     polled_at: Mutex::new(now),
                 }));
             }
-            tails.iter().find(|tail| tail.id == id).cloned()
-        });
-        tail.map(|tail| tail.take(now))
+            let tail = tails.iter().find(|tail| tail.id == id);
+            tail.map(|tail| tail.take(now))
+        })
     }
 
     pub(crate) fn end(&self, id: u64) {
@@ -160,6 +184,8 @@ impl Tails {
         let mut tails = self.tails.write().unwrap_or_else(PoisonError::into_inner);
         let result = change(&mut tails);
         self.is_active.store(!tails.is_empty(), Ordering::Relaxed);
+        let needs_details = tails.iter().any(|tail| tail.needs_details());
+        self.needs_details.store(needs_details, Ordering::Relaxed);
         result
     }
 }
@@ -194,6 +220,10 @@ mod tests {
                     status,
                     seconds: 0.1,
                 };
+                if !tails.needs_details() {
+                    tails.skip(&request);
+                    continue;
+                }
                 for tail in tails.reserve(&request) {
                     tail.push(&AccessEntry::default());
                 }
@@ -201,6 +231,7 @@ mod tests {
         };
         assert_eq!(poll(0), Some((0, 0)));
         flood();
+        assert!(!tails.needs_details());
         assert_eq!(poll(250), Some((100, 900)));
         flood();
         assert_eq!(poll(500), Some((25, 975)));

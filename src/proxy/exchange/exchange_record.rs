@@ -91,7 +91,7 @@ impl ExchangeRecord {
         let worker = connection.worker();
         let logs = worker.sinks.access_log.is_some();
         let traces = worker.sinks.traces.as_ref();
-        let is_tailed = worker.metrics.tails.is_active();
+        let is_tailed = worker.metrics.tails.needs_details();
         let parent = if logs || is_tailed || traces.is_some() {
             TraceParent::of(request.headers())
         } else {
@@ -335,17 +335,22 @@ impl ExchangeRecord {
         self.rule.as_ref().map_or("", |rule| rule.kind().as_str())
     }
 
+    fn completed<'a>(&'a self, host: &'a str, seconds: f64) -> Completed<'a> {
+        Completed {
+            route: self.rule.as_ref().map_or("", |rule| rule.route.as_str()),
+            service: self.service.as_ref().map_or("", |it| it.id.name.as_str()),
+            host,
+            status: self.status.as_u16(),
+            seconds,
+        }
+    }
+
     /// Writes the request to the access log, to the tails that want it and, if it is sampled, to its
     /// trace.
     fn write_entry(&mut self, mut fields: Box<LogFields>, duration: f64) {
         let worker = self.connection.worker();
-        let tails = worker.metrics.tails.reserve(&Completed {
-            route: self.rule.as_ref().map_or("", |rule| rule.route.as_str()),
-            service: self.service.as_ref().map_or("", |it| it.id.name.as_str()),
-            host: &fields.host,
-            status: self.status.as_u16(),
-            seconds: duration,
-        });
+        let completed = self.completed(&fields.host, duration);
+        let tails = worker.metrics.tails.reserve(&completed);
         let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
         if tails.is_empty() && !is_sampled && worker.sinks.access_log.is_none() {
             return;
@@ -503,6 +508,8 @@ impl Drop for ExchangeRecord {
         self.count(&worker.counters, duration);
         if let Some(fields) = self.log.take() {
             self.write_entry(fields, duration);
+        } else if worker.metrics.tails.is_active() {
+            worker.metrics.tails.skip(&self.completed("", duration));
         }
         connection.end_exchange();
     }
