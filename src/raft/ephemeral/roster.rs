@@ -212,15 +212,7 @@ fn apply(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Incarnation;
-
-    fn member(port: usize, incarnation: u8) -> Member {
-        Member {
-            peer_address: format!("h:{port}"),
-            admin_address: String::new(),
-            incarnation: Incarnation([incarnation; 16]),
-        }
-    }
+    use crate::raft::tests::member;
 
     #[test]
     fn a_join_is_repeatable_and_replaces_only_an_ephemeral_member() {

@@ -462,14 +462,7 @@ pub(super) fn read_response(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn member(port: u16, incarnation: u8) -> Member {
-        Member {
-            peer_address: format!("h:{port}"),
-            admin_address: String::new(),
-            incarnation: Incarnation([incarnation; 16]),
-        }
-    }
+    use crate::raft::tests::member;
 
     #[test]
     fn admission_depends_on_id_address_and_incarnation() {

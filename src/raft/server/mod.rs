@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendEntriesResponse, VoteRequest};
 use prost::Message as _;
 use tokio::time::Instant;
 use tonic::transport::Server;
@@ -31,7 +31,7 @@ use crate::model::{NodeId, Revision};
 use crate::pb::peer as pb;
 use crate::pb::peer::peer_server::{Peer, PeerServer};
 use crate::pb::peer::snapshot_request::Part;
-use crate::store::Snapshot;
+use crate::store::{Snapshot, TypeConfig};
 
 /// The maximum number of concurrent calls on one connection.
 const STREAMS_MAX: u32 = 8192;
@@ -167,6 +167,17 @@ impl PeerService {
         self.shared.identity.check_vote(header, vote)?;
         Ok(raft)
     }
+
+    /// Admits and decodes the request for a vote or a pre-vote.
+    fn admit_candidate(
+        &self,
+        request: Request<pb::VoteRequest>,
+    ) -> Result<(Raft, VoteRequest<TypeConfig>), Status> {
+        let (request, sender) = split_request(request);
+        let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
+        let request = wire::read_vote_request(&request).map_err(malformed)?;
+        Ok((raft, request))
+    }
 }
 
 #[tonic::async_trait]
@@ -192,9 +203,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let (request, sender) = split_request(request);
-        let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
-        let request = wire::read_vote_request(&request).map_err(malformed)?;
+        let (raft, request) = self.admit_candidate(request)?;
         let response = raft.vote(request).await.map_err(core_failed)?;
         Ok(Response::new(wire::vote_response(&response)))
     }
@@ -203,9 +212,7 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
-        let (request, sender) = split_request(request);
-        let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
-        let request = wire::read_vote_request(&request).map_err(malformed)?;
+        let (raft, request) = self.admit_candidate(request)?;
         let response = raft.pre_vote(request).await.map_err(core_failed)?;
         Ok(Response::new(wire::vote_response(&response)))
     }

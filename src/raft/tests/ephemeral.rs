@@ -277,7 +277,7 @@ async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
             assert!(refusal.message().contains($text), "{}: {refusal}", stringify!($call));
         )+};
         (@message $message:ident { $($field:ident: $value:expr),* }) => {{
-            #[allow(clippy::needless_update)]
+            #[allow(clippy::needless_update, reason = "only some messages have more fields")]
             let message = pb::$message { $($field: $value,)* ..Default::default() };
             message
         }};

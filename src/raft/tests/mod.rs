@@ -39,6 +39,14 @@ use crate::tls::PeerTls;
 
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 
+pub(super) fn member(port: usize, incarnation: u8) -> store::Member {
+    store::Member {
+        peer_address: format!("h:{port}"),
+        admin_address: String::new(),
+        incarnation: store::Incarnation([incarnation; 16]),
+    }
+}
+
 /// A running node, with the handles that tests use to inspect and disturb it.
 struct Running {
     node: Node,
