@@ -1,10 +1,10 @@
 // Opens every view of the demo under a path prefix, wide and narrow, light and dark. Checks it with axe-core and the
 // keyboard, and writes its picture to target/console. VIEWS can be a pattern for the names of the views.
 import assert from 'node:assert/strict';
-import { mkdirSync } from 'node:fs';
+import { mkdirSync, writeFileSync } from 'node:fs';
 
 import { Console, finish } from '../browser.mjs';
-import { admin, api, inProject, raftgate, startCluster, startDemo, underPrefix, until } from '../cluster.mjs';
+import { admin, api, inProject, raftgate, startCluster, startDemo, startNode, underPrefix, until } from '../cluster.mjs';
 
 const LOOKS = process.env.LOOKS?.split(',') ?? ['1440-light', '1280-dark', '1440-dark', '390-light', '390-dark'];
 const failures = [];
@@ -41,7 +41,17 @@ async function check(view, name, fragment, prepare) {
 const [node] = (await startCluster({ count: 1 })).values();
 const fresh = await Console.open(await underPrefix(admin(1), '/edge'));
 await check(fresh, 'empty', '', () => fresh.shows('Add your first route'));
-node.kill('SIGKILL');
+const proxies = [2, 3, 4].map((id) => {
+  const addresses = `cluster.peer_address = "127.0.1.${id}:7081"\nadmin.address = "127.0.1.${id}:9081"\nlistener = [{ address = "127.0.1.${id}:8081" }]`;
+  writeFileSync(`node${id}.toml`, `data_dir = "data${id}"\ncluster.name = "test"\ncluster.join = "127.0.1.1:7081"\ncluster.ephemeral = true\n${addresses}\n`);
+  return startNode(id);
+});
+raftgate(admin(1), 'route', 'set', 'first', '--to', '127.0.0.1:9');
+await until('the ephemeral nodes have joined', async () => (await api(admin(1), 'GET /v1/cluster')).members.filter((member) => member.revision).length === 4);
+proxies.pop().kill('SIGKILL');
+await check(fresh, 'ephemeral', 'nodes', () => fresh.shows('ephemeral', 'unreachable'));
+await check(fresh, 'ephemeral-overview', '');
+[node, ...proxies].forEach((process) => process.kill('SIGKILL'));
 await check(fresh, 'stale', '', () => fresh.shows('This data is from'));
 await check(fresh, 'failed', 'audit', () => fresh.shows('could not be loaded'));
 await fresh.close();

@@ -85,7 +85,7 @@ const changeTable = (changes) =>
   table('Changes of accounts', changes.slice(0, CHANGES_SHOWN), (change) => `${change.at} ${change.account} ${change.change}`, [
     { heading: 'Time', class: 'muted', cell: ({ at }) => `${day(at)}, ${clock(at)}` },
     { heading: 'Account', cell: (change) => h('span.name', change.account) },
-    { heading: 'Change', cell: (change) => [change.change, ' ', h('code.muted', change.token)] },
+    { heading: 'Change', class: 'folded', cell: (change) => [change.change, ' ', h('code.muted', change.token)] },
     { heading: 'By', class: 'wide', cell: (change) => change.actor },
     { heading: 'Message', class: 'muted long wide', cell: (change) => change.message },
   ]);

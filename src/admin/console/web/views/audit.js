@@ -20,13 +20,19 @@ function detailCell({ resources, created = [], deleted = [], moreResources, mess
   return [h('div', dryRun && 'Dry run: ', refusal ?? message, Number(times) > 1 && ` (${times} times)`), h('span.small', names.join(', '))];
 }
 
+/** @param {Api['AuditLine']} line */
+function accountCell({ account, address, credential, call }) {
+  const origin = [address, credential].filter((part) => part && part !== 'none').join(' · ');
+  return [h('span.name', account ?? 'unknown'), h('span.small', origin), h('div.code.narrow', call)];
+}
+
 /** @param {Api['AuditLine'][]} lines */
 const lineTable = (lines) =>
   table('Audit lines', lines, (line) => `${line.node} ${line.time} ${line.call}`, [
     { heading: 'Time', class: 'muted', cell: ({ time }) => (day(time) === 'Today' ? clock(time, true) : `${day(time)}, ${clock(time)}`) },
     { heading: 'Status', cell: ({ status }) => badge(!status ? 'neutral' : status < 400 ? 'good' : status === 401 || status === 403 ? 'bad' : 'warning', status ?? 'unknown') },
-    { heading: 'Account', cell: (line) => [h('span.name', line.account ?? 'unknown'), h('span.small', [line.address, line.credential].filter((part) => part && part !== 'none').join(' · '))] },
-    { heading: 'Call', class: 'code clipped folded', cell: (line) => h('span', { title: line.call }, line.call) },
+    { heading: 'Account', class: 'folded', cell: accountCell },
+    { heading: 'Call', class: 'code clipped wide', cell: (line) => h('span', { title: line.call }, line.call) },
     { heading: 'Details', class: 'long wide', cell: detailCell },
     { heading: 'Node', class: 'number muted wide', cell: (line) => line.node },
     { heading: 'Revision', class: 'number wide', cell: ({ revision, status }) => (revision && status && status < 400 ? h('a.action', { href: href(['history', revision]) }, revision) : '–') },

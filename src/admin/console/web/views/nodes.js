@@ -52,7 +52,7 @@ const members = (status) => [
     { heading: 'Admin address', class: 'code muted wide', cell: (node) => node.adminAddress },
     { heading: 'Peer address', class: 'code muted wide', cell: (node) => node.peerAddress },
     { heading: 'Version', class: 'muted wide', cell: (node) => node.version },
-    { heading: 'Requests/s', class: 'number', cell: ({ traffic }) => (traffic ? rate(traffic.rate) : '–') },
+    { heading: 'Requests/s', class: 'number wide', cell: ({ traffic }) => (traffic ? rate(traffic.rate) : '–') },
     { heading: '5xx', class: 'number wide', cell: ({ traffic }) => (traffic ? errorShare(traffic.errorShare) : '–') },
     { heading: 'p99', class: 'number wide', cell: ({ traffic }) => duration(traffic?.p99) },
   ]),
