@@ -6,7 +6,7 @@ use reqwest::Method;
 use super::arguments::{ClusterCommand, Output};
 use super::client::Client;
 use super::print::{BAD, GOOD, WARN, or_dash, out, print_or_parse, styled, table};
-use super::prompt::confirm_warnings;
+use super::prompt::{confirm_warnings, is_redirected};
 use crate::api::{
     AddMember, ChangeMember, ClusterStatus, FeatureLevel, Member, MemberRole, Membership,
     RaiseFeatureLevel, TransferLeadership,
@@ -39,7 +39,10 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
         ClusterCommand::Demote { id } => set_role(client, id, MemberRole::Learner).await?,
         ClusterCommand::Remove { id, yes } => {
             let status: ClusterStatus = client.get("/v1/cluster").await?;
-            confirm_warnings(&removal_warnings(&status.members, id), yes)?;
+            confirm_warnings(
+                &removal_warnings(&status.members, id),
+                yes || is_redirected(),
+            )?;
             let response: Membership = client.remove(&format!("/v1/cluster/members/{id}")).await?;
             let removed = styled(GOOD, "removed");
             out(format!("node {id} {removed}; its id will never be reused"));

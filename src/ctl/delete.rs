@@ -9,7 +9,7 @@ use super::arguments::DeleteArguments;
 use super::client::{CallError, Client};
 use super::documents::{Item, ItemReceiver as _, read_files};
 use super::print::{GOOD, out, styled, warning};
-use super::prompt::{confirm_warnings, should_prompt};
+use super::prompt::{confirm_warnings, is_redirected, should_prompt};
 use super::reading::{Reading, lock};
 use crate::api::{Op, Operation, Transaction, WriteResult};
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
@@ -44,12 +44,13 @@ pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         }
         outcome
     };
-    let shown = if should_prompt(arguments.yes) {
+    let yes = arguments.yes || is_redirected();
+    let shown = if should_prompt(yes) {
         send("/v1/transactions?dryRun=true").await?.warnings
     } else {
         Vec::new()
     };
-    confirm_warnings(&shown, arguments.yes)?;
+    confirm_warnings(&shown, yes)?;
     let mut response = send("/v1/transactions").await?;
     // Older nodes do not report "deleted" in their results.
     for (kind, name) in &keys {

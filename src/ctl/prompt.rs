@@ -7,9 +7,15 @@ use super::print::{WARN, note, out, styled, warning};
 
 const QUESTION: &str = "Type \"yes\" to continue:";
 
-/// Returns true if the command runs on a terminal without `--yes`. Scripts are never prompted.
+/// Returns true if the command runs on a terminal without `--yes`.
 pub(super) fn should_prompt(yes: bool) -> bool {
     !yes && terminal().is_some()
+}
+
+/// Returns true if stdin or stderr is redirected. `delete` and `cluster remove` then never prompt,
+/// because scripts that are started from a terminal rely on that.
+pub(super) fn is_redirected() -> bool {
+    !(stdin().is_terminal() && stderr().is_terminal())
 }
 
 /// Opens the terminal if stdin or stderr is one. The other may be a pipe, as in `apply -f -` or

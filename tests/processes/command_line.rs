@@ -72,6 +72,11 @@ async fn deleting_a_resource_in_use_prompts_on_a_terminal_and_warns_in_a_script(
             "Type \"yes\"",
         ),
         ("on_terminal raftgate delete service shop --yes", 0, "!Type"),
+        (
+            "on_terminal 'raftgate delete service shop </dev/null'",
+            0,
+            "!Type",
+        ),
         ("raftgate delete service shop", 0, "Service shop deleted"),
     ] {
         cluster
