@@ -29,7 +29,7 @@ fn configure(node: &Node, keys: &str) {
 
 impl Cluster {
     /// Prepares an ephemeral node whose first `join` address is dead.
-    fn prepare_ephemeral(&mut self, keys: &str) -> usize {
+    pub(crate) fn prepare_ephemeral(&mut self, keys: &str) -> usize {
         let index = self.prepare_joining(0);
         let dead = self.host(99);
         let node = &self.nodes[index];

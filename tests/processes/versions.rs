@@ -120,6 +120,11 @@ async fn two_versions_agree_until_all_support_the_next_level() {
     );
     wait_for_same_state(&cluster).await;
 
+    // An ephemeral node of the old version does not block the raise, even if it is silent.
+    let proxy = cluster.prepare_ephemeral("");
+    cluster.nodes[proxy].start();
+    cluster.wait_ready(proxy).await;
+    cluster.nodes[proxy].kill();
     for index in (0..3).filter(|&index| index != new) {
         upgrade(&mut cluster, index, &next).await;
     }

@@ -90,10 +90,28 @@ async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
     cluster.stop().await;
 }
 
-/// Forwards connections to `target`, at about `rate` bytes per second towards it.
-async fn slow_link(listener: TcpListener, target: std::net::SocketAddr, rate: u32) {
+impl Cluster {
+    /// Starts a learner behind a link, and returns the future that operates the link. It forwards
+    /// about 3 MB per second to the learner, and adds them to `received`.
+    async fn start_slow_learner(
+        &mut self,
+        label: u64,
+        received: Arc<AtomicU64>,
+    ) -> impl Future<Output = ()> + use<> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let link = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let advertised = link.local_addr().unwrap().to_string();
+        self.advertised.insert(label, advertised);
+        let target = listener.local_addr().unwrap();
+        self.start_learner(label, listener).await;
+        slow_link(link, target, received)
+    }
+}
+
+async fn slow_link(listener: TcpListener, target: std::net::SocketAddr, received: Arc<AtomicU64>) {
     let mut links = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {
+        let received = Arc::clone(&received);
         links.spawn(async move {
             let (mut from_client, mut to_client) = client.into_split();
             let (mut from_server, mut to_server) = TcpStream::connect(target).await?.into_split();
@@ -101,7 +119,9 @@ async fn slow_link(listener: TcpListener, target: std::net::SocketAddr, rate: u3
                 let mut buffer = vec![0; 65_536];
                 while let count @ 1.. = from_client.read(&mut buffer).await? {
                     to_server.write_all(&buffer[..count]).await?;
-                    sleep(Duration::from_secs(count as u64) / rate).await;
+                    received.fetch_add(count as u64, Ordering::Relaxed);
+                    // This limits the rate, and waits for no event.
+                    sleep(Duration::from_secs(count as u64) / 3_000_000).await;
                 }
                 to_server.shutdown().await
             };
@@ -113,13 +133,7 @@ async fn slow_link(listener: TcpListener, target: std::net::SocketAddr, rate: u3
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_learner_does_not_keep_the_log_from_being_purged() {
     let mut cluster = Cluster::start(1).await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let link = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    cluster
-        .advertised
-        .insert(2, link.local_addr().unwrap().to_string());
-    let link = tokio::spawn(slow_link(link, listener.local_addr().unwrap(), 3_000_000));
-    cluster.start_learner(2, listener).await;
+    let link = tokio::spawn(cluster.start_slow_learner(2, Arc::default()).await);
     cluster.joined(2).await;
     let (leader, learner) = (cluster.node(1), cluster.node(2));
     let large = "x".repeat(900_000);
@@ -133,5 +147,48 @@ async fn a_slow_learner_does_not_keep_the_log_from_being_purged() {
     })
     .await;
     link.abort();
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: sends six large snapshots"]
+async fn snapshots_go_to_four_learners_at_a_time() {
+    let mut cluster = Cluster::start(1).await;
+    let leader = cluster.node(1);
+    let large = "x".repeat(900_000);
+    let mut number = 0;
+    while leader.status().purged_index < 30 {
+        number += 1;
+        assert!(number < 300, "not purged: {:?}", leader.status());
+        put_at(
+            &leader,
+            &format!("large-{}", number % 20),
+            &format!("{number}{large}"),
+        )
+        .await;
+    }
+    let received: [Arc<AtomicU64>; 6] = Default::default();
+    let mut links = Vec::new();
+    for (label, received) in (2..).zip(&received) {
+        links.push(
+            cluster
+                .start_slow_learner(label, Arc::clone(received))
+                .await,
+        );
+    }
+    let mut links = JoinSet::from_iter(links);
+    let beyond = |bytes| {
+        let counts = received.iter().map(|count| count.load(Ordering::Relaxed));
+        counts.filter(|&count| count > bytes).count()
+    };
+    // A transfer ends once the rest of its 18 MB or more is in buffers, which hold less than half.
+    eventually("one learner has half of the snapshot", || {
+        let (begun, has_half) = (beyond(200_000), beyond(9_000_000) > 0);
+        assert!(has_half || begun <= 4, "{received:?}");
+        has_half
+    })
+    .await;
+    eventually("a fifth learner gets its turn", || beyond(200_000) > 4).await;
+    links.abort_all();
     cluster.stop().await;
 }
