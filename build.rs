@@ -1,9 +1,10 @@
 //! Compiles `proto/` with protox, a protobuf compiler written in Rust, so `protoc` is not needed.
-//! Also lists the console's files, which are embedded as they are.
+//! Also lists the console's files, which are embedded as they are, and finds the commit.
 
 use std::error::Error;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::{env, fs, io};
 
 const CONSOLE: &str = "src/admin/console/web";
@@ -14,7 +15,25 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .compile_fds(descriptors)?;
+    println!("cargo:rustc-env=BUILD_COMMIT={}", commit());
     list_console_files()
+}
+
+/// Returns `BUILD_COMMIT`, or the commit of the sources, or `unknown` outside a repository.
+fn commit() -> String {
+    // Watching `.git` instead would compile everything again after each commit.
+    for path in ["src", "Cargo.toml", "Cargo.lock"] {
+        println!("cargo:rerun-if-changed={path}");
+    }
+    println!("cargo:rerun-if-env-changed=BUILD_COMMIT");
+    let described = || {
+        let arguments = "--git-dir=.git describe --always --abbrev=8 --exclude=* --dirty=-modified";
+        let output = Command::new("git").args(arguments.split(' ')).output();
+        String::from_utf8(output.ok()?.stdout).ok()
+    };
+    let found = env::var("BUILD_COMMIT").ok().or_else(described);
+    let word = found.as_deref().and_then(|it| it.split_whitespace().next());
+    word.unwrap_or("unknown").to_owned()
 }
 
 fn list_console_files() -> Result<(), Box<dyn Error>> {

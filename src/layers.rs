@@ -55,7 +55,7 @@ const OWNED: [(&str, &[&str]); 24] = [
     ("axum", &["admin"]),
     ("arc_swap", &["table"]),
     ("imbl", &["model", "table"]),
-    ("ring", &["secrets", "policy"]),
+    ("aws_lc_rs", &["secrets", "policy"]),
     ("jsonwebtoken", &["policy"]),
     ("bcrypt", &["policy", "admin"]),
     ("hickory_resolver", &["dns"]),

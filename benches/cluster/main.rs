@@ -291,7 +291,7 @@ fn difference((live, responded_at): (u128, u128)) -> Duration {
 #[tokio::main]
 async fn main() {
     // The clients need a crypto provider, although they do not use TLS here.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let rounds = setting("ROUNDS", 3);
     let length = Duration::from_secs(setting("SECONDS_PER_ROUND", 5));
     if std::env::args().any(|argument| argument == "failover") {

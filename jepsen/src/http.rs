@@ -17,7 +17,7 @@ pub(crate) const ADMIN_TOKEN: &str = "token-of-the-fault-suite";
 /// Requests carry [`ADMIN_TOKEN`] unless they set their own `Authorization` header.
 pub(crate) fn builder(connect: Duration, response: Duration) -> ClientBuilder {
     // An error only means that an earlier call installed the provider.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let bearer = HeaderValue::try_from(format!("Bearer {ADMIN_TOKEN}"));
     let headers = HeaderMap::from_iter(bearer.map(|bearer| (AUTHORIZATION, bearer)));
     // The suite never verifies certificates, so do not require or load the system's root

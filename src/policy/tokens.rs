@@ -1,20 +1,20 @@
 //! Verifies callers' JSON Web Tokens (RFC 7519, 8725).
 //!
 //! `jsonwebtoken` checks the header, signature and registered claims. Like the rest of the program,
-//! it uses ring for cryptography. A valid token is cached until it expires, or until the method or
-//! keys used to verify it change.
+//! it uses aws-lc-rs for cryptography. A valid token is cached until it expires, or until the
+//! method or keys used to verify it change.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use aws_lc_rs::{hmac, signature as crypto};
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, new_error};
 use jsonwebtoken::signature::{self, Verifier};
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind, Header, Validation, decode, decode_header,
 };
-use ring::{hmac, signature as ring_signature};
 use serde_json::Value;
 
 use super::Checks;
@@ -230,7 +230,7 @@ fn verify_with(
     static PROVIDER: Once = Once::new();
     PROVIDER.call_once(|| {
         // This cannot fail, because no other code installs a provider.
-        let _ = RING.install_default();
+        let _ = VERIFIERS.install_default();
     });
     let mut validation = Validation::new(algorithm);
     validation.leeway = method.leeway.as_secs();
@@ -286,14 +286,14 @@ pub(super) fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {
     }
 }
 
-/// A crypto provider that verifies signatures with ring and cannot sign.
-static RING: CryptoProvider = CryptoProvider {
+/// A crypto provider that verifies signatures with aws-lc-rs and cannot sign.
+static VERIFIERS: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(new_error(ErrorKind::UnsupportedAlgorithm)),
     verifier_factory: |algorithm, key| {
         if algorithm.family() != key.family() {
             return Err(new_error(ErrorKind::InvalidAlgorithm));
         }
-        Ok(Box::new(RingVerifier {
+        Ok(Box::new(SignatureVerifier {
             algorithm: *algorithm,
             key: key.clone(),
         }))
@@ -301,12 +301,12 @@ static RING: CryptoProvider = CryptoProvider {
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-struct RingVerifier {
+struct SignatureVerifier {
     algorithm: Algorithm,
     key: DecodingKey,
 }
 
-impl Verifier<Vec<u8>> for RingVerifier {
+impl Verifier<Vec<u8>> for SignatureVerifier {
     fn verify(&self, message: &[u8], signature: &Vec<u8>) -> Result<(), signature::Error> {
         if let (Some(hash), DecodingKeyKind::SecretOrDer(key)) =
             (hmac_of(self.algorithm), self.key.kind())
@@ -314,28 +314,28 @@ impl Verifier<Vec<u8>> for RingVerifier {
             let verified = hmac::verify(&hmac::Key::new(hash, key), message, signature);
             return verified.map_err(|_| signature::Error::new());
         }
-        let rsa: Option<&ring_signature::RsaParameters> = match self.algorithm {
-            Algorithm::RS256 => Some(&ring_signature::RSA_PKCS1_2048_8192_SHA256),
-            Algorithm::RS384 => Some(&ring_signature::RSA_PKCS1_2048_8192_SHA384),
-            Algorithm::RS512 => Some(&ring_signature::RSA_PKCS1_2048_8192_SHA512),
-            Algorithm::PS256 => Some(&ring_signature::RSA_PSS_2048_8192_SHA256),
-            Algorithm::PS384 => Some(&ring_signature::RSA_PSS_2048_8192_SHA384),
-            Algorithm::PS512 => Some(&ring_signature::RSA_PSS_2048_8192_SHA512),
+        let rsa: Option<&crypto::RsaParameters> = match self.algorithm {
+            // Some issuers have keys of 2047 bits. `Jwk` refuses keys that have fewer bytes.
+            Algorithm::RS256 => Some(&crypto::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY),
+            Algorithm::RS384 => Some(&crypto::RSA_PKCS1_2048_8192_SHA384),
+            Algorithm::RS512 => Some(&crypto::RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY),
+            Algorithm::PS256 => Some(&crypto::RSA_PSS_2048_8192_SHA256),
+            Algorithm::PS384 => Some(&crypto::RSA_PSS_2048_8192_SHA384),
+            Algorithm::PS512 => Some(&crypto::RSA_PSS_2048_8192_SHA512),
             _ => None,
         };
         let verified = match (self.key.kind(), rsa) {
             (DecodingKeyKind::RsaModulusExponent { n, e }, Some(algorithm)) => {
-                ring_signature::RsaPublicKeyComponents { n, e }
-                    .verify(algorithm, message, signature)
+                crypto::RsaPublicKeyComponents { n, e }.verify(algorithm, message, signature)
             }
             (DecodingKeyKind::SecretOrDer(key), None) => {
-                let algorithm: &dyn ring_signature::VerificationAlgorithm = match self.algorithm {
-                    Algorithm::ES256 => &ring_signature::ECDSA_P256_SHA256_FIXED,
-                    Algorithm::ES384 => &ring_signature::ECDSA_P384_SHA384_FIXED,
-                    Algorithm::EdDSA => &ring_signature::ED25519,
+                let algorithm: &dyn crypto::VerificationAlgorithm = match self.algorithm {
+                    Algorithm::ES256 => &crypto::ECDSA_P256_SHA256_FIXED,
+                    Algorithm::ES384 => &crypto::ECDSA_P384_SHA384_FIXED,
+                    Algorithm::EdDSA => &crypto::ED25519,
                     _ => return Err(signature::Error::new()),
                 };
-                ring_signature::UnparsedPublicKey::new(algorithm, key).verify(message, signature)
+                crypto::UnparsedPublicKey::new(algorithm, key).verify(message, signature)
             }
             _ => return Err(signature::Error::new()),
         };
@@ -343,7 +343,7 @@ impl Verifier<Vec<u8>> for RingVerifier {
     }
 }
 
-impl JwtVerifier for RingVerifier {
+impl JwtVerifier for SignatureVerifier {
     fn algorithm(&self) -> Algorithm {
         self.algorithm
     }

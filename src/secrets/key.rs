@@ -1,9 +1,9 @@
 //! A sealing key and the subkeys derived from it.
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, KeyType, Salt};
-use ring::hmac;
-use ring::rand::SecureRandom;
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SecureRandom;
 use zeroize::Zeroizing;
 
 /// The length of a key, in bytes.
@@ -19,8 +19,8 @@ const SALT: &[u8] = b"raftgate secrets 1";
 #[derive(Debug)]
 pub(super) struct Failed;
 
-impl From<ring::error::Unspecified> for Failed {
-    fn from(_: ring::error::Unspecified) -> Failed {
+impl From<aws_lc_rs::error::Unspecified> for Failed {
+    fn from(_: aws_lc_rs::error::Unspecified) -> Failed {
         Failed
     }
 }

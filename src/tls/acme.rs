@@ -1,5 +1,5 @@
-//! The keys and certificates that ACME needs. Keys use ECDSA on P-256, because ring cannot generate
-//! RSA keys.
+//! The keys and certificates that ACME needs. Keys use ECDSA on P-256, which every CA and
+//! client supports.
 
 use std::sync::Arc;
 

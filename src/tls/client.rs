@@ -40,9 +40,9 @@ pub fn client_config(files: &ClientFiles) -> Result<ClientConfig, FileError> {
     };
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions();
-    // ring supports both TLS 1.2 and TLS 1.3.
+    // The provider supports both TLS 1.2 and TLS 1.3.
     let config = config
-        .expect("ring serves the default versions of TLS")
+        .expect("the provider serves the default versions of TLS")
         .with_root_certificates(roots);
     match &files.identity {
         None => Ok(config.with_no_client_auth()),

@@ -24,10 +24,10 @@
 //! | `acme` | creates keys, signing requests and challenge certificates |
 //! | `authority` | creates certificates, for `raftgate certs` and for tests |
 //!
-//! All code explicitly uses ring as its cryptography provider, so nothing depends on a process-wide
-//! default. Revocation lists are deliberately omitted, because short validity periods and CA
-//! rotation serve the same purpose. Session resumption between peers is also omitted, because their
-//! connections are long-lived.
+//! All code explicitly uses aws-lc-rs as its cryptography provider, so nothing depends on a
+//! process-wide default. Revocation lists are deliberately omitted, because short validity periods
+//! and CA rotation serve the same purpose. Session resumption between peers is also omitted,
+//! because their connections are long-lived.
 
 pub(crate) mod acme;
 mod admin;
@@ -59,5 +59,5 @@ pub use peer::{PeerFiles, PeerTls};
 
 /// Returns the cryptography provider.
 fn provider() -> Arc<CryptoProvider> {
-    Arc::new(crypto::ring::default_provider())
+    Arc::new(crypto::aws_lc_rs::default_provider())
 }

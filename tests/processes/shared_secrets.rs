@@ -2,11 +2,11 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use rcgen::PublicKeyData as _;
 use reqwest::Method;
-use ring::hmac;
 use serde_json::{Value, json};
 
 use crate::harness::{Backend, Cluster, route};

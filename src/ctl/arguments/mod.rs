@@ -41,7 +41,7 @@ use crate::model::secret_text::HIDDEN;
 #[derive(Debug, Parser)]
 #[command(
     name = "raftgate",
-    version,
+    version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")"),
     about = "HTTP gateway that replicates its own configuration with Raft",
     after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` found differences."
 )]

@@ -8,22 +8,24 @@ const ISSUER: &str = "https://login.example.com";
 
 /// A key pair that signs tokens.
 struct Signer {
-    key: ring::signature::Ed25519KeyPair,
+    key: aws_lc_rs::signature::Ed25519KeyPair,
     id: &'static str,
 }
 
 impl Signer {
     fn new(id: &'static str) -> Signer {
-        let key = ring::signature::Ed25519KeyPair::generate_pkcs8(&ring::rand::SystemRandom::new())
-            .unwrap();
+        let key = aws_lc_rs::signature::Ed25519KeyPair::generate_pkcs8(
+            &aws_lc_rs::rand::SystemRandom::new(),
+        )
+        .unwrap();
         Signer {
-            key: ring::signature::Ed25519KeyPair::from_pkcs8(key.as_ref()).unwrap(),
+            key: aws_lc_rs::signature::Ed25519KeyPair::from_pkcs8(key.as_ref()).unwrap(),
             id,
         }
     }
 
     fn jwk(&self) -> Value {
-        use ring::signature::KeyPair as _;
+        use aws_lc_rs::signature::KeyPair as _;
         json!({"kty": "OKP", "crv": "Ed25519", "kid": self.id, "use": "sig", "x": base64url(self.key.public_key().as_ref())})
     }
 
@@ -118,10 +120,10 @@ async fn valid_tokens_pass_and_all_invalid_ones_get_the_same_challenge() {
             base64url(br#"{"alg":"HS256","kid":"k1"}"#),
             base64url(claims().to_string().as_bytes())
         );
-        let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, public.as_bytes());
+        let key = aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, public.as_bytes());
         format!(
             "{message}.{}",
-            base64url(ring::hmac::sign(&key, message.as_bytes()).as_ref())
+            base64url(aws_lc_rs::hmac::sign(&key, message.as_bytes()).as_ref())
         )
     };
     let unsigned = format!(

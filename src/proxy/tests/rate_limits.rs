@@ -1,9 +1,9 @@
 //! Tests the rate limits of one node: which requests share a bucket, and the responses that clients
 //! get.
 
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, OK, field, status};

@@ -143,7 +143,7 @@ impl Tls {
     /// Returns an error if the cipher suites are unknown or unusable, or the client CA file is
     /// unreadable or invalid.
     pub fn new(config: &ListenerTlsConfig, http2: bool) -> Result<Tls, TlsError> {
-        let mut provider = crypto::ring::default_provider();
+        let mut provider = crypto::aws_lc_rs::default_provider();
         if !config.cipher_suites.is_empty() {
             provider.cipher_suites = config
                 .cipher_suites
@@ -185,7 +185,8 @@ impl Tls {
         server_config.session_storage = Arc::new(NoServerSessionStorage {});
         match config.session_tickets {
             true => {
-                server_config.ticketer = crypto::ring::Ticketer::new().map_err(TlsError::Tickets)?
+                server_config.ticketer =
+                    crypto::aws_lc_rs::Ticketer::new().map_err(TlsError::Tickets)?
             }
             false => server_config.send_tls13_tickets = 0,
         }

@@ -373,7 +373,7 @@ async fn three_nodes_form_a_cluster_and_write_and_read_anywhere() {
             let member_fine = |member: &MemberStatus| {
                 member.reachable
                     && member.revision == Some(Revision(3))
-                    && member.version == "0.1.0"
+                    && member.version == env!("CARGO_PKG_VERSION")
             };
             status.quorum
                 && status.members.len() == 3

@@ -40,7 +40,7 @@ impl TlsClients {
 
     /// Creates a cache that gets the system's CA certificates from `load`.
     pub(super) fn with_system(load: fn() -> CertificateResult) -> TlsClients {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let system = SystemAuthorities::new(load);
         TlsClients {
             provider,

@@ -36,7 +36,7 @@ impl ServerTls {
         tls: Arc<ServiceTls>,
         certificate: Option<Arc<Certificate>>,
     ) -> ServerTls {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let http = if protocol == ServerProtocol::Http2 {
             Protocol::H2
         } else {

@@ -94,7 +94,7 @@ fn a_client_is_shared_if_the_settings_are_equal() {
 #[tokio::test]
 async fn the_system_cas_are_read_once_and_trusted() {
     let key = PrivateKeyDer::try_from(MACHINE.signing_key.serialize_der()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let builder = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap();

@@ -86,7 +86,7 @@ impl Cluster {
     pub(crate) fn prepare() -> Cluster {
         // Install the crypto provider for TLS clients. This fails harmlessly if another test has
         // already installed it.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let turn = Turn::take(Load::Cluster);
         let (subnet, claim) = claim_subnet();
         let directory = TempDir::with_prefix("raftgate-").unwrap();

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::ring::sign::any_supported_type;
+use rustls::SignatureScheme;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use thiserror::Error;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
+use x509_parser::public_key::PublicKey;
 use zeroize::Zeroize as _;
 
 use crate::model::pem::{self, PemError};
@@ -55,8 +57,8 @@ pub enum CertificateError {
     KeyDamaged(#[source] PemError),
     /// The key type is not supported.
     #[error(
-        "the key cannot be used: expected RSA (2048 to 8192 bits), ECDSA (P-256 or P-384), or \
-         Ed25519"
+        "the key cannot be used: expected RSA (2048, 3072 or 4096 bits), ECDSA (P-256 or P-384), \
+         or Ed25519"
     )]
     KeyType,
     /// The key belongs to a different certificate.
@@ -186,9 +188,11 @@ impl Chain {
         let mut der = pem::private_key(pem)
             .map_err(CertificateError::KeyDamaged)?
             .ok_or(CertificateError::KeySyntax)?;
-        let key = any_supported_type(&der).map_err(|_| CertificateError::KeyType);
+        let key = any_supported_type(&der).ok();
         der.zeroize();
-        let certified = CertifiedKey::new(self.certificates.clone(), key?);
+        let key = key.filter(|key| is_portable(key.as_ref()));
+        let key = key.ok_or(CertificateError::KeyType)?;
+        let certified = CertifiedKey::new(self.certificates.clone(), key);
         if certified.keys_match().is_ok() {
             return Ok(certified);
         }
@@ -202,6 +206,21 @@ impl Chain {
             None => CertificateError::KeyMismatch,
         })
     }
+}
+
+/// Returns true if members of every version can use the key. Other types need a feature level.
+fn is_portable(key: &dyn SigningKey) -> bool {
+    use SignatureScheme::{ECDSA_NISTP256_SHA256, ECDSA_NISTP384_SHA384, ED25519};
+    let public = key.public_key();
+    let info = public.as_deref().map(SubjectPublicKeyInfo::from_der);
+    if let Some(Ok((_, info))) = info
+        && let Ok(PublicKey::RSA(rsa)) = info.parsed()
+    {
+        let modulus = rsa.modulus.strip_prefix(&[0]).unwrap_or(rsa.modulus);
+        return matches!(8 * modulus.len(), 2048 | 3072 | 4096);
+    }
+    let schemes = [ECDSA_NISTP256_SHA256, ECDSA_NISTP384_SHA384, ED25519];
+    key.choose_scheme(&schemes).is_some()
 }
 
 fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {

@@ -20,7 +20,7 @@ pub(crate) struct Jwk {
     pub(crate) algorithms: Vec<SignatureAlgorithm>,
 }
 
-/// A public key in the form that ring expects.
+/// A public key in the form that aws-lc-rs expects.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum KeyMaterial {
     /// Big-endian numbers without leading zeros.

@@ -1,0 +1,101 @@
+#!/usr/bin/env -S python3 -B
+"""Measures raftgate next to HAProxy, nginx, Envoy, Traefik and Caddy, which must be in PATH.
+
+Each proxy runs on core 0 with one worker. The backend and the load generator share core 1. The proxies take turns, and start anew in
+every round, so that a slow phase of the machine affects all of them. Also needs wrk, h2load and openssl, and raftgate-load in PATH
+(`cargo install --path benches/load --locked`).
+"""
+
+import argparse
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from peers import report
+from peers.loads import CASES, LOAD_PROGRAM, Case
+from peers.processes import LOAD_CORE, PROXY_CORE, BenchmarkError, free_ports, running, status
+from peers.proxies import PEERS, Proxy, Raftgate, create_certificates
+
+
+def measure(proxy: Proxy, cases: list[Case], seconds: int) -> Iterator[tuple[str, float]]:
+    """Starts the proxy, and yields one figure per row."""
+    with running(proxy.configure(), PROXY_CORE, proxy.directory) as process:
+        proxy.complete(process)
+        process.await_ok(proxy.port, proxy.prefixes[-1])
+        if status(proxy.port, "/nowhere/") != 404:
+            raise BenchmarkError(f"{proxy.program} does not respond with 404 to a path without a route")
+        for case in cases:
+            # This warms up connections, caches and allocators.
+            case.load(proxy, 1)
+            before = process.cpu_seconds()
+            result = case.load(proxy, seconds)
+            cpu_time = (process.cpu_seconds() - before) * 1e6 / result.requests
+            if cpu_time < 1:
+                raise BenchmarkError(f"{proxy.program} does its work in another process; put the real program in PATH")
+            yield case.title, result.latency or cpu_time
+            if case is CASES["get"]:
+                yield report.MEMORY, process.memory_mib()
+
+
+def run_round(proxies: dict[str, type[Proxy]], options: argparse.Namespace, work: Path, backend: int) -> Iterator[tuple[str, str, float]]:
+    for routes in sorted({CASES[key].routes for key in options.cases}):
+        for name, kind in proxies.items():
+            cases = [CASES[key] for key in options.cases if CASES[key].routes == routes and (kind.has_tls or not CASES[key].needs_tls)]
+            with tempfile.TemporaryDirectory(dir=work) as directory:
+                for row, figure in measure(kind(Path(directory), backend, routes), cases, options.seconds):
+                    yield row, name, figure
+
+
+def compare(proxies: dict[str, type[Proxy]], options: argparse.Namespace) -> report.Figures:
+    figures: report.Figures = {}
+    [port] = free_ports(1)
+    with tempfile.TemporaryDirectory() as work, running([LOAD_PROGRAM, "backend", port], LOAD_CORE, Path(work)) as backend:
+        backend.await_ok(port, "/")
+        create_certificates(Path(work))
+        for number in range(1, options.rounds + 1):
+            print(f"round {number} of {options.rounds}", file=sys.stderr)
+            for row, name, figure in run_round(proxies, options, Path(work), port):
+                figures.setdefault(row, {}).setdefault(name, []).append(figure)
+    return figures
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("programs", metavar="PROGRAM", nargs="+", type=Path, help="builds of raftgate; their file names head the columns")
+    add("--peers", nargs="*", choices=PEERS, default=list(PEERS), help="the other proxies (default: all)")
+    add("--cases", nargs="+", choices=CASES, default=list(CASES), help="the loads (default: all)")
+    add("--rounds", type=int, default=9, help="number of rounds (default: 9)")
+    add("--seconds", type=int, default=2, help="duration of one measurement (default: 2)")
+    add("--chart", type=Path, metavar="FILE", help="write a chart in SVG")
+    options = parser.parse_args()
+    if min(options.rounds, options.seconds) < 1:
+        parser.error("--rounds and --seconds must be positive")
+    if len({program.name for program in options.programs}) < len(options.programs):
+        parser.error("the programs must have different file names")
+    peers = [PEERS[name].program for name in options.peers]
+    for program in [*(program.absolute() for program in options.programs), *peers, LOAD_PROGRAM, "wrk", "h2load", "openssl"]:
+        if not shutil.which(program):
+            parser.error(f"{program} is not installed")
+    return options
+
+
+def main() -> None:
+    options = parse_options()
+    os.sched_setaffinity(0, {LOAD_CORE})
+    own = {program.name: type("Build", (Raftgate,), {"program": str(program.absolute())}) for program in options.programs}
+    proxies = own | {name: PEERS[name] for name in options.peers}
+    figures = compare(proxies, options)
+    print(report.absolute(figures, list(proxies)), report.relative(figures, list(own)), sep="\n\n")
+    if options.chart:
+        options.chart.write_text(report.chart(figures, list(proxies), list(own)))
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (BenchmarkError, KeyboardInterrupt) as error:
+        sys.exit(str(error) or "interrupted")

@@ -1,0 +1,1 @@
+"""The parts of compare.py: processes, the proxies' configurations, the loads, and the report."""

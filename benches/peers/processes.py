@@ -1,0 +1,78 @@
+"""Runs a process on one core, and reads its CPU time and memory."""
+
+import http.client
+import os
+import socket
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+
+PROXY_CORE = 0
+LOAD_CORE = 1
+START_TIMEOUT = 120
+
+Command = list[str | int | Path]
+
+
+class BenchmarkError(Exception):
+    """A proxy that does not start, or a request that fails."""
+
+
+def free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
+
+
+def output(command: Command) -> str:
+    result = subprocess.run(list(map(str, command)), capture_output=True, text=True, check=False, timeout=120)
+    if result.returncode:
+        raise BenchmarkError(f"{command[0]}: {result.stderr.strip()[-500:]}")
+    return result.stdout
+
+
+def status(port: int, path: str) -> int | None:
+    try:
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().status
+    except (OSError, http.client.HTTPException):
+        return None
+
+
+class Process:
+    """A server that stays in the foreground, and does all of its work in this process."""
+
+    def __init__(self, process: subprocess.Popen[bytes], log: Path) -> None:
+        self.process = process
+        self.log = log
+
+    def await_ok(self, port: int, path: str) -> None:
+        deadline = time.monotonic() + START_TIMEOUT
+        while status(port, path) != 200:
+            if self.process.poll() is not None or time.monotonic() > deadline:
+                raise BenchmarkError(f"{self.process.args} does not serve {path}:\n{self.log.read_text()[-1000:]}")
+            time.sleep(0.02)
+
+    def cpu_seconds(self) -> float:
+        """Reads the clock of clock_getcpuclockid(3), which covers all threads."""
+        return time.clock_gettime(~self.process.pid << 3 | 2)
+
+    def memory_mib(self) -> float:
+        """Returns the proportional set size."""
+        rollup = Path(f"/proc/{self.process.pid}/smaps_rollup").read_text()
+        return int(rollup.partition("\nPss:")[2].split()[0]) / 1024
+
+
+@contextmanager
+def running(command: Command, core: int, directory: Path) -> Iterator[Process]:
+    log = directory / "log"
+    environment = {key: value for key, value in os.environ.items() if not key.startswith("RAFTGATE_")}
+    environment |= {"GOMAXPROCS": "1", "XDG_CONFIG_HOME": str(directory), "XDG_DATA_HOME": str(directory)}
+    pinned = ["taskset", "-c", str(core), *map(str, command)]
+    with log.open("w") as file, subprocess.Popen(pinned, cwd=directory, env=environment, stdout=file, stderr=file) as process:
+        try:
+            yield Process(process, log)
+        finally:
+            process.kill()

@@ -1,0 +1,57 @@
+"""Turns the figures of all rounds into Markdown tables and a chart."""
+
+from statistics import median
+
+from .loads import CASES
+
+MEMORY = "memory after the GET run, MiB"
+ROWS = [*(case.title for case in CASES.values()), MEMORY]
+
+# For each row and proxy, one figure per round.
+Figures = dict[str, dict[str, list[float]]]
+
+
+def spread(values: list[float], digits: int) -> str:
+    return f"{median(values):,.{digits}f} ({min(values):,.{digits}f}-{max(values):,.{digits}f})"
+
+
+def table(heading: str, columns: list[str], rows: dict[str, list[str]]) -> str:
+    lines = [[heading, *columns], ["---"] * (1 + len(columns)), *([title, *cells] for title, cells in rows.items())]
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def absolute(figures: Figures, names: list[str]) -> str:
+    def cell(values: list[float] | None) -> str:
+        return spread(values, int(median(values) < 100)) if values else ""
+
+    return table("µs", names, {row: [cell(figures[row].get(name)) for name in names] for row in ROWS if row in figures})
+
+
+def relative(figures: Figures, names: list[str]) -> str:
+    """Divides each round's figure by HAProxy's, or for TLS by that of the better of HAProxy and nginx."""
+    rows = {}
+    for case in CASES.values():
+        row = figures.get(case.title, {})
+        if peers := [row[name] for name in ("HAProxy", "nginx")[: 1 + case.needs_tls] if name in row]:
+            best = min(peers, key=median)
+            rows[case.title] = [spread([own / peer for own, peer in zip(row[name], best, strict=True)], 2) for name in names]
+    return table("ratio", names, rows)
+
+
+def chart(figures: Figures, names: list[str], own: list[str]) -> str:
+    """Draws one panel of bars per case, each to its own scale."""
+    titles = [CASES[key].title for key in ("get", "routes", "post", "http2") if CASES[key].title in figures]
+    panel_height = 44 + 22 * len(names)
+    parts = ['<text x="16" y="26" font-size="15" font-weight="600">CPU time per request in µs; shorter is better</text>']
+    for index, title in enumerate(titles):
+        left, top = 16 + 400 * (index % 2), 60 + panel_height * (index // 2)
+        medians = {name: median(figures[title][name]) for name in names}
+        parts.append(f'<text x="{left}" y="{top}" font-weight="600">{title}</text>')
+        for line, name in enumerate(sorted(names, key=medians.__getitem__), 1):
+            y, width = top + 22 * line, round(260 * medians[name] / max(medians.values()))
+            parts.append(f'<text x="{left}" y="{y}">{name}</text>')
+            parts.append(f'<rect x="{left + 70}" y="{y - 12}" width="{width}" height="15" rx="2" fill="{"#2457c5" if name in own else "#a9b1bd"}"/>')
+            parts.append(f'<text x="{left + 76 + width}" y="{y}">{medians[name]:.0f}</text>')
+    height = 36 + panel_height * ((len(titles) + 1) // 2)
+    start = f'<svg xmlns="http://www.w3.org/2000/svg" width="816" height="{height}" font-family="sans-serif" font-size="13" fill="#1b2029">'
+    return "\n".join([start, '<rect width="100%" height="100%" fill="#fff"/>', *parts, "</svg>\n"])
