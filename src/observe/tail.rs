@@ -16,6 +16,9 @@ use super::{AccessEntry, RouteFilter};
 pub(crate) const TAILS_MAX: usize = 8;
 /// The number of lines per second that a tail gets from one node.
 const LINES_PER_SECOND: u64 = 100;
+/// The room that is kept for requests in flight. Without it, fast requests would use all room before
+/// a slow one completes.
+const RESERVED_LINES: u64 = 50;
 /// The time without a poll after which a tail expires.
 pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -74,7 +77,7 @@ impl Tail {
 
     /// The host is one of the details, so a tail that filters by it needs them even to count.
     fn needs_details(&self) -> bool {
-        self.filter.host.is_some() || self.room.load(Ordering::Relaxed) > 0
+        self.filter.host.is_some() || self.room.load(Ordering::Relaxed) > RESERVED_LINES
     }
 
     fn take_room(&self) -> bool {
@@ -211,15 +214,16 @@ mod tests {
             let polled = tails.poll(1, errors(), start + Duration::from_millis(millis));
             polled.map(|(entries, skipped)| (entries.len(), skipped))
         };
+        let request = |status| Completed {
+            route: "r",
+            service: "s",
+            host: "h",
+            status,
+            seconds: 0.1,
+        };
         let flood = || {
             for status in [200, 503].repeat(1_000) {
-                let request = Completed {
-                    route: "r",
-                    service: "s",
-                    host: "h",
-                    status,
-                    seconds: 0.1,
-                };
+                let request = request(status);
                 if !tails.needs_details() {
                     tails.skip(&request);
                     continue;
@@ -232,9 +236,12 @@ mod tests {
         assert_eq!(poll(0), Some((0, 0)));
         flood();
         assert!(!tails.needs_details());
-        assert_eq!(poll(250), Some((100, 900)));
+        assert_eq!(poll(250), Some((50, 950)));
         flood();
         assert_eq!(poll(500), Some((25, 975)));
+        // A slow request that began while details were collected still finds room.
+        flood();
+        assert_eq!(tails.reserve(&request(504)).len(), 1);
     }
 
     #[test]
