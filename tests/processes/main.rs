@@ -31,6 +31,7 @@ mod harness;
 mod health;
 mod https;
 mod issuers;
+mod key_types;
 mod listeners;
 mod liveness;
 mod manual;

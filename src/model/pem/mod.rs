@@ -91,12 +91,26 @@ pub fn private_key(text: &[u8]) -> Result<Option<PrivateKeyDer<'static>>, PemErr
         if block.label.ends_with("PRIVATE KEY")
             && !block.is_encrypted()
             && let Some((kind, der)) = block.decode()?
-            && let Some(key) = PrivateKeyDer::from_pem(kind, der)
+            && let Some(key) = PrivateKeyDer::from_pem(kind, in_standard_form(der))
         {
             return Ok(Some(key));
         }
     }
     Ok(None)
+}
+
+/// Converts an Ed25519 key that ring 0.16 wrote to PKCS#8 version 1, which has no public key.
+///
+/// That library gave the public key a wrong tag. raftgate 0.1.0 accepted and stored such keys.
+fn in_standard_form(mut der: Vec<u8>) -> Vec<u8> {
+    const START: &[u8] = b"\x30\x53\x02\x01\x01\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+    const PUBLIC_KEY_AT: usize = 48;
+    if der.starts_with(START) && der.get(PUBLIC_KEY_AT) == Some(&0xa1) {
+        der.truncate(PUBLIC_KEY_AT);
+        // The new length and version.
+        der[..5].copy_from_slice(b"\x30\x2e\x02\x01\x00");
+    }
+    der
 }
 
 /// A PEM block, from its BEGIN to its END.

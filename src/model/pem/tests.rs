@@ -225,3 +225,19 @@ fn the_first_usable_key_is_read() {
         assert!(!error.contains(secret), "{error}");
     }
 }
+
+#[test]
+fn an_ed25519_key_with_the_wrong_tag_for_its_public_key_is_usable() {
+    use base64::Engine as _;
+    let pair = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let parts: [&[u8]; 4] = [
+        b"\x30\x53\x02\x01\x01",
+        &pair.serialized_der()[5..48],
+        b"\xa1\x23\x03\x21\x00",
+        pair.public_key_raw(),
+    ];
+    let body = base64::engine::general_purpose::STANDARD.encode(parts.concat());
+    let text = format!("-----BEGIN PRIVATE KEY-----\n{body}\n-----END PRIVATE KEY-----\n");
+    let read = KeyPair::try_from(&private_key(text.as_bytes()).unwrap().unwrap());
+    assert_eq!(read.unwrap().public_key_raw(), pair.public_key_raw());
+}

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use rustls::SignatureScheme;
+use rustls::SignatureAlgorithm;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::sign::{CertifiedKey, SigningKey};
 use thiserror::Error;
 use x509_parser::extensions::GeneralName;
+use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::PublicKey;
 use zeroize::Zeroize as _;
@@ -58,7 +59,7 @@ pub enum CertificateError {
     /// The key type is not supported.
     #[error(
         "the key cannot be used: expected RSA (2048, 3072 or 4096 bits), ECDSA (P-256 or P-384), \
-         or Ed25519"
+         or Ed25519, in the form that OpenSSL creates by default"
     )]
     KeyType,
     /// The key belongs to a different certificate.
@@ -189,8 +190,8 @@ impl Chain {
             .map_err(CertificateError::KeyDamaged)?
             .ok_or(CertificateError::KeySyntax)?;
         let key = any_supported_type(&der).ok();
+        let key = key.filter(|key| is_portable(key.as_ref(), der.secret_der()));
         der.zeroize();
-        let key = key.filter(|key| is_portable(key.as_ref()));
         let key = key.ok_or(CertificateError::KeyType)?;
         let certified = CertifiedKey::new(self.certificates.clone(), key);
         if certified.keys_match().is_ok() {
@@ -208,19 +209,29 @@ impl Chain {
     }
 }
 
-/// Returns true if members of every version can use the key. Other types need a feature level.
-fn is_portable(key: &dyn SigningKey) -> bool {
-    use SignatureScheme::{ECDSA_NISTP256_SHA256, ECDSA_NISTP384_SHA384, ED25519};
+/// Returns true if members of every version can use the key, whose encoding is `der`. Other keys
+/// need a feature level.
+fn is_portable(key: &dyn SigningKey, der: &[u8]) -> bool {
     let public = key.public_key();
-    let info = public.as_deref().map(SubjectPublicKeyInfo::from_der);
-    if let Some(Ok((_, info))) = info
-        && let Ok(PublicKey::RSA(rsa)) = info.parsed()
-    {
-        let modulus = rsa.modulus.strip_prefix(&[0]).unwrap_or(rsa.modulus);
-        return matches!(8 * modulus.len(), 2048 | 3072 | 4096);
+    let Some(Ok((_, info))) = public.as_deref().map(SubjectPublicKeyInfo::from_der) else {
+        return false;
+    };
+    let contains = |part: &[u8]| memchr::memmem::find(der, part).is_some();
+    match info.parsed() {
+        Ok(PublicKey::RSA(rsa)) => {
+            let bits = BigUint::from_bytes_be(rsa.modulus).bits();
+            matches!(bits.next_multiple_of(2), 2048 | 3072 | 4096)
+                && rsa.try_exponent().is_ok_and(|exponent| exponent >= 65_537)
+        }
+        // The key must name its curve, and contain its uncompressed point.
+        Ok(PublicKey::EC(point)) => {
+            let curve = info.algorithm.parameters.as_ref();
+            matches!(point.key_size(), 256 | 384)
+                && curve.is_some_and(|curve| contains(curve.data))
+                && contains(point.data())
+        }
+        _ => key.algorithm() == SignatureAlgorithm::ED25519,
     }
-    let schemes = [ECDSA_NISTP256_SHA256, ECDSA_NISTP384_SHA384, ED25519];
-    key.choose_scheme(&schemes).is_some()
 }
 
 fn parse<'a>(der: &'a CertificateDer<'static>) -> Option<X509Certificate<'a>> {
