@@ -21,8 +21,13 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// Returns `BUILD_COMMIT`, or the commit of the sources, or `unknown` outside a repository.
 fn commit() -> String {
-    // Watching `.git` instead would compile everything again after each commit.
-    for path in ["src", "Cargo.toml", "Cargo.lock"] {
+    // Other profiles keep their commit until the sources change, so that a commit costs no build.
+    let is_release = env::var("OPT_LEVEL").is_ok_and(|level| level != "0");
+    let history = is_release.then_some(".git/logs/HEAD");
+    let paths = ["src", ".cargo", "Cargo.toml", "Cargo.lock"]
+        .into_iter()
+        .chain(history);
+    for path in paths.filter(|path| Path::new(path).exists()) {
         println!("cargo:rerun-if-changed={path}");
     }
     println!("cargo:rerun-if-env-changed=BUILD_COMMIT");

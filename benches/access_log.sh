@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Measures the cost of the JSON access log: CPU microseconds per request with the log off and on, in alternating rounds.
-# Usage: benches/access_log.sh [ROUNDS] [SECONDS]. Needs wrk and nginx (Debian packages wrk, nginx-light) and a build of the profile dist.
+# Usage: benches/access_log.sh [ROUNDS] [SECONDS]. Needs wrk and nginx (Debian packages wrk, nginx-light) and a release build.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 rounds=${1:-5} seconds=${2:-4}
-program=$PWD/target/dist/raftgate
+program=$PWD/target/release/raftgate
 . benches/processes.sh
 
 head -c 1024 /dev/zero | tr '\0' x > "$work/body"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures the latency of 200 and 1,000 clients that connect together and send requests in a loop. The proxy starts without
 # connections to its backend, an nginx with one worker and a backlog of 64. It runs next to HAProxy, in rounds that
-# alternate; one worker each. Needs wrk, nginx and haproxy (Debian packages wrk, nginx-light, haproxy) and a build of the profile dist, or another in PROGRAM.
+# alternate; one worker each. Needs wrk, nginx and haproxy (Debian packages wrk, nginx-light, haproxy) and a release build, or another in PROGRAM.
 # Usage: benches/burst.sh [ROUNDS] [SECONDS]
 set -euo pipefail
 cd "$(dirname "$0")/.."

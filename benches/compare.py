@@ -16,7 +16,14 @@ from pathlib import Path
 
 from peers import report
 from peers.loads import CASES, LOAD_PROGRAM, Case
-from peers.processes import LOAD_CORE, PROXY_CORE, BenchmarkError, free_ports, running, status
+from peers.processes import (
+    LOAD_CORE,
+    PROXY_CORE,
+    BenchmarkError,
+    free_ports,
+    running,
+    status,
+)
 from peers.proxies import PEERS, Proxy, Raftgate, create_certificates
 
 

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Measures the time from an empty directory to three local instances with one route over HTTPS, next to Caddy and Traefik.
-# Needs caddy, traefik, nginx and a build of the profile dist, or another in PROGRAM.
+# Needs caddy, traefik, nginx and a release build, or another in PROGRAM.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-program=${PROGRAM:-$PWD/target/dist/raftgate}
+program=${PROGRAM:-$PWD/target/release/raftgate}
 . benches/three-nodes.sh
 need caddy traefik nginx
 cd "$work"

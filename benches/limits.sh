@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# How many requests of a flood at three nodes pass a limit of 100 per second. Needs wrk, nginx and a build of the profile dist, or another in PROGRAM.
+# How many requests of a flood at three nodes pass a limit of 100 per second. Needs wrk, nginx and a release build, or another in PROGRAM.
 # Usage: benches/limits.sh [SECONDS]
 set -euo pipefail
 cd "$(dirname "$0")/.."
-seconds=${1:-10} program=${PROGRAM:-$PWD/target/dist/raftgate}
+seconds=${1:-10} program=${PROGRAM:-$PWD/target/release/raftgate}
 . benches/three-nodes.sh
 need wrk nginx
 start_nginx "log_format time \$msec; server { listen 127.0.0.1:18570; access_log $work/arrived time; return 200; }"

@@ -22,8 +22,8 @@ profdata=${PROFDATA:-$(find_profdata)}
 [ -n "$profdata" ] || { echo "llvm-profdata is not installed: rustup component add llvm-tools" >&2; exit 1; }
 
 build() { # KIND RUSTFLAGS
-    RUSTFLAGS=$2 cargo build --profile dist --locked -p raftgate --target "$host" --target-dir "$target/$1" >&2
-    echo "$target/$1/$host/dist/raftgate"
+    RUSTFLAGS=$2 cargo build --release --locked -p raftgate --target "$host" --target-dir "$target/$1" >&2
+    echo "$target/$1/$host/release/raftgate"
 }
 echo "== compile the program that counts" >&2
 program=$(build counting "-Cprofile-generate=$work/counts")

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # What policies add to the CPU time of a request, beside the same features of HAProxy (nginx for the authorization service): one worker each on core
 # 0, load and backend on core 1. Cases: a rate limit, one of 1,000 API keys, a JWT (RS256), an authorization service, 20 KB of JSON compressed by gzip, and by zstd.
-# Needs wrk, nginx, haproxy, openssl and a build of the profile dist, or another in PROGRAM. Envoy's local limit is measured if envoy is installed.
+# Needs wrk, nginx, haproxy, openssl and a release build, or another in PROGRAM. Envoy's local limit is measured if envoy is installed.
 # Usage: benches/policies.sh [ROUNDS] [SECONDS] [PATTERN OF CASES]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 rounds=${1:-3} seconds=${2:-2} port=18780 backend=18781 auth=18782
-program=${PROGRAM:-$PWD/target/dist/raftgate}
+program=${PROGRAM:-$PWD/target/release/raftgate}
 . benches/processes.sh
 
 mkdir "$work/files"

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Measures the rate and cost of renewing 1,000 registrations at one of three nodes, and when a lease ends.
-# Needs wrk and a build of the profile dist, or another in PROGRAM.
+# Needs wrk and a release build, or another in PROGRAM.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-program=${PROGRAM:-$PWD/target/dist/raftgate} admin=http://127.0.0.1:18581
+program=${PROGRAM:-$PWD/target/release/raftgate} admin=http://127.0.0.1:18581
 . benches/three-nodes.sh
 need wrk
 start_nodes "$program" 'workers = 1' true

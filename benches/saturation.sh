@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# Do saturated proxies cost elections? Three nodes of the profile dist on loopback, one nginx behind them, one wrk before each, for
+# Do saturated proxies cost elections? Three nodes of a release build on loopback, one nginx behind them, one wrk before each, for
 # SECONDS (600): how many elections the nodes counted meanwhile, and how many of them while the machine starved a node. Needs wrk and
 # nginx (Debian: wrk, nginx-light).
 #
-#     cargo build --profile dist && benches/saturation.sh [SECONDS]
+#     cargo build --release && benches/saturation.sh [SECONDS]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seconds=${1:-600}
-program=${CARGO_TARGET_DIR:-target}/dist/raftgate
+program=${CARGO_TARGET_DIR:-target}/release/raftgate
 . benches/three-nodes.sh
 need wrk nginx curl
 start_nginx 'server { listen 127.0.0.1:18590; location / { return 200 "ok"; } }'

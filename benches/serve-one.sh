@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # One node in the foreground, for a comparison with other proxies: N routes of path prefixes /svc-00001/ ... to one HTTP/1.1 backend, one
-# proxy worker, metrics on, no access log. HTTP/1.1 and HTTP/2 share the port. Needs a build of the profile dist.
+# proxy worker, metrics on, no access log. HTTP/1.1 and HTTP/2 share the port. Needs a release build.
 # Usage: benches/serve-one.sh ROUTES PORT BACKEND_PORT DIR
 set -euo pipefail
 [ $# -eq 4 ] || { sed -n '2,4s/^# //p' "$0" >&2; exit 2; }
 routes=$1 port=$2 backend=$3 dir=$4
-program=${PROGRAM:-$(cd "$(dirname "$0")/.." && pwd)/target/dist/raftgate}
+program=${PROGRAM:-$(cd "$(dirname "$0")/.." && pwd)/target/release/raftgate}
 mkdir -p "$dir"
 cat > "$dir/node.toml" <<CONF
 node_id = 1

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 
 binary=${RAFTGATE_BIN:-}
 if [[ -z $binary ]]; then
-    for candidate in target/release/raftgate target/debug/raftgate; do
+    for candidate in target/{release,debug,quick}/raftgate; do
         if [[ -x $candidate ]]; then
             binary=$candidate
             break
@@ -14,7 +14,7 @@ if [[ -z $binary ]]; then
     done
 fi
 if [[ -z $binary ]]; then
-    echo "no raftgate in target/release or target/debug: run cargo build --release" >&2
+    echo "no raftgate in target/release, target/debug or target/quick: run cargo build" >&2
     exit 1
 fi
 # It is no configuration key of a node.

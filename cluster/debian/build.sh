@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the Debian package, and prints its path. Needs dpkg-dev. PROGRAM names a build to pack in place of a new one of the profile dist.
+# Builds the Debian package, and prints its path. Needs dpkg-dev. PROGRAM names a build to pack in place of a new one.
 # Usage: cluster/debian/build.sh [OUTPUT_DIRECTORY]
 set -euo pipefail
 umask 022
@@ -7,16 +7,17 @@ here=$(cd "$(dirname "$0")" && pwd)
 top=${here%/cluster/debian}
 target=${CARGO_TARGET_DIR:-$top/target}
 output=${1:-$target/debian}
-[ -n "${PROGRAM:-}" ] || cargo build --manifest-path "$top/Cargo.toml" --locked --profile dist
+[ -n "${PROGRAM:-}" ] || cargo build --manifest-path "$top/Cargo.toml" --locked --release
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/debian/raftgate program=$work/debian/raftgate/usr/bin/raftgate
 
-install -D --strip "${PROGRAM:-$target/dist/raftgate}" "$program"
+install -D --strip "${PROGRAM:-$target/release/raftgate}" "$program"
 install -D -m 644 -t "$root/lib/systemd/system" "$here/raftgate.service"
 install -D -m 644 -t "$root/etc/raftgate" "$here/node.toml"
 install -D -m 644 "$here/logrotate" "$root/etc/logrotate.d/raftgate"
 install -D -m 644 -t "$root/usr/share/doc/raftgate/docs" "$top"/docs/*.md
+install -m 644 "$top/CHANGELOG.md" "$root/usr/share/doc/raftgate"
 install -D -m 644 "$top/LICENSE" "$root/usr/share/doc/raftgate/copyright"
 "$program" completions bash | install -D -m 644 /dev/stdin "$root/usr/share/bash-completion/completions/raftgate"
 install -D -t "$root/DEBIAN" "$here"/{postinst,prerm,postrm}

@@ -119,7 +119,7 @@ pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow
         seed: request.seed,
         isolation: test_env.settings.isolation.name().to_owned(),
         command: format!(
-            "cargo run --release -p raftgate-jepsen -- replay {}",
+            "cargo run -p raftgate-jepsen -- replay {}",
             directory.display()
         ),
     };

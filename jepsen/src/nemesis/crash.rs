@@ -83,8 +83,8 @@ pub(super) fn refusal(program: &Path) -> Option<String> {
     (!has_points).then(|| {
         let program = program.display();
         format!(
-            "{program} was built without crash points: cargo build --release --features crash-points --target-dir \
-             target/crash-points, and --binary target/crash-points/release/raftgate"
+            "{program} was built without crash points: cargo build --features crash-points --target-dir \
+             target/crash-points, and --binary target/crash-points/debug/raftgate"
         )
     })
 }
