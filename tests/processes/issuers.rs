@@ -5,7 +5,7 @@ use std::fs;
 use std::sync::Arc;
 
 use aws_lc_rs::rand::SystemRandom;
-use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair, RsaPublicKeyComponents};
+use aws_lc_rs::signature::{KeyPair as _, RSA_PKCS1_SHA256, RsaKeyPair, RsaPublicKeyComponents};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use reqwest::Method;
@@ -29,7 +29,7 @@ fn key() -> RsaKeyPair {
 /// Returns a JWKS whose only usable key lacks `alg` and is encoded with a leading zero and base64
 /// padding.
 fn jwks() -> Value {
-    let public = RsaPublicKeyComponents::<Vec<u8>>::from(key().public());
+    let public = RsaPublicKeyComponents::<Vec<u8>>::from(key().public_key());
     let modulus = STANDARD.encode([&[0][..], &public.n].concat());
     let usable = json!({"kty": "RSA", "kid": "k", "n": modulus, "e": STANDARD.encode(&public.e)});
     json!({"keys": [{"kty": "EC", "crv": "P-521"}, {"kty": "RSA", "alg": "RSA-OAEP", "use": "enc"}, usable]})
@@ -41,7 +41,7 @@ fn sign(header: &Value, issuer: &str, groups: usize) -> String {
     let message = [header, &claims]
         .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
         .join(".");
-    let mut signature = vec![0; key().public().modulus_len()];
+    let mut signature = vec![0; key().public_modulus_len()];
     key()
         .sign(
             &RSA_PKCS1_SHA256,

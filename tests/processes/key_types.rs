@@ -50,7 +50,7 @@ async fn a_token_key_may_lack_its_top_bit_but_not_a_byte() {
             openssl genrsa -out k.pem {bits} 2>/dev/null
             n=$(openssl rsa -in k.pem -noout -modulus | cut -d= -f2 | basenc --base16 -d | encoded)
             raftgate apply --wait -f - <<END
-{{kind: Policy, name: p, spec: {{listeners: ["*"], respond: {{status: 200}}, authentication: {{jwt: [
+{{kind: Policy, name: p, spec: {{listeners: ["*"], respond: {{statusCode: 200}}, authentication: {{jwt: [
   {{issuer: i, audiences: [a], keys: {{keys: [{{kty: RSA, n: $n, e: AQAB}}]}}}}]}}}}}}
 ---
 {{kind: Route, name: r, spec: {{rules: [{{}}]}}}}

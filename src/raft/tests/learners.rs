@@ -92,26 +92,21 @@ async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
 
 impl Cluster {
     /// Starts a learner behind a link, and returns the future that operates the link. It forwards
-    /// about 3 MB per second to the learner, and adds them to `received`.
-    async fn start_slow_learner(
-        &mut self,
-        label: u64,
-        received: Arc<AtomicU64>,
-    ) -> impl Future<Output = ()> + use<> {
+    /// about 3 MB per second to the learner.
+    async fn start_slow_learner(&mut self, label: u64) -> impl Future<Output = ()> + use<> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let link = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let advertised = link.local_addr().unwrap().to_string();
         self.advertised.insert(label, advertised);
         let target = listener.local_addr().unwrap();
         self.start_learner(label, listener).await;
-        slow_link(link, target, received)
+        slow_link(link, target)
     }
 }
 
-async fn slow_link(listener: TcpListener, target: std::net::SocketAddr, received: Arc<AtomicU64>) {
+async fn slow_link(listener: TcpListener, target: std::net::SocketAddr) {
     let mut links = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {
-        let received = Arc::clone(&received);
         links.spawn(async move {
             let (mut from_client, mut to_client) = client.into_split();
             let (mut from_server, mut to_server) = TcpStream::connect(target).await?.into_split();
@@ -119,7 +114,6 @@ async fn slow_link(listener: TcpListener, target: std::net::SocketAddr, received
                 let mut buffer = vec![0; 65_536];
                 while let count @ 1.. = from_client.read(&mut buffer).await? {
                     to_server.write_all(&buffer[..count]).await?;
-                    received.fetch_add(count as u64, Ordering::Relaxed);
                     // This limits the rate, and waits for no event.
                     sleep(Duration::from_secs(count as u64) / 3_000_000).await;
                 }
@@ -133,7 +127,7 @@ async fn slow_link(listener: TcpListener, target: std::net::SocketAddr, received
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_learner_does_not_keep_the_log_from_being_purged() {
     let mut cluster = Cluster::start(1).await;
-    let link = tokio::spawn(cluster.start_slow_learner(2, Arc::default()).await);
+    let link = tokio::spawn(cluster.start_slow_learner(2).await);
     cluster.joined(2).await;
     let (leader, learner) = (cluster.node(1), cluster.node(2));
     let large = "x".repeat(900_000);
@@ -167,28 +161,28 @@ async fn snapshots_go_to_four_learners_at_a_time() {
         )
         .await;
     }
-    let received: [Arc<AtomicU64>; 6] = Default::default();
     let mut links = Vec::new();
-    for (label, received) in (2..).zip(&received) {
-        links.push(
-            cluster
-                .start_slow_learner(label, Arc::clone(received))
-                .await,
-        );
+    for label in 2..8 {
+        links.push(cluster.start_slow_learner(label).await);
     }
     let mut links = JoinSet::from_iter(links);
     let beyond = |bytes| {
-        let counts = received.iter().map(|count| count.load(Ordering::Relaxed));
-        counts.filter(|&count| count > bytes).count()
+        let has_more = |label: &u64| {
+            let files = std::fs::read_dir(cluster.data_dir(*label).join("snapshots")).unwrap();
+            files
+                .flatten()
+                .any(|file| file.metadata().is_ok_and(|it| it.len() > bytes))
+        };
+        (2..8).filter(has_more).count()
     };
     // A transfer ends once the rest of its 18 MB or more is in buffers, which hold less than half.
     eventually("one learner has half of the snapshot", || {
-        let (begun, has_half) = (beyond(200_000), beyond(9_000_000) > 0);
-        assert!(has_half || begun <= 4, "{received:?}");
+        let (begun, has_half) = (beyond(0), beyond(9_000_000) > 0);
+        assert!(has_half || begun <= 4, "{begun} transfers");
         has_half
     })
     .await;
-    eventually("a fifth learner gets its turn", || beyond(200_000) > 4).await;
+    eventually("a fifth learner gets its turn", || beyond(0) > 4).await;
     links.abort_all();
     cluster.stop().await;
 }

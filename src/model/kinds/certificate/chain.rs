@@ -217,7 +217,9 @@ fn is_portable(key: &dyn SigningKey, der: &[u8]) -> bool {
         return false;
     };
     let contains = |part: &[u8]| memchr::memmem::find(der, part).is_some();
+    let is_pkcs8_v2 = der.windows(4).take(5).any(|it| it == b"\x02\x01\x01\x30");
     match info.parsed() {
+        Ok(PublicKey::RSA(_) | PublicKey::EC(_)) if is_pkcs8_v2 => false,
         Ok(PublicKey::RSA(rsa)) => {
             let bits = BigUint::from_bytes_be(rsa.modulus).bits();
             matches!(bits.next_multiple_of(2), 2048 | 3072 | 4096)
