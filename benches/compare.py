@@ -76,7 +76,7 @@ def parse_options() -> argparse.Namespace:
     add("--peers", nargs="*", choices=PEERS, default=list(PEERS), help="the other proxies (default: all)")
     add("--cases", nargs="+", choices=CASES, default=list(CASES), help="the loads (default: all)")
     add("--rounds", type=int, default=9, help="number of rounds (default: 9)")
-    add("--seconds", type=int, default=2, help="duration of one measurement (default: 2)")
+    add("--seconds", type=int, default=1, help="duration of one measurement (default: 1)")
     add("--chart", type=Path, metavar="FILE", help="write a chart in SVG")
     options = parser.parse_args()
     if min(options.rounds, options.seconds) < 1:

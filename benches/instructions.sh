@@ -13,9 +13,10 @@ case ${POLICY-} in
     limit) policy='rateLimit: {requests: 10000000, per: 1s}' ;;
     key) policy='authentication: {apiKey: {}}' header="X-API-Key: $secret" ;;
     jwt)
-        policy="authentication: {jwt: [{issuer: login, audiences: [orders], secret: $secret}]}"
-        text=$(echo '{"alg":"HS256"}' | encoded).$(echo '{"iss":"login","aud":"orders","sub":"a","exp":9999999999}' | encoded)
-        header="Authorization: Bearer $text.$(printf %s "$text" | openssl dgst -sha256 -hmac "$secret" -binary | encoded)"
+        modulus=$(openssl genrsa 2048 | tee "$work/key.pem" | openssl rsa -noout -modulus | cut -d= -f2 | basenc --base16 -d | encoded)
+        policy="authentication: {jwt: [{issuer: login, audiences: [orders], keys: {keys: [{kty: RSA, n: $modulus, e: AQAB}]}}]}"
+        text=$(echo '{"alg":"RS256"}' | encoded).$(echo '{"iss":"login","aud":"orders","sub":"a","exp":9999999999}' | encoded)
+        header="Authorization: Bearer $text.$(printf %s "$text" | openssl dgst -sha256 -sign "$work/key.pem" | encoded)"
         ;;
     *) echo "POLICY must be limit, key or jwt" >&2; exit 2 ;;
 esac

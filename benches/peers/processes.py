@@ -5,7 +5,7 @@ import os
 import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
@@ -48,12 +48,15 @@ class Process:
         self.process = process
         self.log = log
 
-    def await_ok(self, port: int, path: str) -> None:
+    def await_true(self, description: str, condition: Callable[[], bool]) -> None:
         deadline = time.monotonic() + START_TIMEOUT
-        while status(port, path) != 200:
+        while not condition():
             if self.process.poll() is not None or time.monotonic() > deadline:
-                raise BenchmarkError(f"{self.process.args} does not serve {path}:\n{self.log.read_text()[-1000:]}")
+                raise BenchmarkError(f"{self.process.args}: still waiting for {description}:\n{self.log.read_text()[-1000:]}")
             time.sleep(0.02)
+
+    def await_ok(self, port: int, path: str) -> None:
+        self.await_true(path, lambda: status(port, path) == 200)
 
     def cpu_seconds(self) -> float:
         """Reads the clock of clock_getcpuclockid(3), which covers all threads."""

@@ -69,6 +69,8 @@ class Raftgate(Proxy):
 
     def complete(self, process: Process) -> None:
         process.await_ok(self.admin_port, "/readyz/control")
+        # Certificates are refused until the node has created its key.
+        process.await_true("a key", lambda: "share an encryption key" in process.log.read_text())
         resources = [{"kind": "Service", "name": "backend", "spec": {"endpoints": [f"127.0.0.1:{self.backend}"]}}]
         for path in self.prefixes:
             rule = {"matches": [{"path": {"value": path}}], "backendRefs": [{"name": "backend"}]}
