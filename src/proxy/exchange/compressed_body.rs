@@ -1,11 +1,13 @@
 //! Streaming compression of a backend's body. The encoder is flushed whenever the backend pauses.
 
+use std::cell::Cell;
 use std::io::{self, Write as _};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use flate2::write::GzEncoder;
+use flate2::Compress;
+use flate2::write::ZlibEncoder;
 use http_body::{Body, Frame, SizeHint};
 use zstd::stream::write::Encoder as ZstdEncoder;
 
@@ -16,12 +18,22 @@ use crate::upstream::UpstreamBody;
 /// The fastest compression level, as used by other gateways. gzip also uses its fastest level.
 const ZSTD_LEVEL: i32 = 1;
 const GZIP_LEVEL: u32 = 1;
+/// The base-2 logarithm of the gzip window size, which is the format's maximum.
+const GZIP_WINDOW_LOG: u8 = 15;
 /// The base-2 logarithm of the zstd window size. A larger window would cost megabytes per response.
 const ZSTD_WINDOW_LOG: u32 = 17;
 /// The number of compressed bytes that are buffered before they are sent.
 const CHUNK_BYTES: usize = 16 * 1024;
 /// The number of input bytes after which the task yields.
 const TURN_BYTES: usize = 256 * 1024;
+
+/// An encoder that writes gzip. Unlike flate2's `GzEncoder`, this type can be reset.
+type GzipEncoder = ZlibEncoder<Vec<u8>>;
+
+thread_local! {
+    /// The encoder of the worker's last response. Resetting it is cheaper than creating a new one.
+    static SPARE_GZIP: Cell<Option<Box<GzipEncoder>>> = const { Cell::new(None) };
+}
 
 /// A response body that is compressed while it streams.
 #[derive(Debug)]
@@ -36,7 +48,7 @@ pub(super) struct CompressedBody {
 
 enum Encoder {
     Zstd(Box<ZstdEncoder<'static, Vec<u8>>>),
-    Gzip(Box<GzEncoder<Vec<u8>>>),
+    Gzip(Box<GzipEncoder>),
 }
 
 impl std::fmt::Debug for Encoder {
@@ -51,10 +63,11 @@ impl std::fmt::Debug for Encoder {
 impl Encoder {
     fn new(coding: ContentCoding, length: Option<u64>) -> io::Result<Encoder> {
         Ok(match coding {
-            ContentCoding::Gzip => Encoder::Gzip(Box::new(GzEncoder::new(
-                Vec::new(),
-                flate2::Compression::new(GZIP_LEVEL),
-            ))),
+            ContentCoding::Gzip => Encoder::Gzip(SPARE_GZIP.take().unwrap_or_else(|| {
+                let level = flate2::Compression::new(GZIP_LEVEL);
+                let state = Compress::new_gzip(level, GZIP_WINDOW_LOG);
+                Box::new(GzipEncoder::new_with_compress(Vec::new(), state))
+            })),
             ContentCoding::Zstd => {
                 let mut encoder = ZstdEncoder::new(Vec::new(), ZSTD_LEVEL)?;
                 encoder.window_log(ZSTD_WINDOW_LOG)?;
@@ -89,7 +102,11 @@ impl Encoder {
     fn finish(self) -> io::Result<Vec<u8>> {
         match self {
             Encoder::Zstd(encoder) => encoder.finish(),
-            Encoder::Gzip(encoder) => encoder.finish(),
+            Encoder::Gzip(mut encoder) => {
+                let rest = encoder.reset(Vec::new())?;
+                SPARE_GZIP.set(Some(encoder));
+                Ok(rest)
+            }
         }
     }
 }

@@ -91,7 +91,9 @@ fn clients_get_the_same_bytes_in_the_encoding_they_accept() {
     );
     let backend = Backend::responding(&response);
     let gateway = gateway(&backend, json!({}));
-    for (accepted, coding) in [("gzip, br, zstd", "zstd"), ("gzip, deflate", "gzip")] {
+    // Later gzip responses reuse the encoder of an earlier one.
+    let gzip = [("gzip, deflate", "gzip"); 4];
+    for (accepted, coding) in [("gzip, br, zstd", "zstd")].into_iter().chain(gzip) {
         let (head, body) = ask(
             &gateway,
             &format!("Accept-Encoding: {accepted}\r\nIf-None-Match: W/\"b\"\r\n"),
