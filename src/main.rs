@@ -20,6 +20,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn main() -> ExitCode {
+    // First, because parsing the arguments would already claim huge pages.
+    server::disable_huge_pages();
     ctl::complete();
     let Arguments {
         command,
@@ -51,7 +53,6 @@ fn main() -> ExitCode {
 }
 
 fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
-    server::disable_huge_pages();
     let path = arguments.node.config.clone();
     let overrides = arguments.overrides();
     let is_standalone = NodeConfig::is_absent(path.as_deref(), &overrides);
