@@ -8,7 +8,7 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::harness::{
-    Backend, Cluster, Node, Traffic, eventually, expect_body, large_transaction, route,
+    Backend, Cluster, Load, Node, Traffic, Turn, eventually, expect_body, large_transaction, route,
     wait_for_responses,
 };
 use crate::writer::{Writer, check_nothing_lost};
@@ -93,6 +93,7 @@ async fn terms(cluster: &Cluster) -> Vec<Option<u64>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_largest_transaction_commits_without_an_election_while_every_sync_takes_200_ms() {
+    let _turn = Turn::take(Load::Alone);
     let (cluster, _backend) = with_shim().await;
     let before = terms(&cluster).await;
     for node in &cluster.nodes {

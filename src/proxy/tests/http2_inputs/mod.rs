@@ -412,14 +412,17 @@ fn trailers_over_a_bound_are_counted() {
 
 #[test]
 fn a_reset_body_is_never_completed() {
+    const CLOSED: char = '\0';
     for (code, length) in [(0, None), (0, Some("5")), (1, None), (7, None), (8, None)] {
         let (reporter, gets) = std::sync::mpsc::channel();
-        let backend = Backend::raw(move |mut stream| {
-            let mut bytes = Vec::new();
-            let _ = stream.read_to_end(&mut bytes);
-            reporter
-                .send(String::from_utf8_lossy(&bytes).into_owned())
-                .unwrap();
+        let backend = Backend::raw(move |stream| {
+            for byte in std::io::BufReader::new(stream)
+                .bytes()
+                .map_while(Result::ok)
+            {
+                reporter.send(char::from(byte)).unwrap();
+            }
+            reporter.send(CLOSED).unwrap();
         });
         let gateway = Gateway::to(&backend);
         let mut wire = Wire::open(gateway.address);
@@ -430,14 +433,19 @@ fn a_reset_body_is_never_completed() {
             ]
             .concat(),
         );
-        wait_for("the backend", || backend.connections() == 1);
-        std::thread::sleep(Duration::from_millis(20));
+        let mut got = String::new();
+        let next = || gets.recv_timeout(Duration::from_secs(10)).unwrap();
+        while !got
+            .split_once("\r\n\r\n")
+            .is_some_and(|(_, body)| body.contains("abc"))
+        {
+            got.push(next());
+        }
         wire.send(&frame(RST_STREAM, 0, STREAM, &[0, 0, 0, code]));
-        let got = gets.recv_timeout(Duration::from_secs(10)).unwrap();
-        assert!(
-            got.contains("abc") && !got.contains("\r\n0\r\n"),
-            "{code} {length:?}: {got}"
-        );
+        while !got.ends_with(CLOSED) {
+            got.push(next());
+        }
+        assert!(!got.contains("\r\n0\r\n"), "{code} {length:?}: {got}");
     }
 }
 
