@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Measures the cost of the JSON access log: CPU microseconds per request with the log off and on, in alternating rounds.
-# Usage: benches/access_log.sh [ROUNDS] [SECONDS]. Needs wrk and nginx (Debian packages wrk, nginx-light) and a release build.
+# Usage: benches/access_log.sh [ROUNDS] [SECONDS]. Needs wrk and nginx (Debian packages wrk, nginx-light) and a release build, or another in PROGRAM.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 rounds=${1:-5} seconds=${2:-4}
-program=$PWD/target/release/raftgate
+program=${PROGRAM:-$PWD/target/release/raftgate}
 . benches/processes.sh
 
 head -c 1024 /dev/zero | tr '\0' x > "$work/body"

@@ -7,7 +7,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 seconds=${1:-600}
-program=${CARGO_TARGET_DIR:-target}/release/raftgate
+program=${PROGRAM:-${CARGO_TARGET_DIR:-target}/release/raftgate}
 . benches/three-nodes.sh
 need wrk nginx curl
 start_nginx 'server { listen 127.0.0.1:18590; location / { return 200 "ok"; } }'
