@@ -26,7 +26,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 name=raftgate-$version-$(uname -m)-linux
 install -D --strip "$PROGRAM" "$work/$name/raftgate"
-cp -r "$top"/{README.md,CHANGELOG.md,LICENSE,docs} "$work/$name"
+"$top/cluster/manual.sh" "$work/$name"
 mkdir -p "$output"
 tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner -czf "$output/$name.tar.gz" "$name"
 package=$(PROGRAM=$PROGRAM "$top/cluster/debian/build.sh" "$output")

@@ -30,13 +30,15 @@ jobs:
           rustup component add clippy rustfmt
           apt-get update -qq
           apt-get install -y -qq python3-pip
+          micromamba create -y -q -p /opt/deny -c conda-forge cargo-deny
+          ln -s /opt/deny/bin/cargo-deny /usr/local/bin
       - run: .ci/run
 
   release:
     if: github.ref_type == 'tag'
     needs: check
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     permissions:
       contents: write
     steps:

@@ -16,8 +16,7 @@ install -D --strip "${PROGRAM:-$target/release/raftgate}" "$program"
 install -D -m 644 -t "$root/lib/systemd/system" "$here/raftgate.service"
 install -D -m 644 -t "$root/etc/raftgate" "$here/node.toml"
 install -D -m 644 "$here/logrotate" "$root/etc/logrotate.d/raftgate"
-install -D -m 644 -t "$root/usr/share/doc/raftgate/docs" "$top"/docs/*.md
-install -m 644 "$top/CHANGELOG.md" "$root/usr/share/doc/raftgate"
+"$top/cluster/manual.sh" "$root/usr/share/doc/raftgate"
 install -D -m 644 "$top/LICENSE" "$root/usr/share/doc/raftgate/copyright"
 "$program" completions bash | install -D -m 644 /dev/stdin "$root/usr/share/bash-completion/completions/raftgate"
 install -D -t "$root/DEBIAN" "$here"/{postinst,prerm,postrm}
