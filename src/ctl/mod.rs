@@ -138,7 +138,7 @@ pub async fn run_demo(arguments: DemoArguments) -> ExitCode {
     }
 }
 
-/// Like [`fail`], but does not block indefinitely if the reader of stderr has stalled.
+/// Like [`fail()`], but does not block indefinitely if the reader of stderr has stalled.
 pub fn fail_within_patience(error: anyhow::Error) -> ExitCode {
     within_patience(move || _ = fail(&error));
     ExitCode::FAILURE

@@ -1,6 +1,6 @@
 //! Tests which keys are accepted. Members of older versions must accept the same ones.
 
-use crate::harness::Cluster;
+use crate::harness::{Backend, Cluster};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs bash and openssl"]
@@ -44,17 +44,18 @@ async fn a_certificate_needs_a_key_that_every_version_can_use() {
 #[ignore = "needs bash, curl and openssl"]
 async fn a_token_key_may_lack_its_top_bit_but_not_a_byte() {
     let cluster = Cluster::start_single("").await;
-    for (bits, status) in [(2047, "status 200"), (2040, "status 401")] {
+    let backend = Backend::start("backend").await;
+    let address = &backend.address;
+    for (bits, status) in [(2047, "status 200"), (2040, "status 503")] {
         let script = format!(
             r#"encoded() {{ basenc --base64url -w0 | tr -d =; }}
             openssl genrsa -out k.pem {bits} 2>/dev/null
             n=$(openssl rsa -in k.pem -noout -modulus | cut -d= -f2 | basenc --base16 -d | encoded)
             raftgate apply --wait -f - <<END
-{{kind: Policy, name: p, spec: {{listeners: ["*"], respond: {{statusCode: 200}}, authentication: {{jwt: [
+{{kind: Policy, name: p, spec: {{listeners: ["*"], authentication: {{jwt: [
   {{issuer: i, audiences: [a], keys: {{keys: [{{kty: RSA, n: $n, e: AQAB}}]}}}}]}}}}}}
----
-{{kind: Route, name: r, spec: {{rules: [{{}}]}}}}
 END
+            raftgate route set r --to {address} --wait
             text=$(echo '{{"alg":"RS256"}}' | encoded).$(echo '{{"iss":"i","aud":"a","exp":9999999999}}' | encoded)
             token=$text.$(printf %s $text | openssl dgst -sha256 -sign k.pem | encoded)
             curl -so /dev/null -w 'status %{{http_code}}\n' -H "Authorization: Bearer $token" $PROXY"#
