@@ -131,7 +131,7 @@ async fn flood(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "large input: .ci/run runs it"]
+#[ignore = "slow: .ci/long runs it"]
 async fn floods_of_calls_to_the_leader_cause_no_election() {
     let cluster = Cluster::start_with(Load::Alone).await;
     let leader = cluster.leader(0).await;
@@ -185,7 +185,7 @@ fn memory_peak_mib(pid: u32) -> u64 {
 
 /// Sends 59 MB of request bodies concurrently, which is more than a node accepts at once.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "large input: .ci/run runs it"]
+#[ignore = "slow: .ci/long runs it"]
 async fn many_large_transactions_are_served_or_refused_in_bounded_memory() {
     const PEAK_MIB_MAX: u64 = 500;
     let cluster = Cluster::start_with(Load::Alone).await;
