@@ -161,7 +161,7 @@ mod tests {
         }
     }
     #[test]
-    #[ignore = "large input: .ci/run runs it"]
+    #[ignore = "slow: .ci/long runs it"]
     fn yaml_of_any_length_can_be_applied() {
         // As a single document, this output would exceed the document size limit.
         let pad = format!("a: [{{ #{}\n", "x".repeat(72)).repeat(7_000);

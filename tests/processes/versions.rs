@@ -11,7 +11,7 @@ use crate::harness::{Cluster, eventually, route};
 /// The feature level that the next version introduces.
 const NEXT_LEVEL: u32 = FEATURE_LEVEL_MAX + 1;
 
-/// Returns the executable of the next version, which `.ci/run` builds next to the current one.
+/// Returns the executable of the next version, which `.ci/long` builds next to the current one.
 fn next_version() -> PathBuf {
     let next = PathBuf::from(env!("CARGO_BIN_EXE_raftgate")).with_file_name("raftgate-next");
     assert!(

@@ -178,7 +178,7 @@ async fn a_large_upload_can_be_a_yaml_stream() {
 
 /// A single YAML document is limited to 8 MiB, so the export must be split into several documents.
 #[tokio::test]
-#[ignore = "large input: .ci/run runs it"]
+#[ignore = "slow: .ci/long runs it"]
 async fn a_yaml_export_of_any_size_can_be_uploaded() {
     let api = Api::open();
     let item = |route: usize| {

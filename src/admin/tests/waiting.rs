@@ -150,7 +150,7 @@ async fn a_route_that_no_listener_reaches_is_a_warning() {
 
 /// Uses more routes than fit into one transaction.
 #[tokio::test]
-#[ignore = "large input: .ci/run runs it"]
+#[ignore = "slow: .ci/long runs it"]
 async fn a_large_configuration_gets_the_same_warnings() {
     const MANY: usize = 12_000;
     let api = Api::open();

@@ -226,7 +226,7 @@ async fn small_input_is_sent_as_one_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "large input: .ci/run runs it"]
+#[ignore = "slow: .ci/long runs it"]
 async fn large_input_is_read_no_faster_than_the_server_accepts_it() {
     const COUNT: usize = 60_000;
     // Allows for one transaction, the batches in flight, and this machine's socket buffers.

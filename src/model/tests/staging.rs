@@ -226,7 +226,7 @@ fn an_abandoned_upload_expires() {
 }
 
 #[test]
-#[ignore = "large input: .ci/run runs it"]
+#[ignore = "slow: .ci/long runs it"]
 fn staging_is_bounded() {
     let mut state = State::default();
     let many = refusal(state.apply(&staged(

@@ -366,7 +366,7 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
 
 /// A client that sends a request after every few empty frames is not flooding the connection.
 #[test]
-#[ignore = "large input: .ci/run runs it"]
+#[ignore = "slow: .ci/long runs it"]
 fn frames_that_carry_nothing_are_allowed_between_requests() {
     for (name, bytes) in empty_frames() {
         let backend = Backend::responding(OK);

@@ -321,7 +321,7 @@ async fn a_divergence_that_is_on_disk_is_found_again_after_every_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "large input: .ci/run runs it"]
+#[ignore = "slow: .ci/long runs it"]
 async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
     const WRITERS: u64 = 48;
     const WRITES: u64 = 20;
