@@ -22,15 +22,17 @@ fn column(list: &Value, field: &str) -> Vec<Value> {
 /// Returns two failing routes of different teams, and the token of an editor of `shop-`.
 async fn two_teams() -> (Teams, String) {
     let teams = Teams::new().await;
-    let now = Timestamp::of(SystemTime::now());
-    drop(teams.api.metrics.sample_traffic(Timestamp(now.0 - 1000)));
     teams.put("routes/bank-web", &route("/bank", "gone")).await;
     teams.put("routes/shop-web", &route("/shop", "s")).await;
     teams.put("services/s", &service(1)).await;
     teams.put("services/unrelated", &service(1)).await;
+    // Two samples put the requests into the current slot, which ends after the changes.
+    let now = Timestamp::of(SystemTime::now());
+    drop(teams.api.metrics.sample_traffic(now));
     count(&teams.api, "bank-web", "500", 300);
     count(&teams.api, "shop-web", "200", 90);
     count(&teams.api, "shop-web", "502", 10);
+    drop(teams.api.metrics.sample_traffic(now.plus_millis(1)));
     let scope = json!({"prefixes": ["shop-"], "hostnames": ["shop.example"]});
     let account = json!({"role": "editor", "scope": scope});
     let token = teams.account("shop", &account).await;
