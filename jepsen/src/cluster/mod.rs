@@ -1,5 +1,6 @@
 //! The cluster under test: real processes, each with its own configuration, data directory and log.
 
+mod agreement;
 mod claims;
 mod disk;
 pub(crate) mod isolation;
@@ -340,47 +341,6 @@ impl Cluster {
         }
         best.map(|(_, id)| id)
     }
-
-    /// Waits until the members agree on a leader, are ready, and serve the same table. The error
-    /// describes the unmet condition.
-    pub(crate) async fn wait_recovered(&self, time_limit: Duration) -> Result<(), String> {
-        let deadline = Instant::now() + time_limit;
-        loop {
-            match self.unrecovered().await {
-                None => return Ok(()),
-                Some(missing) if Instant::now() > deadline => return Err(missing),
-                Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        }
-    }
-
-    async fn unrecovered(&self) -> Option<String> {
-        let mut leaders = BTreeMap::new();
-        let mut tables = BTreeMap::new();
-        for id in self.members() {
-            let (status, ready) =
-                tokio::join!(self.get(id, "/v1/cluster"), self.get(id, "/readyz/control"));
-            let Some(status) = status else {
-                return Some(format!("node {id} is not responding"));
-            };
-            if ready.is_none() {
-                return Some(format!("the control plane of node {id} is not ready"));
-            }
-            leaders.insert(id, status["leader"].as_u64());
-            let table = self.get(id, "/v1/table").await.unwrap_or_default();
-            tables.insert(
-                id,
-                (
-                    table["revision"].as_u64(),
-                    table["digest"].as_str().map(str::to_owned),
-                ),
-            );
-        }
-        if !all_equal(leaders.values()) || leaders.values().any(Option::is_none) {
-            return Some(format!("nodes disagree about the leader: {leaders:?}"));
-        }
-        (!all_equal(tables.values())).then(|| format!("nodes serve different tables: {tables:?}"))
-    }
 }
 
 /// Polls until the closure returns a value or the time limit expires.
@@ -396,13 +356,6 @@ pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-fn all_equal<T: PartialEq>(mut values: impl Iterator<Item = T>) -> bool {
-    let Some(first) = values.next() else {
-        return true;
-    };
-    values.all(|value| value == first)
 }
 
 fn configuration(

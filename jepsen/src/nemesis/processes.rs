@@ -171,12 +171,10 @@ pub(super) async fn rolling_upgrade(act: &mut Act<'_>) -> Result<(), FaultError>
     Ok(())
 }
 
-/// Waits until all members serve the same revision and digest.
+/// Waits until all members have served the same revision and digest.
 async fn one_table(act: &Act<'_>) -> Result<(), FaultError> {
-    // The nodes' revisions usually differ while writes are running, but some polls will find them
-    // equal.
     act.cluster()
-        .wait_recovered(READY_TIMEOUT)
+        .wait_following(READY_TIMEOUT)
         .await
         .map_err(FaultError::Product)
 }
