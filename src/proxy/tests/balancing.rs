@@ -1,12 +1,12 @@
 //! Tests the balancing policies with real requests.
 
 use std::io::Write as _;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, field, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, field, refusing, service, status, wait_for};
 use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 
@@ -17,14 +17,6 @@ pub(super) fn numbered(count: usize) -> Vec<SocketAddr> {
     (0..count)
         .map(|number| Backend::responding(&response(number)).address)
         .collect()
-}
-
-/// Returns an address that refuses connections.
-pub(super) fn closed() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
 }
 
 fn gateway(settings: &Value, mut spec: Value, mut rule: Value) -> Gateway {
@@ -86,7 +78,7 @@ fn requests_without_a_key_take_turns() {
 #[test]
 fn no_request_fails_if_the_first_priority_is_down() {
     let backup = json!({"address": numbered(1)[0].to_string(), "priority": 1});
-    let spec = json!({"endpoints": [{"address": closed().to_string()}, backup]});
+    let spec = json!({"endpoints": [{"address": refusing().to_string()}, backup]});
     for settings in [
         json!({"slowStart": "1m"}),
         json!({"policy": "LeastRequest"}),

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status};
+use super::gateway::{Backend, Gateway, OK, field, refusing, route_to, service, status};
 use super::policies::gateway;
 use crate::model::Kind::{Policy, Route, Service};
 use crate::proxy::ListenerOptions;
@@ -58,7 +58,7 @@ fn a_listener_can_hide_names() {
     let mut gateway = Gateway::start(options, &[(Route, "r", route_to("internal"))]);
     let call = "POST /a/b HTTP/1.1\r\nHost: a\r\nContent-Type: application/grpc\r\nContent-Length: 0\r\n\r\n";
     let mut responses = vec![gateway.get("/"), gateway.request(call)];
-    gateway.put(&[(Service, "internal", service(&[super::balancing::closed()]))]);
+    gateway.put(&[(Service, "internal", service(&[refusing()]))]);
     responses.push(gateway.get("/"));
     for response in responses {
         assert!(

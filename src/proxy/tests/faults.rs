@@ -1,24 +1,15 @@
 //! Tests the error responses that the gateway generates itself.
 
 use std::io::Write;
-use std::net::TcpListener;
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::frames::{DATA, Outcome, Wire, frame, get, head};
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, field, refusing, route_to, service, status, wait_for};
 use crate::model::Kind::{Route, Service};
 use crate::proxy::ListenerOptions;
 use crate::proxy::exchange::min_revision::PARKED_MAX;
-
-/// Returns a local address on which nothing is listening.
-fn unused_address() -> std::net::SocketAddr {
-    TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-}
 
 #[test]
 pub(super) fn every_error_response_names_its_cause() {
@@ -51,7 +42,7 @@ pub(super) fn every_error_response_names_its_cause() {
     ]});
     let documents = [
         (Service, "none", json!({"endpoints": []})),
-        (Service, "refused", service(&[unused_address()])),
+        (Service, "refused", service(&[refusing()])),
         (Service, "garbage", service(&[garbage.address])),
         (Service, "wide", service(&[wide.address])),
         (Service, "silent", service(&[silent.address])),
@@ -227,7 +218,7 @@ pub(super) fn a_stalled_exchange_gets_504() {
 fn another_endpoint_takes_over_if_one_refuses() {
     let backend = Backend::responding(OK);
     let documents = [
-        (Service, "s", service(&[unused_address(), backend.address])),
+        (Service, "s", service(&[refusing(), backend.address])),
         (Route, "r", route_to("s")),
     ];
     let gateway = Gateway::start(ListenerOptions::default(), &documents);

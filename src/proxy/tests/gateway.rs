@@ -484,3 +484,13 @@ pub(super) fn field<'a>(message: &'a str, name: &str) -> Option<&'a str> {
             .map(|(_, v)| v)
     })
 }
+
+/// Returns an address that refuses connections. The port stays bound, so that no other socket gets it.
+pub(super) fn refusing() -> SocketAddr {
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    socket.bind(&any_port.into()).unwrap();
+    let address = socket.local_addr().unwrap().as_socket().unwrap();
+    std::mem::forget(socket);
+    address
+}

@@ -1,11 +1,10 @@
 //! Tests the errors that gRPC clients receive.
 
-use std::net::TcpListener;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, field, refusing, route_to, service, status, wait_for};
 use crate::model::Kind::{GrpcRoute, Route, Service};
 use crate::observe::{AccessLog, Metrics};
 use crate::proxy::ListenerOptions;
@@ -196,10 +195,7 @@ fn errors_of_an_http_route_use_grpc_codes_for_grpc_calls() {
         std::thread::park_timeout(Duration::from_secs(2));
         false
     });
-    let unused_address = TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let unused_address = refusing();
     let timed = json!({"hostnames": ["slow.example"],
         "rules": [{"backendRefs": [{"name": "slow"}], "timeouts": {"backendRequest": "200ms"}}]});
     let mut none = route_to("none");

@@ -22,6 +22,7 @@ use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use super::gateway::Gateway;
+use super::gateway::refusing;
 use crate::model::Kind::{GrpcRoute, Service};
 use crate::proxy::ListenerOptions;
 
@@ -215,7 +216,7 @@ fn through_gateway<F: Future<Output = ()>>(
         .unwrap();
     runtime.block_on(async {
         let (address, counts) = start().await;
-        let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let gone = refusing();
         let at = |address: SocketAddr| json!({"protocol": "h2c", "endpoints": [{"address": address.to_string()}]});
         let documents = [
             (Service, "echo", at(address)),

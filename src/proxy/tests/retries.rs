@@ -1,7 +1,7 @@
 //! Tests request retries.
 
 use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
-use super::gateway::{Backend, Gateway, OK, Seen, read_until, route_to, service, status, wait_for};
+use super::gateway::{
+    Backend, Gateway, OK, Seen, read_until, refusing, route_to, service, status, wait_for,
+};
 use crate::model::Kind::{Route, Service};
 use crate::observe::{AccessLog, Metrics, RequestSinks};
 use crate::proxy::{ListenerOptions, bind};
@@ -151,10 +153,7 @@ pub(super) fn a_connection_that_breaks_is_retried_for_idempotent_methods_alone()
 #[test]
 fn an_endpoint_that_refuses_costs_the_others_no_connections() {
     let backend = Backend::responding(OK);
-    let unused_address = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let unused_address = refusing();
     let documents = [
         (Service, "s", service(&[unused_address, backend.address])),
         (Route, "r", route_to("s")),
@@ -164,14 +163,6 @@ fn an_endpoint_that_refuses_costs_the_others_no_connections() {
         assert_eq!(status(&gateway.get("/")), 200);
     }
     assert_eq!(backend.connections(), 1);
-}
-
-/// Returns an address that refuses connections.
-fn refusing() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
 }
 
 /// An address whose accept queue is full, so that it drops all connection attempts like a

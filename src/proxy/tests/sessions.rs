@@ -6,8 +6,8 @@ use bytes::Bytes;
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::balancing::{closed, numbered};
-use super::gateway::{Gateway, field, service};
+use super::balancing::numbered;
+use super::gateway::{Gateway, field, refusing, service};
 use crate::model::Kind::{Route, Service};
 use crate::model::spec::SESSION_KEY;
 use crate::model::{Command, CommandBody, StatusChanges, Timestamp};
@@ -113,7 +113,7 @@ fn a_session_precedes_the_weights_of_services_and_endpoints() {
 
 #[test]
 fn the_cookie_names_the_endpoint_that_responded() {
-    let gateway = sticky(&[closed(), numbered(1)[0]]);
+    let gateway = sticky(&[refusing(), numbered(1)[0]]);
     for _ in 0..2 {
         assert_eq!(
             visit(&gateway, "/", &begin(&gateway, "/").1),
