@@ -21,8 +21,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-use super::gateway::Gateway;
-use super::gateway::refusing;
+use super::gateway::{Gateway, refusing};
 use crate::model::Kind::{GrpcRoute, Service};
 use crate::proxy::ListenerOptions;
 

@@ -51,3 +51,4 @@ mod tls_resumption;
 mod to_tls;
 mod traces;
 mod tunnels;
+mod unreachable;

@@ -2,6 +2,8 @@
 
 use openraft::async_runtime::WatchReceiver;
 
+use tokio::net::TcpSocket;
+
 use super::*;
 use crate::store::{Membership, Payload};
 
@@ -217,12 +219,10 @@ async fn a_node_that_waits_is_added_by_any_member() {
         matches!(&again, Err(MemberError::Refused(reason)) if reason.contains("belongs to cluster")),
         "{again:?}"
     );
-    let unused_address = TcpListener::bind("127.0.0.1:0")
-        .await
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string();
+    // Without a listener the port refuses connections, and no other test can get it.
+    let unused = TcpSocket::new_v4().unwrap();
+    unused.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let unused_address = unused.local_addr().unwrap().to_string();
     let unreachable = cluster
         .node(1)
         .add_member(&unused_address, None, Instant::now() + SOON)
