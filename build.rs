@@ -22,7 +22,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Returns `BUILD_COMMIT`, or the commit of the sources, or `unknown` outside a repository.
 fn commit() -> String {
     // Other profiles keep their commit until the sources change, so that a commit costs no build.
-    let is_release = env::var("OPT_LEVEL").is_ok_and(|level| level != "0");
+    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release")
+        && env::var("OPT_LEVEL").is_ok_and(|level| level != "0");
     let history = is_release.then_some(".git/logs/HEAD");
     let paths = ["src", ".cargo", "Cargo.toml", "Cargo.lock"]
         .into_iter()
