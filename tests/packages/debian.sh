@@ -2,7 +2,7 @@
 # The package in three bare Debian systems with systemd: installed with an earlier program, formed, upgraded under traffic, purged.
 # Needs root, debootstrap, systemd-container, iproute2 and python3. The machines have a network of their own.
 # Usage: tests/packages/debian.sh PROGRAM EARLIER_PROGRAM
-set -euo pipefail
+set -Eeuo pipefail
 new=$(realpath "$1") old=$(realpath "$2")
 top=$(cd "$(dirname "$0")/../.." && pwd)
 work=$(mktemp -d) net=raftgate-deb-$$ pids=() machines=()
@@ -58,8 +58,8 @@ done
 
 SECONDS=0
 "$new" init --host 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null
-# The old version does not know this key, and the traffic below is plain HTTP.
-sed -i /redirect_to_https/d node?/node.toml
+# The old version does not know these keys, and the traffic below is plain HTTP.
+sed -i '/redirect_to_https/d; /hide_names/d' node?/node.toml
 . client.env
 for id in 1 2 3; do
     cp -r "node$id" "machine$id/root"
