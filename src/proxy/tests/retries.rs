@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, OK, Seen, read_until, refusing, service, status, wait_for};
 use crate::model::Kind::{Route, Service};
-use crate::observe::{AccessLog, Metrics, RequestSinks};
+use crate::observe::{AccessLog, Metrics};
 use crate::proxy::ListenerOptions;
 
 pub(super) const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
