@@ -2,8 +2,7 @@
 //!
 //! The program must be built with the `crash-points` feature. The fault restarts a node with one
 //! crash point armed, drives the node to that point, waits for it to exit, and starts it again with
-//! no points armed. Points are used in rotation, so a test that runs for a few minutes covers them
-//! all.
+//! no points armed. Points are used in rotation, so a long enough test covers them all.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,6 +25,8 @@ const SETTLED: Duration = Duration::from_millis(500);
 const LOST_TRIES: u32 = 3;
 const LOST_WRITES: u32 = 10;
 const LOST_WRITE: Duration = Duration::from_millis(30);
+const FILLS: u32 = 3;
+const CRASH_POLL: Duration = Duration::from_millis(100);
 /// A message that is logged at startup only if the program was built with crash points.
 const BUILT: &str = "built with crash points";
 
@@ -172,18 +173,7 @@ async fn pass(act: &mut Act<'_>, victim: u32, trigger: Trigger) -> Result<(), Fa
             lead(act, others[0]).await?;
             lead(act, others[1]).await
         }
-        Trigger::Grow => {
-            let others = without(&act.cluster().members(), &[victim]);
-            for round in 0.. {
-                if act.context.is_over() || !act.cluster().node(victim).runs().await || round == 3 {
-                    break;
-                }
-                // Fill the log until the node's current entries have been purged, including on the
-                // node itself.
-                fill_log(act.cluster(), victim, &others).await?;
-            }
-            Ok(())
-        }
+        Trigger::Grow => grow(act, victim).await,
         Trigger::Truncate => {
             for _ in 0..LOST_TRIES {
                 lead(act, victim).await?;
@@ -224,6 +214,28 @@ async fn pass(act: &mut Act<'_>, victim: u32, trigger: Trigger) -> Result<(), Fa
             }
             Ok(())
         }
+    }
+}
+
+/// Fills the log until the node crashes, or until its current entries have been purged.
+async fn grow(act: &Act<'_>, victim: u32) -> Result<(), FaultError> {
+    let cluster = act.cluster();
+    let others = without(&cluster.members(), &[victim]);
+    let fill = async {
+        for _ in (0..FILLS).take_while(|_| !act.context.is_over()) {
+            fill_log(cluster, victim, &others).await?;
+        }
+        Ok(())
+    };
+    let crash = async {
+        while cluster.node(victim).runs().await {
+            tokio::time::sleep(CRASH_POLL).await;
+        }
+    };
+    // The others purge one snapshot after the crash, which can take longer than a fill may.
+    tokio::select! {
+        filled = fill => if cluster.node(victim).runs().await { filled } else { Ok(()) },
+        () = crash => Ok(()),
     }
 }
 
