@@ -299,6 +299,13 @@ async fn an_outage_of_the_registry_fails_no_request(kind: Kind) {
     scenario.registry.kill();
     scenario.stays(180).await;
     scenario.registry.start().await;
+    if kind == Kind::Nacos {
+        // r-nacos acknowledges a change before it stores it, so the kill may have lost changes.
+        // Repeat them once it has replayed its log.
+        pause(3).await;
+        scenario.registry.add(&first).await;
+        scenario.registry.remove(&flapping).await;
+    }
     let second = replace(&mut scenario, &first).await;
 
     scenario.registry.kill_and_erase();
