@@ -112,8 +112,9 @@ fn prepare_and_run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
         .build()?;
     if let Some(scratch) = std::env::var_os(SCRATCH) {
         return runtime.block_on(async {
-            isolation::prepare_inside().await?;
-            run(arguments, Isolation::Namespaces, Path::new(&scratch)).await
+            let scratch = Path::new(&scratch);
+            isolation::prepare_inside(scratch).await?;
+            run(arguments, Isolation::Namespaces, scratch).await
         });
     }
     let binary = binary(arguments)?;

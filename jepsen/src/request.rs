@@ -184,9 +184,17 @@ impl Request {
 
     /// Returns true if all requested faults act on TCP connections, and so need loopback isolation.
     pub(crate) fn acts_on_connections(&self) -> bool {
-        let of_connections =
-            |name: &String| Fault::by_name(name).is_some_and(Fault::acts_on_connections);
-        !self.nemesis.is_empty() && self.nemesis.iter().all(of_connections)
+        self.has_only(Fault::acts_on_connections)
+    }
+
+    /// Returns true if all requested faults are rolling restarts or upgrades.
+    pub(crate) fn is_rolling(&self) -> bool {
+        self.has_only(Fault::is_rolling)
+    }
+
+    fn has_only(&self, is_of_kind: fn(Fault) -> bool) -> bool {
+        let matches = |name: &String| Fault::by_name(name).is_some_and(is_of_kind);
+        !self.nemesis.is_empty() && self.nemesis.iter().all(matches)
     }
 
     /// Returns the command-line arguments for this test.
@@ -239,6 +247,26 @@ impl Request {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_test_with_any_other_fault_is_not_rolling() {
+        for (nemesis, expected) in [
+            ("rolling-restart", true),
+            ("rolling-upgrade,rolling-restart", true),
+            ("rolling-restart,kill-leader", false),
+            ("rolling-upgrade,mix", false),
+            ("none", false),
+        ] {
+            let request = Request {
+                workload: "traffic".to_owned(),
+                nemesis: nemesis.split(',').map(str::to_owned).collect(),
+                nodes: 3,
+                time: 15,
+                seed: 1,
+            };
+            assert_eq!(request.is_rolling(), expected, "{nemesis}");
+        }
+    }
 
     #[test]
     fn saved_test_round_trips() {

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::backend::Backend;
 use crate::client::put_service;
-use crate::cluster::isolation::Isolation;
+use crate::cluster::isolation::{Isolation, memory_directory};
 use crate::cluster::{Cluster, Settings, wait_for};
 use crate::history::{Event, Kind, Op};
 use crate::injectable;
@@ -149,10 +149,14 @@ pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow
     };
     settings.ephemeral = test.workload == Workload::Ephemeral;
     settings.logs.clone_from(&directory);
-    settings.scratch = test_env
-        .settings
+    // All images share the host's disk, where even deleting a file can delay every node's syncs
+    // for longer than a rolling restart may interrupt writes.
+    if request.is_rolling() && settings.isolation == Isolation::Namespaces {
+        settings.scratch = memory_directory(&settings.scratch);
+    }
+    settings
         .scratch
-        .join(directory.file_name().context("a directory with a name")?);
+        .push(directory.file_name().context("a directory with a name")?);
     if !request
         .nemesis
         .iter()

@@ -4,7 +4,7 @@
 //! mounts and processes disappear when it exits or is killed, and its faults cannot affect the
 //! host.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
@@ -110,11 +110,23 @@ pub(crate) fn inside(executable: &Path) -> Command {
     command
 }
 
-/// Sets up the new namespaces by enabling loopback and mounting a private `/run/netns`.
-pub(crate) async fn prepare_inside() -> anyhow::Result<()> {
+/// Sets up the new namespaces by enabling loopback, and mounting a private `/run/netns` and the
+/// [`memory_directory`] of `scratch`.
+pub(crate) async fn prepare_inside(scratch: &Path) -> anyhow::Result<()> {
     run("ip", &["link", "set", "lo", "up"]).await?;
-    std::fs::create_dir_all("/run/netns").context("create /run/netns")?;
-    run("mount", &["-t", "tmpfs", "none", "/run/netns"])
+    mount_tmpfs(Path::new("/run/netns")).await?;
+    mount_tmpfs(&memory_directory(scratch)).await
+}
+
+/// Returns the part of `scratch` that is kept in memory inside the namespaces.
+pub(crate) fn memory_directory(scratch: &Path) -> PathBuf {
+    scratch.join("memory")
+}
+
+async fn mount_tmpfs(directory: &Path) -> anyhow::Result<()> {
+    let text = directory.to_string_lossy();
+    std::fs::create_dir_all(directory).with_context(|| format!("create {text}"))?;
+    run("mount", &["-t", "tmpfs", "none", &text])
         .await
         .map(drop)
 }

@@ -153,6 +153,11 @@ impl Fault {
         )
     }
 
+    /// Returns true if the fault restarts the nodes one at a time, while writes must continue.
+    pub(crate) fn is_rolling(self) -> bool {
+        matches!(self, Fault::RollingRestart | Fault::RollingUpgrade)
+    }
+
     /// Returns the fault's duration, given a random number `draw` between 0 and 1.
     pub(crate) fn length(self, draw: f64) -> Duration {
         let (least, most) = self.length_ms();
