@@ -140,6 +140,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
             | Workload::Ephemeral => clients.spawn(register::run(context, client, choice)),
             Workload::Txn => clients.spawn(txn::run(context, client, choice)),
             Workload::Set => clients.spawn(set::run(context, client, choice)),
+            Workload::Traffic if index < context.nodes => {
+                clients.spawn(traffic::write_at(context, client, choice, index + 1))
+            }
             Workload::Traffic | Workload::Limits | Workload::Tokens => {
                 clients.spawn(traffic::write(context, client, choice))
             }

@@ -72,16 +72,36 @@ pub(super) async fn run(context: TestContext, node: u32) {
     while open.join_next().await.is_some() {}
 }
 
-/// Moves routes between backends until the test ends.
+/// Moves routes between backends through random nodes until the test ends.
 pub(super) async fn write(context: TestContext, mut client: Client, mut choice: Choice) {
     while !context.stopped() {
-        let key = choice.key(KEYS);
         let Some(node) = choice.one_of(&context.cluster.members()) else {
             return;
         };
-        let mut write_spec = WriteSpec::blind(vec![(key, choice.value())]);
-        write_spec.idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
-        write_until_known(&context, &mut client, &mut choice, node, &write_spec).await;
+        move_route(&context, &mut client, &mut choice, node).await;
         context.pause(choice.think() * 3).await;
     }
+}
+
+/// Moves routes between backends through one node until the test ends.
+///
+/// A starting node delays writes until it knows the leader. If all writers chose random nodes, they
+/// could all end up waiting there, and the history would show a gap although the other nodes accept
+/// writes.
+pub(super) async fn write_at(
+    context: TestContext,
+    mut client: Client,
+    mut choice: Choice,
+    node: u32,
+) {
+    while !context.stopped() {
+        move_route(&context, &mut client, &mut choice, node).await;
+        context.pause(choice.think()).await;
+    }
+}
+
+async fn move_route(context: &TestContext, client: &mut Client, choice: &mut Choice, node: u32) {
+    let mut write_spec = WriteSpec::blind(vec![(choice.key(KEYS), choice.value())]);
+    write_spec.idempotency_key = choice.percent(IDEMPOTENT).then(|| choice.idempotency_key());
+    write_until_known(context, client, choice, node, &write_spec).await;
 }
