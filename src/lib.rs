@@ -62,12 +62,8 @@ pub mod ctl;
 pub mod descriptors;
 pub mod discovery;
 mod dns;
-#[cfg(test)]
-mod docs;
 mod documents;
 pub mod jwks;
-#[cfg(test)]
-mod layers;
 pub mod limits;
 pub mod model;
 pub mod observe;
@@ -79,6 +75,8 @@ pub mod secrets;
 pub mod server;
 pub mod store;
 pub mod table;
+#[cfg(test)]
+mod tests;
 pub mod tls;
 pub mod upstream;
 pub mod wire;

@@ -16,6 +16,8 @@ use raftgate::{admin, observe, server};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")");
+
 /// How long a node waits for remaining blocking tasks during shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -26,7 +28,7 @@ fn main() -> ExitCode {
     let Arguments {
         command,
         connection,
-    } = Arguments::of_process();
+    } = Arguments::of_process_with_version(VERSION);
     let outcome = match command {
         Command::Serve(arguments) => {
             Ok(serve(&arguments).unwrap_or_else(ctl::fail_within_patience))

@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 use super::failure::{Failure, with_fresh_nonce};
 use super::http::Sender;
 use super::order::OpenOrder;
-use super::{Context, dns, now};
+use super::{Context, dns, now, timing};
 use crate::model::acme::{Account, HOUR, Issued, Order, Schedule, Stored as _};
 use crate::model::spec::{AccountBinding, Chain};
 use crate::model::{Digest, Timestamp, pem};
@@ -82,14 +82,18 @@ impl Job {
         let label = match result {
             Ok((issued, expires_at)) => {
                 tracing::info!(issuer = %self.issuer.name, hosts, "a certificate was issued");
-                self.schedule.succeed(expires_at, issued.issued_at);
+                timing::succeed(&mut self.schedule, expires_at, issued.issued_at);
                 changes.push(issued.put(&self.id));
                 "issued"
             }
             Err(failure) => {
                 tracing::warn!(issuer = %self.issuer.name, hosts, error = failure.message, "cannot obtain a certificate");
-                self.schedule
-                    .fail(&failure, self.sender.retry_after(), now());
+                timing::fail(
+                    &mut self.schedule,
+                    &failure,
+                    self.sender.retry_after(),
+                    now(),
+                );
                 if failure.is_refusal {
                     "refused"
                 } else {
@@ -241,14 +245,17 @@ impl Job {
             Ok(Some((info, delay))) => {
                 let window = [info.suggested_window.start, info.suggested_window.end];
                 let window = window.map(|time| Timestamp::of_seconds(time.unix_timestamp()));
-                self.schedule.suggest(window.into(), fastrand::f64());
-                self.schedule
-                    .check_after(delay.as_secs().saturating_mul(1000), now());
+                timing::suggest(&mut self.schedule, window.into(), fastrand::f64());
+                timing::check_after(
+                    &mut self.schedule,
+                    delay.as_secs().saturating_mul(1000),
+                    now(),
+                );
             }
             Err(failure) => {
                 tracing::debug!(error = failure.message, "cannot query a renewal window");
                 let delay = self.sender.retry_after().0.saturating_sub(now().0);
-                self.schedule.check_after(delay.max(HOUR), now());
+                timing::check_after(&mut self.schedule, delay.max(HOUR), now());
             }
         }
         // If this write fails, the query is repeated.

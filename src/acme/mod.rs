@@ -52,7 +52,7 @@ use crate::table::acme::{Issuer, open_copies, secret_location};
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the thread that orders certificates while `node` is the leader.
-pub(crate) fn start(node: Node, live: Arc<Live>, metrics: Metrics) -> io::Result<ControllerThread> {
+pub fn start(node: Node, live: Arc<Live>, metrics: Metrics) -> io::Result<ControllerThread> {
     ControllerThread::start(node, || AcmeController { live, metrics })
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::task::{Id, JoinSet};
 
 use super::job::Job;
-use super::{Context, now};
+use super::{Context, now, timing};
 use crate::controller::WriteError;
 use crate::model::acme::{
     Account, Issued, Order, RenewalRequest, Schedule, SealedCopies, Stored, recent_orders,
@@ -188,7 +188,7 @@ impl Planner {
             }
             if task != Task::CheckWindow {
                 job.schedule.server.clone_from(&spec.server);
-                job.schedule.begin(job.issuer.revision.0, is_requested, now);
+                timing::begin(&mut job.schedule, job.issuer.revision.0, is_requested, now);
                 job.schedule.orders.extend(is_order.then_some(now));
                 job.has_reservation = is_order;
                 *count += usize::from(is_order);
@@ -217,7 +217,7 @@ impl Planner {
             changes.extend(unwanted.map(|(id, _)| (format!("{prefix}{id}"), None)));
         }
         for (id, schedule) in schedules {
-            if is_unwanted(id) && schedule.needed_until() < now() {
+            if is_unwanted(id) && timing::needed_until(schedule) < now() {
                 changes.extend([Schedule::remove(id), Issued::remove(id)]);
             }
         }

@@ -24,7 +24,7 @@
 //! node is the leader.
 
 mod access;
-pub(crate) mod calls;
+mod calls;
 mod cluster;
 mod console;
 mod handlers;
@@ -56,6 +56,7 @@ use crate::upstream::EndpointRegistry;
 
 pub use self::access::callers::Callers;
 pub use self::access::oidc::OidcError;
+pub use self::calls::descriptions;
 pub use self::cluster::Listener;
 pub use self::cluster::Phase;
 pub use self::server::{Secured, serve};

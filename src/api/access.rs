@@ -9,134 +9,134 @@ use crate::model::access::{AccountSpec, Scope};
 /// The client as the node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Identity {
+pub struct Identity {
     /// The name of the account, of the token in the node's file, or in the certificate.
-    pub(crate) name: String,
+    pub name: String,
     /// The role, such as `editor`.
-    pub(crate) role: String,
+    pub role: String,
     /// The part of the configuration to which the role applies, or null for all of it.
     #[schemars(with = "Option<Scope>")]
-    pub(crate) scope: Option<Value>,
+    pub scope: Option<Value>,
     /// The only services of a token in the node's file that has the role `endpoints`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) services: Option<Vec<String>>,
+    pub services: Option<Vec<String>>,
     /// The proof: `none`, `file:NAME`, `certificate:NAME`, `token:ID` or `oidc:SUBJECT`.
-    pub(crate) credential: String,
+    pub credential: String,
     /// The end of the token's validity, or null if it has none.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) expires_at: Option<String>,
+    pub expires_at: Option<String>,
 }
 
 /// An account with its tokens.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Account {
+pub struct Account {
     /// The account's name.
-    pub(crate) name: String,
+    pub name: String,
     /// A number that changes with the spec. It is also the `ETag`.
-    pub(crate) version: u64,
+    pub version: u64,
     /// The account's rights.
     #[schemars(with = "AccountSpec")]
-    pub(crate) spec: Value,
+    pub spec: Value,
     /// The tokens, oldest first.
-    pub(crate) tokens: Vec<Token>,
+    pub tokens: Vec<Token>,
 }
 
 /// A token of an account, without its hash.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Token {
+pub struct Token {
     /// The 16 digits after `rgt_`.
-    pub(crate) id: String,
+    pub id: String,
     /// The creator's note, if there is one.
-    pub(crate) description: Option<String>,
+    pub description: Option<String>,
     /// The time of creation.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) created_at: String,
+    pub created_at: String,
     /// The end of the token's validity, or null if it has none.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) expires_at: Option<String>,
+    pub expires_at: Option<String>,
     /// Whether that time has passed.
-    pub(crate) expired: bool,
+    pub expired: bool,
 }
 
 /// A token that the client has created: `rgt_`, an ID of 16 lowercase hexadecimal digits, `_`, and
 /// 64 random hexadecimal digits.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct NewToken {
+pub struct NewToken {
     /// The SHA-256 of the whole token.
     #[schemars(pattern("^[0-9a-fA-F]{64}$"))]
-    pub(crate) sha256: String,
+    pub sha256: String,
     /// The time for which the token is valid, such as `12h`, or `never`. The default is `90d`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = &"30d")]
-    pub(crate) expires_in: Option<String>,
+    pub expires_in: Option<String>,
     /// A note of up to 256 bytes, such as the place where the token is used.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) description: Option<String>,
+    pub description: Option<String>,
 }
 
 /// A request to create the first account, which has the role `admin`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct FirstAccount {
+pub struct FirstAccount {
     /// The account's name.
-    pub(crate) account: String,
+    pub account: String,
     /// The ID of its token.
     #[schemars(pattern("^[0-9a-f]{16}$"))]
-    pub(crate) token_id: String,
+    pub token_id: String,
     /// The SHA-256 of the whole token.
     #[schemars(pattern("^[0-9a-fA-F]{64}$"))]
-    pub(crate) sha256: String,
+    pub sha256: String,
     /// The time for which the token is valid, such as `12h`, or `never`. The default is `90d`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) expires_in: Option<String>,
+    pub expires_in: Option<String>,
 }
 
 /// The result of changing an account or a token.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AccessResult {
+pub struct AccessResult {
     /// Whether the call changed anything.
-    pub(crate) changed: bool,
+    pub changed: bool,
     /// Settings that are valid but probably unintended.
-    pub(crate) warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// The account after the change, or null if it was deleted or this node has not caught up.
-    pub(crate) account: Option<Account>,
+    pub account: Option<Account>,
 }
 
 /// The latest changes of accounts.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AccessHistory {
+pub struct AccessHistory {
     /// Whether the first account has been created.
-    pub(crate) initialized: bool,
+    pub initialized: bool,
     /// The last 1,000 changes, newest first.
-    pub(crate) changes: Vec<AccessEvent>,
+    pub changes: Vec<AccessEvent>,
 }
 
 /// A change of an account.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct AccessEvent {
+pub struct AccessEvent {
     /// The time of the change.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) at: String,
+    pub at: String,
     /// The name of the client that made the change.
-    pub(crate) actor: String,
+    pub actor: String,
     /// The client's reason, if it gave one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) message: Option<String>,
+    pub message: Option<String>,
     /// The account's name.
-    pub(crate) account: String,
+    pub account: String,
     /// The effect: `created`, `updated`, `deleted`, `token added` or `token revoked`.
-    pub(crate) change: String,
+    pub change: String,
     /// The ID of the added or revoked token.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) token: Option<String>,
+    pub token: Option<String>,
     /// The spec of a created or updated account.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<AccountSpec>")]
-    pub(crate) spec: Option<Value>,
+    pub spec: Option<Value>,
 }

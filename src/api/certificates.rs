@@ -8,58 +8,58 @@ use crate::model::Revision;
 /// The certificates as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct CertificateStates {
+pub struct CertificateStates {
     /// The `Certificate` resources by name, followed by the certificates of routes' hosts.
-    pub(crate) items: Vec<CertificateState>,
+    pub items: Vec<CertificateState>,
 }
 
 /// A `Certificate`, or the certificate that an `ACMEIssuer` obtains for the host of a route.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct CertificateState {
+pub struct CertificateState {
     /// The resource's name, or `ISSUER:HOST` for the host of a route.
-    pub(crate) name: String,
+    pub name: String,
     /// The resource's revision, or null for the host of a route.
-    pub(crate) revision: Option<Revision>,
+    pub revision: Option<Revision>,
     /// The time of the resource's last change, or of the issuance for the host of a route.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) updated_at: Option<String>,
+    pub updated_at: Option<String>,
     /// The hosts.
-    pub(crate) hosts: Vec<String>,
+    pub hosts: Vec<String>,
     /// Whether the certificate is used for hosts that no other one covers.
-    pub(crate) default: bool,
+    pub default: bool,
     /// The `ACMEIssuer`, or null if the certificate is not renewed automatically.
-    pub(crate) issuer: Option<String>,
+    pub issuer: Option<String>,
     /// `Valid`, `Expired` or `NotYetValid` if there is a certificate to serve. Otherwise `Pending`
     /// before the first result, `Failed` after a failure, or `Unusable` if this node cannot decrypt
     /// or read it.
-    pub(crate) state: String,
+    pub state: String,
     /// The expiry of the certificate that is served.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) expires_at: Option<String>,
+    pub expires_at: Option<String>,
     /// The earliest time of the next order. An order that is due may still
     /// wait for `maxOrdersPerHour`.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) next_attempt_at: Option<String>,
+    pub next_attempt_at: Option<String>,
     /// The reason why the last attempt failed, or why the certificate cannot be used.
-    pub(crate) message: Option<String>,
+    pub message: Option<String>,
 }
 
 /// A request to order a certificate now.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Renewal {
+pub struct Renewal {
     /// The name of a `Certificate` with `acme`, or the host of a route.
-    pub(crate) name: String,
+    pub name: String,
 }
 
 /// The response to a request to order a certificate.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RenewalResult {
+pub struct RenewalResult {
     /// The certificate's name.
-    pub(crate) name: String,
+    pub name: String,
     /// The earliest time of the order. It is in the future if the CA has sent `Retry-After`.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) next_attempt_at: String,
+    pub next_attempt_at: String,
 }

@@ -9,113 +9,115 @@ use crate::model::NodeId;
 /// A service's endpoints as one node sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ServiceEndpoints {
+pub struct ServiceEndpoints {
     /// The service's name.
-    pub(crate) service: String,
+    pub service: String,
     /// The ID of the responding node.
-    pub(crate) node_id: NodeId,
+    pub node_id: NodeId,
     /// The node's time when it read the numbers of requests.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) at: String,
+    pub at: String,
     /// The version of the registered and discovered endpoints that this node serves.
-    pub(crate) endpoints_version: u64,
+    pub endpoints_version: u64,
     /// The reason why the service has no endpoints from its registry, if that is the case.
-    pub(crate) discovery_problem: Option<String>,
+    pub discovery_problem: Option<String>,
     /// The endpoints. A hostname appears once for each of its IP addresses.
-    pub(crate) endpoints: Vec<Endpoint>,
+    pub endpoints: Vec<Endpoint>,
     /// The time until which the service's circuit breaker is open, or null if it is closed.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) breaker_open_until: Option<String>,
+    pub breaker_open_until: Option<String>,
     /// Whether so few endpoints are healthy that unhealthy ones also receive requests.
-    pub(crate) panic: bool,
+    pub panic: bool,
 }
 
 /// A service's endpoints as the responding node sees them, and optionally as all nodes do.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct EndpointViews {
+pub struct EndpointViews {
+    /// The view of the responding node.
     #[serde(flatten)]
-    pub(crate) own: ServiceEndpoints,
+    pub own: ServiceEndpoints,
     /// The view of each member, ordered by ID. Present only with `nodes=all`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) nodes: Option<Vec<ServiceEndpoints>>,
+    pub nodes: Option<Vec<ServiceEndpoints>>,
     /// The members that provided no view. Present only with `nodes=all`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) missing: Option<Vec<MissingNode>>,
+    pub missing: Option<Vec<MissingNode>>,
 }
 
 /// An endpoint, with its health and its source.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
+    /// The endpoint's address and health.
     #[serde(flatten)]
-    pub(crate) health: EndpointHealth,
+    pub health: EndpointHealth,
     /// The IDs under which the address is registered, or null if it is not registered.
-    pub(crate) ids: Option<Vec<String>>,
+    pub ids: Option<Vec<String>>,
     /// Whether the endpoint is still in use although its registry no longer lists it.
-    pub(crate) held: bool,
+    pub held: bool,
     /// Whether the endpoint is used only if no other endpoint is available.
-    pub(crate) reserve: bool,
+    pub reserve: bool,
     /// The priority, or null for a reserve endpoint. Lower values are preferred.
-    pub(crate) priority: Option<u32>,
+    pub priority: Option<u32>,
     /// The number of requests, including retries, since this node began to use the endpoint.
-    pub(crate) requests: u64,
+    pub requests: u64,
     /// The number of those requests that got a 5xx response or none, unless the client caused that.
-    pub(crate) failures: u64,
+    pub failures: u64,
 }
 
 /// An endpoint's health as one node sees it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct EndpointHealth {
+pub struct EndpointHealth {
     /// The address, as `host:port`.
-    pub(crate) address: String,
+    pub address: String,
     /// The IP address to which the host resolved, if the host is a name.
-    pub(crate) ip: Option<String>,
+    pub ip: Option<String>,
     /// The load-balancing weight.
-    pub(crate) weight: u32,
+    pub weight: u32,
     /// The source: `Spec`, `Registered` or the name of a `Discovery`.
-    pub(crate) origin: String,
+    pub origin: String,
     /// The status reported by the source: `Ready`, `Draining` or `Unready`.
-    pub(crate) status: String,
+    pub status: String,
     /// Whether this node considers the endpoint able to receive requests.
-    pub(crate) healthy: bool,
+    pub healthy: bool,
     /// The kind of failure: `unchecked`, `ejected`, `unreachable` or `unhealthy`. Null if the
     /// endpoint is healthy.
-    pub(crate) exclusion: Option<String>,
+    pub exclusion: Option<String>,
     /// A description of the failure.
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
     /// The time at which the exclusion began.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) since: Option<String>,
+    pub since: Option<String>,
     /// The time at which the exclusion ends, if it is known.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) until: Option<String>,
+    pub until: Option<String>,
 }
 
 /// A request to register an endpoint or renew its registration.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Registration {
+pub struct Registration {
     /// The address at which the gateway reaches the endpoint, as `host:port`.
     #[schemars(example = &"10.0.0.7:8080")]
-    pub(crate) address: String,
+    pub address: String,
     /// The time for which the registration is valid, from `5s` to `24h`. The default is `30s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = &"30s")]
-    pub(crate) ttl: Option<String>,
+    pub ttl: Option<String>,
     /// The load-balancing weight. The default is 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(max = 1_000_000))]
-    pub(crate) weight: Option<u32>,
+    pub weight: Option<u32>,
     /// The endpoint's status. The default is `Ready`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) status: Option<RegistrationStatus>,
+    pub status: Option<RegistrationStatus>,
 }
 
 /// The status of a registered endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub(crate) enum RegistrationStatus {
+pub enum RegistrationStatus {
     /// The endpoint can receive requests.
     Ready,
     /// The endpoint should receive no new requests.
@@ -125,61 +127,61 @@ pub(crate) enum RegistrationStatus {
 /// The result of registering, renewing or removing an endpoint.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RegistrationResult {
+pub struct RegistrationResult {
     /// Whether the call changed the registration. False for a renewal.
-    pub(crate) changed: bool,
+    pub changed: bool,
     /// An endpoints version that includes the change, or null if this node did not learn it in
     /// time.
-    pub(crate) endpoints_version: Option<u64>,
+    pub endpoints_version: Option<u64>,
     /// The time for which the registration is valid. Absent after a removal.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) ttl: Option<String>,
+    pub ttl: Option<String>,
     /// Whether a leader has recently acknowledged this node's renewals. If false, renew at another
     /// node. Absent after a removal.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) confirmed: Option<bool>,
+    pub confirmed: Option<bool>,
     /// With `wait=live`, whether every member serves the change. Otherwise the field is present
     /// only if it is false, which means that this node does not serve the change yet.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) live: Option<bool>,
+    pub live: Option<bool>,
     /// The progress of each member. Present only with `wait=live`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) members: Option<Vec<MemberLive>>,
+    pub members: Option<Vec<MemberLive>>,
 }
 
 /// The service registries as the leader sees them.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Registries {
+pub struct Registries {
     /// The ID of the node that reads the registries, or null if there is none.
-    pub(crate) node_id: Option<NodeId>,
+    pub node_id: Option<NodeId>,
     /// The status of each registry.
-    pub(crate) registries: Vec<Registry>,
+    pub registries: Vec<Registry>,
 }
 
 /// The status of a service registry.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Registry {
+pub struct Registry {
     /// The name of the `Discovery` resource.
-    pub(crate) name: String,
+    pub name: String,
     /// The time of the registry's last response, or null if it has not responded yet.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) answered_at: Option<String>,
+    pub answered_at: Option<String>,
     /// The number of services that are read from the registry.
-    pub(crate) services: usize,
+    pub services: usize,
     /// The number of services whose last query failed.
-    pub(crate) failed_services: usize,
+    pub failed_services: usize,
     /// The number of instances that the registry lists.
-    pub(crate) instances: usize,
+    pub instances: usize,
     /// The number of instances that receive requests.
-    pub(crate) ready: usize,
+    pub ready: usize,
     /// The number of instances that are no longer listed but are still in use.
-    pub(crate) held: usize,
+    pub held: usize,
     /// Descriptions of current problems.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
     /// The number of generated routes.
-    pub(crate) route_count: usize,
+    pub route_count: usize,
     /// The names of the first 1,000 generated routes.
-    pub(crate) routes: Vec<String>,
+    pub routes: Vec<String>,
 }

@@ -18,7 +18,7 @@ mod cluster;
 mod endpoints;
 mod explain;
 mod node;
-pub(crate) mod openapi;
+pub mod openapi;
 mod overview;
 mod problem;
 mod resources;
@@ -29,71 +29,36 @@ mod search;
 mod tests;
 mod writes;
 
-use std::borrow::Cow;
-
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::de::value::Error;
 use serde::de::{DeserializeOwned, Error as _, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 
-pub(crate) use self::access::*;
-pub(crate) use self::certificates::*;
-pub(crate) use self::cluster::*;
-pub(crate) use self::endpoints::*;
-pub(crate) use self::explain::*;
-pub(crate) use self::node::*;
-pub(crate) use self::overview::*;
-pub(crate) use self::problem::*;
-pub(crate) use self::resources::*;
-pub(crate) use self::revisions::*;
-pub(crate) use self::route_path::*;
-pub(crate) use self::search::*;
-pub(crate) use self::writes::*;
-use crate::model::limits::NAME_CHARS_MAX;
-use crate::model::{Kind, Name, Revision};
+pub use self::access::*;
+pub use self::certificates::*;
+pub use self::cluster::*;
+pub use self::endpoints::*;
+pub use self::explain::*;
+pub use self::node::*;
+pub use self::overview::*;
+pub use self::problem::*;
+pub use self::resources::*;
+pub use self::revisions::*;
+pub use self::route_path::*;
+pub use self::search::*;
+pub use self::writes::*;
+use crate::model::Kind;
 
 /// Any JSON object, such as a spec whose kind is not known.
-pub(crate) type JsonObject = serde_json::Map<String, serde_json::Value>;
+pub type JsonObject = serde_json::Map<String, serde_json::Value>;
 
 /// Returns the schema of a kind's name.
 pub(crate) fn kind_schema(_: &mut SchemaGenerator) -> Schema {
     json_schema!({"type": "string", "enum": Kind::SERVED.map(Kind::as_str)})
 }
 
-impl JsonSchema for Revision {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "Revision".into()
-    }
-
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        u64::json_schema(generator)
-    }
-}
-
-impl JsonSchema for Name {
-    fn inline_schema() -> bool {
-        true
-    }
-
-    fn schema_name() -> Cow<'static, str> {
-        "Name".into()
-    }
-
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({
-            "type": "string",
-            "pattern": "^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$",
-            "maxLength": NAME_CHARS_MAX,
-        })
-    }
-}
-
 /// Returns the JSON names of a struct's fields, in the order of their declaration.
-pub(crate) fn field_names<T: DeserializeOwned>() -> &'static [&'static str] {
+pub fn field_names<T: DeserializeOwned>() -> &'static [&'static str] {
     let mut names: &[&str] = &[];
     // The result is always an error, because the recorder provides no values.
     let _ = T::deserialize(FieldRecorder(&mut names));

@@ -6,163 +6,181 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Member;
-use crate::model::{NodeId, Revision};
+use crate::model::{Kind, NodeId, Revision};
 
 /// A member whose data is missing from a response.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct MissingNode {
+pub struct MissingNode {
     /// The member's ID.
-    pub(crate) id: NodeId,
+    pub id: NodeId,
     /// The reason why the member provided no data.
-    pub(crate) reason: String,
+    pub reason: String,
 }
 
 /// The condition of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Status {
+pub struct Status {
     /// The cluster's configured name.
-    pub(crate) cluster_name: String,
+    pub cluster_name: String,
     /// The ID of the responding node.
-    pub(crate) node_id: NodeId,
+    pub node_id: NodeId,
     /// The leader's ID, or null without a quorum.
-    pub(crate) leader: Option<NodeId>,
+    pub leader: Option<NodeId>,
     /// The latest revision that the responding node has applied.
-    pub(crate) revision: Revision,
+    pub revision: Revision,
     /// The number of resources of each kind that the client may read.
-    pub(crate) counts: BTreeMap<String, usize>,
+    pub counts: BTreeMap<String, usize>,
     /// All members, ordered by ID.
-    pub(crate) nodes: Vec<NodeStatus>,
+    pub nodes: Vec<NodeStatus>,
     /// The first 100 problems, with the critical ones first.
-    pub(crate) problems: Vec<Alert>,
+    pub problems: Vec<Alert>,
     /// The number of all problems.
-    pub(crate) problem_count: usize,
+    pub problem_count: usize,
     /// The members that did not report their problems and traffic.
-    pub(crate) missing: Vec<MissingNode>,
+    pub missing: Vec<MissingNode>,
 }
 
 /// A member with its traffic.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct NodeStatus {
+pub struct NodeStatus {
+    /// The member's address, role and progress.
     #[serde(flatten)]
-    pub(crate) member: Member,
+    pub member: Member,
     /// The traffic of the last 30 to 40 seconds, or null if the member did not report it.
-    pub(crate) traffic: Option<Figures>,
+    pub traffic: Option<Figures>,
 }
 
 /// A problem that needs attention.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Alert {
+pub struct Alert {
     /// The name of the Prometheus alert for this problem, such as `RaftgateRouteFailing`.
-    pub(crate) name: String,
+    pub name: String,
     /// The severity: `critical` or `warning`.
-    pub(crate) severity: String,
+    pub severity: String,
     /// The affected resource as `KIND/NAME`, or null if the problem concerns nodes.
-    pub(crate) resource: Option<String>,
+    pub resource: Option<String>,
     /// The IDs of the affected members. Empty if the problem does not depend on the member.
-    pub(crate) nodes: Vec<NodeId>,
+    pub nodes: Vec<NodeId>,
     /// The time at which the problem began, if it is known.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) since: Option<String>,
+    pub since: Option<String>,
     /// A short description.
-    pub(crate) text: String,
+    pub text: String,
     /// The cause or effect.
-    pub(crate) detail: String,
+    pub detail: String,
     /// The revision that changed the resource shortly before the problem began, if there is one.
-    pub(crate) revision: Option<Revision>,
+    pub revision: Option<Revision>,
+}
+
+impl Alert {
+    /// Names the affected resource.
+    pub fn about(mut self, kind: Kind, name: &str) -> Alert {
+        self.resource = Some(format!("{kind}/{name}"));
+        self
+    }
+
+    /// Raises the severity if `is_critical` is true.
+    pub fn critical_if(mut self, is_critical: bool) -> Alert {
+        if is_critical {
+            "critical".clone_into(&mut self.severity);
+        }
+        self
+    }
 }
 
 /// A summary of the requests in a period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Figures {
+pub struct Figures {
     /// The requests per second.
-    pub(crate) rate: f64,
+    pub rate: f64,
     /// The share of 5xx responses, from 0 to 1.
-    pub(crate) error_share: f64,
+    pub error_share: f64,
     /// An estimate of the median duration in seconds, or null if no request was timed.
-    pub(crate) p50: Option<f64>,
+    pub p50: Option<f64>,
     /// An estimate of the 99th percentile of the durations in seconds, which is at most 10.
-    pub(crate) p99: Option<f64>,
+    pub p99: Option<f64>,
 }
 
 /// The history of the selected requests.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Traffic {
+pub struct Traffic {
     /// The start of the range.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) from: String,
+    pub from: String,
     /// The responding node's time, at which the range ends.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) to: String,
+    pub to: String,
     /// The length of a slot in seconds.
-    pub(crate) step: u64,
+    pub step: u64,
     /// The upper bounds of all duration buckets except the last, in seconds.
-    pub(crate) bucket_bounds: Vec<f64>,
+    pub bucket_bounds: Vec<f64>,
     /// The last 30 to 40 seconds.
-    pub(crate) recent: Figures,
+    pub recent: Figures,
     /// The slots in which a node was running, oldest first.
-    pub(crate) slots: Vec<TrafficSlot>,
+    pub slots: Vec<TrafficSlot>,
     /// The first `top` routes with recent requests.
-    pub(crate) routes: Vec<RouteTraffic>,
+    pub routes: Vec<RouteTraffic>,
     /// The first `top` services with recent requests.
-    pub(crate) services: Vec<ServiceTraffic>,
+    pub services: Vec<ServiceTraffic>,
     /// The members whose requests are not included.
-    pub(crate) missing: Vec<MissingNode>,
+    pub missing: Vec<MissingNode>,
 }
 
 /// The requests of one slot.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct TrafficSlot {
+pub struct TrafficSlot {
     /// The start of the slot.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) at: String,
+    pub at: String,
     /// The seconds that the numbers cover. The latest slot is incomplete.
-    pub(crate) seconds: f64,
+    pub seconds: f64,
     /// The numbers of responses with a status below 300, and with 3xx, 4xx and 5xx.
-    pub(crate) statuses: Vec<u64>,
+    pub statuses: Vec<u64>,
     /// The number of requests in each duration bucket.
-    pub(crate) buckets: Vec<u64>,
+    pub buckets: Vec<u64>,
+    /// The rates and latencies.
     #[serde(flatten)]
-    pub(crate) figures: Figures,
+    pub figures: Figures,
 }
 
 /// The recent requests of a route.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct RouteTraffic {
+pub struct RouteTraffic {
     /// The route's kind: `Route` or `GRPCRoute`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The route's name, or `*` for the routes that are not counted by name.
-    pub(crate) name: String,
+    pub name: String,
     /// The route's first host and path. Empty if the route no longer exists.
-    pub(crate) r#match: String,
+    pub r#match: String,
     /// The last 30 to 40 seconds.
-    pub(crate) recent: Figures,
+    pub recent: Figures,
     /// The requests per second in each of `slots`. Empty after the first ten routes.
-    pub(crate) rates: Vec<f64>,
+    pub rates: Vec<f64>,
 }
 
 /// The recent requests of a service.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ServiceTraffic {
+pub struct ServiceTraffic {
     /// The service's name.
-    pub(crate) name: String,
+    pub name: String,
     /// The last 30 to 40 seconds.
-    pub(crate) recent: Figures,
+    pub recent: Figures,
 }
 
 /// One line of a tail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
 #[schemars(rename = "TailLine")]
-pub(crate) enum TailLine<R> {
+pub enum TailLine<R> {
     /// A message about the stream.
     Notice(TailNotice),
     /// A completed request.
@@ -172,36 +190,37 @@ pub(crate) enum TailLine<R> {
 /// A message about a tail.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct TailNotice {
+pub struct TailNotice {
     /// The event: `skipped` (too many requests), `missing` (a node's requests are not included),
     /// `resumed` (they are included again) or `ended`.
-    pub(crate) notice: String,
+    pub notice: String,
     /// The ID of the affected node.
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     /// The number of skipped requests.
-    pub(crate) count: u64,
+    pub count: u64,
     /// A description of the event.
-    pub(crate) detail: String,
+    pub detail: String,
 }
 
 /// The latest audit lines of all nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "AuditLines")]
-pub(crate) struct AuditLines<E> {
+pub struct AuditLines<E> {
     /// The lines, newest first.
-    pub(crate) items: Vec<AuditLine<E>>,
+    pub items: Vec<AuditLine<E>>,
     /// The members whose lines are not included.
-    pub(crate) missing: Vec<MissingNode>,
+    pub missing: Vec<MissingNode>,
 }
 
 /// An audit line with its node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "AuditLine")]
-pub(crate) struct AuditLine<E> {
+pub struct AuditLine<E> {
     /// The ID of the node that handled the call.
-    pub(crate) node: NodeId,
+    pub node: NodeId,
+    /// The line of the audit log.
     #[serde(flatten)]
-    pub(crate) entry: E,
+    pub entry: E,
 }

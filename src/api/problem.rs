@@ -6,47 +6,47 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::model::Revision;
 
 /// The start of every problem's `type`.
-pub(crate) const PROBLEM_TYPE_PREFIX: &str = "urn:raftgate:problem:";
+pub const PROBLEM_TYPE_PREFIX: &str = "urn:raftgate:problem:";
 
 /// An error, in the format of RFC 9457.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Problem {
+pub struct Problem {
     /// The kind of problem: `urn:raftgate:problem:` followed by a name such as `not-found`.
-    pub(crate) r#type: String,
+    pub r#type: String,
     /// A short summary that is the same for all problems of this type.
-    pub(crate) title: String,
+    pub title: String,
     /// The HTTP status.
-    pub(crate) status: u16,
+    pub status: u16,
     /// An explanation of this occurrence.
-    pub(crate) detail: String,
+    pub detail: String,
     /// The invalid fields, at most 100.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) errors: Vec<FieldError>,
+    pub errors: Vec<FieldError>,
     /// The current revision after a failed precondition, or null if the resource does not exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "present")]
     #[schemars(schema_with = "revision_or_null")]
-    pub(crate) present_revision: Option<Option<Revision>>,
+    pub present_revision: Option<Option<Revision>>,
     /// Whether a failed write may have been applied. Absent for reads.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) outcome: Option<WriteOutcome>,
+    pub outcome: Option<WriteOutcome>,
 }
 
 /// An error in one field of a request.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct FieldError {
+pub struct FieldError {
     /// The JSON pointer (RFC 6901) of the field, or an empty string for the whole request.
-    pub(crate) path: String,
+    pub path: String,
     /// A description of the problem and its fix.
-    pub(crate) message: String,
+    pub message: String,
 }
 
 /// The effect of a write that returned an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) enum WriteOutcome {
+pub enum WriteOutcome {
     /// The write was not applied, so it is safe to retry.
     NotApplied,
     /// The write may have been applied, or may still be. Retry it with the same `Idempotency-Key`.

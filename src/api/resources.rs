@@ -11,54 +11,54 @@ use crate::model::{Name, Revision};
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "Resource", bound = "S: Default")]
-pub(crate) struct Resource<S = Value> {
+pub struct Resource<S = Value> {
     /// The resource's kind, such as `Route`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The resource's name.
-    pub(crate) name: String,
+    pub name: String,
     /// The revision that created the resource, or most recently recreated it.
-    pub(crate) created_revision: Revision,
+    pub created_revision: Revision,
     /// The last revision that changed the resource. It is also the `ETag`.
-    pub(crate) revision: Revision,
+    pub revision: Revision,
     /// The time of the last change.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) updated_at: String,
+    pub updated_at: String,
     /// The resource's settings, with each secret replaced by its digest.
     #[schemars(with = "JsonObject")]
-    pub(crate) spec: S,
+    pub spec: S,
 }
 
 /// One page of a list.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "{T}List")]
-pub(crate) struct Page<T> {
+pub struct Page<T> {
     /// The items. A filtered page may be short or empty although more pages follow.
-    pub(crate) items: Vec<T>,
+    pub items: Vec<T>,
     /// The `continue` parameter that requests the next page. Absent on the last page.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) r#continue: Option<String>,
+    pub r#continue: Option<String>,
 }
 
 /// A set of resources.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Config {
+pub struct Config {
     /// The resources.
-    pub(crate) items: Vec<ConfigItem>,
+    pub items: Vec<ConfigItem>,
 }
 
 /// A resource without its revisions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 #[schemars(rename = "ConfigItem")]
-pub(crate) struct ConfigItem<S = Value> {
+pub struct ConfigItem<S = Value> {
     /// The resource's kind, such as `Route`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The resource's name.
     #[schemars(with = "Name")]
-    pub(crate) name: String,
+    pub name: String,
     /// The resource's settings. In responses, each secret is replaced by its digest.
     #[schemars(with = "JsonObject")]
-    pub(crate) spec: S,
+    pub spec: S,
 }

@@ -11,103 +11,103 @@ use crate::model::Revision;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "RevisionWith{C}s", bound = "C: JsonSchema + Default")]
-pub(crate) struct RevisionOf<C> {
+pub struct RevisionOf<C> {
     /// The revision's number.
-    pub(crate) revision: Revision,
+    pub revision: Revision,
     /// The time of the write.
     #[schemars(extend("format" = "date-time"))]
-    pub(crate) at: String,
+    pub at: String,
     /// The name of the client that made the write.
-    pub(crate) actor: String,
+    pub actor: String,
     /// The client's reason for the write, if it gave one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) message: Option<String>,
+    pub message: Option<String>,
     /// The digest of the configuration after the write.
-    pub(crate) digest: String,
+    pub digest: String,
     /// The numbers of changed resources.
-    pub(crate) counts: ChangeCounts,
+    pub counts: ChangeCounts,
     /// The changes, or null if the write was too large for one transaction.
-    pub(crate) changes: Option<Vec<C>>,
+    pub changes: Option<Vec<C>>,
 }
 
 /// A revision as it is listed, with only the names of the changed resources.
-pub(crate) type RevisionSummary = RevisionOf<ChangedName>;
+pub type RevisionSummary = RevisionOf<ChangedName>;
 
 /// A revision with the specs from before and after each change.
-pub(crate) type RevisionDetail<S = Value> = RevisionOf<Change<S>>;
+pub type RevisionDetail<S = Value> = RevisionOf<Change<S>>;
 
 /// The numbers of resources that a revision changed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ChangeCounts {
+pub struct ChangeCounts {
     /// The number of created resources.
-    pub(crate) created: u64,
+    pub created: u64,
     /// The number of deleted resources.
-    pub(crate) deleted: u64,
+    pub deleted: u64,
     /// The number of updated resources.
-    pub(crate) updated: u64,
+    pub updated: u64,
 }
 
 /// A changed resource, without its specs.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct ChangedName {
+pub struct ChangedName {
     /// The resource's kind, such as `Route`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The resource's name.
-    pub(crate) name: String,
+    pub name: String,
     /// The effect: `created`, `updated` or `deleted`.
-    pub(crate) change: String,
+    pub change: String,
 }
 
 /// A changed resource. Each secret is replaced by its digest.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[schemars(rename = "Change", bound = "S: Default")]
-pub(crate) struct Change<S = Value> {
+pub struct Change<S = Value> {
     /// The resource's kind, such as `Route`.
-    pub(crate) kind: String,
+    pub kind: String,
     /// The resource's name.
-    pub(crate) name: String,
+    pub name: String,
     /// The effect: `created`, `updated` or `deleted`.
-    pub(crate) change: String,
+    pub change: String,
     /// The change of `createdRevision`. Present only if the resource was recreated or restored.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) created_revision: Option<CreatedRevisions>,
+    pub created_revision: Option<CreatedRevisions>,
     /// The spec before the change, or null if the resource was created.
     #[schemars(with = "Option<JsonObject>")]
-    pub(crate) before: Option<S>,
+    pub before: Option<S>,
     /// The spec after the change, or null if the resource was deleted.
     #[schemars(with = "Option<JsonObject>")]
-    pub(crate) after: Option<S>,
+    pub after: Option<S>,
 }
 
 /// A resource's `createdRevision` before and after a change.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct CreatedRevisions {
+pub struct CreatedRevisions {
     /// The value before the change.
-    pub(crate) before: Revision,
+    pub before: Revision,
     /// The value after the change.
-    pub(crate) after: Revision,
+    pub after: Revision,
 }
 
 /// The net changes between two revisions.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Difference {
+pub struct Difference {
     /// The first revision.
-    pub(crate) from: Revision,
+    pub from: Revision,
     /// The second revision.
-    pub(crate) to: Revision,
+    pub to: Revision,
     /// The changes that turn the first revision into the second.
-    pub(crate) changes: Vec<Change>,
+    pub changes: Vec<Change>,
 }
 
 /// One revision, or the difference between two.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-pub(crate) enum RevisionOrDifference {
+pub enum RevisionOrDifference {
     /// The response to a request for two revisions.
     Difference(Difference),
     /// The response to a request for one revision.
@@ -117,7 +117,7 @@ pub(crate) enum RevisionOrDifference {
 /// One event of a watch.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
-pub(crate) enum WatchEvent {
+pub enum WatchEvent {
     /// The end of the stream.
     Gone(WatchGone),
     /// A revision that this node has published.
@@ -127,9 +127,9 @@ pub(crate) enum WatchEvent {
 /// The last event for a client that has fallen behind the history.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct WatchGone {
+pub struct WatchGone {
     /// Always true.
-    pub(crate) gone: bool,
+    pub gone: bool,
     /// An explanation, with advice on how to continue.
-    pub(crate) detail: String,
+    pub detail: String,
 }

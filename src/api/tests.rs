@@ -3,6 +3,7 @@
 use serde_json::{from_value, json};
 
 use super::*;
+use crate::model::Revision;
 
 #[test]
 fn missing_and_unknown_fields_and_values_are_accepted() {

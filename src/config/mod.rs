@@ -36,8 +36,8 @@ use thiserror::Error;
 
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
 pub use source::Overrides;
-#[cfg(test)]
-pub(crate) use source::gives_key;
+#[cfg(any(test, feature = "testing"))]
+pub use source::gives_key;
 
 pub use crate::model::path::EscapedSlashes;
 use crate::model::redirect::HttpsRedirect;

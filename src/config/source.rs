@@ -71,7 +71,7 @@ pub(super) fn environment() -> BTreeMap<String, String> {
 
 /// Returns true if a variable sets a configuration key, even a misspelt one. Variables that belong
 /// to other programs, the command-line client or Kubernetes are excluded.
-pub(crate) fn gives_key(name: &str, value: &str) -> bool {
+pub fn gives_key(name: &str, value: &str) -> bool {
     name.starts_with(PREFIX)
         && !NOT_KEYS.contains(&name)
         && !service_links::is_service_link(name, value)

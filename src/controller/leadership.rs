@@ -18,7 +18,7 @@ const ACTOR: &str = "raftgate";
 
 /// A handle that reads the state and writes as the leader of one term. Clones are cheap.
 #[derive(Clone)]
-pub(crate) struct Leadership {
+pub struct Leadership {
     replica: Arc<dyn Replica>,
     controller: &'static str,
     term: u64,
@@ -26,7 +26,7 @@ pub(crate) struct Leadership {
 
 /// An error from a write through [`Leadership`].
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum WriteError {
+pub enum WriteError {
     /// The term is over. Nothing was proposed.
     #[error("this node's term {0} as the leader has ended")]
     TermEnded(u64),
@@ -54,7 +54,7 @@ impl Leadership {
     }
 
     /// Subscribes to this node's state, which is updated after every applied batch.
-    pub(crate) fn states(&self) -> watch::Receiver<State> {
+    pub fn states(&self) -> watch::Receiver<State> {
         self.replica.states()
     }
 
@@ -62,7 +62,7 @@ impl Leadership {
     ///
     /// A committed change has no effect if a later leader has already written endpoints, or if its
     /// base version is stale. The caller must check [`states`](Leadership::states) for the result.
-    pub(crate) async fn write_endpoints(
+    pub async fn write_endpoints(
         &self,
         changes: Vec<EndpointChange>,
         timeout: Duration,
@@ -74,7 +74,7 @@ impl Leadership {
 
     /// Writes status documents with this term, and waits up to `timeout` until this node's state
     /// has them. After a success, no earlier leader can change a document.
-    pub(crate) async fn write_status(
+    pub async fn write_status(
         &self,
         documents: Vec<(String, Option<Bytes>)>,
         timeout: Duration,
@@ -101,7 +101,7 @@ impl Leadership {
     }
 
     /// Waits up to `timeout` until every responsive member serves this node's status documents.
-    pub(crate) async fn wait_status_live(&self, timeout: Duration) {
+    pub async fn wait_status_live(&self, timeout: Duration) {
         let version = self.states().borrow().status().version();
         self.replica
             .wait_status_live(version, Instant::now() + timeout)
@@ -122,7 +122,7 @@ impl Leadership {
     }
 
     /// Replaces this controller's report. The runner removes it when it cancels the controller.
-    pub(crate) fn report(&self, report: impl Any + Send) {
+    pub fn report(&self, report: impl Any + Send) {
         self.replica.reports().set(self.controller, report);
     }
 }

@@ -33,17 +33,18 @@ use tokio::time::Instant;
 
 use crate::model::{Command, State};
 
-pub(crate) use leadership::{Leadership, WriteError};
-pub(crate) use reports::Reports;
+pub use leadership::{Leadership, WriteError};
+pub use reports::Reports;
 pub(crate) use runner::run;
-pub(crate) use session_key::SessionKey;
-pub(crate) use thread::ControllerThread;
+pub use session_key::SessionKey;
+pub use thread::ControllerThread;
 
 /// Work that one node does on behalf of the cluster.
 ///
 /// The runner cancels a method by dropping its future, so the future must own the tasks that it
 /// spawns. A method that returns is not called again until the node's [`Role`] changes.
-pub(crate) trait Controller {
+#[expect(async_fn_in_trait, reason = "controllers stay on one thread")]
+pub trait Controller {
     /// The name under which the controller's report is stored. It must be unique.
     const NAME: &'static str;
 
@@ -58,9 +59,12 @@ pub(crate) trait Controller {
 
 /// A node's relation to the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Role {
+pub enum Role {
     /// This node is the leader and has a quorum.
-    Leader { term: u64 },
+    Leader {
+        /// The term in which it was elected.
+        term: u64,
+    },
     /// Another node is the leader and has a quorum.
     Follower,
     /// This node knows of no leader with a quorum.
@@ -68,10 +72,10 @@ pub(crate) enum Role {
 }
 
 /// The reason why a proposal is not known to be committed.
-pub(crate) type ProposalFailure = Box<dyn Error + Send + Sync>;
+pub type ProposalFailure = Box<dyn Error + Send + Sync>;
 
 /// The parts of a Raft node that the runner needs.
-pub(crate) trait Replica: Send + Sync + 'static {
+pub trait Replica: Send + Sync + 'static {
     /// Returns the node's current role.
     fn role(&self) -> Role;
 

@@ -9,7 +9,7 @@ type ByName = BTreeMap<&'static str, Box<dyn Any + Send>>;
 /// The latest report of each controller on this node. Each controller chooses its report's type.
 /// Reports are kept in memory, and are not replicated.
 #[derive(Debug, Default)]
-pub(crate) struct Reports(Mutex<ByName>);
+pub struct Reports(Mutex<ByName>);
 
 impl Reports {
     /// Replaces the report of `controller`.

@@ -15,7 +15,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes the secret as soon as the feature level allows sessions, so that it is there before the
 /// first route that needs it.
-pub(crate) struct SessionKey;
+pub struct SessionKey;
 
 impl Controller for SessionKey {
     const NAME: &'static str = "session-key";

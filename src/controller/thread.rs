@@ -10,14 +10,14 @@ use super::{Controller, Replica, run};
 
 /// A handle to a controller's thread, which stops when the handle is dropped.
 #[derive(Debug)]
-pub(crate) struct ControllerThread {
+pub struct ControllerThread {
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl ControllerThread {
     /// Starts a thread that runs the controller that `build` returns. It can spawn local tasks.
-    pub(crate) fn start<C: Controller>(
+    pub fn start<C: Controller>(
         replica: impl Replica,
         build: impl FnOnce() -> C + Send + 'static,
     ) -> io::Result<ControllerThread> {

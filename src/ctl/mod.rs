@@ -1,7 +1,7 @@
 //! The command line: argument definitions, and the commands that connect to a running node.
 //!
 //! Commands use only the admin API, so they have the same capabilities as any other client. `serve`
-//! is only declared here; `main` dispatches it to [`crate::server`]. [`run`] returns the exit
+//! is only declared here; `main` dispatches it to `raftgate::server`. [`run`] returns the exit
 //! status, which is 0 on success or 1 on failure. Errors are printed to stderr. clap exits with
 //! status 2 on a usage error.
 //!

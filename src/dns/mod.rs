@@ -11,7 +11,7 @@
 
 mod records;
 mod servers;
-pub(crate) mod signed;
+pub mod signed;
 #[cfg(test)]
 mod tests;
 
@@ -28,7 +28,7 @@ use hickory_resolver::system_conf::read_system_conf;
 use itertools::Itertools as _;
 use thiserror::Error;
 
-pub(crate) use self::records::{RecordResolver, RecordSource, Records};
+pub use self::records::{RecordResolver, RecordSource, Records};
 use self::servers::{QueryError, Transport, query_in_turn};
 
 /// The system files that configure the resolver.
@@ -51,7 +51,7 @@ pub(crate) struct Answer {
 
 /// The reason why a lookup returned no addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub(crate) enum LookupError {
+pub enum LookupError {
     /// A server confirmed that the name has no addresses.
     #[error("the name does not exist or has no address")]
     NotFound,

@@ -20,24 +20,25 @@ const EMPTY_GRACE: Duration = Duration::from_secs(1);
 
 /// The records in a response, and their TTL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Records<T> {
+pub struct Records<T> {
     /// The records, in no particular order. Empty if the name has no such records.
-    pub(crate) found: Vec<T>,
+    pub found: Vec<T>,
     /// The lowest TTL of the records.
-    pub(crate) ttl: Duration,
+    pub ttl: Duration,
 }
 
 /// An SRV record, which gives the location of a service (RFC 2782).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ServiceRecord {
-    pub(crate) priority: u16,
-    pub(crate) weight: u16,
-    pub(crate) port: u16,
-    pub(crate) target: String,
+pub struct ServiceRecord {
+    pub priority: u16,
+    pub weight: u16,
+    pub port: u16,
+    pub target: String,
 }
 
 /// A client that queries DNS servers for records.
-pub(crate) trait RecordSource {
+#[expect(async_fn_in_trait, reason = "callers name the type")]
+pub trait RecordSource {
     /// Returns the records of an absolute name, including the aliases that lead to them.
     async fn query(
         &self,
@@ -83,6 +84,7 @@ pub(crate) trait RecordSource {
         self.query_as(name, RecordType::SRV, read).await
     }
 
+    /// Returns the records of one type, converted by `read`.
     async fn query_as<T>(
         &self,
         name: &str,
@@ -107,7 +109,7 @@ pub(crate) trait RecordSource {
 }
 
 /// A [`RecordSource`] that uses plain TCP and UDP. It runs on the caller's runtime.
-pub(crate) struct RecordResolver {
+pub struct RecordResolver {
     tcp: Transport,
     udp: Transport,
     servers: Vec<SocketAddr>,
@@ -119,7 +121,7 @@ impl RecordResolver {
     /// # Errors
     ///
     /// Returns an error if the system's servers are needed but not configured.
-    pub(crate) fn new(servers: &[SocketAddr]) -> io::Result<RecordResolver> {
+    pub fn new(servers: &[SocketAddr]) -> io::Result<RecordResolver> {
         let servers = match servers {
             [] => {
                 let (config, _) = read_system_conf().map_err(io::Error::other)?;

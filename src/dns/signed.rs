@@ -17,11 +17,7 @@ use crate::model::spec::DnsKey;
 const CLOCK_SKEW_MAX: u16 = 300;
 
 /// Signs `request` with `key`, whose decrypted secret is `secret`. Returns the response's verifier.
-pub(crate) fn sign(
-    request: &mut Message,
-    key: &DnsKey,
-    secret: &str,
-) -> io::Result<Option<TSigVerifier>> {
+pub fn sign(request: &mut Message, key: &DnsKey, secret: &str) -> io::Result<Option<TSigVerifier>> {
     let secret = STANDARD
         .decode(secret.trim())
         .map_err(|_| io::Error::other("/keySecret is not valid base64"))?;
@@ -37,7 +33,7 @@ pub(crate) fn sign(
 }
 
 /// Sends a request and reads its response. Each message has a length prefix (RFC 1035 §4.2.2).
-pub(crate) async fn exchange(
+pub async fn exchange(
     connection: &mut (impl AsyncRead + AsyncWrite + Unpin),
     request: &[u8],
     timeout: Duration,
@@ -57,7 +53,7 @@ pub(crate) async fn exchange(
 }
 
 /// Parses the response to `request`, and checks that it is authentic, complete and not an error.
-pub(crate) fn read_response(
+pub fn read_response(
     request: &Message,
     bytes: &[u8],
     verifier: Option<TSigVerifier>,

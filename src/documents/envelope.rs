@@ -7,7 +7,7 @@ use crate::model::Kind;
 
 /// A `metadata` field that cannot be converted to a name.
 #[derive(Debug, Error)]
-pub(crate) enum MetadataError {
+pub enum MetadataError {
     /// The field is not an object.
     #[error("`metadata` must be an object with a `name`")]
     NotAnObject,
@@ -24,7 +24,7 @@ pub(crate) enum MetadataError {
 
 /// Rewrites `kind: service` as `kind: Service`, and `metadata: {name: a}` as `name: a`. Leaves
 /// Kubernetes manifests and unknown kinds unchanged.
-pub(crate) fn normalize_envelope(fields: &mut Map<String, Value>) -> Result<(), MetadataError> {
+pub fn normalize_envelope(fields: &mut Map<String, Value>) -> Result<(), MetadataError> {
     if fields.contains_key("apiVersion") {
         return Ok(());
     }

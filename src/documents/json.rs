@@ -16,7 +16,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Passes the resources of all JSON documents to `sink`, and returns the number of documents.
-pub(crate) fn read_json<R: Read, S: Sink>(
+pub fn read_json<R: Read, S: Sink>(
     reader: R,
     sink: &mut S,
     limits: &Limits,

@@ -11,14 +11,14 @@ use super::strict::StrictValue;
 use crate::model::typography::{self, is_special_space};
 
 /// Returns the byte offset in `text` at which the JSON parser stopped.
-pub(crate) fn json_error_offset(text: &[u8], error: &serde_json::Error) -> usize {
+pub fn json_error_offset(text: &[u8], error: &serde_json::Error) -> usize {
     let lines = text.split_inclusive(|byte| *byte == b'\n');
     let earlier_lines = lines.take(error.line().saturating_sub(1));
     earlier_lines.map(<[u8]>::len).sum::<usize>() + error.column().saturating_sub(1)
 }
 
 /// Returns the message for an error in the JSON document `text`.
-pub(crate) fn explain_json(text: &[u8], error: &serde_json::Error) -> String {
+pub fn explain_json(text: &[u8], error: &serde_json::Error) -> String {
     explain_json_at(text.get(json_error_offset(text, error)).copied(), error)
 }
 

@@ -41,25 +41,25 @@ use std::io;
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-pub(crate) use envelope::normalize_envelope;
-pub(crate) use json::read_json;
-pub(crate) use mistakes::{explain_json, json_error_offset};
-pub(crate) use strict::StrictValue;
-pub(crate) use yaml::read_yaml;
+pub use envelope::normalize_envelope;
+pub use json::read_json;
+pub use mistakes::{explain_json, json_error_offset};
+pub use strict::StrictValue;
+pub use yaml::read_yaml;
 
 /// The location of a resource in the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct ResourceLocation {
+pub struct ResourceLocation {
     /// The zero-based index of the document.
-    pub(crate) document: usize,
+    pub document: usize,
     /// The zero-based index in the document's list, or `None` if the document itself is the
     /// resource.
-    pub(crate) item: Option<usize>,
+    pub item: Option<usize>,
 }
 
 /// The syntax of a document that contains a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+pub enum Form {
     /// An object of the form `{"items": [...]}`.
     Items,
     /// An array, `[...]`.
@@ -67,7 +67,7 @@ pub(crate) enum Form {
 }
 
 /// A receiver of resources, in input order. Reading stops at its first error.
-pub(crate) trait Sink {
+pub trait Sink {
     /// The error with which the sink stops reading.
     type Error;
 
@@ -86,21 +86,21 @@ pub(crate) trait Sink {
 
 /// Limits on the amount of input held in memory at one time.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Limits {
+pub struct Limits {
     /// The maximum size of one JSON resource, including preceding white space. Also limits the
     /// total size of the fields around a document's list.
-    pub(crate) resource_bytes_max: usize,
+    pub resource_bytes_max: usize,
     /// The maximum number of values in one resource, counting all types and nesting levels. In
     /// YAML, this also limits alias expansion: the total number of values may exceed the input's
     /// size in bytes by at most this amount.
-    pub(crate) values_max: usize,
+    pub values_max: usize,
     /// The maximum size of one YAML document, in bytes.
-    pub(crate) document_bytes_max: usize,
+    pub document_bytes_max: usize,
 }
 
 /// An error that stopped reading. Documents are counted from 0.
 #[derive(Debug, Error)]
-pub(crate) enum ReadError<E> {
+pub enum ReadError<E> {
     /// The input could not be read.
     #[error("{0}")]
     Io(#[source] io::Error),

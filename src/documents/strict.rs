@@ -10,9 +10,9 @@ use serde_json::{Map, Number, Value};
 
 /// A deserialiser for any JSON value that rejects duplicate keys.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct StrictValue<'a> {
+pub struct StrictValue<'a> {
     /// The number of values still allowed. It is 0 after a "too many values" error.
-    pub(crate) budget: &'a Cell<usize>,
+    pub budget: &'a Cell<usize>,
 }
 
 impl<'de> DeserializeSeed<'de> for StrictValue<'_> {

@@ -21,7 +21,7 @@ use super::{Limits, ReadError, Sink};
 
 /// Passes the resources of all YAML documents to `sink`, and returns the number of non-empty
 /// documents.
-pub(crate) fn read_yaml<R: Read, S: Sink>(
+pub fn read_yaml<R: Read, S: Sink>(
     reader: R,
     sink: &mut S,
     limits: &Limits,

@@ -182,7 +182,8 @@ impl Limits {
     }
 
     /// Returns true once any request or count has arrived.
-    pub(crate) fn is_used(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_used(&self) -> bool {
         self.buckets.get().is_some()
     }
 

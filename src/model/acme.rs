@@ -13,12 +13,14 @@ use super::spec::{ChallengeKind, SealedSecret};
 use super::{Digest, Status, Timestamp};
 
 /// The path below which a CA fetches the responses to HTTP-01 challenges (RFC 8555 §8.3).
-pub(crate) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
+pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
 /// A kind of status document, stored as JSON under its prefix and an ID.
-pub(crate) trait Stored: Serialize + DeserializeOwned {
+pub trait Stored: Serialize + DeserializeOwned {
+    /// The start of the keys of these documents.
     const PREFIX: &'static str;
 
+    /// Returns the key of the document with this ID.
     fn key(id: &str) -> String {
         format!("{}{id}", Self::PREFIX)
     }
@@ -47,25 +49,25 @@ pub(crate) trait Stored: Serialize + DeserializeOwned {
 }
 
 /// Returns the ID of the documents about a certificate. `hosts` must be sorted.
-pub(crate) fn certificate_id(server: &str, hosts: &[String]) -> String {
+pub fn certificate_id(server: &str, hosts: &[String]) -> String {
     let hosts = hosts.iter().map(String::as_bytes);
     Digest::of_parts([server.as_bytes()].into_iter().chain(hosts)).to_string()
 }
 
 /// One secret, sealed with several keys, newest first. The older copies keep it readable for nodes
 /// that do not have the newest key yet.
-pub(crate) type SealedCopies = Vec<SealedSecret>;
+pub type SealedCopies = Vec<SealedSecret>;
 
 /// An account at a CA.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Account {
+pub struct Account {
     /// The account's URL and private key.
-    pub(crate) credentials: SealedCopies,
+    pub credentials: SealedCopies,
     /// The thumbprint of the public key, which tells an account from its replacement.
-    pub(crate) thumbprint: String,
+    pub thumbprint: String,
     /// The contact that the CA has.
-    pub(crate) email: Option<String>,
+    pub email: Option<String>,
 }
 
 impl Stored for Account {
@@ -75,14 +77,17 @@ impl Stored for Account {
 /// The last certificate that a CA issued for a set of hosts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Issued {
+pub struct Issued {
     /// The CA's directory URL.
-    pub(crate) server: String,
-    pub(crate) hosts: Vec<String>,
+    pub server: String,
+    /// The hosts that were ordered.
+    pub hosts: Vec<String>,
     /// The chain in PEM format.
-    pub(crate) chain: String,
-    pub(crate) private_key: SealedCopies,
-    pub(crate) issued_at: Timestamp,
+    pub chain: String,
+    /// The certificate's private key.
+    pub private_key: SealedCopies,
+    /// The time at which the leader received the certificate.
+    pub issued_at: Timestamp,
 }
 
 impl Stored for Issued {
@@ -92,10 +97,13 @@ impl Stored for Issued {
 /// An order that the CA has accepted, which any leader can finish.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Order {
-    pub(crate) url: String,
-    pub(crate) private_key: SealedCopies,
-    pub(crate) challenges: Vec<Challenge>,
+pub struct Order {
+    /// The order's URL at the CA.
+    pub url: String,
+    /// The private key of the future certificate.
+    pub private_key: SealedCopies,
+    /// The challenges that the nodes must respond to.
+    pub challenges: Vec<Challenge>,
 }
 
 impl Stored for Order {
@@ -105,18 +113,20 @@ impl Stored for Order {
 /// A proof of control over a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Challenge {
-    pub(crate) kind: ChallengeKind,
+pub struct Challenge {
+    /// The way in which the CA validates the host.
+    pub kind: ChallengeKind,
     /// The host, without the `*.` of a wildcard.
-    pub(crate) host: String,
-    pub(crate) token: String,
+    pub host: String,
+    /// The token that the CA chose.
+    pub token: String,
     /// The token and the thumbprint of the account's public key (RFC 8555 §8.1).
-    pub(crate) key_authorization: String,
+    pub key_authorization: String,
 }
 
 /// A client's request to order a certificate now. The leader removes it when it starts the order.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct RenewalRequest {}
+pub struct RenewalRequest {}
 
 impl Stored for RenewalRequest {
     const PREFIX: &'static str = "transient/acme/renew/";
@@ -126,33 +136,33 @@ impl Stored for RenewalRequest {
 /// state's clock stands still in an idle cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Schedule {
+pub struct Schedule {
     /// The CA's directory URL.
-    pub(crate) server: String,
+    pub server: String,
     /// The start and end of the stored certificate's use, if there is one.
-    pub(crate) validity: Option<(Timestamp, Timestamp)>,
+    pub validity: Option<(Timestamp, Timestamp)>,
     /// The time from which a new certificate is wanted.
-    pub(crate) renew_at: Timestamp,
+    pub renew_at: Timestamp,
     /// The renewal window that the CA last suggested (RFC 9773).
-    pub(crate) window: Option<(Timestamp, Timestamp)>,
+    pub window: Option<(Timestamp, Timestamp)>,
     /// The time of the next query for that window, unless the CA has none.
-    pub(crate) check_at: Option<Timestamp>,
+    pub check_at: Option<Timestamp>,
     /// The end of the back-off.
-    pub(crate) next_attempt: Timestamp,
+    pub next_attempt: Timestamp,
     /// The revision of the issuer to which the back-off applies.
-    pub(crate) issuer_revision: u64,
+    pub issuer_revision: u64,
     /// The end of the CA's `Retry-After`.
-    pub(crate) retry_after: Timestamp,
+    pub retry_after: Timestamp,
     /// The number of refusals since the last certificate.
-    pub(crate) refusals: usize,
+    pub refusals: usize,
     /// The number of attempts without a result since the last result.
-    pub(crate) interruptions: u32,
+    pub interruptions: u32,
     /// The position in the issuer's `challenges`, which advances with each refusal.
-    pub(crate) challenge: usize,
+    pub challenge: usize,
     /// The times of the orders in the last hour.
-    pub(crate) orders: Vec<Timestamp>,
+    pub orders: Vec<Timestamp>,
     /// The reason why the last attempt failed.
-    pub(crate) message: Option<String>,
+    pub message: Option<String>,
 }
 
 impl Stored for Schedule {
@@ -160,10 +170,10 @@ impl Stored for Schedule {
 }
 
 /// The milliseconds for which an order counts toward `maxOrdersPerHour`.
-pub(crate) const HOUR: u64 = 3_600_000;
+pub const HOUR: u64 = 3_600_000;
 
 /// Counts the orders of the last hour by CA.
-pub(crate) fn recent_orders<'a>(
+pub fn recent_orders<'a>(
     schedules: impl Iterator<Item = &'a Schedule>,
     now: Timestamp,
 ) -> BTreeMap<String, usize> {
@@ -181,7 +191,7 @@ pub(crate) fn recent_orders<'a>(
 impl Schedule {
     /// Returns the time of the next attempt. A changed issuer or a client's request ends the
     /// back-off, but never a `Retry-After`.
-    pub(crate) fn due(&self, issuer_revision: u64, is_requested: bool) -> Timestamp {
+    pub fn due(&self, issuer_revision: u64, is_requested: bool) -> Timestamp {
         let wanted = match is_requested {
             true => Timestamp::default(),
             false if issuer_revision != self.issuer_revision => self.renew_at,

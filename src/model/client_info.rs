@@ -243,33 +243,10 @@ fn append_to_list(headers: &mut HeaderMap, name: HeaderName, value: &HeaderValue
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
+    use raftgate_testing::headers::{map, text};
+
     use super::*;
-
-    /// Parses one header per line.
-    pub(crate) fn map(text: &str) -> HeaderMap {
-        let lines = text
-            .lines()
-            .map(|line| line.trim().split_once(": ").unwrap());
-        lines
-            .map(|(name, value)| {
-                (
-                    HeaderName::try_from(name).unwrap(),
-                    HeaderValue::from_str(value).unwrap(),
-                )
-            })
-            .collect()
-    }
-
-    /// Formats the headers as sorted lines.
-    pub(crate) fn text(headers: &HeaderMap) -> String {
-        let lines = headers
-            .iter()
-            .map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
-        let mut lines: Vec<String> = lines.collect();
-        lines.sort();
-        lines.join("\n")
-    }
 
     #[test]
     fn networks_match_by_prefix() {

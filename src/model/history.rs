@@ -46,7 +46,8 @@ pub struct ChangeCounts {
 
 impl ChangeCounts {
     /// Counts one change, given whether the resource existed before and after it.
-    pub(crate) fn count(&mut self, existed: bool, exists: bool) {
+    #[doc(hidden)]
+    pub fn count(&mut self, existed: bool, exists: bool) {
         match (existed, exists) {
             (false, _) => self.created += 1,
             (true, false) => self.deleted += 1,

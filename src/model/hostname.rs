@@ -52,7 +52,7 @@ pub fn without_dot(host: &str) -> &str {
 }
 
 /// Returns the wildcard with which a certificate covers `host`, if there can be one.
-pub(crate) fn wildcard_of(host: &str) -> Option<String> {
+pub fn wildcard_of(host: &str) -> Option<String> {
     let (label, suffix) = host.split_once('.')?;
     (!label.is_empty() && label != "*").then(|| format!("*.{suffix}"))
 }
@@ -60,7 +60,7 @@ pub(crate) fn wildcard_of(host: &str) -> Option<String> {
 /// Returns how specifically a listener's hostname `pattern` matches `host` (lower case, no port),
 /// or `None` if it does not match. A greater value is more specific. A listener without a hostname
 /// matches every host, but has the lowest rank.
-pub(crate) fn specificity(pattern: Option<&str>, host: &str) -> Option<(bool, usize)> {
+pub fn specificity(pattern: Option<&str>, host: &str) -> Option<(bool, usize)> {
     let Some(pattern) = pattern else {
         return Some((false, 0));
     };

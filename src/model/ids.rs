@@ -1,8 +1,10 @@
 //! Types for node ids, revisions and timestamps.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Serialize};
 
 /// The id of a Raft node within its cluster. The id of a removed member is never reused.
@@ -27,6 +29,20 @@ impl Revision {
     #[must_use]
     pub fn next(self) -> Revision {
         Revision(self.0 + 1)
+    }
+}
+
+impl JsonSchema for Revision {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Revision".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        u64::json_schema(generator)
     }
 }
 

@@ -11,7 +11,7 @@
 //! existence, and the limits in [`limits`].
 
 pub mod access;
-pub(crate) mod acme;
+pub mod acme;
 mod bulk;
 pub mod client_info;
 mod command;
@@ -43,7 +43,7 @@ mod status;
 pub mod template;
 #[cfg(test)]
 mod tests;
-pub(crate) mod typography;
+pub mod typography;
 pub mod units;
 
 pub use command::{

@@ -15,7 +15,7 @@ use crate::model::spec::{RedirectScheme, RequestRedirect};
 
 /// The scheme, host and port of the URL that a client used.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ClientOrigin {
+pub struct ClientOrigin {
     is_https: bool,
     /// The host in lower case. An IPv6 address includes its brackets.
     host: String,
@@ -27,7 +27,7 @@ impl ClientOrigin {
     /// Reads the origin from headers that
     /// [`set_forwarded`](crate::model::client_info::set_forwarded) has already made trustworthy. If
     /// several proxies have added to a list, the first value is the client's.
-    pub(crate) fn of(headers: &HeaderMap, is_secured: bool) -> ClientOrigin {
+    pub fn of(headers: &HeaderMap, is_secured: bool) -> ClientOrigin {
         let is_https = match first(headers, &X_FORWARDED_PROTO) {
             Some(scheme) if scheme.eq_ignore_ascii_case("https") => true,
             Some(scheme) if scheme.eq_ignore_ascii_case("http") => false,
@@ -70,12 +70,8 @@ impl HttpsRedirect {
 
     /// Returns the `Location` for a request. Returns `None` if a trusted proxy received it over
     /// HTTPS, or if it is an ACME challenge, which may be for a backend.
-    pub(crate) fn location(
-        self,
-        headers: &HeaderMap,
-        path: &str,
-        query: Option<&str>,
-    ) -> Option<String> {
+    #[doc(hidden)]
+    pub fn location(self, headers: &HeaderMap, path: &str, query: Option<&str>) -> Option<String> {
         let client = ClientOrigin::of(headers, false);
         if client.is_https || path.starts_with(CHALLENGE_PATH) {
             return None;
@@ -110,7 +106,7 @@ fn port(text: &str) -> Option<u16> {
 }
 
 /// Returns the `Location` for a redirect from the origin `client` to `path` and `query`.
-pub(crate) fn location(
+pub fn location(
     redirect: &RequestRedirect,
     client: &ClientOrigin,
     path: &str,
@@ -150,8 +146,9 @@ pub(crate) fn location(
 
 #[cfg(test)]
 mod tests {
+    use raftgate_testing::headers::map;
+
     use super::*;
-    use crate::model::client_info::tests::map;
 
     #[test]
     fn a_listener_redirects_to_the_port_that_clients_use() {

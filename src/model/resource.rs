@@ -1,8 +1,10 @@
 //! Resources, from which the route table is built.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use bytes::Bytes;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smol_str::SmolStr;
@@ -112,6 +114,24 @@ impl<'de> Deserialize<'de> for Name {
         }
 
         deserializer.deserialize_str(Reader)
+    }
+}
+
+impl JsonSchema for Name {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Name".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "type": "string",
+            "pattern": "^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$",
+            "maxLength": NAME_CHARS_MAX,
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 //! Special spaces and quotes look right in an editor, so an error message must name them.
 
 /// Returns true for a no-break space, or any other space that YAML, JSON and TOML read as text.
-pub(crate) fn is_special_space(c: char) -> bool {
+pub fn is_special_space(c: char) -> bool {
     matches!(
         c,
         '\u{a0}' | '\u{2000}'..='\u{200b}' | '\u{202f}' | '\u{205f}' | '\u{2060}' | '\u{3000}'
@@ -11,7 +11,7 @@ pub(crate) fn is_special_space(c: char) -> bool {
 }
 
 /// Names the first code fence, special space or typographic quote in `line`, and the fix.
-pub(crate) fn advice(line: &str) -> Option<String> {
+pub fn advice(line: &str) -> Option<String> {
     if line.starts_with("```") {
         return Some("the line is a Markdown code fence; remove it".to_owned());
     }

@@ -24,6 +24,7 @@ use tracing_subscriber::{EnvFilter, Layer as _, fmt, registry};
 
 use super::background::Background;
 use super::log_filter::LogFilter;
+use super::log_targets::{WithoutCrateNames, with_crate_names};
 use super::log_throttle::LibraryWarnings;
 use super::metrics::Counter;
 
@@ -111,7 +112,7 @@ pub fn flush() {
 }
 
 /// Reports the number of dropped log lines to `counter`.
-pub(crate) fn count_dropped(counter: &Counter) {
+pub fn count_dropped(counter: &Counter) {
     if let Some(background) = BACKGROUND.get() {
         background.count_dropped(counter);
     }
@@ -152,7 +153,7 @@ fn subscriber(
     is_coloured: bool,
 ) -> impl Subscriber + Send + Sync {
     let lines = fmt::layer()
-        .with_writer(writer)
+        .with_writer(WithoutCrateNames(writer))
         .with_ansi(is_coloured)
         .with_filter(LibraryWarnings::default());
     registry().with(lines).with(filter)
@@ -160,7 +161,7 @@ fn subscriber(
 
 fn parse(filter: &str) -> Result<EnvFilter, LoggingError> {
     EnvFilter::builder()
-        .parse(LogFilter::read(filter).directives)
+        .parse(with_crate_names(&LogFilter::read(filter).directives))
         .map_err(|error| LoggingError::Filter {
             filter: filter.to_owned(),
             reason: error.to_string(),
@@ -178,6 +179,35 @@ mod tests {
         assert!(
             message.contains("`log`") && message.contains("raftgate=loud"),
             "{message}"
+        );
+    }
+
+    #[test]
+    fn modules_are_selected_and_shown_without_their_crates() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let writer = std::sync::Mutex::new(file.reopen().unwrap());
+        let filter = "warn,raftgate::proxy=debug,raftgate::proxy::tls=off,raftgate::raft=info,raftgate::server";
+        let log = subscriber(parse(filter).unwrap(), writer, false);
+        tracing::subscriber::with_default(log, || {
+            tracing::debug!(target: "raftgate_proxy", "shown");
+            tracing::debug!(target: "raftgate_proxy::exchange", "raftgate_proxy::exchange");
+            tracing::error!(target: "raftgate_proxy::tls::handshake", "hidden");
+            tracing::info!(target: "raftgate_raft::raft::node", "shown");
+            tracing::info!(target: "raftgate_raft::store", "hidden");
+            tracing::warn!(target: "raftgate_raft::store", "shown");
+            tracing::debug!(target: "raftgate::server", "shown");
+        });
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        let events = text.lines().map(|line| line.split_once(' ').unwrap().1);
+        assert_eq!(
+            events.map(str::trim).collect::<Vec<_>>(),
+            [
+                "DEBUG raftgate::proxy: shown",
+                "DEBUG raftgate::proxy::exchange: raftgate_proxy::exchange",
+                "INFO raftgate::raft::node: shown",
+                "WARN raftgate::store: shown",
+                "DEBUG raftgate::server: shown",
+            ]
         );
     }
 

@@ -60,7 +60,7 @@ macro_rules! families {
             pub(super) named_routes: Arc<NamedRoutes>,
             pub(super) traffic: Arc<Mutex<Traffic>>,
             /// The clients that follow this node's requests.
-            pub(crate) tails: Arc<Tails>,
+            pub tails: Arc<Tails>,
             sampling: Arc<Mutex<()>>,
             $( $(#[doc = $doc])+ pub $field: $type, )+
         }

@@ -9,6 +9,7 @@ mod crash_points;
 mod known_bugs;
 mod line_log;
 mod log_filter;
+mod log_targets;
 mod log_throttle;
 pub mod logging;
 mod metrics;
@@ -31,12 +32,10 @@ pub use known_bugs::{KnownBug, delay_sync};
 pub use line_log::{LineLog, LogEntry};
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
 pub use request_metrics::RequestMetrics;
-pub(crate) use route_series::RouteSeries;
-pub(crate) use tail::{Completed, POLL_TIMEOUT, TAILS_MAX, TailFilter};
+pub use route_series::RouteSeries;
+pub use tail::{Completed, POLL_TIMEOUT, TAILS_MAX, TailFilter};
 pub use traces::{Span, Trace, TraceOptions, Traces, TracesError};
-pub(crate) use traffic::{
-    BUCKET_BOUNDS, Counts, FAILING_SHARE, Pair, Range, RecentTraffic, RouteFilter,
-};
+pub use traffic::{BUCKET_BOUNDS, Counts, FAILING_SHARE, Pair, Range, RecentTraffic, RouteFilter};
 
 /// The destinations that record individual requests.
 #[derive(Debug, Clone, Default)]

@@ -18,7 +18,8 @@ pub struct RequestMetrics {
 
 impl RequestMetrics {
     /// Returns true if the series have been freed, in which case a new handle would be faster.
-    pub(crate) fn is_freed(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_freed(&self) -> bool {
         self.lease.as_ref().is_some_and(|lease| lease.is_revoked())
     }
 

@@ -70,7 +70,7 @@ impl Lease {
 
 /// The families of [`Metrics`] that have a `route` label.
 #[derive(Debug)]
-pub(crate) struct RouteSeries {
+pub struct RouteSeries {
     requests: CounterVec,
     durations: HistogramVec,
     counted: CountedRoutes,
@@ -79,7 +79,8 @@ pub(crate) struct RouteSeries {
 }
 
 impl RouteSeries {
-    pub(crate) fn new(metrics: &Metrics) -> Arc<RouteSeries> {
+    /// Creates an empty set of series in `metrics`.
+    pub fn new(metrics: &Metrics) -> Arc<RouteSeries> {
         Arc::new(RouteSeries {
             requests: metrics.requests.clone(),
             durations: metrics.route_duration.clone(),
@@ -90,7 +91,7 @@ impl RouteSeries {
     }
 
     /// Returns a handle for the values of `kind`, `route`, `service`, `method` and `code`.
-    pub(crate) fn handle(
+    pub fn handle(
         self: &Arc<Self>,
         [kind, route, service, method, code]: [&str; 5],
     ) -> RequestMetrics {
@@ -186,7 +187,7 @@ impl Metrics {
 
     /// Frees the series of deleted routes. If all labels are in use, also frees the series of idle
     /// routes.
-    pub(crate) fn free_routes(&self, now: Instant, exists: impl Fn(&str) -> bool) {
+    pub fn free_routes(&self, now: Instant, exists: impl Fn(&str) -> bool) {
         let lacks_counters = self.counted_routes.is_full();
         let lacks_histograms = self.timed_routes.is_full();
         // The lock is acquired separately for each route, so that workers never wait for a whole
@@ -227,7 +228,7 @@ impl Metrics {
     }
 
     /// Frees the series of deleted consumers.
-    pub(crate) fn free_consumers(&self, exists: impl Fn(&str) -> bool) {
+    pub fn free_consumers(&self, exists: impl Fn(&str) -> bool) {
         let deleted: HashSet<Box<str>> = self
             .counted_consumers
             .names()

@@ -67,7 +67,8 @@ impl SchedulingMonitor {
     }
 
     /// Starts a monitor thread that measures rarely, for a node that takes no part in elections.
-    pub(crate) fn relaxed(metrics: &Metrics) -> io::Result<SchedulingMonitor> {
+    #[doc(hidden)]
+    pub fn relaxed(metrics: &Metrics) -> io::Result<SchedulingMonitor> {
         SchedulingMonitor::with_interval(metrics, WINDOW)
     }
 

@@ -13,33 +13,41 @@ use serde::{Deserialize, Serialize};
 use super::{AccessEntry, RouteFilter};
 
 /// The maximum number of tails on a node.
-pub(crate) const TAILS_MAX: usize = 8;
+pub const TAILS_MAX: usize = 8;
 /// The number of lines per second that a tail gets from one node.
 const LINES_PER_SECOND: u64 = 100;
 /// The room that is kept for requests in flight. Without it, fast requests would use all room before
 /// a slow one completes.
 const RESERVED_LINES: u64 = 50;
 /// The time without a poll after which a tail expires.
-pub(crate) const POLL_TIMEOUT: Duration = Duration::from_secs(5);
+pub const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The requests that a tail wants.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct TailFilter {
-    pub(crate) routes: RouteFilter,
-    pub(crate) host: Option<String>,
+pub struct TailFilter {
+    /// The routes and services.
+    pub routes: RouteFilter,
+    /// The request's host, or `None` for any.
+    pub host: Option<String>,
     /// The lowest and the highest status.
-    pub(crate) statuses: (u16, u16),
-    pub(crate) seconds_min: f64,
+    pub statuses: (u16, u16),
+    /// The shortest duration.
+    pub seconds_min: f64,
 }
 
 /// The facts about a completed request that filters use.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Completed<'a> {
-    pub(crate) route: &'a str,
-    pub(crate) service: &'a str,
-    pub(crate) host: &'a str,
-    pub(crate) status: u16,
-    pub(crate) seconds: f64,
+pub struct Completed<'a> {
+    /// The name of the route that matched.
+    pub route: &'a str,
+    /// The name of the service, or empty if the request reached none.
+    pub service: &'a str,
+    /// The request's host.
+    pub host: &'a str,
+    /// The response's status.
+    pub status: u16,
+    /// The request's duration.
+    pub seconds: f64,
 }
 
 impl TailFilter {
@@ -53,7 +61,7 @@ impl TailFilter {
 
 /// One client's subscription.
 #[derive(Debug)]
-pub(crate) struct Tail {
+pub struct Tail {
     id: u64,
     filter: TailFilter,
     /// The number of entries that may be added before the next poll.
@@ -65,7 +73,7 @@ pub(crate) struct Tail {
 
 impl Tail {
     /// Adds an entry for which [`Tails::reserve`] has returned this tail.
-    pub(crate) fn push(&self, entry: &AccessEntry) {
+    pub fn push(&self, entry: &AccessEntry) {
         let entry = AccessEntry {
             user_agent: None,
             referer: None,
@@ -109,7 +117,7 @@ impl Tail {
 
 /// The tails of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Tails {
+pub struct Tails {
     is_active: AtomicBool,
     needs_details: AtomicBool,
     tails: RwLock<Vec<Arc<Tail>>>,
@@ -117,17 +125,17 @@ pub(crate) struct Tails {
 
 impl Tails {
     /// Returns true if there is a tail.
-    pub(crate) fn is_active(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.is_active.load(Ordering::Relaxed)
     }
 
     /// Returns true if a tail needs the details of a request that begins now.
-    pub(crate) fn needs_details(&self) -> bool {
+    pub fn needs_details(&self) -> bool {
         self.needs_details.load(Ordering::Relaxed)
     }
 
     /// Counts a request whose details were not collected as skipped by the tails that want it.
-    pub(crate) fn skip(&self, request: &Completed<'_>) {
+    pub fn skip(&self, request: &Completed<'_>) {
         let tails = self.tails.read().unwrap_or_else(PoisonError::into_inner);
         for tail in tails.iter().filter(|tail| tail.filter.matches(request)) {
             tail.skipped.fetch_add(1, Ordering::Relaxed);
@@ -135,7 +143,7 @@ impl Tails {
     }
 
     /// Returns the tails that want a request and have room for it.
-    pub(crate) fn reserve(&self, request: &Completed<'_>) -> Vec<Arc<Tail>> {
+    pub fn reserve(&self, request: &Completed<'_>) -> Vec<Arc<Tail>> {
         if !self.is_active() {
             return Vec::new();
         }
@@ -151,7 +159,7 @@ impl Tails {
 
     /// Starts the tail `id` if necessary, and returns its new entries and the number of skipped
     /// ones. Returns `None` if the node already has [`TAILS_MAX`] other tails.
-    pub(crate) fn poll(
+    pub fn poll(
         &self,
         id: u64,
         filter: TailFilter,
@@ -174,12 +182,12 @@ impl Tails {
         })
     }
 
-    pub(crate) fn end(&self, id: u64) {
+    pub fn end(&self, id: u64) {
         self.change(|tails| tails.retain(|tail| tail.id != id));
     }
 
     /// Ends the tails that are no longer polled.
-    pub(crate) fn expire(&self, now: Instant) {
+    pub fn expire(&self, now: Instant) {
         self.change(|tails| tails.retain(|tail| !tail.is_expired(now)));
     }
 

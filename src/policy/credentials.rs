@@ -36,10 +36,7 @@ pub(super) fn in_header<'a>(headers: &'a HeaderMap, name: &HeaderName, scheme: &
 }
 
 /// Returns the values of the cookies with this name, without their quotes (RFC 6265 §4.1.1).
-pub(crate) fn cookie_values<'a>(
-    headers: &'a HeaderMap,
-    name: &str,
-) -> impl Iterator<Item = &'a [u8]> {
+pub fn cookie_values<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
     let lines = headers.get_all(COOKIE).into_iter();
     let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let values = cookies.filter_map(move |cookie| cookie_value(cookie, name));
@@ -70,7 +67,7 @@ pub(super) fn in_query<'a>(query: Option<&'a str>, name: &str) -> Lookup<'a> {
 
 /// Returns the value of one cookie if it has this name. Spaces around `=` are ignored, because
 /// backends also ignore them.
-pub(crate) fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
+pub fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]> {
     let rest = cookie.trim_ascii().strip_prefix(name.as_bytes())?;
     rest.trim_ascii_start()
         .strip_prefix(b"=")
@@ -78,7 +75,7 @@ pub(crate) fn cookie_value<'a>(cookie: &'a [u8], name: &str) -> Option<&'a [u8]>
 }
 
 /// Returns the encoded value of one query parameter if it has this name.
-pub(crate) fn parameter_value<'a>(parameter: &'a str, name: &str) -> Option<&'a str> {
+pub fn parameter_value<'a>(parameter: &'a str, name: &str) -> Option<&'a str> {
     let (found, value) = parameter.split_once('=').unwrap_or((parameter, ""));
     percent_decode_str(found).eq(name.bytes()).then_some(value)
 }

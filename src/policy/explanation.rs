@@ -25,7 +25,7 @@ pub async fn explain(
 
 /// Like [`explain`], but skips the steps that depend on credentials unless `tests_credentials` is
 /// set, so that the caller cannot use it to guess passwords.
-pub(crate) async fn explain_with(
+pub async fn explain_with(
     chain: &[AttachedPolicy],
     question: &Question<'_>,
     checks: &Checks,

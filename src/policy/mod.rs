@@ -44,15 +44,15 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
 use self::authentication::{authenticate, query_credentials};
 pub use self::client::{ClientCertificate, client_address};
-pub(crate) use self::credentials::{cookie_value, cookie_values, parameter_value};
-pub(crate) use self::explanation::explain_with;
+pub use self::credentials::{cookie_value, cookie_values, parameter_value};
+pub use self::explanation::explain_with;
 pub use self::explanation::{Step, explain};
 pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet};
 use self::passwords::Passwords;
 pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
 pub use self::refusal::{Reason, Refusal};
 pub use self::tokens::Claims;
-pub(crate) use self::tokens::TokenError;
+pub use self::tokens::TokenError;
 use self::tokens::Tokens;
 use crate::limits::Limits;
 use crate::model::spec::{
@@ -263,9 +263,7 @@ const EXEMPT_PREFLIGHT: Verdict = Verdict::Exempt("CORS preflights are exempt");
 
 /// Returns the sections that can reject a request, in evaluation order, each with its policy and
 /// that policy's index in the chain.
-pub(crate) fn steps(
-    chain: &[AttachedPolicy],
-) -> impl Iterator<Item = (usize, &AttachedPolicy, Section)> {
+pub fn steps(chain: &[AttachedPolicy]) -> impl Iterator<Item = (usize, &AttachedPolicy, Section)> {
     let has = |attached: &AttachedPolicy, section: Section| {
         attached
             .policy

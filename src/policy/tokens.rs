@@ -30,7 +30,7 @@ const CACHED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The reason that a token is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum TokenError {
+pub enum TokenError {
     /// The token is invalid.
     Refused(&'static str),
     /// The token cannot be verified, because the issuer's keys are unavailable.
@@ -86,7 +86,8 @@ impl TokenCache {
 
 impl Checks {
     /// Verifies a token that is not part of a proxied request, and returns its claims.
-    pub(crate) async fn verify_token(
+    #[doc(hidden)]
+    pub async fn verify_token(
         &self,
         token: &str,
         method: &Arc<JwtMethod>,

@@ -49,12 +49,12 @@ mod timers;
 
 pub use self::membership::MemberChange;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};
-pub(crate) use ephemeral::{Ephemeral, Replacement};
+pub use ephemeral::{Ephemeral, Replacement};
 pub use error::{MemberError, NotAppliedKind, ProposeError, ReadError, StartError};
 pub use inspection::Inspector;
 pub use node::Node;
 pub use options::{NodeOptions, RaftSettings};
-pub(crate) use reports::DISCOVERY_CONTROLLER;
+pub use reports::DISCOVERY_CONTROLLER;
 pub use reports::RegistryStatus;
 pub use status::{ClusterStatus, MemberLive, MemberStatus, Role};
 

@@ -54,7 +54,8 @@ impl Node {
     }
 
     /// Like [`Node::start`], but joins as an ephemeral node. The store must be empty.
-    pub(crate) async fn start_ephemeral(
+    #[doc(hidden)]
+    pub async fn start_ephemeral(
         options: NodeOptions,
         ephemeral: Ephemeral,
     ) -> Result<Node, StartError> {
@@ -124,7 +125,8 @@ impl Node {
     }
 
     /// Loads the rate limit counts of this learner's voter, if that voter responds.
-    pub(crate) async fn load_limits(&self) {
+    #[doc(hidden)]
+    pub async fn load_limits(&self) {
         self.shared().load_levels().await;
     }
 

@@ -9,7 +9,7 @@ use crate::model::NodeId;
 use crate::pb::peer as pb;
 
 /// The name of the controller whose report is a `Vec<RegistryStatus>`.
-pub(crate) const DISCOVERY_CONTROLLER: &str = "discovery";
+pub const DISCOVERY_CONTROLLER: &str = "discovery";
 
 /// The maximum number of registries read from one response.
 const REGISTRIES_MAX: usize = 64;

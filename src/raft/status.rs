@@ -210,11 +210,13 @@ impl Shared {
 impl MemberStatus {
     /// Returns true if the member is unreachable and needs an operator. The leader removes an
     /// ephemeral one by itself.
-    pub(crate) fn is_missed(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_missed(&self) -> bool {
         !self.reachable && !self.is_ephemeral()
     }
 
-    pub(crate) fn is_ephemeral(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_ephemeral(&self) -> bool {
         self.role == Role::Learner && EPHEMERAL_IDS.contains(&self.id)
     }
 

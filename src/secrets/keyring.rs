@@ -123,7 +123,8 @@ impl Keyring {
     }
 
     /// Creates a keyring with a fixed, non-secret key, for checks whose result is discarded.
-    pub(crate) fn for_dry_runs() -> Keyring {
+    #[doc(hidden)]
+    pub fn for_dry_runs() -> Keyring {
         Keyring {
             keys: Key::derive(&[0; super::key::KEY_BYTES])
                 .into_iter()
@@ -134,8 +135,9 @@ impl Keyring {
     }
 
     /// Creates a test keyring with one key per byte, each consisting of that byte repeated.
-    #[cfg(test)]
-    pub(crate) fn of_bytes(bytes: &[u8]) -> Keyring {
+    #[cfg(any(test, feature = "testing"))]
+    #[doc(hidden)]
+    pub fn of_bytes(bytes: &[u8]) -> Keyring {
         let key =
             |byte: &u8| Arc::new(Key::derive(&[*byte; super::key::KEY_BYTES]).expect("a key"));
         Keyring {

@@ -25,4 +25,4 @@ pub use cluster_keys::{ClusterKey, ClusterKeys, ImportedKey};
 pub use file::{KeyFileError, create_key_file};
 pub use keyring::{Keyring, OpenError, SealError, SecretLocation};
 pub use token::new_token;
-pub(crate) use token::random_bytes;
+pub use token::random_bytes;

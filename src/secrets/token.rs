@@ -16,7 +16,7 @@ pub fn new_token() -> io::Result<NewToken> {
 }
 
 /// Returns bytes that are random enough for a secret.
-pub(crate) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
+pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     let filled = SystemRandom::new().fill(&mut bytes);
     filled.map_err(|_| io::Error::other("the system provides no random numbers"))?;

@@ -72,12 +72,12 @@ use crate::secrets::{ClusterKeys, Keyring};
 use crate::table::Live;
 use crate::upstream::EndpointRegistry;
 
-pub use control_threads::{runtime, runtime_for};
-pub use error::ServerError;
-pub use huge_pages::disable_huge_pages;
-pub use preflight::{check_data_dir, check_files};
-pub use recovery::{Recovery, RestoreError, Restored, recover, restore};
-pub use signals::{stdin_closed, terminated};
+pub use self::control_threads::{runtime, runtime_for};
+pub use self::error::ServerError;
+pub use self::huge_pages::disable_huge_pages;
+pub use self::preflight::{check_data_dir, check_files};
+pub use self::recovery::{Recovery, RestoreError, Restored, recover, restore};
+pub use self::signals::{stdin_closed, terminated};
 
 /// The maximum time that shutdown waits for a new leader.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);

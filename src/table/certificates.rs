@@ -174,7 +174,8 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::certificate_for`] for a lowercase host, but ignores the defaults.
-    pub(crate) fn certificate_covering(&self, host: &str) -> Option<&Arc<Certificate>> {
+    #[doc(hidden)]
+    pub fn certificate_covering(&self, host: &str) -> Option<&Arc<Certificate>> {
         // The usual case needs no allocation.
         if self.acme.requests_of(host).is_empty()
             && let Some(exact) = self
@@ -224,13 +225,15 @@ impl Snapshot {
 
     /// Returns the names of the `Certificate`s that list exactly this host, wildcard or [`DEFAULT`].
     /// A name may occur twice.
-    pub(crate) fn resources_listing<'a>(&'a self, pattern: &str) -> impl Iterator<Item = &'a Name> {
+    #[doc(hidden)]
+    pub fn resources_listing<'a>(&'a self, pattern: &str) -> impl Iterator<Item = &'a Name> {
         let own = self.certificates_of(pattern).map(|it| &it.name);
         own.chain(self.acme.requests_of(pattern).iter().map(|it| &it.name))
     }
 
     /// Returns true if a handshake for a route's `host` gets a certificate, now or once it is issued.
-    pub(crate) fn provides_certificate(&self, host: &str) -> bool {
+    #[doc(hidden)]
+    pub fn provides_certificate(&self, host: &str) -> bool {
         let issuer = self.acme.issuer_of_routes(host);
         self.has_certificate_resource(host)
             || self.lists(DEFAULT)
@@ -238,7 +241,8 @@ impl Snapshot {
     }
 
     /// Returns true if any handshake can get a certificate.
-    pub(crate) fn has_certificates(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_certificates(&self) -> bool {
         !self.certificates.all.is_empty() || self.acme.has_issued()
     }
 

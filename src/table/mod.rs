@@ -46,7 +46,7 @@
 //! path's text. Host patterns are compared by ID. There is deliberately no mutable hash map,
 //! because every change would have to copy it.
 
-pub(crate) mod acme;
+pub mod acme;
 mod bypass;
 mod certificate;
 mod certificates;
@@ -64,7 +64,7 @@ mod monitored;
 mod policies;
 mod preflight;
 mod request;
-pub(crate) mod rewrite;
+pub mod rewrite;
 mod snapshot;
 
 #[cfg(test)]

@@ -268,7 +268,8 @@ impl Snapshot {
     }
 
     /// Returns the policies that attach themselves to `listener`.
-    pub(crate) fn listener_policies<'a>(
+    #[doc(hidden)]
+    pub fn listener_policies<'a>(
         &'a self,
         listener: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Policy>> {
@@ -277,7 +278,8 @@ impl Snapshot {
     }
 
     /// Returns the distinct policies of a rule for one listener and service.
-    pub(crate) fn policy_chain(
+    #[doc(hidden)]
+    pub fn policy_chain(
         &self,
         rule: &CompiledRule,
         listener: &str,

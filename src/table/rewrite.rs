@@ -8,7 +8,8 @@ use crate::table::{Captures, Matched};
 
 impl Matched {
     /// Returns the `Location` with which a `redirect` of the rule responds to the request.
-    pub(crate) fn location(
+    #[doc(hidden)]
+    pub fn location(
         &self,
         redirect: &RequestRedirect,
         client: &ClientOrigin,
@@ -27,7 +28,7 @@ impl Matched {
 }
 
 /// Applies `modifier` to `path`. `prefix` is the value of the `PathPrefix` that matched.
-pub(crate) fn modified_path<'a>(
+pub fn modified_path<'a>(
     modifier: &'a PathModifier,
     path: &str,
     prefix: &str,

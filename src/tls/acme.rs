@@ -11,15 +11,15 @@ use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 /// The ALPN identifier of TLS-ALPN-01 (RFC 8737 §6.2).
-pub(crate) const ALPN_ACME: &[u8] = b"acme-tls/1";
+pub const ALPN_ACME: &[u8] = b"acme-tls/1";
 
 /// Generates a private key in PEM format.
-pub(crate) fn new_key() -> Result<Zeroizing<String>, rcgen::Error> {
+pub fn new_key() -> Result<Zeroizing<String>, rcgen::Error> {
     Ok(KeyPair::generate()?.serialize_pem().into())
 }
 
 /// Returns a DER signing request for `hosts`. It has no common name, which is limited to 64 bytes.
-pub(crate) fn signing_request(key: &str, hosts: &[String]) -> Result<Vec<u8>, rcgen::Error> {
+pub fn signing_request(key: &str, hosts: &[String]) -> Result<Vec<u8>, rcgen::Error> {
     let mut params = CertificateParams::new(hosts)?;
     params.distinguished_name = DistinguishedName::new();
     let request = params.serialize_request(&KeyPair::from_pem(key)?)?;
@@ -28,7 +28,7 @@ pub(crate) fn signing_request(key: &str, hosts: &[String]) -> Result<Vec<u8>, rc
 
 /// Builds the settings for a handshake that responds to a TLS-ALPN-01 challenge. They never request
 /// a client certificate, because the CA has none.
-pub(crate) fn challenge_config(host: &str, key_authorization: &str) -> Option<Arc<ServerConfig>> {
+pub fn challenge_config(host: &str, key_authorization: &str) -> Option<Arc<ServerConfig>> {
     let key = KeyPair::generate().ok()?;
     let mut params = CertificateParams::new([host.to_owned()]).ok()?;
     let digest = Sha256::digest(key_authorization);

@@ -29,7 +29,7 @@
 //! and CA rotation serve the same purpose. Session resumption between peers is also omitted,
 //! because their connections are long-lived.
 
-pub(crate) mod acme;
+pub mod acme;
 mod admin;
 mod authority;
 mod client;
@@ -39,9 +39,11 @@ mod handshake_limit;
 mod names;
 mod peer;
 mod peer_verifier;
+#[cfg(any(test, feature = "testing"))]
+pub mod pki;
 mod renewal;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 use std::sync::Arc;
 
@@ -53,7 +55,7 @@ pub use authority::{Authority, AuthorityError, Issued, Subject};
 pub use client::{ClientFiles, client_config};
 pub use failure::{HandshakeError, advice};
 pub use files::FileError;
-pub(crate) use names::ANY_EPHEMERAL;
+pub use names::ANY_EPHEMERAL;
 pub use names::{CallerName, Validity};
 pub use peer::{PeerFiles, PeerTls};
 

@@ -12,7 +12,7 @@ use x509_parser::prelude::FromDer as _;
 use crate::model::NodeId;
 
 /// The ID that stands for the proxy certificate, which all ephemeral nodes share.
-pub(crate) const ANY_EPHEMERAL: NodeId = 0;
+pub const ANY_EPHEMERAL: NodeId = 0;
 
 /// The scheme of the URI that identifies a node.
 const SCHEME: &str = "raftgate://";

@@ -55,6 +55,6 @@ pub use http1::{Http1Error, Switched, write_field};
 pub use monitor::{EndpointMonitor, EndpointRegistry, EndpointStatus};
 pub use overload::{Admission, Refused, ServiceLoad};
 pub use servers::{Connection as ServerConnection, Connector, HttpClient, HttpError};
-pub(crate) use service::InFlight;
+pub use service::InFlight;
 pub use service::{NoEndpoint, Upstreams};
 pub use tls::{ServerProtocol, TlsClients, TlsProblem};

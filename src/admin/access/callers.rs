@@ -112,7 +112,8 @@ impl Callers {
     }
 
     /// Returns true if a client can use `account` at this node at the time `now`.
-    pub(crate) fn can_reach(&self, account: &Account, now: Timestamp) -> bool {
+    #[doc(hidden)]
+    pub fn can_reach(&self, account: &Account, now: Timestamp) -> bool {
         let lists_identity = |spec: &AccountSpec| {
             let has_subject = !spec.subjects.is_empty() || !spec.groups.is_empty();
             (self.provider.is_some() && has_subject)

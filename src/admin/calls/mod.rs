@@ -59,7 +59,7 @@ fn is_versioned(path: &str) -> bool {
 }
 
 /// Returns the description of every call.
-pub(crate) fn descriptions() -> Vec<Description> {
+pub fn descriptions() -> Vec<Description> {
     table::entries()
         .into_iter()
         .map(|entry| entry.call)

@@ -18,7 +18,7 @@ use super::dismissed;
 use crate::admin::{Callers, Secured, serve};
 use crate::model::Revision;
 use crate::observe::Metrics;
-use crate::tls::tests::Pki;
+use crate::tls::pki::Pki;
 use crate::tls::{AdminTls, client_config};
 
 /// An admin API served over TLS on loopback.

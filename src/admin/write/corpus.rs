@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 use std::{env, fs};
 
@@ -120,7 +120,7 @@ fn result(sealer: &Sealer, kind: Kind, spec: &Value) -> Result<String, String> {
 }
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/corpus")
+    raftgate_testing::in_repository("tests/fixtures/corpus")
 }
 
 fn sealer() -> Sealer {

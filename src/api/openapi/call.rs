@@ -8,43 +8,53 @@ use crate::model::access::Role;
 
 /// Everything that a client needs to know about a call.
 #[derive(Debug, Clone)]
-pub(crate) struct Description {
-    pub(crate) method: Method,
+pub struct Description {
+    /// The HTTP method.
+    pub method: Method,
     /// The path, with its parameters in braces.
-    pub(crate) path: String,
+    pub path: String,
     /// The `operationId`, after which generated clients name their methods.
-    pub(crate) id: String,
+    pub id: String,
     /// The group in which the call is listed.
-    pub(crate) tag: &'static str,
-    pub(crate) summary: String,
-    pub(crate) right: Right,
-    pub(crate) parameters: Vec<Parameter>,
+    pub tag: &'static str,
+    /// One sentence that says what the call does.
+    pub summary: String,
+    /// The right that a client needs.
+    pub right: Right,
+    /// The values in the path, the query and the headers.
+    pub parameters: Vec<Parameter>,
     /// The accepted forms of the request body. Empty if the call has no body.
-    pub(crate) request: Vec<Content>,
+    pub request: Vec<Content>,
     /// The responses that are not problems.
-    pub(crate) replies: Vec<Reply>,
+    pub replies: Vec<Reply>,
     /// The statuses of the problems that the call can return.
-    pub(crate) problems: Vec<u16>,
+    pub problems: Vec<u16>,
 }
 
 /// The right that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Right {
+pub enum Right {
     /// No authentication is required.
     Public,
     /// Any credential is enough.
     Identity,
+    /// The right to read metrics.
     Metrics,
+    /// The right to read a service's endpoints.
     ListEndpoints,
+    /// The right to register endpoints.
     Register,
+    /// The right to read resources.
     Read,
+    /// The right to change resources.
     Write,
+    /// The right to administer the cluster.
     Administer,
 }
 
 impl Right {
     /// Returns the roles that have the right.
-    pub(crate) fn roles(self) -> &'static [Role] {
+    pub fn roles(self) -> &'static [Role] {
         use Role::{Admin, Editor, Endpoints, Metrics, Viewer};
         match self {
             Right::Public | Right::Identity => &Role::ALL,
@@ -60,32 +70,42 @@ impl Right {
 
 /// A value in the path, the query or a header.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Parameter {
-    pub(crate) location: Location,
-    pub(crate) name: &'static str,
-    pub(crate) values: Values,
-    pub(crate) description: &'static str,
+pub struct Parameter {
+    /// The part of the message that contains it.
+    pub location: Location,
+    /// The name in that part.
+    pub name: &'static str,
+    /// The valid values.
+    pub values: Values,
+    /// The text in the OpenAPI document.
+    pub description: &'static str,
 }
 
 /// The part of a message that contains a parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Location {
+pub enum Location {
+    /// A segment of the path.
     Path,
+    /// The query string.
     Query,
+    /// A header.
     Header,
 }
 
 /// The valid values of a parameter.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Values {
+pub enum Values {
+    /// Any text.
     Text,
     /// Text that matches a regular expression.
     Pattern(&'static str),
+    /// One of these words.
     Choice(&'static [&'static str]),
     /// The name of a resource.
     Name,
     /// The name of a kind.
     Kind,
+    /// `true` or `false`.
     Flag,
     /// An integer with a minimum.
     AtLeast(u64),
@@ -95,21 +115,23 @@ pub(crate) enum Values {
 
 /// A response that is not a problem.
 #[derive(Debug, Clone)]
-pub(crate) struct Reply {
-    pub(crate) status: u16,
-    pub(crate) description: &'static str,
+pub struct Reply {
+    /// The HTTP status.
+    pub status: u16,
+    /// The text in the OpenAPI document.
+    pub description: &'static str,
     /// The forms of the body. Empty if the response has no body.
-    pub(crate) content: Vec<Content>,
+    pub content: Vec<Content>,
     /// The headers in addition to those of every response.
-    pub(crate) headers: Vec<Parameter>,
+    pub headers: Vec<Parameter>,
 }
 
 /// A media type, and the structure of a body of that type.
-pub(crate) type Content = (&'static str, Body);
+pub type Content = (&'static str, Body);
 
 /// The structure of a body.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Body {
+pub enum Body {
     /// A type from [`crate::api`].
     Typed(fn(&mut SchemaGenerator) -> Schema),
     /// The spec of a kind.
@@ -118,13 +140,15 @@ pub(crate) enum Body {
     Resource(Kind),
     /// A page of resources of a kind.
     List(Kind),
+    /// Plain text.
     Text,
+    /// Bytes in a format of their own.
     Binary,
 }
 
 impl Body {
     /// Returns the structure of a serialized `T`.
-    pub(crate) fn of<T: JsonSchema>() -> Body {
+    pub fn of<T: JsonSchema>() -> Body {
         Body::Typed(SchemaGenerator::subschema_for::<T>)
     }
 }

@@ -11,12 +11,9 @@ use std::collections::BTreeMap;
 use itertools::Itertools as _;
 use serde_json::{Map, Value, json};
 
-pub(crate) use self::call::{
-    Body, Content, Description, Location, Parameter, Reply, Right, Values,
-};
+pub use self::call::{Body, Content, Description, Location, Parameter, Reply, Right, Values};
 use self::schemas::Schemas;
-#[cfg(test)]
-pub(crate) use self::schemas::for_each_schema;
+pub use self::schemas::for_each_schema;
 use super::{Problem, kind_schema};
 use crate::model::Name;
 
@@ -80,7 +77,7 @@ const PROBLEMS: [(u16, &str, &str); 14] = [
 ];
 
 /// Builds the document.
-pub(crate) fn document(calls: &[Description]) -> Value {
+pub fn document(calls: &[Description]) -> Value {
     let mut schemas = Schemas::new();
     let mut paths: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     for call in calls {

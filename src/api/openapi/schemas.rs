@@ -156,7 +156,7 @@ fn remove_null(property: &mut Map<String, Value>) {
 }
 
 /// Calls `visit` for a schema and for each schema nested in it.
-pub(crate) fn for_each_schema(schema: &mut Value, visit: &mut impl FnMut(&mut Map<String, Value>)) {
+pub fn for_each_schema(schema: &mut Value, visit: &mut impl FnMut(&mut Map<String, Value>)) {
     let Some(schema) = schema.as_object_mut() else {
         return;
     };

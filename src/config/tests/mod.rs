@@ -382,7 +382,7 @@ fn every_tls_file_can_be_set_in_the_environment() {
 
 #[test]
 fn the_sample_files_are_three_nodes_of_one_cluster() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("cluster");
+    let dir = raftgate_testing::in_repository("cluster");
     let mut files: Vec<_> = fs::read_dir(dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())

@@ -41,7 +41,7 @@ use crate::model::secret_text::HIDDEN;
 #[derive(Debug, Parser)]
 #[command(
     name = "raftgate",
-    version = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMIT"), ")"),
+    version,
     about = "HTTP gateway that replicates its own configuration with Raft",
     after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` found differences."
 )]
@@ -57,7 +57,15 @@ pub struct Arguments {
 impl Arguments {
     /// Parses the arguments of this process. Exits on a usage error, `--help` or `--version`.
     pub fn of_process() -> Arguments {
-        Arguments::read(std::env::args_os()).unwrap_or_else(|error| error.exit())
+        Arguments::of_process_with_version(env!("CARGO_PKG_VERSION"))
+    }
+
+    /// Works like [`Arguments::of_process`], with the text for `--version`. Only the program knows
+    /// its commit, so that a commit does not cause this code to be compiled again.
+    #[doc(hidden)]
+    pub fn of_process_with_version(version: &'static str) -> Arguments {
+        let command = Arguments::definition().version(version);
+        Arguments::read(command, std::env::args_os()).unwrap_or_else(|error| error.exit())
     }
 
     /// Builds the clap definition of all commands and options.
@@ -86,9 +94,9 @@ impl Arguments {
     }
 
     fn read(
+        mut command: clap::Command,
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Arguments, clap::Error> {
-        let mut command = Arguments::definition();
         let matches = command
             .try_get_matches_from_mut(words)
             .map_err(without_secrets)?;
@@ -358,8 +366,8 @@ mod tests {
     }
 
     fn read(line: &str) -> Result<Arguments, String> {
-        Arguments::read(std::iter::once("raftgate").chain(line.split_whitespace()))
-            .map_err(|error| error.to_string())
+        let words = std::iter::once("raftgate").chain(line.split_whitespace());
+        Arguments::read(Arguments::definition(), words).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub(super) enum CallError {
     #[error("no server responded:{}", lines(.0))]
     Unreachable(Vec<String>),
     /// A server rejected the call.
-    #[error("{0}")]
+    #[error("{}", problem::Shown(.0))]
     Refused(Problem),
     /// The response did not come from an admin API.
     #[error("{server}: {message}")]
@@ -273,7 +273,7 @@ impl Client {
                 Attempt::Refused(problem)
                     if problem::is_from_leaving_node(&problem) && self.servers.len() > 1 =>
                 {
-                    unreachable.push(format!("{server}: {problem}"))
+                    unreachable.push(format!("{server}: {}", problem::Shown(&problem)))
                 }
                 Attempt::Refused(problem) => return Err(CallError::Refused(problem)),
                 Attempt::Unreachable(reason) => unreachable.push(reason),

@@ -24,28 +24,34 @@ pub(super) fn is_from_leaving_node(problem: &Problem) -> bool {
     problem.status == 503 && reasons.iter().any(|reason| problem.detail.contains(reason))
 }
 
-impl fmt::Display for Problem {
+/// A problem as the command line shows it.
+pub(super) struct Shown<'a>(pub(super) &'a Problem);
+
+impl fmt::Display for Shown<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.title, self.status)?;
+        let Shown(problem) = self;
+        write!(f, "{} ({})", problem.title, problem.status)?;
         // The detail usually repeats the first error, so avoid printing it twice.
-        let is_repeated = self
+        let is_repeated = problem
             .errors
             .first()
-            .is_some_and(|error| self.detail.contains(&error.message));
-        if !self.detail.is_empty() && !is_repeated {
-            let detail = self.detail.replace("?consistency=local", "`get --local`");
+            .is_some_and(|error| problem.detail.contains(&error.message));
+        if !problem.detail.is_empty() && !is_repeated {
+            let detail = problem
+                .detail
+                .replace("?consistency=local", "`get --local`");
             write!(f, ": {detail}")?;
         }
-        for FieldError { path, message } in &self.errors {
+        for FieldError { path, message } in &problem.errors {
             match path.as_str() {
                 "" => write!(f, "\n  {message}")?,
                 path => write!(f, "\n  {path}: {message}")?,
             }
         }
-        if self.status == 401 && self.detail.contains("header authorization") {
+        if problem.status == 401 && problem.detail.contains("header authorization") {
             write!(f, "\n  set RAFTGATE_TOKEN or --token to a valid token")?;
         }
-        match self.outcome {
+        match problem.outcome {
             Some(WriteOutcome::Unknown) => write!(f, "\n  it may have been applied anyway"),
             Some(WriteOutcome::NotApplied) => write!(f, "\n  nothing was applied"),
             None => Ok(()),
@@ -65,7 +71,7 @@ mod tests {
             "errors": [{"path": "/spec", "message": "\"a\" is unknown"}, {"path": "", "message": "too long"}]});
         let problem = read(StatusCode::UNPROCESSABLE_ENTITY, &problem);
         assert_eq!(
-            problem.to_string(),
+            Shown(&problem).to_string(),
             "The content is invalid (422)\n  /spec: \"a\" is unknown\n  too long"
         );
     }
@@ -74,7 +80,7 @@ mod tests {
     fn a_body_in_another_format_shows_the_status() {
         for body in [json!({"errors": "many"}), json!("no"), json!({})] {
             assert_eq!(
-                read(StatusCode::BAD_GATEWAY, &body).to_string(),
+                Shown(&read(StatusCode::BAD_GATEWAY, &body)).to_string(),
                 "Bad Gateway (502)"
             );
         }

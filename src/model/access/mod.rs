@@ -23,7 +23,7 @@ use thiserror::Error;
 
 pub use self::change::{AccessChange, AccessEvent, AccessEventKind};
 pub use self::scope::{Scope, ScopeError};
-pub(crate) use self::spec::deserialize;
+pub use self::spec::deserialize;
 pub use self::spec::{AccountSpec, Role, account_name};
 pub use self::token::{
     LIFETIME_DEFAULT, NewToken, Token, is_token_id, parse_lifetime, parse_sha256, sha256, token_id,

@@ -154,7 +154,7 @@ pub fn account_name(text: &str) -> Result<Name, String> {
 }
 
 /// Reads a JSON object as a `T`. The error has the pointer to the first invalid field.
-pub(crate) fn deserialize<T: DeserializeOwned>(document: &Value) -> Result<T, FieldError> {
+pub fn deserialize<T: DeserializeOwned>(document: &Value) -> Result<T, FieldError> {
     if !document.is_object() {
         return Err(error("", "expected an object"));
     }

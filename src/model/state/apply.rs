@@ -454,8 +454,9 @@ impl State {
     }
 
     /// Changes the state without a command, to simulate corruption.
-    #[cfg(test)]
-    pub(crate) fn tamper(&mut self) {
+    #[cfg(any(test, feature = "testing"))]
+    #[doc(hidden)]
+    pub fn tamper(&mut self) {
         let key = ResourceKey::new(crate::model::Kind::Route, crate::model::Name::bound("0"));
         let spec = b"{}".as_slice().into();
         self.apply_operation(&Operation::Put { key, spec }, self.revision, self.clock);

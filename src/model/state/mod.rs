@@ -135,17 +135,20 @@ impl State {
     }
 
     /// Returns true if `id` belongs to an ephemeral node, or is reserved for one.
-    pub(crate) fn is_ephemeral(&self, id: NodeId) -> bool {
+    #[doc(hidden)]
+    pub fn is_ephemeral(&self, id: NodeId) -> bool {
         self.feature_level >= SCALE_LEVEL && EPHEMERAL_IDS.contains(&id)
     }
 
     /// Returns the ID for the next ephemeral node. A lower ID that is no member counts as removed.
-    pub(crate) fn next_ephemeral_id(&self) -> NodeId {
+    #[doc(hidden)]
+    pub fn next_ephemeral_id(&self) -> NodeId {
         EPHEMERAL_IDS.start.saturating_add(self.ephemeral_ids)
     }
 
     /// Advances the counter past `id`, if that member is ephemeral.
-    pub(crate) fn note_member(&mut self, id: NodeId) {
+    #[doc(hidden)]
+    pub fn note_member(&mut self, id: NodeId) {
         if self.is_ephemeral(id) {
             self.ephemeral_ids = self.ephemeral_ids.max(id - EPHEMERAL_IDS.start + 1);
         }
@@ -285,7 +288,8 @@ impl State {
     }
 
     /// Returns a state that has the same resources and nothing else. Takes O(1) time.
-    pub(crate) fn only_resources(&self) -> State {
+    #[doc(hidden)]
+    pub fn only_resources(&self) -> State {
         State {
             resources: self.resources.clone(),
             ..State::default()

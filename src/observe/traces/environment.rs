@@ -79,7 +79,7 @@ pub(super) fn resource(options: &TraceOptions) -> BTreeMap<String, String> {
     ]);
     attributes.extend(pairs("OTEL_RESOURCE_ATTRIBUTES").into_iter().flatten());
     let name = variable("OTEL_SERVICE_NAME").or_else(|| attributes.remove(SERVICE_NAME));
-    let name = name.filter(|_| options.service_name == env!("CARGO_PKG_NAME"));
+    let name = name.filter(|_| options.service_name == "raftgate");
     attributes.insert(
         SERVICE_NAME.to_owned(),
         name.unwrap_or_else(|| options.service_name.clone()),

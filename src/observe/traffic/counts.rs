@@ -9,7 +9,7 @@ use crate::observe::Histogram;
 use crate::observe::metrics::COARSE_BUCKETS;
 
 /// The upper bounds of all duration buckets except the last, in seconds.
-pub(crate) const BUCKET_BOUNDS: [f64; 11] = COARSE_BUCKETS;
+pub const BUCKET_BOUNDS: [f64; 11] = COARSE_BUCKETS;
 
 /// The number of requests in each duration bucket.
 pub(in crate::observe) type Buckets = [u64; 12];
@@ -42,12 +42,13 @@ impl From<Counts> for Slot {
 
 /// The requests of a period.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Counts {
+pub struct Counts {
     /// The responses with a status below 300, and with 3xx, 4xx and 5xx.
-    pub(crate) statuses: [u64; 4],
-    pub(crate) buckets: Buckets,
+    pub statuses: [u64; 4],
+    /// The requests by duration.
+    pub buckets: Buckets,
     /// The part of the period in which a node was running.
-    pub(crate) millis: u64,
+    pub millis: u64,
 }
 
 /// Combines the requests of different routes or nodes in the same period.
@@ -101,28 +102,29 @@ impl Counts {
         }
     }
 
-    pub(crate) fn requests(&self) -> u64 {
+    /// Returns the number of requests with any status.
+    pub fn requests(&self) -> u64 {
         self.statuses.into_iter().fold(0, u64::saturating_add)
     }
 
     /// Returns the number of 5xx responses.
-    pub(crate) fn errors(&self) -> u64 {
+    pub fn errors(&self) -> u64 {
         self.statuses[3]
     }
 
     /// Returns the requests per second.
-    pub(crate) fn rate(&self) -> f64 {
+    pub fn rate(&self) -> f64 {
         self.requests() as f64 * 1000.0 / self.millis.max(1) as f64
     }
 
     /// Returns the share of 5xx responses, from 0 to 1.
-    pub(crate) fn error_share(&self) -> f64 {
+    pub fn error_share(&self) -> f64 {
         self.errors() as f64 / self.requests().max(1) as f64
     }
 
     /// Estimates a quantile of the durations in seconds, by interpolation within its bucket. The
     /// result is at most the last bound.
-    pub(crate) fn quantile(&self, quantile: f64) -> Option<f64> {
+    pub fn quantile(&self, quantile: f64) -> Option<f64> {
         let total = self.buckets.into_iter().fold(0, u64::saturating_add);
         let mut rank = quantile * total as f64;
         let mut lower = 0.0;

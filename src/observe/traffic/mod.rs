@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::counts::Buckets;
 use self::counts::Slot;
-pub(crate) use self::counts::{BUCKET_BOUNDS, Counts};
-pub(crate) use self::ring::Range;
+pub use self::counts::{BUCKET_BOUNDS, Counts};
+pub use self::ring::Range;
 use self::ring::Ring;
 use super::Metrics;
 use crate::model::Timestamp;
@@ -30,29 +30,35 @@ const IDLE_SECONDS: u64 = 300;
 /// The number of the shortest slots that count as the present. The last one is incomplete.
 const RECENT_SLOTS: usize = 4;
 /// The share of 5xx responses above which a route counts as failing.
-pub(crate) const FAILING_SHARE: f64 = 0.02;
+pub const FAILING_SHARE: f64 = 0.02;
 /// The time without a failing slot after which a failure has ended, in seconds.
 const RECOVERY_SECONDS: u64 = 60;
 
 /// A route with one of its services. The service is empty for requests that reached none.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Pair {
-    pub(crate) kind: String,
-    pub(crate) route: String,
-    pub(crate) service: String,
+pub struct Pair {
+    /// The route's kind.
+    pub kind: String,
+    /// The route's name.
+    pub route: String,
+    /// The service's name.
+    pub service: String,
 }
 
 /// A choice of requests by their route and service.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct RouteFilter {
-    pub(crate) route: Option<String>,
-    pub(crate) service: Option<String>,
+pub struct RouteFilter {
+    /// The route's name, or `None` for any.
+    pub route: Option<String>,
+    /// The service's name, or `None` for any.
+    pub service: Option<String>,
     /// The name prefixes of the routes that the client may see, if it has a scope.
-    pub(crate) prefixes: Option<Vec<String>>,
+    pub prefixes: Option<Vec<String>>,
 }
 
 impl RouteFilter {
-    pub(crate) fn matches(&self, route: &str, service: &str) -> bool {
+    /// Returns true if the filter selects the requests of this route to this service.
+    pub fn matches(&self, route: &str, service: &str) -> bool {
         let owns = |prefixes: &Vec<String>| prefixes.iter().any(|it| route.starts_with(it));
         self.route.as_ref().is_none_or(|it| it == route)
             && self.service.as_ref().is_none_or(|it| it == service)
@@ -60,31 +66,32 @@ impl RouteFilter {
     }
 
     /// Returns true if all requests match, including those without a route.
-    pub(crate) fn is_all(&self) -> bool {
+    pub fn is_all(&self) -> bool {
         *self == RouteFilter::default()
     }
 }
 
 /// The requests of the last 30 to 40 seconds.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct RecentTraffic {
-    pub(crate) all: Counts,
+pub struct RecentTraffic {
+    /// The sum of all requests.
+    pub all: Counts,
     /// The pairs that had requests.
-    pub(crate) pairs: Vec<RecentPair>,
+    pub pairs: Vec<RecentPair>,
 }
 
 /// The recent requests of one pair.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct RecentPair {
-    pub(crate) pair: Pair,
-    pub(crate) counts: Counts,
+pub struct RecentPair {
+    pub pair: Pair,
+    pub counts: Counts,
     /// The Unix time of the slot in which the current failure began.
-    pub(crate) failing_since: Option<u64>,
+    pub failing_since: Option<u64>,
 }
 
 /// The rings of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Traffic {
+pub struct Traffic {
     sampled_at: Option<Timestamp>,
     /// The milliseconds of each slot that samples have covered.
     covered: Ring<u32>,
@@ -114,7 +121,7 @@ impl PairHistory {
 
 impl Metrics {
     /// Adds the requests since the previous sample to the rings, and returns the rings.
-    pub(crate) fn sample_traffic(&self, now: Timestamp) -> MutexGuard<'_, Traffic> {
+    pub fn sample_traffic(&self, now: Timestamp) -> MutexGuard<'_, Traffic> {
         let mut traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
         // A thread that read the clock later may have got the lock first.
         let now = now.max(traffic.sample_near(now).unwrap_or(now));
@@ -135,7 +142,7 @@ impl Metrics {
     }
 
     /// Returns the rings, after a new sample unless there is one from the last second.
-    pub(crate) fn traffic_at(&self, now: Timestamp) -> MutexGuard<'_, Traffic> {
+    pub fn traffic_at(&self, now: Timestamp) -> MutexGuard<'_, Traffic> {
         let traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
         let fresh = Some(traffic).filter(|it| it.sample_near(now).is_some());
         fresh.unwrap_or_else(|| self.sample_traffic(now))
@@ -188,7 +195,7 @@ impl Traffic {
     }
 
     /// Returns the requests up to the latest sample.
-    pub(crate) fn recent(&self) -> RecentTraffic {
+    pub fn recent(&self) -> RecentTraffic {
         let range = Range::FiveMinutes;
         let starts = || range.starts(self.now()).rev().take(RECENT_SLOTS);
         let covered = starts().map(|at| u64::from(self.covered.get(range, at)));
@@ -213,7 +220,7 @@ impl Traffic {
     }
 
     /// Returns the Unix time and the matching requests of each slot in which the node was running.
-    pub(crate) fn series(&self, filter: &RouteFilter, range: Range) -> Vec<(u64, Counts)> {
+    pub fn series(&self, filter: &RouteFilter, range: Range) -> Vec<(u64, Counts)> {
         let matching = self.pairs.iter();
         let matching = matching.filter(|(pair, _)| filter.matches(&pair.route, &pair.service));
         let rings: Vec<_> = match filter.is_all() {

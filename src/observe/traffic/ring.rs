@@ -6,9 +6,12 @@ use serde::{Deserialize, Serialize};
 
 /// A period that a [`Ring`] covers, with its own slot length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Range {
+pub enum Range {
+    /// The last five minutes.
     FiveMinutes,
+    /// The last 60 minutes.
     Hour,
+    /// The last 24 hours.
     Day,
 }
 
@@ -18,7 +21,7 @@ impl Range {
     const ALL: [Range; 3] = [Range::FiveMinutes, Range::Hour, Range::Day];
 
     /// Returns the length of a slot in seconds.
-    pub(crate) fn step(self) -> u64 {
+    pub fn step(self) -> u64 {
         match self {
             Range::FiveMinutes => 10,
             Range::Hour => 60,
@@ -36,7 +39,7 @@ impl Range {
     }
 
     /// Returns the Unix times at which the slots start, ending with the slot that contains `now`.
-    pub(crate) fn starts(self, now: u64) -> impl DoubleEndedIterator<Item = u64> {
+    pub fn starts(self, now: u64) -> impl DoubleEndedIterator<Item = u64> {
         let last = now / self.step();
         (last.saturating_sub(self.len() - 1)..=last).map(move |slot| slot * self.step())
     }

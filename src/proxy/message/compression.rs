@@ -239,8 +239,9 @@ pub(super) fn weighted(member: &str) -> (&str, u16) {
 
 #[cfg(test)]
 mod tests {
+    use raftgate_testing::headers::{map, text};
+
     use super::*;
-    use crate::model::client_info::tests::{map, text};
 
     #[test]
     fn the_coding_follows_accept_encoding() {

@@ -279,8 +279,9 @@ impl RequestId {
 
 #[cfg(test)]
 mod tests {
+    use raftgate_testing::headers::{map, text};
+
     use super::*;
-    use crate::model::client_info::tests::{map, text};
 
     #[test]
     fn removes_hop_by_hop_headers() {

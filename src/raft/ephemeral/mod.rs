@@ -30,10 +30,10 @@ use crate::store::{AppliedState, LogId, Opened};
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An empty store and a new transport, or the reason why there are none.
-pub(crate) type Replacement = Result<(Opened, Transport), String>;
+pub type Replacement = Result<(Opened, Transport), String>;
 
 /// The parts of an ephemeral node that outlive its memberships.
-pub(crate) struct Ephemeral {
+pub struct Ephemeral {
     replace: Box<dyn Fn() -> BoxFuture<'static, Replacement> + Send + Sync>,
     /// The newest state of any membership.
     states: watch::Sender<State>,
@@ -52,7 +52,7 @@ impl fmt::Debug for Ephemeral {
 
 impl Ephemeral {
     /// Prepares a node that calls `replace` before it joins again.
-    pub(crate) fn new(
+    pub fn new(
         replace: impl Fn() -> BoxFuture<'static, Replacement> + Send + Sync + 'static,
     ) -> Ephemeral {
         Ephemeral {
@@ -66,7 +66,7 @@ impl Ephemeral {
     }
 
     /// Subscribes to the newest state of any membership.
-    pub(crate) fn states(&self) -> watch::Receiver<State> {
+    pub fn states(&self) -> watch::Receiver<State> {
         self.states.subscribe()
     }
 

@@ -3,7 +3,7 @@
 use super::secured::client_with;
 use super::*;
 use crate::model::EPHEMERAL_IDS;
-use crate::tls::tests::Pki;
+use crate::tls::pki::Pki;
 
 const FIRST: NodeId = EPHEMERAL_IDS.start;
 
@@ -310,7 +310,9 @@ async fn the_proxy_certificate_allows_only_the_calls_of_an_ephemeral_node() {
     refused!("the certificate is for ephemeral nodes", { header: Some(cluster.strange_header(2)) }:
         read_index ReadIndexRequest, share_counts ShareCountsRequest, leave LeaveRequest,
         exchange_status ExchangeStatusRequest);
-    let declared = include_str!("../../../proto/peer.proto").lines();
+    let protocol = raftgate_testing::in_repository("proto/peer.proto");
+    let protocol = std::fs::read_to_string(protocol).unwrap();
+    let declared = protocol.lines();
     let declared = declared.filter_map(|line| {
         Some(
             line.strip_prefix("  rpc ")?

@@ -5,7 +5,7 @@ use tokio::net::TcpStream;
 use super::*;
 use crate::raft::peers::transport::Transport;
 use crate::tls::PeerTls;
-use crate::tls::tests::Pki;
+use crate::tls::pki::Pki;
 
 fn identity(pki: &Pki, id: NodeId) -> Arc<PeerTls> {
     Arc::new(pki.peer(id))

@@ -26,7 +26,7 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An exclusive lock on the data directory, released on drop.
 #[derive(Debug)]
-pub(crate) struct DirectoryLock {
+pub struct DirectoryLock {
     _file: File,
 }
 
@@ -35,7 +35,7 @@ impl DirectoryLock {
     ///
     /// Retries briefly, because a child of the previous holder keeps the descriptor open until it
     /// calls exec.
-    pub(crate) fn take(directory: &Path) -> io::Result<Option<DirectoryLock>> {
+    pub fn take(directory: &Path) -> io::Result<Option<DirectoryLock>> {
         let file = File::options()
             .create(true)
             .truncate(false)

@@ -127,7 +127,7 @@ fn compile(id: &str, issued: &Issued, keyring: &Keyring) -> Result<Certificate, 
 static STATUS_OWNER: LazyLock<Name> = LazyLock::new(|| Name::new("acme").expect("a valid name"));
 
 /// Returns the location of the secret in the status document with this key.
-pub(crate) fn secret_location(key: &str) -> SecretLocation<'_> {
+pub fn secret_location(key: &str) -> SecretLocation<'_> {
     SecretLocation {
         kind: Kind::AcmeIssuer,
         name: &STATUS_OWNER,
@@ -136,7 +136,7 @@ pub(crate) fn secret_location(key: &str) -> SecretLocation<'_> {
 }
 
 /// Decrypts the secret of the status document `key`, or returns the error of its newest copy.
-pub(crate) fn open_copies(
+pub fn open_copies(
     keyring: &Keyring,
     key: &str,
     copies: &SealedCopies,

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use self::issued::IssuedCertificates;
-pub(crate) use self::issued::{open_copies, secret_location};
-pub(crate) use self::wanted::Wanted;
+pub use self::issued::{open_copies, secret_location};
+pub use self::wanted::Wanted;
 use super::certificate::Certificate;
 use super::snapshot::Snapshot;
 use crate::model::acme::{CHALLENGE_PATH, Challenge};
@@ -25,10 +25,13 @@ use crate::secrets::Keyring;
 
 /// An `ACMEIssuer`, as of one revision.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Issuer {
-    pub(crate) name: Name,
-    pub(crate) revision: Revision,
-    pub(crate) spec: AcmeIssuerSpec,
+pub struct Issuer {
+    /// The resource's name.
+    pub name: Name,
+    /// The revision that last changed the resource.
+    pub revision: Revision,
+    /// The parsed spec.
+    pub spec: AcmeIssuerSpec,
 }
 
 /// A `Certificate` with `acme`.
@@ -49,7 +52,7 @@ impl Request {
 }
 
 /// The pattern under which default certificates are indexed.
-pub(crate) const DEFAULT: &str = "*";
+pub const DEFAULT: &str = "*";
 
 /// The ACME state of one snapshot. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
@@ -142,29 +145,34 @@ impl Acme {
 
 impl Snapshot {
     /// Returns the status documents from which this snapshot was built.
-    pub(crate) fn status(&self) -> &Status {
+    #[doc(hidden)]
+    pub fn status(&self) -> &Status {
         self.acme.issued.status()
     }
 
-    pub(crate) fn acme_issuer(&self, name: &Name) -> Option<&Arc<Issuer>> {
+    #[doc(hidden)]
+    pub fn acme_issuer(&self, name: &Name) -> Option<&Arc<Issuer>> {
         self.acme.issuers.get(name)
     }
 
     /// Returns true if there is an issuer, or something that an issuer has left behind.
-    pub(crate) fn uses_acme(&self) -> bool {
+    #[doc(hidden)]
+    pub fn uses_acme(&self) -> bool {
         let mut documents = self.status().under("");
         !self.acme.issuers.is_empty() || documents.any(|(key, _)| key != SESSION_KEY)
     }
 
     /// Returns the response to a request for `path`, if that is the path of a pending HTTP-01
     /// challenge. The host is ignored, because a proxy in front may have redirected the CA.
-    pub(crate) fn http_challenge(&self, path: &str) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn http_challenge(&self, path: &str) -> Option<&str> {
         let token = path.strip_prefix(CHALLENGE_PATH)?;
         self.challenge(|it| it.kind == ChallengeKind::Http && it.token == token)
     }
 
     /// Returns the key authorization of the pending TLS-ALPN-01 challenge for `host`.
-    pub(crate) fn alpn_challenge(&self, host: &str) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn alpn_challenge(&self, host: &str) -> Option<&str> {
         self.challenge(|it| it.kind == ChallengeKind::TlsAlpn && it.host == host)
     }
 
@@ -179,7 +187,8 @@ impl Snapshot {
     }
 
     /// Returns the reason why this node cannot use the issued certificate with this ID.
-    pub(crate) fn issued_error(&self, id: &str) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn issued_error(&self, id: &str) -> Option<&str> {
         self.acme.issued.error(id)
     }
 }

@@ -11,20 +11,22 @@ use crate::table::{Certificate, Snapshot};
 
 /// A certificate that a resource requests, or that the host of a route needs.
 #[derive(Debug, Clone)]
-pub(crate) struct Wanted {
+pub struct Wanted {
     /// The resource's name, or `ISSUER:HOST` for the host of a route.
-    pub(crate) name: Name,
-    pub(crate) issuer_name: Name,
+    pub name: Name,
+    /// The name of the `ACMEIssuer`, which may not exist.
+    pub issuer_name: Name,
     /// The hosts, sorted.
-    pub(crate) hosts: Vec<String>,
+    pub hosts: Vec<String>,
     /// The issuer and the ID of the status documents, or the reason why nothing is ordered.
-    pub(crate) source: Result<(Arc<Issuer>, String), String>,
+    pub source: Result<(Arc<Issuer>, String), String>,
 }
 
 impl Snapshot {
     /// Returns the wanted certificates. If an issuer has `routes`, the time is linear in the number
     /// of distinct hosts.
-    pub(crate) fn wanted_certificates(&self) -> Vec<Wanted> {
+    #[doc(hidden)]
+    pub fn wanted_certificates(&self) -> Vec<Wanted> {
         let requests = self.acme.requests.values();
         let of_resources =
             requests.map(|it| self.wanted(&it.name, &it.acme.issuer, &it.acme.hosts));
@@ -36,7 +38,8 @@ impl Snapshot {
 
     /// Returns the certificate that expires first among those that serve the hosts of `wanted`, or
     /// `None` if a host has none yet.
-    pub(crate) fn certificate_of(&self, wanted: &Wanted) -> Option<&Arc<Certificate>> {
+    #[doc(hidden)]
+    pub fn certificate_of(&self, wanted: &Wanted) -> Option<&Arc<Certificate>> {
         let request = self.acme.requests.get(&wanted.name);
         let of_host = |host: &String| {
             let Some(request) = request else {
@@ -54,7 +57,8 @@ impl Snapshot {
     }
 
     /// Returns the name under which users know a certificate that serves `host`.
-    pub(crate) fn name_of(&self, certificate: &Arc<Certificate>, host: &str) -> Name {
+    #[doc(hidden)]
+    pub fn name_of(&self, certificate: &Arc<Certificate>, host: &str) -> Name {
         let patterns = certificate.hosts.iter().map(String::as_str);
         let mut requests = patterns.flat_map(|pattern| {
             let serves =

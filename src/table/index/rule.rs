@@ -85,13 +85,15 @@ impl CompiledRule {
     }
 
     /// Returns the host patterns of the rule's route. There are none if it matches every host.
-    pub(crate) fn hostnames(&self) -> impl Iterator<Item = &str> {
+    #[doc(hidden)]
+    pub fn hostnames(&self) -> impl Iterator<Item = &str> {
         let hostnames = self.scope.hostnames.iter().map(SmolStr::as_str);
         hostnames.filter(|host| *host != ANY_HOST)
     }
 
     /// Returns true if the rule's route accepts the requests of `listener`.
-    pub(crate) fn is_bound_to(&self, listener: &str) -> bool {
+    #[doc(hidden)]
+    pub fn is_bound_to(&self, listener: &str) -> bool {
         let listeners = &self.scope.listeners;
         listeners.is_empty() || listeners.iter().any(|it| **it == *listener)
     }

@@ -261,17 +261,20 @@ impl Snapshot {
     }
 
     /// Works like [`Snapshot::find`], but returns only the rule.
-    pub(crate) fn rule_for(&self, request: &RequestView<'_>) -> Option<&CompiledRule> {
+    #[doc(hidden)]
+    pub fn rule_for(&self, request: &RequestView<'_>) -> Option<&CompiledRule> {
         self.winner(request).map(|candidate| &*candidate.rule)
     }
 
     /// Returns the rules of an active route.
-    pub(crate) fn rules_of(&self, key: &ResourceKey) -> Option<&[Arc<CompiledRule>]> {
+    #[doc(hidden)]
+    pub fn rules_of(&self, key: &ResourceKey) -> Option<&[Arc<CompiledRule>]> {
         self.routes.get(key).map(|route| &*route.rules)
     }
 
     /// Returns a route with `hostnames` that `listener` serves, and that has a rule that `is_wanted`.
-    pub(crate) fn route_with_hostnames(
+    #[doc(hidden)]
+    pub fn route_with_hostnames(
         &self,
         listener: &str,
         is_wanted: impl Fn(&ResourceKey, &Rule) -> bool,

@@ -5,9 +5,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rcgen::{CertificateParams, KeyPair};
 
-use super::Pki;
 use crate::tls::files::{Reader, identity};
 use crate::tls::names::{caller_of, node_of};
+use crate::tls::pki::Pki;
 use crate::tls::{
     AdminFiles, AdminTls, Authority, ClientFiles, PeerFiles, PeerTls, Validity, client_config,
     provider,
@@ -170,7 +170,7 @@ fn changed_files_take_effect_once_they_match() {
     // The certificate has been replaced, but its key has not.
     pki.sign(
         "node1",
-        super::Subject::Node {
+        crate::tls::Subject::Node {
             cluster: "test",
             id: 1,
             hosts: &["127.0.0.1".to_owned()],

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::Pki;
 use crate::model::NodeId;
+use crate::tls::pki::Pki;
 use crate::tls::{HandshakeError, PeerTls};
 
 /// A timeout that no handshake reaches.
@@ -199,7 +199,7 @@ async fn an_expired_certificate_is_rejected_with_that_reason() {
     let pki = Pki::new();
     let files = pki.sign(
         "node2",
-        super::Subject::Node {
+        crate::tls::Subject::Node {
             cluster: "test",
             id: 2,
             hosts: &["127.0.0.1".to_owned()],

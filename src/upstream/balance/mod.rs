@@ -7,7 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 pub(crate) use self::load::{Load, PeakLatency, slow_start_share};
-pub(crate) use self::rendezvous::{Rendezvous, stable_hash};
+pub(crate) use self::rendezvous::Rendezvous;
+pub use self::rendezvous::stable_hash;
 
 /// The maximum number of endpoints for which a pick uses a linear scan if their weights differ.
 const SCANNED_MAX: usize = 64;

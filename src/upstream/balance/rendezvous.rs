@@ -13,7 +13,7 @@ use siphasher::sip::SipHasher13;
 const FRACTION_BITS: u32 = 24;
 
 /// Returns the hash of a key or of an endpoint's address.
-pub(crate) fn stable_hash(bytes: &[u8]) -> u64 {
+pub fn stable_hash(bytes: &[u8]) -> u64 {
     let mut hasher = SipHasher13::new();
     hasher.write(bytes);
     hasher.finish()

@@ -142,7 +142,8 @@ impl Endpoint {
     }
 
     /// Returns a number that identifies the endpoint on all nodes.
-    pub(crate) fn hash(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn hash(&self) -> u64 {
         self.hash
     }
 

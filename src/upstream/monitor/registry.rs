@@ -124,9 +124,10 @@ impl EndpointRegistry {
     }
 
     /// Returns the number of requests that count against any endpoint.
-    #[cfg(test)]
-    pub(crate) fn requests_in_flight(&self) -> u32 {
-        let services = self.services.lock().unwrap();
+    #[cfg(any(test, feature = "testing"))]
+    #[doc(hidden)]
+    pub fn requests_in_flight(&self) -> u32 {
+        let services = self.services.lock().unwrap_or_else(PoisonError::into_inner);
         let all = services
             .values()
             .flat_map(HashMap::values)

@@ -55,7 +55,8 @@ impl Connector {
 
     /// Returns a connector that stays with the current server, for multi-step exchanges. Its
     /// failures do not affect `self`.
-    pub(crate) fn pinned(&self) -> Connector {
+    #[doc(hidden)]
+    pub fn pinned(&self) -> Connector {
         let mut servers = RegistryServers::clone(&self.servers);
         servers.addresses = vec![self.server().clone()];
         Connector::new(servers, self.id.clone(), Arc::clone(&self.live))

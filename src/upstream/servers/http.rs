@@ -60,7 +60,8 @@ impl<'a> HttpClient<'a> {
     }
 
     /// Makes [`HttpClient::send`] return the responses whose status satisfies `is_accepted`.
-    pub(crate) fn accepting(self, is_accepted: fn(StatusCode) -> bool) -> HttpClient<'a> {
+    #[doc(hidden)]
+    pub fn accepting(self, is_accepted: fn(StatusCode) -> bool) -> HttpClient<'a> {
         HttpClient {
             is_accepted,
             ..self

@@ -13,7 +13,7 @@ const FAILURE_TIME: Duration = Duration::from_secs(1);
 
 /// A request that counts against an endpoint until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct InFlight {
+pub struct InFlight {
     endpoint: Rc<Endpoint>,
     started: Instant,
 }
@@ -28,7 +28,7 @@ impl InFlight {
     }
 
     /// Records that the response headers have arrived.
-    pub(crate) fn note_response(&self) {
+    pub fn note_response(&self) {
         let now = Instant::now();
         self.endpoint.note_latency(now - self.started, now);
     }

@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-pub(crate) use self::in_flight::InFlight;
+pub use self::in_flight::InFlight;
 use self::in_flight::RecentFailures;
 use self::runtime::{Runtime, is_in, may_be_chosen};
 use super::endpoint::Endpoint;
@@ -83,7 +83,8 @@ impl Upstreams {
     }
 
     /// Like [`Upstreams::endpoint`], but with the hash of the request's key for consistent hashing.
-    pub(crate) fn endpoint_for(
+    #[doc(hidden)]
+    pub fn endpoint_for(
         &self,
         service: &Arc<Service>,
         certificate: Option<&Arc<Certificate>>,
@@ -121,7 +122,8 @@ impl Upstreams {
     }
 
     /// Returns the endpoint of a session by its [`Endpoint::hash`], unless it is gone or excluded.
-    pub(crate) fn pinned(
+    #[doc(hidden)]
+    pub fn pinned(
         &self,
         service: &Arc<Service>,
         certificate: Option<&Arc<Certificate>>,
@@ -150,7 +152,8 @@ impl Upstreams {
     }
 
     /// Counts a request against `endpoint`, if the service's policy compares loads.
-    pub(crate) fn begin_request(service: &Service, endpoint: &Rc<Endpoint>) -> Option<InFlight> {
+    #[doc(hidden)]
+    pub fn begin_request(service: &Service, endpoint: &Rc<Endpoint>) -> Option<InFlight> {
         let policy = service.spec.load_balancing.as_ref()?.policy;
         matches!(
             policy,
@@ -160,7 +163,8 @@ impl Upstreams {
     }
 
     /// Keeps counting a failed request as if it had taken a second.
-    pub(crate) fn note_failed_request(&self, request: InFlight) {
+    #[doc(hidden)]
+    pub fn note_failed_request(&self, request: InFlight) {
         self.failures.add(request, Instant::now());
     }
 

@@ -51,7 +51,8 @@ impl TlsProblem {
         TlsProblem::Protocol("the endpoint's host is not a valid TLS server name");
 
     /// Returns the TLS problem that caused a connection error, if there is one.
-    pub(crate) fn behind(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
+    #[doc(hidden)]
+    pub fn behind(error: &(dyn StdError + 'static)) -> Option<TlsProblem> {
         let mut next = Some(error);
         while let Some(error) = next {
             if let Some(found) = error.downcast_ref::<Error>() {

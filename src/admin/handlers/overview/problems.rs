@@ -5,7 +5,7 @@ use itertools::Itertools as _;
 
 use crate::admin::protocol::render::now;
 use crate::api::Alert;
-use crate::model::{Kind, NodeId, Timestamp};
+use crate::model::{NodeId, Timestamp};
 
 const HOUR_MILLIS: u64 = 3_600_000;
 pub(super) const DAY_MILLIS: u64 = 24 * HOUR_MILLIS;
@@ -43,20 +43,6 @@ impl Rule {
 
     pub(super) fn critical(self, text: impl Into<String>, detail: impl Into<String>) -> Alert {
         self.warning(text, detail).critical_if(true)
-    }
-}
-
-impl Alert {
-    pub(super) fn about(mut self, kind: Kind, name: &str) -> Alert {
-        self.resource = Some(format!("{kind}/{name}"));
-        self
-    }
-
-    pub(super) fn critical_if(mut self, is_critical: bool) -> Alert {
-        if is_critical {
-            "critical".clone_into(&mut self.severity);
-        }
-        self
     }
 }
 

@@ -44,7 +44,8 @@ pub struct AccountBinding {
 
 impl AccountBinding {
     /// Decodes a key. CAs publish it in both base64 alphabets, with and without padding.
-    pub(crate) fn decode(key: &str) -> Option<Vec<u8>> {
+    #[doc(hidden)]
+    pub fn decode(key: &str) -> Option<Vec<u8>> {
         let key = key.trim().trim_end_matches('=');
         let key = key.replace('+', "-").replace('/', "_");
         URL_SAFE_NO_PAD.decode(key).ok().filter(|it| !it.is_empty())

@@ -121,10 +121,8 @@ impl Chain {
     /// An earlier version ignored PEM blocks that did not start at the beginning of a line. This
     /// function falls back to that behaviour, so that certificates stored by that version keep
     /// working.
-    pub(crate) fn read_stored(
-        pem: &str,
-        key: &[u8],
-    ) -> Result<(Chain, CertifiedKey), CertificateError> {
+    #[doc(hidden)]
+    pub fn read_stored(pem: &str, key: &[u8]) -> Result<(Chain, CertifiedKey), CertificateError> {
         let with_key = |chain: Chain| chain.with_key(key).map(|key| (chain, key));
         Chain::read(pem).and_then(with_key).or_else(|error| {
             let by_lines = CertificateDer::pem_slice_iter(pem.as_bytes())

@@ -13,29 +13,34 @@ use crate::model::spec::SignatureAlgorithm::{
 
 /// A key that can verify tokens.
 #[derive(Debug)]
-pub(crate) struct Jwk {
-    pub(crate) id: Option<String>,
-    pub(crate) material: KeyMaterial,
+pub struct Jwk {
+    /// The `kid`, if the key has one.
+    pub id: Option<String>,
+    /// The public key.
+    pub material: KeyMaterial,
     /// The algorithms that the key may be used with. Never empty.
-    pub(crate) algorithms: Vec<SignatureAlgorithm>,
+    pub algorithms: Vec<SignatureAlgorithm>,
 }
 
 /// A public key in the form that aws-lc-rs expects.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum KeyMaterial {
+pub enum KeyMaterial {
     /// Big-endian numbers without leading zeros.
     Rsa {
+        /// The `n` of the key.
         modulus: Vec<u8>,
+        /// The `e` of the key.
         exponent: Vec<u8>,
     },
     /// An uncompressed point (SEC 1 2.3.3).
     EllipticCurve(Vec<u8>),
+    /// The 32 bytes of the key (RFC 8037).
     Ed25519(Vec<u8>),
 }
 
 impl Jwk {
     /// Reads one JWKS entry, or returns the reason why the entry cannot be used to verify tokens.
-    pub(crate) fn read(key: &Value) -> Result<Jwk, &'static str> {
+    pub fn read(key: &Value) -> Result<Jwk, &'static str> {
         let text = |name| key.get(name).and_then(Value::as_str);
         if text("use").is_some_and(|purpose| purpose != "sig") {
             return Err("`use` must be \"sig\"");

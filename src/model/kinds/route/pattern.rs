@@ -203,7 +203,8 @@ impl Pattern {
     }
 
     /// Returns the part of `value` that a group matches, which is empty for an unused group.
-    pub(crate) fn group<'v>(&self, name: &str, value: &'v str) -> Option<&'v str> {
+    #[doc(hidden)]
+    pub fn group<'v>(&self, name: &str, value: &'v str) -> Option<&'v str> {
         let Form::Whole(regex) = &self.form else {
             return None;
         };

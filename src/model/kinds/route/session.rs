@@ -17,7 +17,7 @@ use crate::model::schema::{Field, Type};
 use crate::model::spec::{BackendRef, Filter};
 
 /// The key of the status document with the secret that authenticates sessions. Backups omit it.
-pub(crate) const SESSION_KEY: &str = "transient/session-key";
+pub const SESSION_KEY: &str = "transient/session-key";
 
 /// The session types, each with whether it uses a cookie.
 const TYPES: [(&str, bool); 2] = [("Cookie", true), ("Header", false)];
@@ -58,7 +58,8 @@ impl SessionPersistence {
     }
 
     /// Gives a cookie without a name one that no other rule uses, and that all nodes agree on.
-    pub(crate) fn name_cookie(&mut self, route: &Name, rule: &str) {
+    #[doc(hidden)]
+    pub fn name_cookie(&mut self, route: &Name, rule: &str) {
         if let SessionCarrier::Cookie { name, .. } = &mut self.carrier
             && name.is_empty()
         {

@@ -6,7 +6,7 @@ use super::parse::PROTOCOLS;
 use super::spec::Protocol;
 
 /// Splits an HTTP URL without a path. Returns whether it uses TLS, and its `host:port`.
-pub(crate) fn split_url(text: &str) -> Option<(bool, String)> {
+pub fn split_url(text: &str) -> Option<(bool, String)> {
     let (scheme, rest) = text.split_once("://")?;
     let (is_tls, default_port) = match scheme.to_ascii_lowercase().as_str() {
         "http" => (false, 80),

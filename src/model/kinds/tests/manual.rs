@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::Path;
 use std::{env, fs};
 
 use crate::model::Kind;
@@ -90,7 +89,7 @@ impl Table {
 #[test]
 fn the_tables_are_current_and_describe_every_field() {
     let mut described = BTreeSet::new();
-    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs")).unwrap() {
+    for entry in fs::read_dir(raftgate_testing::in_repository("docs")).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             continue;

@@ -25,7 +25,7 @@ impl<'a> Object<'a> {
 
     fn declared(&self, name: &str) -> Option<&'static Field> {
         let field = self.shape.fields.iter().find(|field| field.name == name);
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         assert!(field.is_some(), "{}/{name} is not declared", self.path);
         field
     }
@@ -40,7 +40,7 @@ impl<'a> Object<'a> {
 
     /// Returns the field if it is present.
     pub(crate) fn get(&self, name: &'static str) -> Option<Cursor<'a>> {
-        #[cfg(test)]
+        #[cfg(any(test, feature = "testing"))]
         self.declared(name);
         let value = self.fields.get(name)?;
         Some(self.cursor(self.declared(name)?, value))

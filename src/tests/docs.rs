@@ -3,26 +3,23 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::CommandFactory as _;
+use raftgate_testing::in_repository;
 use serde_json::Value;
 
 use crate::ctl::Arguments;
 use crate::model::Kind;
 use crate::model::schema::walk::secrets;
 
-fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
-}
-
 fn read(path: &str) -> String {
-    fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+    fs::read_to_string(in_repository(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 /// Returns the paths of the repository's Markdown pages.
 fn pages() -> Vec<PathBuf> {
-    let folders = ["", "docs", "benches", "jepsen"].map(|folder| root().join(folder));
+    let folders = ["", "docs", "benches", "jepsen"].map(|folder| in_repository(folder));
     let files = folders
         .iter()
         .flat_map(|folder| fs::read_dir(folder).unwrap())
@@ -226,7 +223,7 @@ fn every_command_and_option_is_explained() {
 #[test]
 fn every_call_of_the_admin_api_has_its_line() {
     let page = read("docs/admin-api.md");
-    let calls = crate::admin::calls::descriptions();
+    let calls = crate::admin::descriptions();
     assert!(calls.len() > 15, "{calls:?}");
     for call in calls.iter().filter(|call| call.path != "/v1/note") {
         let path = match crate::model::Kind::from_plural(call.tag) {

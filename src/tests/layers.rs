@@ -199,7 +199,7 @@ fn sources(dir: &Path, found: &mut Vec<(PathBuf, String, usize)>) {
         .map(|entry| entry.unwrap().path())
     {
         let stem = path.file_stem().unwrap().to_string_lossy().into_owned();
-        if stem == "tests" {
+        if stem == "tests" || stem == "testing" {
             continue;
         }
         if path.is_dir() {

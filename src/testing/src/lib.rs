@@ -1,0 +1,13 @@
+//! Helpers for the tests and benchmarks of all crates. It depends on none of them.
+
+#![allow(clippy::unwrap_used, reason = "only for tests")]
+
+pub mod headers;
+
+use std::path::{Path, PathBuf};
+
+/// Returns the absolute form of a path that is relative to the repository's root.
+pub fn in_repository(path: impl AsRef<Path>) -> PathBuf {
+    let this_crate = Path::new(env!("CARGO_MANIFEST_DIR"));
+    this_crate.ancestors().nth(2).unwrap().join(path)
+}

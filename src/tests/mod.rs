@@ -1,0 +1,5 @@
+//! Tests of the repository as a whole.
+
+mod crash_points;
+mod docs;
+mod layers;
