@@ -65,7 +65,6 @@ mod dns;
 mod documents;
 pub mod jwks;
 pub mod limits;
-pub mod model;
 pub mod observe;
 pub mod pb;
 pub mod policy;
@@ -80,6 +79,8 @@ mod tests;
 pub mod tls;
 pub mod upstream;
 pub mod wire;
+
+pub use raftgate_model as model;
 
 /// The former name of [`jwks`].
 #[doc(hidden)]

@@ -2,4 +2,3 @@
 
 mod crash_points;
 mod docs;
-mod layers;

@@ -1,0 +1,340 @@
+//! The part of the configuration that an account may read and change.
+//!
+//! A name prefix alone protects nothing, because a document can take over another team's host,
+//! send requests to its service, or connect to any address. Each field that could do so declares a
+//! [`Reach`], and [`Scope::check_document`] applies those rules. A field that names a host or an
+//! address without a rule fails closed.
+
+use std::net::SocketAddr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::spec::error;
+use crate::kinds::policy::networks::parse_network;
+use crate::path::{self, EscapedSlashes};
+use crate::schema::walk::{Visit, walk};
+use crate::schema::{Field, Reach, Type};
+use crate::spec::{
+    Document, FieldError, PathMatchType, hostname_or_wildcard, read_grpc_route, read_route,
+};
+use crate::{Kind, Name, ResourceKey, check_prefix, hostname};
+
+const ENTRIES_MAX: usize = 64;
+
+/// The names, hosts and addresses that belong to an account.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+#[schemars(!deny_unknown_fields)]
+pub struct Scope {
+    /// The account sees and changes only resources whose name starts with one of these.
+    pub prefixes: Vec<String>,
+    /// The hosts that its routes may match, such as `shop.example.com` or `*.shop.example.com`.
+    /// An entry with a path, such as `api.example.com/shop`, allows only the paths below it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hostnames: Vec<String>,
+    /// The networks that contain its endpoints, such as `10.4.2.0/24`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub networks: Vec<String>,
+    /// The resources of others to which it may refer, such as `Policy/login`. An entry such as
+    /// `Discovery/consul/orders` allows one name in a registry.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub r#use: Vec<String>,
+}
+
+/// The part of a request that exceeds a scope, with the entry that the scope lacks.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[error("{0}")]
+pub struct ScopeError(String);
+
+impl ScopeError {
+    fn at(self, place: impl std::fmt::Display) -> ScopeError {
+        ScopeError(format!("{place}: {}", self.0))
+    }
+}
+
+type Checked = Result<(), ScopeError>;
+
+fn require(is_allowed: bool, message: impl FnOnce() -> String) -> Checked {
+    is_allowed
+        .then_some(())
+        .ok_or_else(|| ScopeError(message()))
+}
+
+impl Scope {
+    /// Validates the entries and converts them to the spelling that is stored.
+    pub(super) fn normalize(&mut self) -> Vec<FieldError> {
+        type Normalize = fn(&str) -> Result<String, String>;
+        let mut errors = Vec::new();
+        if self.prefixes.is_empty() {
+            errors.push(error("/scope/prefixes", "must have at least one entry"));
+        }
+        let lists: [(&str, &mut Vec<String>, Normalize); 4] = [
+            ("prefixes", &mut self.prefixes, |text| {
+                check_prefix(text).map(|()| text.to_owned())
+            }),
+            ("hostnames", &mut self.hostnames, host_entry),
+            ("networks", &mut self.networks, |text| {
+                parse_network(text).map(|network| network.to_string())
+            }),
+            ("use", &mut self.r#use, use_entry),
+        ];
+        for (field, entries, normalize) in lists {
+            if entries.len() > ENTRIES_MAX {
+                let message = format!("must have at most {ENTRIES_MAX} entries");
+                errors.push(error(format!("/scope/{field}"), message));
+                continue;
+            }
+            for (index, entry) in entries.iter_mut().enumerate() {
+                match normalize(entry.trim()) {
+                    Ok(normal) => *entry = normal,
+                    Err(message) => errors.push(error(format!("/scope/{field}/{index}"), message)),
+                }
+            }
+        }
+        errors
+    }
+
+    /// Returns true if the name has one of the prefixes.
+    pub fn owns(&self, name: &str) -> bool {
+        self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    /// Returns true if the account owns the resource or may refer to it.
+    pub fn knows(&self, kind: Kind, name: &str) -> bool {
+        let names_it = |entry: &String| entry.split('/').take(2).eq([kind.as_str(), name]);
+        self.owns(name) || self.r#use.iter().any(names_it)
+    }
+
+    /// Checks that the account may read the resource.
+    pub fn check_name(&self, kind: Kind, name: &str) -> Checked {
+        require(self.owns(name), || {
+            let prefixes = &self.prefixes;
+            format!("{kind} {name:?}: the name starts with none of `scope.prefixes` {prefixes:?}")
+        })
+    }
+
+    /// Checks that the account may write a resource with this key.
+    pub fn check_key(&self, key: &ResourceKey) -> Checked {
+        require(key.kind.info().is_delegable, || {
+            format!("{key}: only an account without a scope may write this kind")
+        })?;
+        self.check_name(key.kind, key.name.as_str())
+    }
+
+    /// Checks that the account may write this stored document, or replace it.
+    pub fn check_document(&self, key: &ResourceKey, document: &[u8]) -> Checked {
+        self.check_key(key)?;
+        let spec = serde_json::from_slice(document).map_err(|_| unreadable().at(key))?;
+        let mut checked = Ok(());
+        walk(key.kind, &spec, |visit| {
+            if checked.is_ok() {
+                let result = self.check_value(key, visit);
+                checked = result.map_err(|error| error.at(visit.pointer()));
+            }
+        });
+        let checked = checked
+            .and_then(|()| self.check_shared_services(key.kind, &spec))
+            .and_then(|()| self.check_matches(key.kind, &spec));
+        checked.map_err(|error| error.at(key))
+    }
+
+    /// Checks that `address` is an IP address in one of the networks. A host name is refused,
+    /// because its owner could point it anywhere.
+    pub fn check_address(&self, address: &str) -> Checked {
+        let ip = address
+            .parse::<SocketAddr>()
+            .map(|it| it.ip().to_canonical());
+        let mut networks = self.networks.iter().flat_map(|text| parse_network(text));
+        let is_inside = ip.is_ok_and(|ip| networks.any(|network| network.contains(&ip)));
+        require(is_inside, || {
+            let networks = &self.networks;
+            format!("{address:?} is not an IP address in `scope.networks` {networks:?}")
+        })
+    }
+
+    /// Checks that the account may route requests for this host and normalized path.
+    pub fn check_request(&self, host: &str, path: &str) -> Checked {
+        require(self.paths_of(host).any(|own| is_below(path, own)), || {
+            let hostnames = &self.hostnames;
+            format!("\"{host}{path}\" is not in `scope.hostnames` {hostnames:?}")
+        })
+    }
+
+    /// Returns the paths that the account has on a host, which may be a wildcard. The empty path
+    /// stands for the whole host.
+    fn paths_of(&self, host: &str) -> impl Iterator<Item = &str> {
+        self.hostnames.iter().filter_map(move |entry| {
+            let (own, path) = entry.split_at(entry.find('/').unwrap_or(entry.len()));
+            let is_subdomain = own.strip_prefix('*').is_some_and(|end| host.ends_with(end));
+            (own == host || is_subdomain).then_some(path)
+        })
+    }
+
+    fn check_value(&self, key: &ResourceKey, visit: &Visit<'_, '_>) -> Checked {
+        let text = visit.value.as_str().unwrap_or_default();
+        let field = visit.owner.map(|(field, _)| field);
+        match (visit.ty, visit.value) {
+            (_, Document::Null) | (Type::List(..), _) => return Ok(()),
+            (Type::Reference(target), _) => return self.check_reference(target.kind, text, visit),
+            (Type::Object(_) | Type::Map(..), Document::Object(_)) => {}
+            // The walk would skip the fields of another form.
+            (Type::Object(_) | Type::Map(..), _) => return Err(unreadable()),
+            _ => {}
+        }
+        let text_of = |name| visit.child(name).and_then(Document::as_str);
+        match field.and_then(|field| field.reach) {
+            None if field.is_some_and(|field| field.has_hosts()) => Err(unreadable()),
+            None | Some(Reach::Harmless | Reach::MatchedHost | Reach::PastGuards) => Ok(()),
+            Some(Reach::Endpoint) => self.check_address(text),
+            Some(Reach::Cluster(effect)) => Err(ScopeError(format!(
+                "only an account without a scope may set this field, because {effect}"
+            ))),
+            Some(Reach::Registry) => self.check_registry_name(
+                text_of("source").unwrap_or_default(),
+                text_of("service").unwrap_or(key.name.as_str()),
+            ),
+        }
+    }
+
+    fn check_reference(&self, kind: Kind, name: &str, visit: &Visit<'_, '_>) -> Checked {
+        if visit.is_switched_off() {
+            // An admin may have attached even one of the team's own policies to a listener.
+            return Err(ScopeError(format!(
+                "only an account without a scope may switch off the {kind} {name:?}; attach it \
+                 only to the rules that need it"
+            )));
+        }
+        require(self.knows(kind, name), || {
+            format!(
+                "{kind} {name:?} starts with none of `scope.prefixes` {:?}, and `scope.use` lacks \
+                 \"{kind}/{name}\"",
+                self.prefixes
+            )
+        })
+    }
+
+    /// Checks that a shared service gets requests only as its own guards have seen them. The team's
+    /// policies count as changes, because their identity headers apply to all routes of a service.
+    fn check_shared_services(&self, kind: Kind, spec: &Document<'_>) -> Checked {
+        let mut shared = None;
+        let mut change = None;
+        walk(kind, spec, |visit| {
+            let name = visit.value.as_str().unwrap_or_default();
+            let refers_to = |kind| matches!(visit.ty, Type::Reference(it) if it.kind == kind);
+            if refers_to(Kind::Service) && !self.owns(name) {
+                shared.get_or_insert_with(|| name.to_owned());
+            }
+            let reach = visit.owner.and_then(|(field, _)| field.reach);
+            if reach == Some(Reach::PastGuards) || (refers_to(Kind::Policy) && self.owns(name)) {
+                change.get_or_insert_with(|| visit.pointer());
+            }
+        });
+        shared.zip(change).map_or(Ok(()), |(name, pointer)| {
+            Err(ScopeError(format!(
+                "{pointer}: only an account without a scope may combine this with the shared \
+                 Service {name:?}, because it could get around that service's policies"
+            )))
+        })
+    }
+
+    /// Checks a service's name in a registry. A prefix covers only plain names, because other
+    /// characters could select another domain, group or key.
+    fn check_registry_name(&self, registry: &str, name: &str) -> Checked {
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        let whole = format!("{}/{registry}", Kind::Discovery);
+        let entry = format!("{whole}/{name}");
+        let may_choose = self.owns(registry) || self.r#use.contains(&whole);
+        let is_own = may_choose && self.owns(name) && name.bytes().all(is_plain);
+        require(is_own || self.r#use.contains(&entry), || {
+            format!(
+                "`scope.use` lacks {entry:?}; {whole:?} would allow only names without dots that \
+                 start with one of `scope.prefixes`"
+            )
+        })
+    }
+
+    /// Checks the hosts and paths that a route matches. Other kinds match no requests.
+    fn check_matches(&self, kind: Kind, spec: &Document<'_>) -> Checked {
+        let matches_hosts = |field: &Field| field.reach == Some(Reach::MatchedHost);
+        if !kind.info().spec().fields().any(matches_hosts) {
+            return Ok(());
+        }
+        let is_grpc = kind == Kind::GrpcRoute;
+        let read = if is_grpc { read_grpc_route } else { read_route };
+        let route = read(spec).map_err(|_| unreadable())?.spec;
+        let hostnames = &self.hostnames;
+        require(!route.hostnames.is_empty(), || {
+            format!("/hostnames: is required, and must be in `scope.hostnames` {hostnames:?}")
+        })?;
+        let is_shared = |host: &&String| !self.paths_of(host).any(str::is_empty);
+        for host in route.hostnames.iter().filter(is_shared) {
+            require(self.paths_of(host).next().is_some(), || {
+                format!("/hostnames: {host:?} is not in `scope.hostnames` {hostnames:?}")
+            })?;
+            // A GRPCRoute deactivates the younger Routes of its hosts, whatever their paths are.
+            require(!is_grpc, || {
+                format!(
+                    "/hostnames: a GRPCRoute needs all of {host:?} in `scope.hostnames`; use a \
+                     Route with the path prefix /PACKAGE.SERVICE"
+                )
+            })?;
+            for (index, rule) in route.rules.iter().enumerate() {
+                let checked = rule.matches.iter().try_for_each(|found| {
+                    require(found.path.match_type != PathMatchType::RegularExpression, || {
+                        format!("an expression for the path needs all of {host:?} in `scope.hostnames`")
+                    })?;
+                    self.check_request(host, &found.path.value)
+                });
+                checked.map_err(|error| error.at(format_args!("/rules/{index}")))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn unreadable() -> ScopeError {
+    ScopeError("only an account without a scope may write this value".to_owned())
+}
+
+/// Returns true if `path` is `own` or continues it with further segments.
+fn is_below(path: &str, own: &str) -> bool {
+    let rest = path.strip_prefix(own);
+    own.is_empty() || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+fn host_entry(text: &str) -> Result<String, String> {
+    if text.contains("://") {
+        return Err("must have no scheme, as in \"api.example.com/shop\"".to_owned());
+    }
+    let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+    let host = hostname::to_ascii(hostname::without_dot(host)).to_ascii_lowercase();
+    let host = hostname_or_wildcard(&host)?;
+    let path = path.trim_end_matches('/');
+    if path.is_empty() {
+        return Ok(host);
+    }
+    if path.contains(['*', '{', '?', '#']) {
+        return Err("the path must be a plain prefix, as in \"api.example.com/shop\"".to_owned());
+    }
+    let path = path::normalize(path, EscapedSlashes::Refuse).map_err(|error| error.to_string())?;
+    Ok(host + path.trim_end_matches('/'))
+}
+
+fn use_entry(text: &str) -> Result<String, String> {
+    let expected = "must be KIND/NAME, such as \"Policy/login\", or Discovery/REGISTRY/NAME";
+    let mut parts = text.splitn(3, '/');
+    let kind = parts.next().and_then(Kind::from_typed).ok_or(expected)?;
+    let name = Name::new(parts.next().ok_or(expected)?).map_err(|error| error.to_string())?;
+    if kind.info().if_deleted.is_none() {
+        return Err(format!("no resource can refer to a {kind}"));
+    }
+    match parts.next() {
+        None => Ok(format!("{kind}/{name}")),
+        Some(entry) if kind == Kind::Discovery && !entry.is_empty() => {
+            Ok(format!("{kind}/{name}/{entry}"))
+        }
+        Some(_) => Err(expected.to_owned()),
+    }
+}

@@ -1,0 +1,137 @@
+//! Declares the fields of an `ACMEIssuer`.
+
+use super::parse::CHALLENGES;
+use crate::kinds::{discovery, service};
+use crate::schema::{Field, Protection, Type};
+
+const TEXT: Type = Type::Text(1..=512);
+const SEALED: Type = Type::Secret(Protection::Sealed);
+
+fn tls(doc: &'static str) -> Field {
+    let settings = service::fields::tls("no certificate can be ordered until it does");
+    Field::new("tls", settings, doc)
+}
+
+pub(super) fn spec() -> Type {
+    let binding = Type::object([
+        Field::required("keyId", TEXT, "The key's ID."),
+        Field::required("key", SEALED, "The HMAC key, in base64."),
+    ]);
+    Type::object([
+        Field::required(
+            "server",
+            TEXT,
+            "The URL of the CA's ACME directory, `letsencrypt` or `letsencrypt-staging`.",
+        ),
+        Field::required(
+            "agreeToTerms",
+            Type::Bool,
+            "Must be `true`, which accepts the CA's terms of service.",
+        ),
+        Field::new("email", TEXT, "The address at which the CA can reach you."),
+        tls("The TLS settings for connections to the CA."),
+        Field::new(
+            "profile",
+            TEXT,
+            "A profile of the CA, such as `shortlived`. A change applies from the next renewal.",
+        ),
+        Field::new(
+            "externalAccountBinding",
+            binding,
+            "The credentials that some CAs issue to their customers.",
+        ),
+        Field::new(
+            "challenges",
+            Type::choice(&CHALLENGES).list(CHALLENGES.len()),
+            "The challenges to use. After a failure, the next one is tried. Defaults to \
+             `[TLS-ALPN-01, HTTP-01]`, or with `dns` to `[DNS-01]`.",
+        ),
+        Field::new(
+            "dns",
+            dns(),
+            "The settings for `DNS-01`, which wildcards need.",
+        ),
+        Field::new(
+            "routes",
+            routes(),
+            "If set, each host of a route gets its own certificate, unless a `Certificate` covers \
+             it.",
+        ),
+        Field::new(
+            "maxOrdersPerHour",
+            Type::Integer(1..=100_000),
+            "The limit on new orders. Renewals go first.",
+        )
+        .or(100),
+    ])
+}
+
+fn routes() -> Type {
+    Type::object([
+        Field::new(
+            "hostnames",
+            Type::Host.list(64),
+            "The hosts that get a certificate. `*.example.com` matches subdomains at any depth. \
+             Defaults to all hosts.",
+        ),
+        Field::new(
+            "maxCertificates",
+            Type::Integer(1..=10_000),
+            "The maximum number of certificates. Hosts that already have one go first.",
+        )
+        .or(1_000),
+    ])
+}
+
+fn dns() -> Type {
+    let [key_name, key_secret, key_algorithm] = discovery::fields::dns_key();
+    let updates = Type::object([
+        Field::required(
+            "server",
+            TEXT,
+            "The IP address of the zone's primary server, with an optional TCP port.",
+        ),
+        key_name,
+        key_secret,
+        key_algorithm,
+    ]);
+    let webhook = Type::object([
+        Field::required(
+            "url",
+            TEXT,
+            "The URL to which `/present` and `/cleanup` are appended.",
+        ),
+        Field::new(
+            "token",
+            SEALED,
+            "A bearer token, or the password of `username`.",
+        ),
+        Field::new("username", TEXT, "The user name for Basic authentication."),
+        tls("The TLS settings for connections to the webhook."),
+    ]);
+    Type::object([
+        Field::new(
+            "rfc2136",
+            updates,
+            "A name server that accepts signed updates.",
+        ),
+        Field::new(
+            "webhook",
+            webhook,
+            "An HTTP service that changes the records.",
+        ),
+        Field::new(
+            "resolvers",
+            TEXT.list(8),
+            "The IP addresses of the DNS servers that find aliases and name servers, each with an \
+             optional port. Defaults to the servers in `/etc/resolv.conf`.",
+        ),
+        Field::new(
+            "propagationTimeout",
+            Type::duration("0s", "1h"),
+            "The time within which all name servers of the zone must have a new record. `0s` skips \
+             the check.",
+        )
+        .or("5m"),
+    ])
+}

@@ -1,0 +1,49 @@
+//! The `Discovery` kind: a service registry. The `discovery` field of a service, which selects
+//! instances from a registry, is declared here too.
+
+pub(super) mod fields;
+pub(crate) mod instance;
+pub(super) mod parse;
+pub(crate) mod spec;
+
+use serde_json::Value;
+
+use self::spec::DiscoverySpec;
+use super::columns::{Column, names, or_dash};
+use super::{Declaration, KindInfo};
+use crate::limits::DISCOVERY_LEVEL;
+use crate::schema::cursor;
+use crate::schema::report::{FieldError, Parsed};
+
+pub(super) static KIND: KindInfo = KindInfo {
+    code: 5,
+    name: "Discovery",
+    plural: "discoveries",
+    aliases: &["registry", "registries"],
+    doc: "A service registry whose instances become the endpoints of services, and whose services \
+          can get routes automatically.",
+    since: DISCOVERY_LEVEL,
+    if_deleted: Some("they have no endpoints from it"),
+    is_delegable: false,
+    columns: &[
+        Column::new("TYPE", |spec| {
+            or_dash(spec["type"].as_str().map(str::to_owned))
+        }),
+        Column::new("ADDRESSES", |spec| {
+            or_dash(names(&spec["addresses"], "").or_else(|| names(&spec["servers"], "")))
+        }),
+    ],
+    validate: |spec| parse_discovery(spec).map(|parsed| parsed.warnings),
+    declaration: Declaration::new(fields::spec),
+};
+
+/// Parses a `Discovery` spec, or returns up to 64 errors.
+pub fn parse_discovery(document: &Value) -> Result<Parsed<DiscoverySpec>, Vec<FieldError>> {
+    let mut parsed = cursor::parse(KIND.spec(), &document.into(), parse::discovery)?;
+    if let Some(template) = &mut parsed.spec.routes
+        && let Some(service) = document.pointer("/routes/service")
+    {
+        template.service = service.clone();
+    }
+    Ok(parsed)
+}

@@ -1,0 +1,243 @@
+//! The kinds of resources. Each kind has a folder with its declaration (`mod.rs` and `fields.rs`),
+//! its typed spec and its parser. [`crate::spec`] exports the specs and parsers.
+//!
+//! To add a kind, write its folder and list it here. The compiler then points to the `match`es in
+//! `table` and `admin`. The admin API, the command line, feature levels, references, encryption,
+//! redaction and the schemas all follow from the declaration.
+
+pub(super) mod acme_issuer;
+pub(super) mod certificate;
+pub mod columns;
+pub(super) mod consumer;
+pub(super) mod discovery;
+pub(super) mod grpc_route;
+pub(super) mod policy;
+pub(super) mod route;
+pub(super) mod service;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::OnceLock;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use self::columns::Column;
+use super::schema::walk::Summary;
+use super::schema::{Protection, Type};
+use super::spec::FieldError;
+
+/// The kind of a resource. The log stores it as a number, so that a node can pass on unknown kinds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(from = "u16", into = "u16")]
+pub enum Kind {
+    /// Rules that match and handle HTTP requests (Gateway API `HTTPRoute`).
+    Route,
+    /// A backend and its endpoints.
+    Service,
+    /// Rules that match and handle gRPC calls (Gateway API `GRPCRoute`).
+    GrpcRoute,
+    /// A certificate chain and its private key, chosen by server name.
+    Certificate,
+    /// A service registry whose instances become endpoints.
+    Discovery,
+    /// Request checks and response processing.
+    Policy,
+    /// A caller and its credentials.
+    Consumer,
+    /// A certificate authority from which the cluster orders certificates.
+    AcmeIssuer,
+    /// A kind from a later version, which is stored and passed on unchanged.
+    Unknown(u16),
+}
+
+/// The declaration of a kind.
+#[derive(Debug)]
+pub struct KindInfo {
+    /// The number that is stored. It never changes.
+    code: u16,
+    /// The name in documents.
+    pub name: &'static str,
+    /// The path segment in the admin API.
+    pub plural: &'static str,
+    /// Further names that the command line accepts.
+    pub aliases: &'static [&'static str],
+    /// The description for users.
+    pub doc: &'static str,
+    /// The feature level that introduced the kind.
+    pub since: u32,
+    /// The effect of a deletion on the resources that refer to the deleted one, or `None` if no
+    /// field refers to this kind.
+    pub if_deleted: Option<&'static str>,
+    /// Whether accounts with a scope may write the kind. Its fields then need their
+    /// [`Reach`](super::schema::Reach).
+    pub is_delegable: bool,
+    /// The columns of `raftgate get`, after the name, revision and time.
+    pub columns: &'static [Column],
+    /// Checks a spec without keys or a clock, and returns its warnings.
+    pub validate: fn(&Value) -> Result<Vec<String>, Vec<FieldError>>,
+    declaration: Declaration,
+}
+
+/// The type of a kind's spec, which is built on first use.
+#[derive(Debug)]
+struct Declaration {
+    build: fn() -> Type,
+    built: OnceLock<(Type, Summary)>,
+}
+
+impl Declaration {
+    const fn new(build: fn() -> Type) -> Declaration {
+        Declaration {
+            build,
+            built: OnceLock::new(),
+        }
+    }
+
+    fn get(&self) -> &(Type, Summary) {
+        self.built.get_or_init(|| {
+            let spec = (self.build)();
+            let summary = Summary::of(&spec);
+            (spec, summary)
+        })
+    }
+}
+
+static UNKNOWN: KindInfo = KindInfo {
+    code: 0,
+    name: "Unknown",
+    plural: "unknown",
+    aliases: &[],
+    doc: "A kind from a later version.",
+    since: 0,
+    if_deleted: None,
+    is_delegable: false,
+    columns: &[],
+    validate: |_| {
+        Err(vec![FieldError {
+            path: String::new(),
+            message: "this kind is not supported yet".to_owned(),
+        }])
+    },
+    declaration: Declaration::new(|| Type::Json),
+};
+
+impl KindInfo {
+    /// Returns the type of the spec.
+    pub fn spec(&self) -> &Type {
+        &self.declaration.get().0
+    }
+
+    pub(super) fn summary(&self) -> &Summary {
+        &self.declaration.get().1
+    }
+
+    /// Returns true if a spec can contain a secret that is stored in this form.
+    pub fn has_secrets(&self, protection: Protection) -> bool {
+        self.summary().protections.contains(&protection)
+    }
+
+    /// Returns true if a spec can refer to a resource of `kind`.
+    pub fn can_refer_to(&self, kind: Kind) -> bool {
+        self.summary().targets.contains(&kind)
+    }
+}
+
+impl Kind {
+    /// The kinds that this version serves.
+    pub const SERVED: [Kind; 8] = [
+        Kind::Route,
+        Kind::Service,
+        Kind::GrpcRoute,
+        Kind::Certificate,
+        Kind::Discovery,
+        Kind::Policy,
+        Kind::Consumer,
+        Kind::AcmeIssuer,
+    ];
+
+    /// Returns the declaration of the kind.
+    pub fn info(self) -> &'static KindInfo {
+        match self {
+            Kind::Route => &route::KIND,
+            Kind::Service => &service::KIND,
+            Kind::GrpcRoute => &grpc_route::KIND,
+            Kind::Certificate => &certificate::KIND,
+            Kind::Discovery => &discovery::KIND,
+            Kind::Policy => &policy::KIND,
+            Kind::Consumer => &consumer::KIND,
+            Kind::AcmeIssuer => &acme_issuer::KIND,
+            Kind::Unknown(_) => &UNKNOWN,
+        }
+    }
+
+    /// Returns the name used in documents, such as `Route` or `Service`.
+    pub fn as_str(self) -> &'static str {
+        self.info().name
+    }
+
+    /// Returns the path segment used in the admin API, such as `routes` or `services`.
+    pub fn plural(self) -> &'static str {
+        self.info().plural
+    }
+
+    /// Returns the feature level required to write a resource of this kind. An older member would
+    /// store the resource but ignore it when routing.
+    pub fn feature_level(self) -> u32 {
+        self.info().since
+    }
+
+    /// Returns the names of the fields, at any depth, that contain secrets. To find the secrets in
+    /// a spec, use [`secrets`](super::schema::walk::secrets).
+    pub fn secret_fields(self) -> &'static [&'static str] {
+        &self.info().summary().secret_fields
+    }
+
+    /// Returns the kind with this path segment, if this version serves it.
+    pub fn from_plural(plural: &str) -> Option<Kind> {
+        Kind::find(|info| info.plural == plural)
+    }
+
+    /// Returns the kind with this name, plural or alias, in any letter case.
+    pub fn from_typed(text: &str) -> Option<Kind> {
+        Kind::find(|info| {
+            let mut names = [&info.name, &info.plural].into_iter().chain(info.aliases);
+            names.any(|name| name.eq_ignore_ascii_case(text))
+        })
+    }
+
+    fn find(is_wanted: impl Fn(&KindInfo) -> bool) -> Option<Kind> {
+        Kind::SERVED.into_iter().find(|kind| is_wanted(kind.info()))
+    }
+}
+
+impl From<u16> for Kind {
+    fn from(code: u16) -> Kind {
+        Kind::find(|info| info.code == code).unwrap_or(Kind::Unknown(code))
+    }
+}
+
+impl From<Kind> for u16 {
+    fn from(kind: Kind) -> u16 {
+        if let Kind::Unknown(code) = kind {
+            return code;
+        }
+        kind.info().code
+    }
+}
+
+impl FromStr for Kind {
+    type Err = ();
+
+    fn from_str(name: &str) -> Result<Kind, ()> {
+        Kind::find(|info| info.name == name).ok_or(())
+    }
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}

@@ -1,0 +1,472 @@
+//! Declares the fields of a `Policy`, and of the references to policies.
+
+use serde_json::json;
+
+use super::error_pages;
+use super::jwt::SignatureAlgorithm;
+use super::parse::CODINGS;
+use super::parse::jwt::ENCODINGS;
+use crate::Kind;
+use crate::kinds::route::fields::{backend, cors, method};
+use crate::kinds::route::parse::matches::METHODS;
+use crate::kinds::service::fields::tls;
+use crate::limits::{LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SHARED_SECRET_LEVEL};
+use crate::schema::{Field, Protection, Reach, Type};
+
+/// The maximum number of entries in a list, except in lists of networks.
+const ENTRIES_MAX: usize = 64;
+const TEXT: Type = Type::Text(1..=256);
+const LONG_TEXT: Type = Type::Text(1..=1024);
+const REQUESTS: Type = Type::Integer(1..=1_000_000_000);
+
+pub(super) fn spec() -> Type {
+    Type::object([
+        Field::new(
+            "enabled",
+            Type::Bool,
+            "If `false`, the policy is disabled everywhere.",
+        )
+        .or(true),
+        Field::new(
+            "listeners",
+            TEXT.list(ENTRIES_MAX),
+            "The listeners to whose requests the policy applies; `*` means all.",
+        )
+        .reach(Reach::Cluster(
+            "the policy would apply to the requests of all teams",
+        )),
+        Field::new(
+            "addresses",
+            addresses(),
+            "The client addresses that are allowed.",
+        ),
+        Field::new(
+            "respond",
+            respond(),
+            "A fixed response, such as a maintenance page.",
+        ),
+        Field::new(
+            "rateLimit",
+            rate_limit(),
+            "A limit on requests that all nodes share.",
+        )
+        .since(RATE_LIMIT_LEVEL),
+        Field::new(
+            "authentication",
+            authentication(),
+            "The accepted kinds of credentials. A request needs one of them.",
+        ),
+        Field::new(
+            "externalAuth",
+            external_auth(),
+            "A service that decides whether to allow each request.",
+        )
+        .reach(Reach::PastGuards),
+        Field::new("access", access(), "The callers that are allowed."),
+        Field::new(
+            "cors",
+            cors(),
+            "The cross-origin requests that browsers may send.",
+        ),
+        Field::new(
+            "securityHeaders",
+            security_headers(),
+            "Response headers that protect browsers.",
+        ),
+        Field::new(
+            "compression",
+            compression(),
+            "Settings for compressing responses.",
+        ),
+        error_pages::field(),
+    ])
+}
+
+fn networks(name: &'static str, doc: &'static str) -> Field {
+    Field::new(name, TEXT.list(10_000), doc)
+}
+
+fn addresses() -> Type {
+    Type::object([
+        networks(
+            "allow",
+            "The allowed networks or addresses. Defaults to all.",
+        ),
+        networks(
+            "deny",
+            "The refused networks or addresses. They take precedence over `allow`.",
+        ),
+    ])
+}
+
+fn respond() -> Type {
+    Type::object([
+        Field::new("statusCode", Type::Integer(200..=599), "The status.").or(503),
+        Field::new("contentType", TEXT, "The media type.").or("text/plain; charset=utf-8"),
+        Field::new("body", Type::Text(0..=64 * 1024), "The body, up to 64 KiB.").or(""),
+        Field::new(
+            "retryAfter",
+            Type::duration("1s", "8760h"),
+            "The value of `Retry-After`.",
+        ),
+        networks(
+            "exemptAddresses",
+            "The networks that bypass this section, such as your office.",
+        ),
+    ])
+}
+
+fn rate_limit() -> Type {
+    let requests = Field::required(
+        "requests",
+        REQUESTS,
+        "The number of requests allowed per interval.",
+    );
+    let burst = Field::new(
+        "burst",
+        REQUESTS,
+        "The number of requests that are allowed together after an idle period. Defaults to \
+         `requests`.",
+    );
+    Type::object([
+        requests.clone(),
+        Field::required(
+            "per",
+            Type::duration("1s", "24h"),
+            "The length of the interval, in whole seconds.",
+        ),
+        burst.clone(),
+        Field::new(
+            "by",
+            TEXT.list(8),
+            "The attributes to count by: `address`, `consumer`, `host`, `route`, `header:NAME`, \
+             `capture:NAME` or `claim:NAME`. Each combination of values has its own bucket. With \
+             `[]`, all requests share one bucket.",
+        )
+        .or(["address"]),
+        Field::new(
+            "groups",
+            Type::object([requests, burst]).map(ENTRIES_MAX),
+            "Separate limits for groups of consumers or tokens, by name. A caller in several \
+             groups gets the highest of their limits.",
+        ),
+    ])
+}
+
+fn authentication() -> Type {
+    Type::object([
+        Field::new("apiKey", api_key(), "Accepts the API keys of consumers."),
+        Field::new("basic", basic(), "Accepts the passwords of consumers."),
+        Field::new(
+            "jwt",
+            issuer().list(16),
+            "Accepts the tokens of these issuers.",
+        )
+        .reach(Reach::Cluster(
+            "the issuer's tokens would pass the `access` rules of all teams; refer to a shared \
+             policy",
+        )),
+        Field::new(
+            "certificate",
+            Type::object([]),
+            "Accepts the client certificates of consumers. Write `{}`.",
+        ),
+        Field::new(
+            "anonymous",
+            Type::Bool,
+            "Whether requests without credentials are allowed.",
+        )
+        .or(false),
+        networks(
+            "exemptAddresses",
+            "The networks whose clients need no credentials.",
+        ),
+        Field::new(
+            "exemptPreflights",
+            Type::Bool,
+            "Whether CORS preflights need no credentials, for backends that handle CORS \
+             themselves.",
+        )
+        .or(false)
+        .since(LOGIN_OPTIONS_LEVEL),
+    ])
+}
+
+fn api_key() -> Type {
+    Type::object([
+        Field::new(
+            "header",
+            TEXT,
+            "The header that carries the key. In `Authorization`, the key must follow `Bearer`.",
+        )
+        .or("X-API-Key"),
+        Field::new(
+            "queryParam",
+            TEXT,
+            "A query parameter that may carry the key instead.",
+        ),
+        Field::new(
+            "forward",
+            Type::Bool,
+            "Whether the key is forwarded to the backend.",
+        )
+        .or(false),
+    ])
+}
+
+fn basic() -> Type {
+    Type::object([
+        Field::new("realm", TEXT, "The realm in `WWW-Authenticate`.").or("raftgate"),
+        Field::new(
+            "forward",
+            Type::Bool,
+            "Whether the password is forwarded to the backend.",
+        )
+        .or(false),
+    ])
+}
+
+fn issuer() -> Type {
+    let algorithms = SignatureAlgorithm::NAMES;
+    let key_list = Field::required(
+        "keys",
+        Type::Json.list(ENTRIES_MAX),
+        "The keys, as in RFC 7517.",
+    );
+    Type::object([
+        Field::required("issuer", LONG_TEXT, "The required value of `iss`."),
+        Field::new(
+            "audiences",
+            LONG_TEXT.list(ENTRIES_MAX),
+            "The accepted audiences; `aud` must contain at least one of them. If omitted, any \
+             audience is accepted, and the write returns a warning.",
+        ),
+        Field::new(
+            "jwksUrl",
+            LONG_TEXT,
+            "The URL of the issuer's keys, for issuers that do not support OpenID Connect \
+             Discovery.",
+        )
+        .reach(Reach::Cluster("the gateway would connect to any address")),
+        Field::new(
+            "keys",
+            Type::object([key_list]),
+            "Inline public keys in JWKS format. The write returns a warning if none of them is \
+             usable.",
+        ),
+        Field::new(
+            "secret",
+            Type::Secret(Protection::Sealed),
+            "The secret of an issuer that signs with `HS256`, `HS384` or `HS512`, instead of \
+             public keys. It must have at least 32 bytes.",
+        )
+        .since(SHARED_SECRET_LEVEL),
+        Field::new(
+            "secretEncoding",
+            Type::choice(&ENCODINGS),
+            "`Base64` if the issuer decodes the secret before it signs.",
+        )
+        .or("Text")
+        .since(SHARED_SECRET_LEVEL),
+        Field::new(
+            "tls",
+            tls("the issuer's keys cannot be fetched until it does"),
+            "The TLS settings for fetching keys, such as `caCertificates` for a private CA. \
+             `hostname` applies only to the configured host.",
+        )
+        .since(LOGIN_OPTIONS_LEVEL),
+        Field::new(
+            "algorithms",
+            Type::choice(&algorithms).list(algorithms.len()),
+            "The accepted algorithms. Defaults to all that match the keys.",
+        ),
+        Field::new(
+            "leeway",
+            Type::duration("0s", "1h"),
+            "The clock skew that is allowed when checking `exp` and `nbf`.",
+        )
+        .or("60s"),
+        Field::new(
+            "header",
+            LONG_TEXT,
+            "The header that carries the token. In `Authorization`, the token must follow \
+             `Bearer`.",
+        )
+        .or("Authorization"),
+        Field::new(
+            "cookie",
+            LONG_TEXT,
+            "A cookie that carries the token if neither `header` nor `queryParam` does.",
+        ),
+        Field::new(
+            "queryParam",
+            LONG_TEXT,
+            "A query parameter that carries the token if `header` does not.",
+        )
+        .since(LOGIN_OPTIONS_LEVEL),
+        Field::new(
+            "claimHeaders",
+            Type::Text(0..=1024).map(ENTRIES_MAX),
+            "Headers that pass claims to the backend, such as `{X-User: sub}`. Values that the \
+             client sends in these headers are removed.",
+        )
+        .or(json!({})),
+        Field::new(
+            "groupsClaim",
+            LONG_TEXT,
+            "The claim that lists the caller's groups.",
+        )
+        .or("groups"),
+        Field::new(
+            "forward",
+            Type::Bool,
+            "Whether the token is forwarded to the backend. Other values in `queryParam` and \
+             `cookie` are always removed.",
+        )
+        .or(true),
+    ])
+}
+
+fn external_auth() -> Type {
+    let service = Type::reference(Kind::Service, "requests get a 503 response until it does");
+    let http = Type::object([
+        Field::new(
+            "path",
+            Type::Text(0..=256),
+            "A prefix to add to the client's path.",
+        ),
+        Field::new(
+            "pathOverride",
+            Type::Text(0..=256),
+            "A fixed path, which the gateway requests with GET exactly as written. Without it, the \
+             client's method and path are used.",
+        ),
+        Field::new(
+            "allowedHeaders",
+            TEXT.list(ENTRIES_MAX),
+            "The headers to send in addition to `Host`, `Authorization`, `Cookie` and \
+             `X-Forwarded-*`. Defaults to all.",
+        ),
+        Field::new(
+            "allowedResponseHeaders",
+            TEXT.list(ENTRIES_MAX),
+            "The headers to copy from the service's response into the backend request.",
+        ),
+    ]);
+    Type::object([
+        Field::new(
+            "protocol",
+            Type::choice(&[("HTTP", ())]).planned(&["GRPC"]),
+            "The protocol of the authorization service.",
+        )
+        .or("HTTP"),
+        Field::required("backendRef", backend(service), "The authorization service."),
+        Field::new("http", http, "The form of the authorization request.").or(json!({})),
+        Field::new(
+            "timeout",
+            Type::duration("10ms", "1m"),
+            "The time limit for the service's response.",
+        )
+        .or("1s"),
+    ])
+    .planned(&["grpc", "forwardBody"])
+}
+
+fn access() -> Type {
+    let if_missing = "no client is allowed under that name until it does";
+    let rule = Type::object([
+        Field::new(
+            "groups",
+            TEXT.list(ENTRIES_MAX),
+            "The caller must be in one of these groups.",
+        ),
+        Field::new(
+            "consumers",
+            Type::reference(Kind::Consumer, if_missing).list(ENTRIES_MAX),
+            "The caller must be one of these consumers.",
+        ),
+        Field::new(
+            "methods",
+            method().list(METHODS.len()),
+            "The request must have one of these methods.",
+        ),
+        Field::new(
+            "claims",
+            TEXT.list(ENTRIES_MAX).map(ENTRIES_MAX),
+            "Each of these claims must have one of the listed values, as in `{scope: \
+             [\"orders:write\"]}`.",
+        ),
+    ]);
+    Type::object([Field::required(
+        "allow",
+        rule.list(ENTRIES_MAX),
+        "A request must meet all the conditions of at least one entry.",
+    )])
+}
+
+fn security_headers() -> Type {
+    Type::object([
+        Field::new(
+            "strictTransportSecurity",
+            Type::duration("0s", "87600h"),
+            "The `max-age` of `Strict-Transport-Security`, which is sent only over HTTPS; `0s` \
+             omits the header.",
+        )
+        .or("8760h"),
+        Field::new(
+            "includeSubDomains",
+            Type::Bool,
+            "Whether that header also covers subdomains.",
+        )
+        .or(false),
+    ])
+}
+
+fn compression() -> Type {
+    Type::object([
+        Field::new(
+            "encodings",
+            Type::choice(&CODINGS).planned(&["br"]).list(CODINGS.len()),
+            "The encodings, in order of preference.",
+        )
+        .or(CODINGS.map(|(name, _)| name)),
+        Field::new(
+            "minSize",
+            Type::Size,
+            "The minimum size of a response that is compressed.",
+        )
+        .or("1KiB"),
+        Field::new(
+            "contentTypes",
+            TEXT.list(ENTRIES_MAX),
+            "The media types to compress, such as `text/*`. Defaults to text, JSON, XML, \
+             JavaScript, SVG and WebAssembly.",
+        ),
+    ])
+}
+
+fn reference() -> Type {
+    Type::reference(
+        Kind::Policy,
+        "the requests get a 500 response until it does",
+    )
+}
+
+/// Returns the `policies` field of a route or a service.
+pub(crate) fn policies(doc: &'static str) -> Field {
+    Field::new("policies", reference().list(16), doc).since(POLICY_LEVEL)
+}
+
+/// Returns the type of a `Policy` filter's settings.
+pub(crate) fn filter() -> Type {
+    Type::object([
+        Field::required("name", reference(), "The policy."),
+        Field::new(
+            "enabled",
+            Type::Bool,
+            "If `false`, the policy is switched off for this rule, wherever it is attached.",
+        )
+        .or(true),
+    ])
+    .shorthand("name")
+}

@@ -1,0 +1,485 @@
+//! Declares the fields of a `Route`.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::parse::cors::ENTRY_BYTES_MAX;
+use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SCHEMES, TYPES};
+use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
+use super::parse::rewrite::inserts_groups;
+use super::session;
+use crate::kinds::policy;
+use crate::limits::{BACKEND_REDIRECT_LEVEL, EDGE_LEVEL, POLICY_LEVEL};
+use crate::schema::{Field, Reach, Type};
+use crate::{Kind, units};
+
+/// The maximum number of entries in most lists of a route, as in Gateway API.
+const ENTRIES_MAX: usize = 16;
+const PATH_BYTES_MAX: usize = 1024;
+const HEADER_NAME: Type = Type::Text(1..=256);
+const HEADER_VALUE: Type = Type::Text(1..=4096);
+const REGEX: (&str, &str) = ("Regex", "RegularExpression");
+/// The largest 32-bit integer in Gateway API.
+const INT32_MAX: u32 = i32::MAX as u32;
+
+/// The type of the weight of a backend or an endpoint.
+pub(crate) const WEIGHT: Type = Type::Integer(0..=1_000_000);
+
+/// The parts in which the rules of the two route kinds differ.
+pub(crate) struct RuleParts {
+    pub(crate) route_match: Type,
+    /// The allowed filter types.
+    pub(crate) filters: Vec<FilterType>,
+    /// The filter types that are not supported yet.
+    pub(crate) planned_filters: &'static [&'static str],
+    /// The reference to a backend's service.
+    pub(crate) backend: Type,
+    /// The reference to a mirror's service.
+    pub(crate) mirror: Type,
+}
+
+pub(super) fn spec() -> Type {
+    let parts = RuleParts {
+        route_match: route_match(),
+        filters: TYPES.map(|(_, filter, _)| filter).to_vec(),
+        planned_filters: &["ExternalAuth", "ExtensionRef"],
+        backend: Type::reference(
+            Kind::Service,
+            "its share of requests gets 500 until it does",
+        ),
+        mirror: Type::reference(Kind::Service, "nothing is mirrored to it until it does"),
+    };
+    let own_fields = [
+        Field::new("timeouts", timeouts(), "The time limits of a request."),
+        Field::new("retry", retry(), "Settings for repeating a failed request."),
+        Field::new("limits", limits(), "The limits on the size of a request."),
+    ];
+    let rules = parts.rules(own_fields);
+    let rules = Field::new("rules", rules, RULES).or([json!({})]);
+    route(rules.since_if((inserts_groups, "replaceFullPath"), EDGE_LEVEL))
+}
+
+/// The description of the field `rules`.
+pub(crate) const RULES: &str = "The rules, of which there must be at least one.";
+
+/// Returns the type of a route spec with this field `rules`.
+pub(crate) fn route(rules: Field) -> Type {
+    Type::object([
+        Field::new(
+            "hostnames",
+            Type::Host.list(ENTRIES_MAX),
+            "The hosts to match, each either exact or a wildcard that starts with `*.`. A name \
+             such as `bücher.example` is stored as `xn--bcher-kva.example`. Defaults to all \
+             hosts.",
+        )
+        .reach(Reach::MatchedHost),
+        Field::new(
+            "listeners",
+            Type::Name.list(32),
+            "The listeners that serve the route. Defaults to all listeners.",
+        )
+        .reach(Reach::Harmless),
+        policy::fields::policies("The policies that apply to all rules of the route."),
+        rules,
+    ])
+}
+
+impl RuleParts {
+    /// Returns the type of a list of rules, which have the shared fields and `own_fields`.
+    pub(crate) fn rules(&self, own_fields: impl IntoIterator<Item = Field>) -> Type {
+        let backend = Type::object([
+            Field::required("name", self.backend.clone(), "The service."),
+            Field::new(
+                "weight",
+                WEIGHT,
+                "The service's relative share of the requests.",
+            )
+            .or(1),
+            Field::new(
+                "filters",
+                self.filters(true),
+                "The filters that apply only to requests to this service.",
+            ),
+        ])
+        .shorthand("name");
+        let shared_fields = [
+            Field::new(
+                "name",
+                Type::Name,
+                "A name that is unique within the route. It appears in the access log.",
+            ),
+            Field::new(
+                "matches",
+                self.route_match.clone().list(64),
+                "The rule applies if a request satisfies any of the matches. Defaults to every \
+                 request.",
+            ),
+            Field::new(
+                "filters",
+                self.filters(false),
+                "The filters, which run in order.",
+            ),
+            Field::new(
+                "backendRefs",
+                backend.list(ENTRIES_MAX),
+                "The services that receive the requests. Without a service, a redirect or a fixed \
+                 response, the rule responds with 500, or with UNAVAILABLE to gRPC calls.",
+            ),
+            session::field(),
+        ];
+        Type::object(shared_fields.into_iter().chain(own_fields)).list(ENTRIES_MAX)
+    }
+
+    fn filters(&self, is_of_backend: bool) -> Type {
+        let allowed = TYPES.iter().filter(|(_, filter, _)| {
+            self.filters.contains(filter)
+                && (!is_of_backend || BACKEND_FILTER_TYPES.contains(filter))
+        });
+        let names = allowed.clone().map(|(name, filter, _)| match filter {
+            FilterType::Policy => (*name, POLICY_LEVEL),
+            FilterType::RequestRedirect if is_of_backend => (*name, BACKEND_REDIRECT_LEVEL),
+            _ => (*name, 0),
+        });
+        let tag = Field::required(
+            "type",
+            Type::choice_since(names).planned(self.planned_filters),
+            "The filter's type. Its settings are in the field with the corresponding name.",
+        );
+        let settings = TYPES.map(|(_, filter, field)| {
+            let (ty, doc) = self.settings(filter);
+            let field = Field::new(field, ty, doc);
+            match filter {
+                FilterType::RequestHeaderModifier
+                | FilterType::UrlRewrite
+                | FilterType::RequestMirror => field.reach(Reach::PastGuards),
+                _ => field,
+            }
+        });
+        let is_allowed = |name: &str| allowed.clone().any(|(_, _, field)| *field == name);
+        Type::object([tag].into_iter().chain(settings))
+            .planned(&["externalAuth", "extensionRef"])
+            .without(|name| name != "type" && !is_allowed(name))
+            .list(ENTRIES_MAX)
+    }
+
+    fn settings(&self, filter: FilterType) -> (Type, &'static str) {
+        match filter {
+            FilterType::RequestHeaderModifier => (modifier(), "Changes request headers."),
+            FilterType::ResponseHeaderModifier => (modifier(), "Changes response headers."),
+            FilterType::RequestRedirect => (
+                redirect(),
+                "Redirects the client. Omitted parts of the URL are taken from the request.",
+            ),
+            FilterType::UrlRewrite => (
+                rewrite(),
+                "Rewrites the `Host` header and the path that are sent to the backend.",
+            ),
+            FilterType::Cors => (cors(), "Responds to preflights and adds the CORS headers."),
+            FilterType::RequestMirror => (
+                mirror(self.mirror.clone()),
+                "Sends copies of requests to another service, and discards its responses.",
+            ),
+            FilterType::Policy => (
+                policy::fields::filter(),
+                "Applies a policy to the rule, or switches a policy off for the rule.",
+            ),
+        }
+    }
+}
+
+pub(crate) fn method() -> Type {
+    Type::choice(&METHODS)
+}
+
+fn route_match() -> Type {
+    let path = Type::object([
+        Field::new(
+            "type",
+            Type::choice(&PATH_TYPES).aliases(&[("Prefix", "PathPrefix"), REGEX]),
+            "The way in which the path is compared.",
+        )
+        .or("PathPrefix"),
+        Field::new(
+            "value",
+            Type::text(PATH_BYTES_MAX),
+            "The path, prefix, template or expression. Defaults to `/`, except for an expression.",
+        ),
+    ])
+    .shorthand("value");
+    Type::object([
+        Field::new(
+            "path",
+            path,
+            "The condition on the path. Defaults to every path.",
+        ),
+        Field::new(
+            "method",
+            method(),
+            "The request's method. Defaults to all methods.",
+        ),
+        headers(),
+        Field::new(
+            "queryParams",
+            condition(Type::text(1024)).list(ENTRIES_MAX),
+            "The conditions on query parameters, which must all be met.",
+        ),
+    ])
+}
+
+/// Returns the field `headers` of a match.
+pub(crate) fn headers() -> Field {
+    Field::new(
+        "headers",
+        condition(HEADER_VALUE).list(ENTRIES_MAX),
+        "The conditions on headers, which must all be met.",
+    )
+}
+
+fn condition(value: Type) -> Type {
+    Type::object([
+        Field::new(
+            "type",
+            Type::choice(&VALUE_TYPES).aliases(&[REGEX]),
+            "The way in which the value is compared.",
+        )
+        .or("Exact"),
+        Field::required("name", HEADER_NAME, "The name of the header or parameter."),
+        Field::required(
+            "value",
+            value,
+            "The value, or an expression that matches all of it.",
+        ),
+    ])
+}
+
+/// Returns the type of a header that the gateway sends.
+pub(crate) fn header() -> Type {
+    Type::object([
+        Field::required("name", HEADER_NAME, "The header's name."),
+        Field::required("value", HEADER_VALUE, "The header's value.").confidential(),
+    ])
+}
+
+fn modifier() -> Type {
+    let header = Type::object([
+        Field::required("name", HEADER_NAME, "The header's name."),
+        Field::new("value", HEADER_VALUE, "The header's value.").confidential(),
+        Field::new(
+            "template",
+            HEADER_VALUE,
+            "A value with variables such as `{address}`, instead of `value`.",
+        )
+        .confidential()
+        .since(EDGE_LEVEL),
+    ]);
+    Type::object([
+        Field::new(
+            "set",
+            header.clone().list(ENTRIES_MAX),
+            "The headers to set, replacing their values.",
+        ),
+        Field::new(
+            "add",
+            header.list(ENTRIES_MAX),
+            "The headers to add to existing values.",
+        ),
+        Field::new(
+            "remove",
+            HEADER_NAME.list(ENTRIES_MAX),
+            "The names of the headers to remove.",
+        ),
+    ])
+}
+
+fn new_hostname() -> Field {
+    Field::new("hostname", Type::Host, "The new host name.").reach(Reach::Harmless)
+}
+
+fn new_path() -> Field {
+    let modifier = Type::object([
+        Field::required(
+            "type",
+            Type::choice(&PATH_MODIFIERS),
+            "The part of the path to replace.",
+        ),
+        Field::new(
+            "replaceFullPath",
+            Type::Text(0..=PATH_BYTES_MAX),
+            "The whole new path, in which `{name}` inserts a parameter of a `PathTemplate`, and \
+             `{1}` or `{name}` a group of a `RegularExpression`.",
+        ),
+        Field::new(
+            "replacePrefixMatch",
+            Type::Text(0..=PATH_BYTES_MAX),
+            "The replacement for the matched prefix. The rule must have exactly one match, of \
+             type `PathPrefix`.",
+        ),
+    ]);
+    Field::new("path", modifier, "The new path.")
+}
+
+fn redirect() -> Type {
+    Type::object([
+        Field::new("scheme", Type::choice(&SCHEMES), "The new scheme."),
+        new_hostname(),
+        new_path(),
+        Field::new(
+            "port",
+            Type::Integer(1..=65_535),
+            "The new port. If `scheme` is set, it defaults to that scheme's port.",
+        ),
+        Field::new(
+            "statusCode",
+            Type::Integer(301..=308),
+            "The status, which must be 301, 302, 303, 307 or 308.",
+        )
+        .or(302),
+    ])
+}
+
+fn rewrite() -> Type {
+    Type::object(
+        [new_hostname(), new_path()]
+            .into_iter()
+            .chain(prefix_options()),
+    )
+}
+
+/// Returns the fields for an application whose prefix is replaced.
+pub(crate) fn prefix_options() -> [Field; 2] {
+    [
+        ("sendPrefix", "If `true`, the backend gets the matched prefix in `X-Forwarded-Prefix`."),
+        (
+            "restorePrefix",
+            "If `true`, the matched prefix is restored in the response's `Location` and cookie paths.",
+        ),
+    ]
+    .map(|(name, doc)| Field::new(name, Type::Bool, doc).or(false).since(EDGE_LEVEL))
+}
+
+pub(crate) fn cors() -> Type {
+    let entries = |name, doc| Field::new(name, Type::text(ENTRY_BYTES_MAX).list(64), doc);
+    let methods = METHODS.iter().map(|(name, _)| *name).chain(["*"]);
+    Type::object([
+        entries(
+            "allowOrigins",
+            "The allowed origins, such as `https://app.example.com` or `https://*.example.com`, \
+             or `*`.",
+        )
+        .containing_host()
+        .reach(Reach::Harmless),
+        Field::new(
+            "allowCredentials",
+            Type::Bool,
+            "Whether requests may carry credentials.",
+        )
+        .or(false),
+        Field::new(
+            "allowMethods",
+            Type::choice_since(methods.map(|name| (name, 0))).list(METHODS.len()),
+            "The allowed methods.",
+        ),
+        entries("allowHeaders", "The allowed request headers, or `*`."),
+        entries(
+            "exposeHeaders",
+            "The response headers that scripts may read, or `*`.",
+        ),
+        Field::new(
+            "maxAge",
+            Type::Integer(1..=INT32_MAX),
+            "The number of seconds for which a browser may cache a preflight's response.",
+        )
+        .or(5),
+    ])
+    .respelled_by(max_age_in_seconds)
+}
+
+/// Converts a `maxAge` that is written as a duration, such as `1h`.
+fn max_age_in_seconds(cors: &mut Map<String, Value>) {
+    if let Some(max_age) = cors.get_mut("maxAge")
+        && let Some(duration) = max_age.as_str().and_then(units::duration)
+        && duration.subsec_nanos() == 0
+    {
+        *max_age = duration.as_secs().into();
+    }
+}
+
+/// Returns the type of a `backendRef` that consists of the reference `service`.
+pub(crate) fn backend(service: Type) -> Type {
+    Type::object([Field::required("name", service, "The service.")]).shorthand("name")
+}
+
+fn mirror(service: Type) -> Type {
+    let fraction = Type::object([
+        Field::required("numerator", Type::Integer(0..=INT32_MAX), "The numerator."),
+        Field::new(
+            "denominator",
+            Type::Integer(1..=INT32_MAX),
+            "The denominator.",
+        )
+        .or(100),
+    ]);
+    Type::object([
+        Field::required(
+            "backendRef",
+            backend(service),
+            "The service that receives the copies.",
+        ),
+        Field::new(
+            "percent",
+            Type::Integer(0..=100),
+            "The percentage of requests to copy. Defaults to all.",
+        ),
+        Field::new(
+            "fraction",
+            fraction,
+            "The share of requests to copy, instead of `percent`.",
+        ),
+    ])
+}
+
+fn timeouts() -> Type {
+    let limit = |name, doc| Field::new(name, Type::Duration(Duration::ZERO..=Duration::MAX), doc);
+    Type::object([
+        limit(
+            "request",
+            "The time limit for the whole request, including retries; `0s` means none.",
+        ),
+        limit(
+            "backendRequest",
+            "The time limit for each attempt; `0s` means none.",
+        ),
+    ])
+}
+
+fn retry() -> Type {
+    Type::object([
+        // The list can hold every status from 400 to 599.
+        Field::new(
+            "codes",
+            Type::Integer(400..=599).list(200),
+            "The statuses that cause a retry, in addition to connection failures.",
+        ),
+        Field::new(
+            "attempts",
+            Type::Integer(1..=100),
+            "The maximum number of retries.",
+        )
+        .or(1),
+        Field::new(
+            "backoff",
+            Type::duration("0s", "1m"),
+            "The minimum delay before a retry.",
+        )
+        .or("25ms"),
+    ])
+}
+
+fn limits() -> Type {
+    Type::object([Field::new(
+        "maxRequestBody",
+        Type::Size,
+        "The maximum size of a request's body. Defaults to the listener's `body_bytes_max`.",
+    )])
+}

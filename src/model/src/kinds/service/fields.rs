@@ -1,0 +1,384 @@
+//! Declares the fields of a `Service`, of its TLS settings, and of a registration.
+
+use super::balancing;
+use super::health_check::PassiveCheck;
+use super::parse::PROTOCOLS;
+use super::parse::health_check::TYPES;
+use super::parse::registration::STATUSES;
+use super::parse::tls::VERSIONS;
+use super::schemes::remove_schemes;
+use super::spec::Protocol;
+use crate::Kind;
+use crate::kinds::route::fields::{WEIGHT, header};
+use crate::kinds::{discovery, policy};
+use crate::limits::{
+    DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, HEALTH_CHECK_LEVEL, OVERLOAD_LEVEL, TLS_LEVEL,
+};
+use crate::schema::duration::format_duration;
+use crate::schema::{Field, Reach, Type};
+
+const ENDPOINTS_MAX: usize = 10_000;
+/// The maximum size of a CA bundle, enough for a list of all public CAs.
+const BUNDLE_BYTES_MAX: usize = 512 * 1024;
+const STATUSES_MAX: usize = 50;
+const LIMIT_MAX: u32 = 1_000_000;
+const PERCENT: Type = Type::Integer(0..=100);
+
+pub(crate) fn spec() -> Type {
+    let protocols = PROTOCOLS.map(|protocol| {
+        let since = if protocol.is_over_tls() { TLS_LEVEL } else { 0 };
+        (protocol.as_str(), since)
+    });
+    Type::object([
+        Field::new(
+            "endpoints",
+            endpoint().list(ENDPOINTS_MAX),
+            "The service's fixed endpoints.",
+        ),
+        Field::new(
+            "protocol",
+            Type::choice_since(protocols),
+            "The protocol of the endpoints: `h2c` is HTTP/2 without TLS, `https` is HTTP/1.1 with \
+             TLS, and `h2` is HTTP/2 with TLS.",
+        )
+        .or(Protocol::default().as_str()),
+        Field::new(
+            "tls",
+            tls("requests to the service get a 500 response until it does"),
+            "The TLS settings for `https` and `h2`.",
+        )
+        .since(TLS_LEVEL),
+        Field::new(
+            "loadBalancing",
+            balancing::declaration(),
+            "The way in which an endpoint is chosen.",
+        ),
+        // It cannot be disabled, because a connection attempt would then wait for the kernel's much
+        // longer timeout.
+        Field::new(
+            "connectTimeout",
+            Type::duration("1ms", "10m"),
+            "The time limit for opening a connection, including the TLS handshake.",
+        )
+        .or("1s"),
+        Field::new(
+            "healthCheck",
+            health_check(),
+            "The checks that take endpoints out of use.",
+        )
+        .since(HEALTH_CHECK_LEVEL),
+        Field::new(
+            "limits",
+            limits(),
+            "The limits that each node applies to the service.",
+        )
+        .since(OVERLOAD_LEVEL),
+        Field::new(
+            "breaker",
+            breaker(),
+            "A circuit breaker, which refuses all requests while too many of them fail.",
+        )
+        .since(OVERLOAD_LEVEL),
+        Field::new(
+            "discovery",
+            discovery::fields::selector(),
+            "The instances in a service registry that become endpoints.",
+        )
+        .reach(Reach::Registry)
+        .since(DISCOVERY_LEVEL),
+        policy::fields::policies("The policies that apply to all requests to the service."),
+    ])
+    .respelled_by(remove_schemes)
+}
+
+fn endpoint() -> Type {
+    Type::object([
+        Field::required(
+            "address",
+            Type::Address,
+            "The endpoint's address. A URL such as `http://web:8080` is also accepted if its \
+             scheme agrees with `protocol`.",
+        )
+        .reach(Reach::Endpoint),
+        weight(),
+        // The range is the same as in SRV records.
+        Field::new(
+            "priority",
+            Type::Integer(0..=65_535),
+            "All requests go to the lowest priority value that has a usable endpoint, but retries \
+             may go to the next one.",
+        )
+        .or(0)
+        .since(DEPLOY_OPTIONS_LEVEL),
+    ])
+    .planned(&["zone"])
+    .shorthand("address")
+}
+
+fn weight() -> Field {
+    Field::new(
+        "weight",
+        WEIGHT,
+        "The endpoint's relative share of the requests.",
+    )
+    .or(1)
+}
+
+/// Returns the type of a TLS client's settings. `if_missing` is the effect of a client certificate
+/// that does not exist.
+pub(crate) fn tls(if_missing: &'static str) -> Type {
+    Type::object([
+        Field::new(
+            "hostname",
+            Type::Host,
+            "The name that is sent via SNI and must appear in the server's certificate. Defaults \
+             to the host in the server's address.",
+        )
+        .reach(Reach::Harmless),
+        Field::new(
+            "caCertificates",
+            Type::text(BUNDLE_BYTES_MAX),
+            "The trusted CA certificates in PEM format, or a server's own self-signed certificate. \
+             Defaults to the system CAs on the node's host.",
+        ),
+        Field::new(
+            "clientCertificate",
+            Type::reference(Kind::Certificate, if_missing),
+            "The certificate to present to the server.",
+        ),
+        Field::new(
+            "minVersion",
+            Type::choice(&VERSIONS).aliases(&[("TLSv1.2", "1.2"), ("TLSv1.3", "1.3")]),
+            "The oldest allowed version of TLS.",
+        )
+        .or("1.2"),
+        Field::new(
+            "insecureSkipVerify",
+            Type::Bool,
+            "If `true`, any certificate is accepted, and every write returns a warning.",
+        )
+        .or(false),
+    ])
+    .planned(&["subjectAltNames", "cipherSuites"])
+}
+
+fn health_check() -> Type {
+    Type::object([
+        Field::new(
+            "active",
+            active_check(),
+            "Checks that every node sends to every endpoint.",
+        ),
+        Field::new(
+            "passive",
+            passive_check(),
+            "Settings for ejecting endpoints whose requests fail.",
+        ),
+        Field::new(
+            "panicPercent",
+            PERCENT,
+            "If the percentage of healthy endpoints falls below this value, unhealthy endpoints \
+             also receive requests. Requires `active`.",
+        )
+        .or(0),
+    ])
+}
+
+fn active_check() -> Type {
+    const HTTP: &[&str] = &["HTTP"];
+    Type::object([
+        Field::new(
+            "type",
+            Type::choice(&TYPES),
+            "`GRPC` calls `grpc.health.v1` and needs the protocol `h2c` or `h2`. `TCP` passes if a \
+             connection can be opened.",
+        )
+        .or("HTTP"),
+        Field::new("path", Type::text(4096), "The path to request.")
+            .or("/")
+            .only_for(HTTP),
+        Field::new(
+            "host",
+            Type::Host,
+            "The `Host` header. Defaults to the endpoint's address.",
+        )
+        .reach(Reach::Harmless)
+        .only_for(HTTP),
+        Field::new(
+            "expectedStatuses",
+            Type::Status.list(STATUSES_MAX),
+            "The statuses that count as healthy.",
+        )
+        .or(["200-299"])
+        .only_for(HTTP),
+        Field::new(
+            "service",
+            Type::Text(0..=512),
+            "The gRPC service to check. An empty name checks the whole server.",
+        )
+        .or("")
+        .only_for(&["GRPC"]),
+        Field::new(
+            "headers",
+            header().list(16),
+            "Headers to send with `HTTP` and `GRPC` checks. The values are stored in plain text.",
+        )
+        .since(DEPLOY_OPTIONS_LEVEL),
+        Field::new(
+            "port",
+            Type::Integer(1..=65_535),
+            "The port to check. Defaults to the endpoint's port.",
+        ),
+        Field::new(
+            "interval",
+            Type::duration("100ms", "1h"),
+            "The time between checks.",
+        )
+        .or("5s"),
+        Field::new(
+            "timeout",
+            Type::duration("10ms", "10m"),
+            "The time limit for one check.",
+        )
+        .or("1s"),
+        Field::new(
+            "healthyAfter",
+            Type::Integer(1..=100),
+            "The number of consecutive successes after which an endpoint is healthy again.",
+        )
+        .or(2),
+        Field::new(
+            "unhealthyAfter",
+            Type::Integer(1..=100),
+            "The number of consecutive failures after which an endpoint is unhealthy.",
+        )
+        .or(3),
+    ])
+}
+
+fn passive_check() -> Type {
+    let default = PassiveCheck::DEFAULT;
+    Type::object([
+        Field::new(
+            "consecutiveErrors",
+            Type::Integer(0..=10_000),
+            "The number of consecutive errors after which an endpoint is ejected; 0 disables \
+             ejection.",
+        )
+        .or(default.consecutive_errors),
+        Field::new(
+            "ejectFor",
+            Type::duration("100ms", "1h"),
+            "The duration of the first ejection.",
+        )
+        .or(format_duration(default.eject_for)),
+        Field::new(
+            "maxEjectedPercent",
+            PERCENT,
+            "The maximum percentage of endpoints that can be ejected.",
+        )
+        .or(default.max_ejected_percent),
+        Field::new(
+            "statuses",
+            Type::Status.list(STATUSES_MAX),
+            "The statuses from 400 to 599 that count as errors. The list may be empty. If \
+             `passive` is present without this field, 502 to 504 count.",
+        )
+        .since(DEPLOY_OPTIONS_LEVEL),
+    ])
+}
+
+fn limits() -> Type {
+    Type::object([
+        Field::new(
+            "maxConnections",
+            Type::Integer(1..=LIMIT_MAX),
+            "The maximum number of connections across all endpoints. A request that cannot get a \
+             connection waits for up to `connectTimeout` and then gets 503.",
+        ),
+        Field::new(
+            "maxRequests",
+            Type::Integer(1..=LIMIT_MAX),
+            "The maximum number of requests in flight. Further requests wait for up to \
+             `connectTimeout` and then get 503.",
+        ),
+        Field::new(
+            "maxPending",
+            Type::Integer(0..=LIMIT_MAX),
+            "The maximum number of requests that wait because of `maxRequests`. Further requests \
+             get 503 immediately.",
+        ),
+        Field::new(
+            "retryBudgetPercent",
+            PERCENT,
+            "The maximum number of retries within 10 s, as a percentage of requests. The first 100 \
+             retries are always allowed. Retries of requests that no backend processed do not \
+             count.",
+        ),
+    ])
+}
+
+fn breaker() -> Type {
+    Type::object([
+        Field::new(
+            "errorPercent",
+            Type::Integer(1..=100),
+            "If at least this percentage of requests fails, the breaker opens and all requests get \
+             503. A failure is a 5xx status, gRPC UNAVAILABLE or no response, unless the client \
+             caused it.",
+        )
+        .or(50),
+        Field::new(
+            "window",
+            Type::duration("1s", "10m"),
+            "The period over which failures are counted.",
+        )
+        .or("10s"),
+        Field::new(
+            "minRequests",
+            Type::Integer(1..=LIMIT_MAX),
+            "The minimum number of requests in the window before the breaker can open.",
+        )
+        .or(20),
+        Field::new(
+            "openFor",
+            Type::duration("100ms", "1m"),
+            "The time for which the breaker stays open at first. It doubles each time the breaker \
+             reopens, up to 1 min.",
+        )
+        .or("5s"),
+        Field::new(
+            "probes",
+            Type::Integer(1..=1_000),
+            "The number of trial requests after the open period. All must succeed for the breaker \
+             to close. Probes that have not finished after `openFor` are replaced, but a gRPC \
+             stream that is still open counts as a success.",
+        )
+        .or(3),
+    ])
+}
+
+pub(super) fn registration() -> Type {
+    Type::object([
+        Field::required(
+            "address",
+            Type::Address,
+            "The address at which the gateway can reach the instance.",
+        ),
+        Field::new(
+            "ttl",
+            Type::duration("5s", "24h"),
+            "The time for which the endpoint is kept without a renewal. Renew at intervals of one \
+             third of this time.",
+        )
+        .or("30s"),
+        weight(),
+        Field::new(
+            "status",
+            Type::choice(&STATUSES),
+            "A `Draining` endpoint receives no new requests.",
+        )
+        .or("Ready"),
+    ])
+    .planned(&["zone", "tags", "metadata"])
+}

@@ -1,0 +1,124 @@
+//! The spec of a `Service`: a backend and its endpoints.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::Name;
+use crate::spec::HealthCheck;
+use crate::spec::LoadBalancing;
+use crate::spec::OverloadPolicy;
+use crate::spec::ServiceDiscovery;
+use crate::spec::ServiceTls;
+use crate::spec::Variable;
+
+/// A parsed service, ready to be served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceSpec {
+    /// The static endpoints. If the service has no endpoints at all, its requests get a 503
+    /// response.
+    pub endpoints: Vec<Endpoint>,
+    /// The protocol that the endpoints speak.
+    pub protocol: Protocol,
+    /// The TLS settings. Present only for [`Protocol::Https`] and [`Protocol::H2`].
+    pub tls: Option<Arc<ServiceTls>>,
+    /// The time limit for establishing one connection. Default 1 s.
+    pub connect_timeout: Duration,
+    /// The health checks. `None` means [`HealthCheck::standard`].
+    pub health_check: Option<Arc<HealthCheck>>,
+    /// The settings that select additional endpoints from a registry.
+    pub discovery: Option<Arc<ServiceDiscovery>>,
+    /// The limits and circuit breaker, or `None` if the service has neither.
+    pub overload: Option<Arc<OverloadPolicy>>,
+    /// The policies that apply to every request for this service.
+    pub policies: Box<[Name]>,
+    /// The balancing settings, or `None` for plain round robin.
+    pub load_balancing: Option<Arc<LoadBalancing>>,
+}
+
+/// One address of a service. Addresses are unique within a service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    /// The address as `host:port`, `ip:port` or `[ip6]:port`.
+    pub address: String,
+    /// The relative weight, from 0 to 1,000,000 (default 1). An endpoint with weight 0 gets no
+    /// requests.
+    pub weight: u32,
+    /// The priority, from 0 (default) to 65,535. All requests go to the lowest-numbered priority
+    /// that has a usable endpoint.
+    pub priority: u32,
+}
+
+impl Endpoint {
+    /// The priority of instances that the guard holds in reserve.
+    pub const RESERVE: u32 = u32::MAX;
+    /// The bit in the priority of an instance that fails its registry's checks. Like a draining
+    /// instance it has no weight, but it also loses its sessions.
+    #[doc(hidden)]
+    pub const UNREADY: u32 = 1 << 31;
+}
+
+/// The protocol that a service's endpoints speak.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Protocol {
+    /// HTTP/1.1 in clear text.
+    #[default]
+    Http1,
+    /// HTTP/2 in clear text, with prior knowledge (RFC 9113 §3.3).
+    H2c,
+    /// HTTP/1.1 over TLS.
+    Https,
+    /// HTTP/2 over TLS, negotiated via ALPN (RFC 9113 §3.2).
+    H2,
+}
+
+impl ServiceSpec {
+    /// Returns the service's health check settings, or the defaults.
+    pub fn health_check(&self) -> &HealthCheck {
+        self.health_check
+            .as_deref()
+            .unwrap_or_else(|| HealthCheck::standard())
+    }
+
+    /// Returns the time in which a new or recovered endpoint reaches its full weight.
+    pub fn slow_start(&self) -> Option<Duration> {
+        self.load_balancing.as_ref()?.slow_start
+    }
+
+    /// Returns the key of consistent hashing, if the service uses that policy.
+    pub fn hash_on(&self) -> Option<&Variable> {
+        self.load_balancing.as_ref()?.hash_on.as_ref()
+    }
+
+    /// Returns the name of the `Certificate` resource that the gateway presents to the endpoints.
+    pub fn client_certificate(&self) -> Option<&Name> {
+        self.tls.as_ref()?.client_certificate.as_ref()
+    }
+}
+
+impl Protocol {
+    /// Returns true if the protocol can carry gRPC, which requires HTTP/2.
+    pub fn carries_grpc(self) -> bool {
+        match self {
+            Protocol::Http1 | Protocol::Https => false,
+            Protocol::H2c | Protocol::H2 => true,
+        }
+    }
+
+    /// Returns true if the protocol uses TLS.
+    pub fn is_over_tls(self) -> bool {
+        match self {
+            Protocol::Http1 | Protocol::H2c => false,
+            Protocol::Https | Protocol::H2 => true,
+        }
+    }
+
+    /// Returns the name used in documents.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Protocol::Http1 => "http1",
+            Protocol::H2c => "h2c",
+            Protocol::Https => "https",
+            Protocol::H2 => "h2",
+        }
+    }
+}
