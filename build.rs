@@ -1,5 +1,4 @@
-//! Compiles `proto/` with protox, a protobuf compiler written in Rust, so `protoc` is not needed.
-//! Also lists the console's files, which are embedded as they are, and finds the commit.
+//! Lists the console's files, which are embedded as they are, and finds the commit.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -10,11 +9,6 @@ use std::{env, fs, io};
 const CONSOLE: &str = "src/admin/console/web";
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(["peer.proto"], ["proto"])?;
-    tonic_prost_build::configure()
-        .bytes(".")
-        .compile_fds(descriptors)?;
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit());
     list_console_files()
 }

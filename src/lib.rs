@@ -56,30 +56,24 @@
 mod acme;
 pub mod admin;
 mod api;
-pub mod config;
 mod controller;
 pub mod ctl;
-pub mod descriptors;
 pub mod discovery;
 mod dns;
 mod documents;
 pub mod jwks;
-pub mod limits;
-pub mod observe;
-pub mod pb;
 pub mod policy;
 pub mod proxy;
 pub mod raft;
-pub mod secrets;
 pub mod server;
 pub mod store;
 pub mod table;
 #[cfg(test)]
 mod tests;
-pub mod tls;
 pub mod upstream;
 pub mod wire;
 
+pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
 pub use raftgate_model as model;
 
 /// The former name of [`jwks`].

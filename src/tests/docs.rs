@@ -117,7 +117,10 @@ fn links_resolve() {
 fn every_configuration_key_has_its_line() {
     let page = read("docs/configuration.md");
     let mut keys = BTreeSet::new();
-    for file in ["src/config/file.rs", "src/config/listener_tls.rs"] {
+    for file in [
+        "src/base/src/config/file.rs",
+        "src/base/src/config/listener_tls.rs",
+    ] {
         let source = syn::parse_file(&read(file)).unwrap();
         let fields = source.items.iter().filter_map(|item| {
             if let syn::Item::Struct(item) = item {
@@ -160,7 +163,7 @@ fn every_configuration_key_has_its_line() {
 #[test]
 fn every_metric_has_its_line() {
     let page = read("docs/observability.md");
-    let source = read("src/observe/metrics.rs");
+    let source = read("src/base/src/observe/metrics.rs");
     let mut help = String::new();
     let mut count = 0;
     for line in source.lines().map(str::trim) {

@@ -1,0 +1,12 @@
+//! The parts of a node that several crates need. Nothing belongs here that only one of them uses.
+
+pub mod config;
+pub mod descriptors;
+pub mod limits;
+pub mod observe;
+pub mod pb;
+pub mod secrets;
+pub mod tls;
+
+// Other crates appear as modules, so that all paths start with `crate::`.
+use raftgate_model as model;
