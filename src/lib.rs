@@ -55,12 +55,10 @@
 
 mod acme;
 pub mod admin;
-mod api;
 mod controller;
 pub mod ctl;
 pub mod discovery;
 mod dns;
-mod documents;
 pub mod jwks;
 pub mod policy;
 pub mod proxy;
@@ -73,6 +71,7 @@ mod tests;
 pub mod upstream;
 pub mod wire;
 
+use raftgate_api::{api, documents};
 pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
 pub use raftgate_model as model;
 
