@@ -60,12 +60,10 @@ pub mod ctl;
 pub mod discovery;
 mod dns;
 pub mod jwks;
-pub mod policy;
 pub mod proxy;
 pub mod raft;
 pub mod server;
 pub mod store;
-pub mod table;
 #[cfg(test)]
 mod tests;
 pub mod upstream;
@@ -74,6 +72,7 @@ pub mod wire;
 use raftgate_api::{api, documents};
 pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
 pub use raftgate_model as model;
+pub use raftgate_table::{policy, table};
 
 /// The former name of [`jwks`].
 #[doc(hidden)]

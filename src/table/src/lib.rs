@@ -1,0 +1,8 @@
+//! The state compiled for matching ([`table`]), and the policies that guard a request ([`policy`]).
+
+pub mod policy;
+pub mod table;
+
+// Other crates appear as modules, so that all paths start with `crate::`.
+use raftgate_base::{limits, observe, secrets};
+use raftgate_model as model;
