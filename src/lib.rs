@@ -58,7 +58,6 @@ pub mod admin;
 mod controller;
 pub mod ctl;
 pub mod discovery;
-mod dns;
 pub mod jwks;
 pub mod proxy;
 pub mod raft;
@@ -66,13 +65,13 @@ pub mod server;
 pub mod store;
 #[cfg(test)]
 mod tests;
-pub mod upstream;
-pub mod wire;
 
 use raftgate_api::{api, documents};
 pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
 pub use raftgate_model as model;
 pub use raftgate_table::{policy, table};
+use raftgate_upstream::dns;
+pub use raftgate_upstream::{upstream, wire};
 
 /// The former name of [`jwks`].
 #[doc(hidden)]

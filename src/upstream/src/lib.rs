@@ -1,0 +1,11 @@
+//! The gateway as a client: endpoints and connections ([`upstream`]), HTTP framing ([`wire`]), and
+//! host names ([`dns`]).
+
+pub mod dns;
+pub mod upstream;
+pub mod wire;
+
+// Other crates appear as modules, so that all paths start with `crate::`.
+use raftgate_base::{descriptors, observe, pb};
+use raftgate_model as model;
+use raftgate_table::table;
