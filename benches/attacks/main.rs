@@ -23,7 +23,7 @@
 mod client;
 mod floods;
 #[expect(dead_code, reason = "only the proxy tests use the rest of this module")]
-#[path = "../../src/proxy/tests/frames.rs"]
+#[path = "../../src/proxy/src/tests/frames.rs"]
 mod frames;
 mod idle;
 mod slow;

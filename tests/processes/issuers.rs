@@ -20,9 +20,10 @@ use tokio_rustls::TlsAcceptor;
 use crate::harness::{Backend, Cluster, bare, eventually, route};
 
 fn key() -> RsaKeyPair {
-    let der =
-        PrivatePkcs8KeyDer::from_pem_slice(include_bytes!("../../src/proxy/tests/rsa_pkcs8.pem"))
-            .unwrap();
+    let der = PrivatePkcs8KeyDer::from_pem_slice(include_bytes!(
+        "../../src/proxy/src/tests/rsa_pkcs8.pem"
+    ))
+    .unwrap();
     RsaKeyPair::from_pkcs8(der.secret_pkcs8_der()).unwrap()
 }
 

@@ -24,7 +24,7 @@ mod first_start;
 mod floods;
 mod formats;
 #[expect(dead_code, reason = "the tests of the proxy use more of it")]
-#[path = "../../src/proxy/tests/frames.rs"]
+#[path = "../../src/proxy/src/tests/frames.rs"]
 mod frames;
 mod guarded_paths;
 mod harness;

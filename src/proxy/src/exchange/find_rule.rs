@@ -1,0 +1,129 @@
+//! The matching phase of an exchange: finds the rule, and builds responses that need no backend.
+
+use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, request};
+
+use super::admit::Admitted;
+use super::exchange_record::ExchangeRecord;
+use super::policies::ResponseHeaders;
+use super::respond::Reply;
+use super::variables::Variables;
+use crate::connection::ClientConnection;
+use crate::message::cors::Sharing;
+use crate::message::error::ProxyError;
+use crate::message::filter;
+use crate::message::overrides::{overrides_path, remove_where};
+use crate::model::redirect::ClientOrigin;
+use crate::model::spec::{Filter, RequestRedirect};
+use crate::table::{Matched, RequestView};
+
+/// Loads the routing table and finds the matching rule. The rest of the exchange uses only this
+/// revision.
+pub(super) fn find_rule(
+    connection: &ClientConnection,
+    head: &mut request::Parts,
+    admitted: &Admitted<'_>,
+    record: &mut ExchangeRecord,
+) -> Result<Matched, ProxyError> {
+    let listener = &admitted.options.name;
+    let request = RequestView {
+        listener,
+        host: admitted.authority.host(),
+        path: admitted.path.of(&head.uri),
+        query: head.uri.query(),
+        method: &head.method,
+        headers: &head.headers,
+    };
+    let matched = match connection.worker().live.load().answer(&request) {
+        Ok(matched) => matched,
+        Err(snapshot) => {
+            record.note_rule(snapshot.revision, None);
+            connection.worker().metrics.route_misses.inc();
+            return Err(ProxyError::no_route());
+        }
+    };
+    record.note_rule(matched.snapshot.revision, Some(&matched));
+    if let Some(reason) = matched.rule.unservable() {
+        return Err(ProxyError::configuration(format!(
+            "route {}: {reason}",
+            matched.rule.route
+        )));
+    }
+    if matched.is_on_guarded_host(request.host) {
+        if matched.bypass(&request).is_some() {
+            return Err(ProxyError::ambiguous_path());
+        }
+        remove_where(&mut head.headers, overrides_path);
+    }
+    Ok(matched)
+}
+
+/// Builds the response for a redirect filter on the rule or on the chosen backend. `of_backend`
+/// contains that backend's filters.
+pub(super) fn redirected(
+    request: &Variables<'_>,
+    redirect: &RequestRedirect,
+    of_backend: &[Filter],
+) -> Result<Reply, ProxyError> {
+    let Variables {
+        connection,
+        head,
+        admitted,
+        matched,
+        ..
+    } = request;
+    let path = admitted.path.of(&head.uri);
+    let client = ClientOrigin::of(&head.headers, connection.secured().is_some());
+    let location = matched.location(redirect, &client, path, head.uri.query());
+    let mut reply = Reply::redirect(redirect.status_code, location)?;
+    for filters in [&*matched.rule.rule.filters, of_backend] {
+        request.modify_response(filters, reply.head.headers_mut());
+    }
+    Ok(reply)
+}
+
+/// Returns the response to a CORS preflight or a redirect, neither of which needs a backend. Fails
+/// if the declared body size is too large.
+pub(super) fn respond_directly(
+    request: &Variables<'_>,
+    response_headers: &mut ResponseHeaders,
+) -> Result<Option<Reply>, ProxyError> {
+    let Variables {
+        head,
+        admitted,
+        matched,
+        ..
+    } = request;
+    let limit = body_bytes_max(matched, admitted);
+    if limit.is_some_and(|limit| content_length(&head.headers).is_some_and(|length| length > limit))
+    {
+        return Err(ProxyError::body_too_large());
+    }
+    if let Some(cors) = filter::cors(&matched.rule.rule.filters) {
+        response_headers.share_by_rule(Sharing::of(cors, head));
+    }
+    let redirect = filter::redirect(&matched.rule.rule.filters);
+    // For other rules the preflight is handled later, because the service may have a CORS policy.
+    if (filter::cors(&matched.rule.rule.filters).is_some() || redirect.is_some())
+        && let Some(reply) = response_headers.preflight()
+    {
+        return Ok(Some(reply));
+    }
+    match redirect {
+        Some(redirect) => redirected(request, redirect, &[]).map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Returns the rule's request body size limit, falling back to the listener's limit.
+pub(super) fn body_bytes_max(matched: &Matched, admitted: &Admitted<'_>) -> Option<u64> {
+    matched
+        .rule
+        .rule
+        .max_request_body()
+        .or(admitted.options.body_bytes_max)
+}
+
+fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}

@@ -1,0 +1,46 @@
+//! The data plane, which serves client requests using only the live routing table.
+//!
+//! [`bind`] creates the listeners' sockets, and [`Proxy::start`] starts the workers. A *worker* is
+//! a thread with a current-thread runtime, its own `SO_REUSEPORT` socket for each listener, and its
+//! own backend connections. On the hot path, workers share only the table. A [`Publisher`] compiles
+//! each state into the next table and stores it in [`Live`](crate::table::Live). Nothing here uses
+//! Raft, so without the cluster the proxy keeps serving the last table.
+//!
+//! | folder | purpose | edit it to change |
+//! |---|---|---|
+//! | `worker` | the threads, and commands to them | how listeners are added and removed |
+//! | `listener` | accepts connections: limits, PROXY protocol | listener options |
+//! | `tls` | TLS handshakes with clients | certificates, client certificates |
+//! | `framing` | rejects ambiguous HTTP/1.1 requests before hyper reads them (RFC 9112) | the checks for malformed requests |
+//! | `connection` | runs hyper (HTTP/1.1) or h2 (HTTP/2) with deadlines, and tunnels | timeouts, flood protection |
+//! | `exchange` | the phases of one request; read `exchange::run` | a step in the life of a request |
+//! | `message` | headers, paths, redirects, CORS, gRPC status, error responses | a filter |
+//!
+//! Imports between these folders are not layered, because the worker and the connection are passed
+//! to most of them. The exception is `message`, which uses none of the others.
+
+mod connection;
+mod exchange;
+mod framing;
+mod listener;
+mod message;
+mod publisher;
+mod tls;
+mod worker;
+
+#[cfg(test)]
+mod tests;
+
+// Other crates appear as modules, so that all paths start with `crate::`.
+#[cfg(test)]
+use raftgate_base::secrets;
+use raftgate_base::{config, descriptors, limits, observe};
+use raftgate_model as model;
+use raftgate_table::{policy, table};
+use raftgate_upstream::{upstream, wire};
+
+pub use self::worker::workers::{Proxy, ProxyHandle, ProxyOptions, StartError};
+pub use framing::{FramingChecker as Follower, FramingError as Flaw, Refusal};
+pub use listener::{BindError, BoundListener, ListenerOptions, bind, bind_ipv6_only};
+pub use publisher::Publisher;
+pub use tls::{Tls, TlsError};

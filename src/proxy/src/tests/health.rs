@@ -1,0 +1,241 @@
+//! Tests endpoints that fail requests or health checks, and then recover.
+
+use std::io::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+
+use serde_json::{Value, json};
+use tonic_health::ServingStatus;
+
+use super::gateway::{Backend, Gateway, OK, Seen, route_to, service, status, wait_for};
+use crate::ListenerOptions;
+use crate::model::Kind::{Route, Service};
+
+const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\nx";
+
+fn gateway(backends: &[&Backend], health_check: Value) -> Gateway {
+    let mut spec = service(
+        &backends
+            .iter()
+            .map(|backend| backend.address)
+            .collect::<Vec<_>>(),
+    );
+    spec["healthCheck"] = health_check;
+    Gateway::start(
+        ListenerOptions::default(),
+        &[(Service, "s", spec), (Route, "r", route_to("s"))],
+    )
+}
+
+/// Returns the client requests that `backend` received, excluding health checks.
+fn requests(backend: &Backend) -> Vec<Seen> {
+    backend
+        .seen()
+        .into_iter()
+        .filter(|seen| !seen.bytes.contains("/healthz"))
+        .collect()
+}
+
+/// Starts a backend that returns the status in `health` for checks, and 200 otherwise.
+fn checked(health: &Arc<AtomicU16>) -> Backend {
+    let health = Arc::clone(health);
+    Backend::with(move |_, seen, stream| {
+        let status = if seen.bytes.starts_with("GET /healthz ") {
+            health.load(Ordering::SeqCst)
+        } else {
+            200
+        };
+        stream
+            .write_all(format!("HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").as_bytes())
+            .is_ok()
+    })
+}
+
+#[test]
+fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_recovers() {
+    let is_broken = Arc::new(AtomicBool::new(true));
+    let broken = Arc::clone(&is_broken);
+    let flaky = Backend::with(move |_, _, stream| {
+        !broken.load(Ordering::SeqCst) && stream.write_all(OK.as_bytes()).is_ok()
+    });
+    let good = Backend::responding(OK);
+    let lasting = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "5m"}}));
+    let statuses: Vec<u16> = (0..40).map(|_| status(&lasting.request(POST))).collect();
+    assert_eq!(
+        statuses.iter().filter(|status| **status == 502).count(),
+        5,
+        "{statuses:?}"
+    );
+    assert_eq!((requests(&flaky).len(), requests(&good).len()), (5, 35));
+
+    let brief = gateway(&[&flaky, &good], json!({"passive": {"ejectFor": "300ms"}}));
+    assert_eq!(
+        (0..10)
+            .filter(|_| status(&brief.request(POST)) == 502)
+            .count(),
+        5
+    );
+    is_broken.store(false, Ordering::SeqCst);
+    wait_for("the endpoint gets requests again", || {
+        brief.request(POST);
+        requests(&flaky).len() > 11
+    });
+}
+
+#[test]
+fn statuses_eject_only_if_the_service_says_so_and_never_the_last_endpoint() {
+    const BUSY: &str = "HTTP/1.1 503 Busy\r\nContent-Length: 0\r\n\r\n";
+    for (policy, expected) in [
+        (json!({}), 20),
+        (json!({"passive": {"consecutiveErrors": 3}}), 3),
+    ] {
+        let busy = Backend::responding(BUSY);
+        let good = Backend::responding(OK);
+        let gateway = gateway(&[&busy, &good], policy);
+        let failed = (0..40)
+            .filter(|_| status(&gateway.request(POST)) == 503)
+            .count();
+        assert_eq!(failed, expected);
+    }
+    let busy = [Backend::responding(BUSY), Backend::responding(BUSY)];
+    let gateway = gateway(
+        &[&busy[0], &busy[1]],
+        json!({"passive": {"consecutiveErrors": 1, "maxEjectedPercent": 100}}),
+    );
+    (0..10).for_each(|_| assert_eq!(status(&gateway.request(POST)), 503));
+    assert_eq!(requests(&busy[0]).len() + requests(&busy[1]).len(), 10);
+}
+
+#[test]
+fn endpoints_that_fail_their_checks_get_no_requests() {
+    let health = [200, 500].map(|status| Arc::new(AtomicU16::new(status)));
+    let backends = health.each_ref().map(checked);
+    let active =
+        json!({"path": "/healthz", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
+    let mut gateway = gateway(&[&backends[0], &backends[1]], json!({"active": active}));
+    let served_by = |gateway: &Gateway| {
+        let before = backends.each_ref().map(|backend| requests(backend).len());
+        let statuses: Vec<u16> = (0..8).map(|_| status(&gateway.get("/"))).collect();
+        let after = backends.each_ref().map(|backend| requests(backend).len());
+        (statuses, [after[0] - before[0], after[1] - before[1]])
+    };
+    wait_for("only the healthy one gets requests", || {
+        served_by(&gateway) == (vec![200; 8], [8, 0])
+    });
+    health[1].store(200, Ordering::SeqCst);
+    wait_for("both get requests", || {
+        served_by(&gateway) == (vec![200; 8], [4, 4])
+    });
+    health
+        .iter()
+        .for_each(|health| health.store(503, Ordering::SeqCst));
+    wait_for("none gets requests", || {
+        served_by(&gateway) == (vec![503; 8], [0, 0])
+    });
+    assert!(
+        gateway
+            .get("/")
+            .contains("service s has no healthy endpoint")
+    );
+
+    // Health status is preserved when other fields of the service change.
+    let mut spec = service(&backends.each_ref().map(|backend| backend.address));
+    spec["healthCheck"] = json!({"active": active});
+    spec["connectTimeout"] = json!("2s");
+    gateway.put(&[(Service, "s", spec.clone())]);
+    assert_eq!(served_by(&gateway), (vec![503; 8], [0, 0]));
+    // Below the panic threshold, unhealthy endpoints also receive requests.
+    spec["healthCheck"]["panicPercent"] = json!(50);
+    gateway.put(&[(Service, "s", spec.clone())]);
+    assert_eq!(served_by(&gateway), (vec![200; 8], [4, 4]));
+    // Without health checks, every endpoint is considered healthy.
+    spec["healthCheck"] = json!({});
+    gateway.put(&[(Service, "s", spec)]);
+    wait_for("both get requests", || {
+        served_by(&gateway) == (vec![200; 8], [4, 4])
+    });
+}
+
+#[test]
+fn a_grpc_check_follows_the_serving_status() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let (reporter, health_service) = tonic_health::server::health_reporter();
+    let set = |status| runtime.block_on(reporter.set_service_status("orders", status));
+    set(ServingStatus::NotServing);
+    let listener = runtime
+        .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
+        .unwrap();
+    let address = listener.local_addr().unwrap();
+    let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+    let require_token = |request: tonic::Request<()>| match request.metadata().get("x-token") {
+        Some(token) if token == "t" => Ok(request),
+        _ => Err(tonic::Status::unauthenticated("no token")),
+    };
+    let health_service =
+        tonic::service::interceptor::InterceptedService::new(health_service, require_token);
+    runtime.spawn(
+        tonic::transport::Server::builder()
+            .add_service(health_service)
+            .serve_with_incoming(incoming),
+    );
+    let mut active = json!({"type": "GRPC", "service": "orders", "interval": "100ms", "unhealthyAfter": 1, "healthyAfter": 1});
+    active["headers"] = json!([{"name": "x-token", "value": "t"}]);
+    let mut spec = service(&[address]);
+    spec["protocol"] = json!("h2c");
+    spec["healthCheck"] = json!({"active": active});
+    let gateway = Gateway::start(
+        ListenerOptions::default(),
+        &[(Service, "s", spec), (Route, "r", route_to("s"))],
+    );
+    wait_for("the server does not serve", || {
+        gateway.get("/").contains("no healthy endpoint")
+    });
+    set(ServingStatus::Serving);
+    wait_for("the server serves", || {
+        !gateway.get("/").contains("no healthy endpoint")
+    });
+}
+
+#[test]
+fn the_statuses_that_eject_are_configurable() {
+    for (statuses, code, expected) in [
+        (json!([429, "500-502"]), 500, 5),
+        (json!([429]), 429, 5),
+        (json!([500]), 503, 20),
+        (json!([]), 503, 20),
+    ] {
+        let failing =
+            Backend::responding(&format!("HTTP/1.1 {code} X\r\nContent-Length: 0\r\n\r\n"));
+        let gateway = gateway(
+            &[&failing, &Backend::responding(OK)],
+            json!({"passive": {"statuses": statuses}}),
+        );
+        assert_eq!(
+            (0..40)
+                .filter(|_| status(&gateway.request(POST)) == code)
+                .count(),
+            expected,
+            "{statuses}"
+        );
+    }
+}
+
+#[test]
+fn an_http_check_sends_its_headers() {
+    let backend = Backend::responding(OK);
+    let headers = [
+        ("authorization", "Bearer t"),
+        ("user-agent", "probe"),
+        ("host", "orders.example"),
+    ];
+    let list = headers.map(|(name, value)| json!({"name": name, "value": value}));
+    let _gateway = gateway(&[&backend], json!({"active": {"headers": list}}));
+    wait_for("a check", || !backend.seen().is_empty());
+    let check = &backend.seen()[0].bytes;
+    for (name, value) in headers {
+        assert!(
+            check.contains(&format!("{name}: {value}\r\n")) && check.matches(name).count() == 1,
+            "{check}"
+        );
+    }
+}

@@ -1,0 +1,245 @@
+//! The TLS handshake for one connection.
+//!
+//! The handshake must finish within `header_read_timeout`, and counts against the connection limits
+//! from its first byte. If a handshake fails, the gateway sends a TLS alert and counts the failure
+//! by reason. The connection then ends with a lingering close, because closing a socket with unread
+//! bytes would lose the alert.
+
+use std::io;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::LazyLock;
+use std::time::Instant;
+
+use http::StatusCode;
+use raftgate_base::tls::acme::{ALPN_ACME, challenge_config};
+use rustls::HandshakeKind;
+use rustls::server::{Acceptor, ServerConnection};
+use thiserror::Error;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::super::connection::{self, Arrival, Protocol};
+use super::super::framing::FramingError;
+use super::super::listener::Listener;
+use super::super::worker::Worker;
+use super::client::{certificate_of, element};
+use super::settings::ALPN_HTTP2;
+use super::{Secured, SecuredClient};
+use crate::observe::LogThrottle;
+
+/// The server names for which a handshake has failed because there is no certificate.
+static UNKNOWN_NAMES: LazyLock<LogThrottle<String>> = LazyLock::new(LogThrottle::default);
+
+/// The record type that is the first byte of every handshake (RFC 8446 §5.1).
+const HANDSHAKE_RECORD: u8 = 22;
+/// A fatal `unrecognized_name` alert (RFC 6066 §3). rustls would send `access_denied` instead.
+const UNRECOGNIZED_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
+
+/// The error for a cleartext request to a TLS port.
+const PLAIN_HTTP: FramingError = FramingError {
+    status: StatusCode::BAD_REQUEST,
+    reason: "plain_http",
+    detail: "this port requires HTTPS, but the request was unencrypted",
+};
+
+/// The reason why a handshake failed.
+#[derive(Debug, Error)]
+enum Failure {
+    /// The client uses a protocol other than TLS.
+    #[error("the client did not start a TLS handshake")]
+    NotTls,
+    /// The client sent cleartext HTTP.
+    #[error("the client sent unencrypted HTTP")]
+    PlainHttp,
+    /// The table has no certificate for the requested name.
+    #[error("no certificate for this name")]
+    NoCertificate,
+    /// The client disconnected.
+    #[error("the connection ended")]
+    Closed(#[source] io::Error),
+    /// One side rejected the other's certificate or messages.
+    #[error("the handshake failed")]
+    Refused(#[from] rustls::Error),
+}
+
+impl Failure {
+    fn of(error: io::Error) -> Failure {
+        match error.downcast::<rustls::Error>() {
+            Ok(error) => Failure::Refused(error),
+            Err(error) => Failure::Closed(error),
+        }
+    }
+
+    /// Returns the metric label for this failure.
+    fn reason(&self) -> &'static str {
+        use rustls::Error as Tls;
+        match self {
+            Failure::NotTls => "not_tls",
+            Failure::PlainHttp => PLAIN_HTTP.reason,
+            Failure::NoCertificate => "no_certificate",
+            Failure::Closed(_) => "closed",
+            Failure::Refused(error) => match error {
+                Tls::InvalidMessage(_) | Tls::DecryptError | Tls::PeerSentOversizedRecord => {
+                    "malformed"
+                }
+                Tls::PeerIncompatible(_) | Tls::NoApplicationProtocol => "incompatible",
+                Tls::PeerMisbehaved(_)
+                | Tls::InappropriateMessage { .. }
+                | Tls::InappropriateHandshakeMessage { .. } => "misbehaved",
+                Tls::NoCertificatesPresented | Tls::InvalidCertificate(_) => "client_certificate",
+                Tls::AlertReceived(_) => "alert",
+                _ => "other",
+            },
+        }
+    }
+}
+
+/// A failed handshake, with the socket if it is still available.
+type Failed = (Failure, Option<TcpStream>);
+
+/// Serves one connection on a TLS listener.
+pub(crate) async fn serve(
+    worker: Rc<Worker>,
+    listener: Rc<Listener>,
+    stream: TcpStream,
+    address: IpAddr,
+) {
+    let Some(arrival) = Arrival::new(&worker, &listener, address) else {
+        return;
+    };
+    let failures = &worker.metrics.tls_handshake_failures;
+    let (stream, secured) = match arrival
+        .in_time(Box::pin(run_handshake(&worker, &listener, stream)))
+        .await
+    {
+        Some(Ok(Some(handshake))) => handshake,
+        Some(Ok(None)) => return,
+        Some(Err((failure, stream))) => {
+            failures.with_label_values(&[failure.reason()]).inc();
+            tracing::debug!(listener = listener.options.name, client = %address, error = &failure as &dyn std::error::Error, "TLS handshake failed");
+            let refusal = matches!(failure, Failure::PlainHttp).then_some(PLAIN_HTTP);
+            if let Some(stream) = stream {
+                arrival.refuse(stream, refusal).await;
+            }
+            return;
+        }
+        None => return failures.with_label_values(&["timeout"]).inc(),
+    };
+    drop(arrival);
+    connection::serve(worker, listener, stream, address, Some(secured)).await;
+}
+
+/// Runs the handshake. Returns `None` if it was an ACME challenge, which carries no requests.
+async fn run_handshake(
+    worker: &Worker,
+    listener: &Listener,
+    mut stream: TcpStream,
+) -> Result<Option<(TlsStream<TcpStream>, Secured)>, Failed> {
+    match first_byte(&mut stream).await {
+        Ok(HANDSHAKE_RECORD) => {}
+        Ok(b'A'..=b'Z') => return Err((Failure::PlainHttp, Some(stream))),
+        Ok(_) => return Err((Failure::NotTls, Some(stream))),
+        Err(error) => return Err((Failure::Closed(error), None)),
+    }
+    let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), stream);
+    let mut start = match (&mut acceptor).await {
+        Ok(start) => start,
+        Err(error) => return Err((Failure::of(error), acceptor.take_io())),
+    };
+    let name = start
+        .client_hello()
+        .server_name()
+        .map(str::to_ascii_lowercase);
+    let is_challenge = start
+        .client_hello()
+        .alpn()
+        .is_some_and(|it| it.eq([ALPN_ACME]));
+    if let Some(host) = name.as_deref().filter(|_| is_challenge)
+        && let Some(text) = worker.live.load().alpn_challenge(host)
+        && let Some(config) = challenge_config(host, text)
+    {
+        let handshake = start.into_stream(config).await;
+        let mut stream = handshake.map_err(|error| (Failure::of(error), None))?;
+        // The CA has seen the certificate, so it does not matter how the connection ends.
+        let _ = stream.shutdown().await;
+        return Ok(None);
+    }
+    let selected = listener.of_host(name.as_deref().unwrap_or_default());
+    // If no listener accepts the name, requests can only get 421 or 404, so any listener's settings
+    // will do.
+    let Some(tls) = selected.unwrap_or(&listener.options).tls.as_ref() else {
+        return Err((Failure::NotTls, Some(start.io)));
+    };
+    if worker
+        .live
+        .load()
+        .certificate_for(name.as_deref())
+        .is_none()
+    {
+        if let Some(host) = name
+            && let Some(count) = UNKNOWN_NAMES.note(host.clone(), Instant::now())
+        {
+            let listener = &listener.options.name;
+            tracing::warn!(
+                listener,
+                host,
+                count,
+                "a TLS handshake failed, because no certificate covers the host"
+            );
+        }
+        // The connection closes whether or not the alert is delivered.
+        let _ = start.io.write_all(&UNRECOGNIZED_NAME).await;
+        return Err((Failure::NoCertificate, Some(start.io)));
+    }
+    let handshake = start.into_stream(tls.config()).into_fallible().await;
+    let mut stream = handshake.map_err(|(error, stream)| (Failure::of(error), Some(stream)))?;
+    let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
+    if is_resumed && let Err(error) = tls.verify_again(stream.get_ref().1.peer_certificates()) {
+        // The handshake is already complete, so reject the client by closing the session before any
+        // request is read.
+        let _ = stream.shutdown().await;
+        return Err((Failure::Refused(error), Some(stream.into_inner().0)));
+    }
+    worker
+        .metrics
+        .tls_handshakes
+        .with_label_values(&[if is_resumed { "resumed" } else { "full" }])
+        .inc();
+    let secured = negotiated(
+        stream.get_ref().1,
+        selected.map(|options| options.name.clone()),
+    );
+    Ok(Some((stream, secured)))
+}
+
+/// Returns the first byte without consuming it.
+async fn first_byte(stream: &mut TcpStream) -> io::Result<u8> {
+    let mut byte = [0];
+    match stream.peek(&mut byte).await? {
+        0 => Err(io::ErrorKind::UnexpectedEof.into()),
+        _ => Ok(byte[0]),
+    }
+}
+
+fn negotiated(session: &ServerConnection, listener: Option<String>) -> Secured {
+    let protocol = match session.alpn_protocol() {
+        Some(ALPN_HTTP2) => Protocol::Http2,
+        // A client without ALPN uses HTTP/1.1 (RFC 9112).
+        _ => Protocol::Http1,
+    };
+    let certificate = session.peer_certificates().and_then(|chain| chain.first());
+    let client = certificate.map(|leaf| {
+        Box::new(SecuredClient {
+            element: element(leaf),
+            certificate: certificate_of(leaf),
+        })
+    });
+    Secured {
+        protocol,
+        listener,
+        client,
+    }
+}

@@ -1,0 +1,354 @@
+//! Loads and validates a listener's TLS settings.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fmt, fs, io};
+
+use rustls::crypto::{self, CryptoProvider};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ResolvesServerCert, ResolvesServerCertUsingSni,
+    VerifierBuilderError, WebPkiClientVerifier,
+};
+use rustls::sign::CertifiedKey;
+use rustls::version::{TLS12, TLS13};
+use rustls::{RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
+use thiserror::Error;
+
+use crate::config::{ClientAuth, ListenerTlsConfig, TlsVersion};
+use crate::model::pem::{self, PemError};
+use crate::table::Live;
+
+/// The ALPN identifier (RFC 7301) of HTTP/2.
+pub(super) const ALPN_HTTP2: &[u8] = b"h2";
+/// The ALPN identifier of HTTP/1.1.
+const ALPN_HTTP1: &[u8] = b"http/1.1";
+
+/// An error in a listener's TLS settings.
+#[derive(Debug, Error)]
+pub enum TlsError {
+    /// A cipher suite name is unknown.
+    #[error("`{name}` is not a supported cipher suite; valid values are {known}")]
+    Suite {
+        /// The configured name.
+        name: String,
+        /// The supported names, separated by commas.
+        known: String,
+    },
+    /// No configured cipher suite works with the enabled TLS versions.
+    #[error("none of these cipher suites supports TLS {0} or later")]
+    NoSuite(&'static str),
+    /// The client CA file cannot be read.
+    #[error("cannot read the PEM file {path}: {source}")]
+    ClientCa {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        source: io::Error,
+    },
+    /// A PEM block in the client CA file is truncated or damaged.
+    #[error("{path} is not PEM: {source}")]
+    ClientCaPem {
+        /// The path of the file.
+        path: PathBuf,
+        /// The location and cause of the error.
+        #[source]
+        source: PemError,
+    },
+    /// The client CA file contains no certificate.
+    #[error("{0} contains no PEM-encoded certificate")]
+    NoClientCa(PathBuf),
+    /// The client CA file contains an invalid certificate.
+    #[error("{path} contains a certificate that cannot be used as a CA: {source}")]
+    ClientCaContent {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        source: rustls::Error,
+    },
+    /// No verifier can be built from the client CAs.
+    #[error("cannot use {path} to verify clients: {source}")]
+    Verifier {
+        /// The path of the file.
+        path: PathBuf,
+        /// The underlying error.
+        #[source]
+        source: VerifierBuilderError,
+    },
+    /// The system's random number generator could not provide a session ticket key.
+    #[error("cannot generate a session ticket key: {0}")]
+    Tickets(#[source] rustls::Error),
+}
+
+impl TlsError {
+    /// Returns the key in the listener's `tls` section that caused the error.
+    pub fn key(&self) -> &'static str {
+        match self {
+            TlsError::Suite { .. } | TlsError::NoSuite(_) => "cipher_suites",
+            TlsError::ClientCa { .. }
+            | TlsError::ClientCaPem { .. }
+            | TlsError::NoClientCa(_)
+            | TlsError::ClientCaContent { .. }
+            | TlsError::Verifier { .. } => "client_ca",
+            TlsError::Tickets(_) => "session_tickets",
+        }
+    }
+}
+
+/// The TLS settings of one listener.
+///
+/// Clones share a session ticket key that no other listener has. A session therefore cannot be
+/// resumed on another listener, which may have stricter client requirements.
+#[derive(Debug, Clone)]
+pub struct Tls {
+    config: Arc<ServerConfig>,
+    clients: Option<Clients>,
+    origin: Arc<Origin>,
+}
+
+/// The inputs from which a [`Tls`] was built.
+#[derive(Debug, PartialEq, Eq)]
+struct Origin {
+    config: ListenerTlsConfig,
+    http2: bool,
+    /// The certificates that were read from the client CA file.
+    authorities: Vec<CertificateDer<'static>>,
+}
+
+/// Compares the settings and the loaded CAs. Session ticket keys are ignored.
+impl PartialEq for Tls {
+    fn eq(&self, other: &Tls) -> bool {
+        self.origin == other.origin
+    }
+}
+
+impl Eq for Tls {}
+
+/// The settings for verifying client certificates.
+#[derive(Debug, Clone)]
+struct Clients {
+    verifier: Arc<dyn ClientCertVerifier>,
+    is_required: bool,
+}
+
+impl Tls {
+    /// Builds the settings from `config` and the files that it refers to. If `http2` is true,
+    /// HTTP/2 is offered via ALPN.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the cipher suites are unknown or unusable, or the client CA file is
+    /// unreadable or invalid.
+    pub fn new(config: &ListenerTlsConfig, http2: bool) -> Result<Tls, TlsError> {
+        let mut provider = crypto::aws_lc_rs::default_provider();
+        if !config.cipher_suites.is_empty() {
+            provider.cipher_suites = config
+                .cipher_suites
+                .iter()
+                .map(|name| suite(&provider, name))
+                .collect::<Result<_, _>>()?;
+        }
+        let provider = Arc::new(provider);
+        let (versions, min_version): (&[&SupportedProtocolVersion], _) = match config.min_version {
+            TlsVersion::Tls12 => (&[&TLS12, &TLS13], "1.2"),
+            TlsVersion::Tls13 => (&[&TLS13], "1.3"),
+        };
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(versions);
+        // With this provider, the only possible error is that no suite matches the versions.
+        let builder = builder.map_err(|_| TlsError::NoSuite(min_version))?;
+        let mut authorities = Vec::new();
+        let clients = match &config.client_ca {
+            None => None,
+            Some(path) => {
+                authorities = read(path)?;
+                Some(Clients {
+                    verifier: verifier(&provider, path, &authorities, config.client_auth)?,
+                    is_required: config.client_auth == ClientAuth::Require,
+                })
+            }
+        };
+        let builder = match &clients {
+            None => builder.with_no_client_auth(),
+            Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
+        };
+        let mut server_config =
+            builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        server_config.alpn_protocols = match http2 {
+            true => vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()],
+            false => vec![ALPN_HTTP1.to_vec()],
+        };
+        // Encrypted tickets contain the whole session, so the server stores nothing per client.
+        server_config.session_storage = Arc::new(NoServerSessionStorage {});
+        match config.session_tickets {
+            true => {
+                server_config.ticketer =
+                    crypto::aws_lc_rs::Ticketer::new().map_err(TlsError::Tickets)?
+            }
+            false => server_config.send_tls13_tickets = 0,
+        }
+        let origin = Arc::new(Origin {
+            config: config.clone(),
+            http2,
+            authorities,
+        });
+        Ok(Tls {
+            config: Arc::new(server_config),
+            clients,
+            origin,
+        })
+    }
+
+    /// Makes the settings use the certificates in the live table. Until this is called, they have
+    /// no certificate.
+    pub(crate) fn with_certificates_of(self, live: &Arc<Live>) -> Tls {
+        let mut config = Arc::unwrap_or_clone(self.config);
+        config.cert_resolver = Arc::new(LiveCertificates(Arc::clone(live)));
+        Tls {
+            config: Arc::new(config),
+            ..self
+        }
+    }
+
+    /// Returns the rustls configuration for handshakes.
+    pub(super) fn config(&self) -> Arc<ServerConfig> {
+        Arc::clone(&self.config)
+    }
+
+    /// Re-verifies the client certificate of a resumed session, because the certificate may have
+    /// expired.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the certificate is no longer valid, or is required but absent.
+    pub(super) fn verify_again(
+        &self,
+        chain: Option<&[CertificateDer<'_>]>,
+    ) -> Result<(), rustls::Error> {
+        match (&self.clients, chain) {
+            (Some(clients), Some([first, rest @ ..])) => clients
+                .verifier
+                .verify_client_cert(first, rest, UnixTime::now())
+                .map(|_| ()),
+            (Some(clients), _) if clients.is_required => {
+                Err(rustls::Error::NoCertificatesPresented)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the cipher suite with this IANA name.
+fn suite(provider: &CryptoProvider, name: &str) -> Result<SupportedCipherSuite, TlsError> {
+    let found = provider
+        .cipher_suites
+        .iter()
+        .find(|suite| iana_name(suite) == name);
+    found.copied().ok_or_else(|| {
+        let known: Vec<String> = provider.cipher_suites.iter().map(iana_name).collect();
+        TlsError::Suite {
+            name: name.to_owned(),
+            known: known.join(", "),
+        }
+    })
+}
+
+/// Returns the IANA name of a suite. rustls uses the prefix `TLS13_` where IANA uses `TLS_`.
+fn iana_name(suite: &SupportedCipherSuite) -> String {
+    let name = suite.suite().as_str().unwrap_or_default();
+    name.strip_prefix("TLS13_")
+        .map_or_else(|| name.to_owned(), |rest| format!("TLS_{rest}"))
+}
+
+fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let text = fs::read(path).map_err(|source| TlsError::ClientCa {
+        path: path.to_owned(),
+        source,
+    })?;
+    pem::certificates(&text).map_err(|source| TlsError::ClientCaPem {
+        path: path.to_owned(),
+        source,
+    })
+}
+
+/// Builds a client certificate verifier for `authorities`. `path` is the file they were read from,
+/// and is used in error messages.
+fn verifier(
+    provider: &Arc<CryptoProvider>,
+    path: &Path,
+    authorities: &[CertificateDer<'static>],
+    auth: ClientAuth,
+) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    let path_of = || path.to_owned();
+    let mut roots = RootCertStore::empty();
+    for certificate in authorities {
+        roots
+            .add(certificate.clone())
+            .map_err(|source| TlsError::ClientCaContent {
+                path: path_of(),
+                source,
+            })?;
+    }
+    if roots.is_empty() {
+        return Err(TlsError::NoClientCa(path_of()));
+    }
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+    let builder = if auth == ClientAuth::Request {
+        builder.allow_unauthenticated()
+    } else {
+        builder
+    };
+    builder.build().map_err(|source| TlsError::Verifier {
+        path: path_of(),
+        source,
+    })
+}
+
+/// A certificate resolver that uses the live table.
+struct LiveCertificates(Arc<Live>);
+
+impl fmt::Debug for LiveCertificates {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Omit the table, which may be large.
+        f.write_str("LiveCertificates")
+    }
+}
+
+impl ResolvesServerCert for LiveCertificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let snapshot = self.0.load();
+        snapshot
+            .certificate_for(hello.server_name())
+            .map(|certificate| Arc::clone(&certificate.key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_client_ca_is_read_from_concatenated_files() {
+        let authority = || {
+            let mut params = rcgen::CertificateParams::new(Vec::new()).unwrap();
+            params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+            params
+                .self_signed(&rcgen::KeyPair::generate().unwrap())
+                .unwrap()
+                .pem()
+                .trim_end()
+                .to_owned()
+        };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, format!("\u{feff}{}{}", authority(), authority())).unwrap();
+        let config = ListenerTlsConfig {
+            client_ca: Some(file.path().to_owned()),
+            ..ListenerTlsConfig::default()
+        };
+        assert_eq!(Tls::new(&config, true).unwrap().origin.authorities.len(), 2);
+    }
+}

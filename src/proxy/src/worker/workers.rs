@@ -1,0 +1,206 @@
+//! Starts all workers, notifies them of listener changes, and drains them.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::{Command, DRAIN_GRACE, Setup, TICK, start_worker};
+use crate::limits::Limits;
+use crate::listener::{BindError, BoundListener, ListenerOptions};
+use crate::observe::{Metrics, RequestSinks};
+use crate::policy::{Checks, IssuerKeys};
+use crate::table::Live;
+use crate::upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
+
+/// The options for starting a proxy.
+#[derive(Debug)]
+pub struct ProxyOptions {
+    /// The listeners, each bound for `workers` workers.
+    pub listeners: Vec<BoundListener>,
+    /// The live routing table.
+    pub live: Arc<Live>,
+    /// The metrics to update.
+    pub metrics: Metrics,
+    /// The destinations for access log entries and traces.
+    pub sinks: RequestSinks,
+    /// The node's shared state for backend endpoints.
+    pub endpoints: Arc<EndpointRegistry>,
+    /// The keys for verifying callers' tokens.
+    pub issuer_keys: Arc<IssuerKeys>,
+    /// The rate limit buckets.
+    pub limits: Arc<Limits>,
+    /// The number of worker threads. It must equal the number passed to
+    /// [`bind`](crate::bind).
+    pub workers: usize,
+}
+
+/// An error starting the proxy.
+#[derive(Debug, Error)]
+pub enum StartError {
+    /// A worker's thread or runtime could not be created.
+    #[error("cannot start proxy worker {0}")]
+    Worker(usize, #[source] io::Error),
+    /// The thread that monitors endpoints could not be created.
+    #[error("cannot start the endpoint monitor")]
+    Monitor(#[source] io::Error),
+    /// Listening on a reserved port failed.
+    #[error(transparent)]
+    Listen(#[from] BindError),
+}
+
+/// The data plane.
+#[derive(Debug)]
+pub struct Proxy;
+
+impl Proxy {
+    /// Starts listening and starts the workers. They serve until [`ProxyHandle::drain`] is called
+    /// or the handle is dropped.
+    pub fn start(options: ProxyOptions) -> Result<ProxyHandle, StartError> {
+        options
+            .listeners
+            .iter()
+            .try_for_each(BoundListener::listen)?;
+        let (draining, _) = watch::channel(false);
+        let drain_timeout = options
+            .listeners
+            .iter()
+            .map(|l| l.options.drain_timeout)
+            .max()
+            .unwrap_or_default();
+        let mut listeners = options.listeners;
+        let (workers, commands): (Vec<_>, Vec<_>) = (0..options.workers.max(1))
+            .map(|_| mpsc::unbounded_channel())
+            .unzip();
+        let workers: Arc<[_]> = workers.into();
+        let clients = Arc::new(TlsClients::new());
+        let monitor = EndpointMonitor::start(
+            Arc::clone(&options.live),
+            Arc::clone(&options.endpoints),
+            Arc::clone(&clients),
+            options.metrics.upstream_connects.clone(),
+        );
+        let monitor = monitor.map_err(StartError::Monitor)?;
+        let checks = Arc::new(Checks::new(options.issuer_keys, options.limits));
+        let mut ended = Vec::new();
+        for (index, commands) in commands.into_iter().enumerate() {
+            let setup = Setup {
+                index,
+                clients: Arc::clone(&clients),
+                endpoints: Arc::clone(&options.endpoints),
+                sockets: listeners
+                    .iter_mut()
+                    .filter_map(|bound| bound.part(index, &options.live))
+                    .collect(),
+                live: Arc::clone(&options.live),
+                metrics: options.metrics.clone(),
+                sinks: options.sinks.clone(),
+                checks: Arc::clone(&checks),
+                draining: draining.subscribe(),
+                commands,
+                workers: Arc::clone(&workers),
+            };
+            ended.push(start_worker(setup).map_err(|error| StartError::Worker(index, error))?);
+        }
+        Ok(ProxyHandle {
+            live: options.live,
+            draining,
+            workers,
+            ended,
+            drain_timeout,
+            _monitor: monitor,
+        })
+    }
+}
+
+/// A handle to the running proxy. Dropping it stops the proxy without a drain.
+#[derive(Debug)]
+pub struct ProxyHandle {
+    live: Arc<Live>,
+    draining: watch::Sender<bool>,
+    workers: Arc<[mpsc::UnboundedSender<Command>]>,
+    ended: Vec<oneshot::Receiver<()>>,
+    /// The longest drain timeout among all current and former listeners.
+    drain_timeout: Duration,
+    _monitor: EndpointMonitor,
+}
+
+impl ProxyHandle {
+    /// Starts serving another listener, which must be bound for the same number of workers.
+    pub fn listen(&mut self, mut bound: BoundListener) {
+        if let Err(error) = bound.listen() {
+            return tracing::error!(
+                error = &error as &dyn std::error::Error,
+                "cannot serve the listener"
+            );
+        }
+        self.drain_timeout = self.drain_timeout.max(bound.options.drain_timeout);
+        for (index, worker) in self.workers.iter().enumerate() {
+            if let Some(part) = bound.part(index, &self.live) {
+                // Sending fails only if the worker has stopped, which can be ignored.
+                let _ = worker.send(Command::Listen(Box::new(part)));
+            }
+        }
+    }
+
+    /// Replaces the options for new connections at `address`. `sharing` lists the other listeners
+    /// on that address. Open connections keep their options, and close after their next response.
+    pub fn set(
+        &mut self,
+        address: SocketAddr,
+        options: &ListenerOptions,
+        sharing: &[ListenerOptions],
+    ) {
+        self.drain_timeout = self.drain_timeout.max(options.drain_timeout);
+        for worker in self.workers.iter() {
+            let with_certificates =
+                |options: &ListenerOptions| options.with_certificates_of(&self.live);
+            let sharing = sharing.iter().map(with_certificates).collect();
+            let _ = worker.send(Command::Set(
+                address,
+                Box::new((with_certificates(options), sharing)),
+            ));
+        }
+    }
+
+    /// Stops accepting at `address` and drains its connections in the background, like
+    /// [`drain`](ProxyHandle::drain). Returns once the address is free.
+    pub async fn close(&mut self, address: SocketAddr) {
+        let closing: Vec<_> = self
+            .workers
+            .iter()
+            .map(|worker| {
+                let (closed, wait) = oneshot::channel();
+                let _ = worker.send(Command::Close(address, closed));
+                wait
+            })
+            .collect();
+        for closed in closing {
+            // The worker signals completion by dropping the sender.
+            let _ = closed.await;
+        }
+    }
+
+    /// Shuts the proxy down gracefully, and returns once all workers have stopped.
+    ///
+    /// Stops accepting, adds `Connection: close` to responses, and closes idle connections after a
+    /// second. Requests in flight may finish within their listener's `drain_timeout`.
+    pub async fn drain(self) {
+        self.draining.send_replace(true);
+        let all = async {
+            for ended in self.ended {
+                // The worker signals that it has stopped by dropping the sender.
+                let _ = ended.await;
+            }
+        };
+        if tokio::time::timeout(self.drain_timeout + DRAIN_GRACE + 10 * TICK, all)
+            .await
+            .is_err()
+        {
+            tracing::warn!("a proxy worker did not stop in time");
+        }
+    }
+}
