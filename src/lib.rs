@@ -55,13 +55,10 @@
 
 mod acme;
 pub mod admin;
-mod controller;
 pub mod ctl;
 pub mod discovery;
 pub mod jwks;
-pub mod raft;
 pub mod server;
-pub mod store;
 #[cfg(test)]
 mod tests;
 
@@ -69,6 +66,8 @@ use raftgate_api::{api, documents};
 pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
 pub use raftgate_model as model;
 pub use raftgate_proxy as proxy;
+use raftgate_raft::controller;
+pub use raftgate_raft::{raft, store};
 pub use raftgate_table::{policy, table};
 use raftgate_upstream::dns;
 pub use raftgate_upstream::{upstream, wire};

@@ -141,7 +141,7 @@ async def route_names(node: Node) -> set[str]:
 
 
 async def state_size(node: Node) -> tuple[int, int]:
-    """Returns the records and bytes of a new snapshot without its history. src/store/snapshot/file.rs has the format.
+    """Returns the records and bytes of a new snapshot without its history. src/raft/src/store/snapshot/file.rs has the format.
 
     A backup would not do, because it omits the removed members.
     """
