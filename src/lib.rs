@@ -53,23 +53,21 @@
 //! nodes with a simulated network, clock and disk, through [`raft::Transport`], [`store::LogFile`]
 //! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 
-mod acme;
 pub mod admin;
 pub mod ctl;
-pub mod discovery;
-pub mod jwks;
 pub mod server;
 #[cfg(test)]
 mod tests;
 
 use raftgate_api::{api, documents};
 pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
+use raftgate_controllers::acme;
+pub use raftgate_controllers::{discovery, jwks};
 pub use raftgate_model as model;
 pub use raftgate_proxy as proxy;
 use raftgate_raft::controller;
 pub use raftgate_raft::{raft, store};
 pub use raftgate_table::{policy, table};
-use raftgate_upstream::dns;
 pub use raftgate_upstream::{upstream, wire};
 
 /// The former name of [`jwks`].
