@@ -53,12 +53,12 @@
 //! nodes with a simulated network, clock and disk, through [`raft::Transport`], [`store::LogFile`]
 //! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 
-pub mod admin;
 pub mod ctl;
 pub mod server;
 #[cfg(test)]
 mod tests;
 
+pub use raftgate_admin as admin;
 use raftgate_api::{api, documents};
 pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
 use raftgate_controllers::acme;

@@ -239,7 +239,7 @@ fn every_call_of_the_admin_api_has_its_line() {
             assert!(page.contains(name), "docs/admin-api.md: {name} of {shown}");
         }
     }
-    for header in names_after(&read("src/admin/protocol/headers.rs"), "from_static(")
+    for header in names_after(&read("src/admin/src/protocol/headers.rs"), "from_static(")
         .filter(|name| name.contains('-'))
     {
         assert!(

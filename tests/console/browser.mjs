@@ -29,7 +29,7 @@ async function serveSources(page) {
   await session.send('Fetch.enable', { patterns: [{ urlPattern: '*/console/*' }, { resourceType: 'Document' }] });
   session.on('Fetch.requestPaused', ({ requestId, request }) => {
     const name = request.url.split('/console/')[1] ?? 'index.html';
-    const body = readFileSync(inProject(`src/admin/console/web/${name}`), 'base64');
+    const body = readFileSync(inProject(`src/admin/src/console/web/${name}`), 'base64');
     session.send('Fetch.fulfillRequest', { requestId, body, responseCode: 200, responseHeaders: [{ name: 'content-type', value: TYPES[name.split('.').pop()] }] });
   });
 }

@@ -9,9 +9,9 @@ const run = (tool, ...words) => execFileSync(inProject(`target/clients/node_modu
 
 await startCluster({ count: 1 });
 run('openapi-typescript', `${admin(1)}/openapi.json`, '--output', inProject('target/console/openapi.d.ts'));
-run('tsc', '--project', inProject('src/admin/console'));
+run('tsc', '--project', inProject('src/admin/src/console'));
 
-const web = inProject('src/admin/console/web');
+const web = inProject('src/admin/src/console/web');
 const files = readdirSync(web, { recursive: true }).map((name) => statSync(`${web}/${name}`));
 const bytes = files.filter((file) => file.isFile()).reduce((sum, file) => sum + file.size, 0);
 console.log(`the console has ${bytes} bytes`);

@@ -1,0 +1,202 @@
+//! Finds the account that a credential belongs to, and checks later that it is still valid.
+//!
+//! Most calls first bring the node's copy of the accounts up to date, so that a new token or right
+//! works on every node immediately. Without a leader the local copy is used, which may lack a
+//! revocation. That is safe for writes, because the state machine checks their credential again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::HeaderMap;
+use tokio::time::Instant;
+
+use super::callers::{Claim, Identified};
+use super::oidc::Identity;
+use super::{Principal, Proof};
+use crate::Shared;
+use crate::model::access::{Access, Account, AccountSpec, Credential};
+use crate::model::{Digest, State, Timestamp};
+use crate::observe::KnownBug;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{now, time};
+use crate::tls::CallerName;
+
+/// The maximum number of calls that wait for the leader before they are authenticated.
+pub(crate) const REFRESHES_MAX: usize = 256;
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The cases in which the node asks the leader for the latest accounts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Refresh {
+    /// For probes, which must respond immediately.
+    Never,
+    /// For renewals and scrapes, which are frequent.
+    IfUnknown,
+    Always,
+}
+
+/// Authenticates a request. `certificate` is the name in the connection's client certificate.
+pub(crate) async fn authenticate(
+    shared: &Shared,
+    headers: &HeaderMap,
+    certificate: Option<&CallerName>,
+    refresh: Refresh,
+) -> Result<Principal, Problem> {
+    let callers = &shared.admin.callers;
+    let local = shared.admin.cluster.state();
+    let claim = match callers.identify(headers, certificate, local.access().is_initialized())? {
+        Identified::Principal(principal) => return Ok(principal),
+        Identified::Claim(claim) => claim,
+    };
+    let verified = match claim {
+        Claim::Token { id, sha256 } => Verified::Token { id, sha256 },
+        Claim::Certificate(name) => Verified::Certificate(name),
+        Claim::Oidc(provider, token) => {
+            Verified::Oidc(provider.verify(token, &shared.checks).await?)
+        }
+    };
+    let found = verified.find(local.access());
+    let is_stale = match refresh {
+        Refresh::Always if !KnownBug::RevocationUnchecked.is_on() => true,
+        Refresh::Always | Refresh::IfUnknown => found.is_err(),
+        Refresh::Never => false,
+    };
+    let fresh = if is_stale { latest(shared).await } else { None };
+    let access = fresh.as_ref().unwrap_or(&local).access();
+    if callers.is_open() && !access.is_initialized() {
+        return Ok(Principal::anonymous());
+    }
+    match &fresh {
+        Some(_) => verified.find(access),
+        None if is_stale => found.map_err(|problem| {
+            problem.with_note("this node cannot reach the leader, so it may lack new accounts")
+        }),
+        None => found,
+    }
+}
+
+/// Returns an up-to-date state, unless that takes long.
+async fn latest(shared: &Shared) -> Option<State> {
+    let _permit = shared.refreshes.try_acquire().ok()?;
+    let cluster = &shared.admin.cluster;
+    cluster.status().leader?;
+    cluster.read(Instant::now() + REFRESH_TIMEOUT).await.ok()
+}
+
+/// Checks a credential against `state`.
+pub(crate) fn check(principal: &Principal, state: &State) -> Result<(), Problem> {
+    if KnownBug::RevocationUnchecked.is_on() {
+        return Ok(());
+    }
+    Ok(state.access().check(&principal.credential)?)
+}
+
+/// Checks the credential of a call that is not a command, such as a membership change. An account
+/// needs a quorum for this, and the credentials in the node's file do not.
+pub(crate) async fn confirm(
+    shared: &Shared,
+    principal: &Principal,
+    deadline: Instant,
+) -> Result<(), Problem> {
+    let state = match principal.credential {
+        Credential::Node => None,
+        Credential::Anonymous => latest(shared).await,
+        Credential::Account { .. } => {
+            let state = shared.admin.cluster.read(deadline).await;
+            Some(state.map_err(|error| {
+                Problem::unavailable(format!(
+                    "cannot check that the account's token is still valid: {error}; without a \
+                     quorum, use a token from `admin.tokens`"
+                ))
+            })?)
+        }
+    };
+    state.map_or(Ok(()), |state| check(principal, &state))
+}
+
+/// Returns true if a stream may continue, as far as this node knows.
+pub(crate) fn is_current(shared: &Shared, principal: &Principal) -> bool {
+    principal.expires_at.is_none_or(|end| now() < end)
+        && check(principal, &shared.admin.cluster.state()).is_ok()
+        && shared.admin.callers.still_accepts(principal)
+}
+
+/// A credential that only lacks its account.
+enum Verified<'a> {
+    Token { id: &'a str, sha256: Digest },
+    Certificate(Arc<str>),
+    Oidc(Identity),
+}
+
+impl Verified<'_> {
+    fn find(&self, access: &Access) -> Result<Principal, Problem> {
+        // If several accounts list an identity, the first by name wins.
+        let first = |lists: &dyn Fn(&AccountSpec) -> bool| {
+            let mut accounts = access.accounts_after(None);
+            accounts.find(|account| account.spec().is_some_and(lists))
+        };
+        match self {
+            Verified::Token { id, sha256 } => {
+                let proof = Proof::Token((*id).to_owned());
+                // The comparison may leak the hash through its timing, which reveals no token.
+                let found = access.token(id).filter(|(_, it)| it.sha256 == *sha256);
+                let (account, token) = found.ok_or_else(|| {
+                    Problem::unauthorized("the token is not known, or was revoked")
+                        .about(proof.name(""))
+                })?;
+                if let Some(end) = token.expires_at.filter(|_| token.is_expired(now())) {
+                    let detail = format!("the token expired at {}", time(end));
+                    return Err(Problem::unauthorized(detail).about(proof.name("")));
+                }
+                principal(account, proof, Some(*sha256), token.expires_at)
+            }
+            Verified::Certificate(name) => {
+                let proof = Proof::Certificate(Arc::clone(name));
+                let account = first(&|spec| spec.certificates.iter().any(|it| **it == **name));
+                let detail = || format!("no account has {name:?} in `certificates`");
+                let account =
+                    account.ok_or_else(|| Problem::unauthorized(detail()).about(proof.name("")))?;
+                principal(account, proof, None, None)
+            }
+            Verified::Oidc(identity) => {
+                let subject = &identity.subject;
+                let proof = Proof::Oidc(subject.clone());
+                let account = first(&|spec| {
+                    spec.subjects.contains(subject)
+                        || spec.groups.iter().any(|it| identity.groups.contains(it))
+                });
+                let detail = || {
+                    format!(
+                        "no account has {subject:?} in `subjects`, or one of its groups in `groups`"
+                    )
+                };
+                let account =
+                    account.ok_or_else(|| Problem::unauthorized(detail()).about(proof.name("")))?;
+                principal(account, proof, None, identity.expires_at)
+            }
+        }
+    }
+}
+
+fn principal(
+    account: &Account,
+    proof: Proof,
+    token: Option<Digest>,
+    expires_at: Option<Timestamp>,
+) -> Result<Principal, Problem> {
+    let unreadable = || Problem::unauthorized("this node's version cannot read the account");
+    let spec = account.spec().ok_or_else(unreadable)?;
+    Ok(Principal {
+        name: Arc::from(account.name.as_str()),
+        role: spec.role,
+        scope: spec.scope.clone().map(Arc::new),
+        services: None,
+        proof,
+        credential: Credential::Account {
+            name: account.name.clone(),
+            version: account.version,
+            token,
+        },
+        expires_at,
+    })
+}

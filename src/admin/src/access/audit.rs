@@ -1,0 +1,270 @@
+//! Records writes, refusals, backups and tails in the audit log.
+//!
+//! Each call has a [`Trail`], to which the layers and handlers add what they learn. The line is
+//! written when the call ends, even if the client disconnects while its write is being committed.
+
+use std::collections::VecDeque;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use axum::extract::Request;
+use axum::response::Response;
+
+use super::Principal;
+use crate::model::access::AccessChange;
+use crate::model::secret_text::masked;
+use crate::model::{CommandBody, Operation, Outcome};
+use crate::observe::{AuditEntry, AuditLog, CounterVec, LogThrottle};
+use crate::protocol::call::is_write;
+use crate::protocol::headers::REVISION;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{now, time};
+
+/// The maximum number of resources that one line names.
+const RESOURCES_MAX: usize = 100;
+/// The maximum length of a text that the client chooses.
+const TEXT_BYTES_MAX: usize = 1024;
+
+/// The number of lines that are kept in memory.
+const KEPT_LINES_MAX: usize = 1_000;
+/// The maximum number of resources that a line in memory names.
+const KEPT_RESOURCES_MAX: usize = 10;
+
+/// The address of the client, which the server attaches to each request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClientAddress(pub(crate) SocketAddr);
+
+/// The destination of the audit lines.
+#[derive(Debug)]
+pub(crate) struct Audit {
+    /// The file, or `None` for the program's log.
+    file: Option<AuditLog>,
+    /// The latest lines, newest first.
+    kept: Mutex<VecDeque<AuditEntry>>,
+    refusals: CounterVec,
+    /// The refusals of unknown clients, by address, credential and status.
+    strangers: LogThrottle<(Option<IpAddr>, Option<String>, Option<u16>)>,
+    /// The refusals for which `strangers` has no room.
+    addresses: LogThrottle<Option<IpAddr>>,
+    /// The refusals for which `addresses` has no room either.
+    others: LogThrottle<()>,
+}
+
+/// The facts about one call. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Trail(Arc<Mutex<Facts>>);
+
+#[derive(Debug, Default)]
+struct Facts {
+    entry: AuditEntry,
+    has_proposed: bool,
+}
+
+/// A call in flight. Its line is written on drop.
+pub(crate) struct Recording<'a> {
+    audit: &'a Audit,
+    pub(crate) trail: Trail,
+    address: Option<IpAddr>,
+    is_recorded: bool,
+    /// Whether the call is a renewal unless it proposes a change.
+    may_renew: bool,
+}
+
+impl Audit {
+    pub(crate) fn new(file: Option<AuditLog>, refusals: CounterVec) -> Audit {
+        Audit {
+            file,
+            kept: Mutex::default(),
+            refusals,
+            strangers: LogThrottle::default(),
+            addresses: LogThrottle::default(),
+            others: LogThrottle::default(),
+        }
+    }
+
+    /// Starts to record a call.
+    pub(crate) fn begin(&self, request: &Request) -> Recording<'_> {
+        let path = request.uri().path();
+        let address = request.extensions().get::<ClientAddress>();
+        let address = address.map(|address| address.0.ip().to_canonical());
+        let trail = Trail::default();
+        trail.facts().entry = AuditEntry {
+            address: address.map(|address| address.to_string()),
+            // The query is omitted, because a client may mistakenly put a token there.
+            call: format!("{} {path}", request.method()),
+            ..AuditEntry::default()
+        };
+        Recording {
+            audit: self,
+            trail,
+            address,
+            is_recorded: is_write(request) || matches!(path, "/v1/backup" | "/v1/tail"),
+            may_renew: request.method() == http::Method::PUT && path.contains("/endpoints/"),
+        }
+    }
+
+    /// Returns up to `limit` of the latest lines, newest first.
+    pub(crate) fn latest(&self, limit: usize) -> Vec<AuditEntry> {
+        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.iter().take(limit).cloned().collect()
+    }
+
+    fn keep(&self, mut entry: AuditEntry) {
+        let omitted = entry.resources.len().saturating_sub(KEPT_RESOURCES_MAX);
+        if omitted > 0 {
+            *entry.more_resources.get_or_insert(0) += omitted;
+            entry.resources.truncate(KEPT_RESOURCES_MAX);
+            entry.created.retain(|it| entry.resources.contains(it));
+            entry.deleted.retain(|it| entry.resources.contains(it));
+        }
+        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        kept.truncate(KEPT_LINES_MAX - 1);
+        kept.push_front(entry);
+    }
+
+    fn write(&self, mut entry: AuditEntry) {
+        entry.time = time(now());
+        let optional = [
+            &mut entry.credential,
+            &mut entry.message,
+            &mut entry.refusal,
+        ];
+        let texts = optional.into_iter().flatten().chain(&mut entry.resources);
+        for text in texts.chain([&mut entry.call]) {
+            *text = masked(text).into_owned();
+            text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+        }
+        // The console's editor makes a dry run after each pause in typing.
+        if !entry.dry_run || entry.refusal.is_some() {
+            self.keep(entry.clone());
+        }
+        match &self.file {
+            Some(file) => file.record(entry),
+            None => {
+                let line = serde_json::to_string(&entry).unwrap_or_default();
+                tracing::info!(target: "audit", "{line}");
+            }
+        }
+    }
+}
+
+impl Trail {
+    fn facts(&self) -> MutexGuard<'_, Facts> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the authenticated client.
+    pub(crate) fn client(&self, principal: &Principal) {
+        let entry = &mut self.facts().entry;
+        entry.account = Some(principal.name.to_string());
+        entry.credential = Some(principal.proof.name(&principal.name));
+    }
+
+    /// Records the options of the call.
+    pub(crate) fn options(&self, message: Option<&str>, is_dry_run: bool) {
+        let entry = &mut self.facts().entry;
+        entry.message = message.map(str::to_owned);
+        entry.dry_run = is_dry_run;
+    }
+
+    /// Records the resources of a command that is about to be proposed.
+    pub(crate) fn proposal(&self, body: &CommandBody) {
+        let mut facts = self.facts();
+        facts.has_proposed = true;
+        let entry = &mut facts.entry;
+        let operations: &[Operation] = match body {
+            CommandBody::Transaction(transaction) => {
+                // A later attempt replaces the earlier one.
+                entry.resources.clear();
+                entry.deleted.clear();
+                entry.more_resources = None;
+                &transaction.operations
+            }
+            CommandBody::Stage(chunk) => &chunk.operations,
+            CommandBody::ChangeAccess {
+                account, change, ..
+            } => {
+                entry.resources.push(match change {
+                    AccessChange::Initialize(token) => format!("Account/{account}/{}", token.id),
+                    _ => format!("Account/{account}"),
+                });
+                &[]
+            }
+            _ => &[],
+        };
+        let room = RESOURCES_MAX.saturating_sub(entry.resources.len());
+        for operation in operations.iter().take(room) {
+            let key = operation.key();
+            let name = format!("{}/{}", key.kind, key.name);
+            if operation.spec().is_none() {
+                entry.deleted.push(name.clone());
+            }
+            entry.resources.push(name);
+        }
+        if operations.len() > room {
+            *entry.more_resources.get_or_insert(0) += operations.len() - room;
+        }
+    }
+
+    /// Records the resources that a command created.
+    pub(crate) fn outcome(&self, outcome: &Outcome) {
+        if let Outcome::Applied { results, .. } = outcome {
+            let listed = results.iter().take(RESOURCES_MAX);
+            let created = listed.filter(|item| item.created);
+            let names = created.map(|item| format!("{}/{}", item.key.kind, item.key.name));
+            self.facts().entry.created = names.collect();
+        }
+    }
+}
+
+impl Recording<'_> {
+    /// Records the response, and writes the line.
+    pub(crate) fn end(self, response: &Response, problem: Option<&Problem>) {
+        let entry = &mut self.trail.facts().entry;
+        let status = response.status().as_u16();
+        entry.status = Some(status);
+        let revision = response.headers().get(REVISION);
+        entry.revision = revision.and_then(|value| value.to_str().ok()?.parse().ok());
+        // Other details can quote the body.
+        if let Some(problem) = problem.filter(|_| matches!(status, 401 | 403)) {
+            entry.refusal = Some(problem.detail().to_owned());
+            entry.credential = entry
+                .credential
+                .take()
+                .or(problem.credential.as_deref().map(str::to_owned));
+        }
+    }
+}
+
+impl Drop for Recording<'_> {
+    fn drop(&mut self) {
+        let Facts {
+            mut entry,
+            has_proposed,
+        } = std::mem::take(&mut *self.trail.facts());
+        if let Some(status @ (401 | 403)) = entry.status {
+            let refusals = &self.audit.refusals;
+            refusals.with_label_values(&[status.to_string()]).inc();
+            if entry.account.is_none() {
+                let now = Instant::now();
+                let key = (self.address, entry.credential.clone(), entry.status);
+                // A client chooses its credentials, so it could hide others by filling a throttle.
+                entry.count = if self.audit.strangers.has_room(&key, now) {
+                    self.audit.strangers.note(key, now)
+                } else if self.audit.addresses.has_room(&self.address, now) {
+                    self.audit.addresses.note(self.address, now)
+                } else {
+                    self.audit.others.note((), now)
+                };
+                if entry.count.is_none() {
+                    return;
+                }
+            }
+        } else if entry.account.is_none() || !self.is_recorded || (self.may_renew && !has_proposed)
+        {
+            return;
+        }
+        self.audit.write(entry);
+    }
+}

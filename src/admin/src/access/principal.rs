@@ -1,0 +1,199 @@
+//! An authenticated client, and the calls and resources that it may use.
+
+use std::sync::{Arc, LazyLock};
+
+use itertools::Itertools as _;
+use percent_encoding::percent_decode_str;
+use regex::{Captures, Regex};
+
+use crate::api::openapi::Right;
+use crate::model::access::{ANONYMOUS, Credential, Role, Scope};
+use crate::model::secret_text::HIDDEN;
+use crate::model::{Digest, Kind, Name, Selection, Timestamp};
+use crate::protocol::problem::Problem;
+use crate::protocol::render::Detail;
+
+/// The maximum length of a person's subject in the history.
+const SUBJECT_BYTES_MAX: usize = 128;
+
+/// An authenticated client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Principal {
+    /// The name of the account, of the token in the node's file, or in the certificate.
+    pub(crate) name: Arc<str>,
+    pub(crate) role: Role,
+    pub(crate) scope: Option<Arc<Scope>>,
+    /// The only services of a token in the node's file that has the role `endpoints`.
+    pub(crate) services: Option<Vec<Name>>,
+    pub(crate) proof: Proof,
+    /// The credential that the client's commands carry.
+    pub(crate) credential: Credential,
+    pub(crate) expires_at: Option<Timestamp>,
+}
+
+/// The way in which a client proved its identity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// None, because the API is open.
+    None,
+    /// The token with this hash, from the node's file.
+    FileToken(Digest),
+    /// A client certificate with this name.
+    Certificate(Arc<str>),
+    /// The account's token with this ID.
+    Token(String),
+    /// A token of the OpenID provider for this subject.
+    Oidc(String),
+}
+
+impl Proof {
+    /// Describes the proof of the client `name` without any secret, as in `token:0123456789abcdef`.
+    pub(crate) fn name(&self, name: &str) -> String {
+        match self {
+            Proof::None => "none".to_owned(),
+            Proof::FileToken(_) => format!("file:{name}"),
+            Proof::Certificate(name) => format!("certificate:{name}"),
+            Proof::Token(id) => format!("token:{id}"),
+            Proof::Oidc(subject) => format!("oidc:{subject}"),
+        }
+    }
+}
+
+impl Principal {
+    /// Creates an admin that the node accepts without an account.
+    pub(super) fn admin(name: Arc<str>, proof: Proof) -> Principal {
+        Principal {
+            name,
+            role: Role::Admin,
+            scope: None,
+            services: None,
+            proof,
+            credential: Credential::Node,
+            expires_at: None,
+        }
+    }
+
+    /// Returns the client of an open API.
+    pub(super) fn anonymous() -> Principal {
+        Principal {
+            credential: Credential::Anonymous,
+            ..Principal::admin(Arc::from(ANONYMOUS), Proof::None)
+        }
+    }
+
+    /// Returns the client's name in the history. It includes the subject if several people can
+    /// share the account.
+    pub(crate) fn actor(&self) -> String {
+        let subject = match (&self.proof, &self.credential) {
+            (Proof::Oidc(subject), _) => subject.as_str(),
+            (Proof::Certificate(name), Credential::Account { .. }) => name,
+            _ => return self.name.to_string(),
+        };
+        let subject = &subject[..subject.floor_char_boundary(SUBJECT_BYTES_MAX)];
+        format!("{}/{}", self.name, subject.replace(char::is_control, "?"))
+    }
+
+    /// Rejects a call to `path` unless the client has the `needed` right.
+    pub(crate) fn check(&self, needed: Right, path: &str) -> Result<(), Problem> {
+        let name = &self.name;
+        if let Some(services) = &self.services
+            && path != "/v1/whoami"
+            && !is_about_endpoints_of(services, path)
+        {
+            return Err(Problem::forbidden(format!(
+                "the token {name:?} may only register endpoints of {}",
+                services.iter().format(", ")
+            )));
+        }
+        if !needed.roles().contains(&self.role) {
+            return Err(Problem::forbidden(format!(
+                "{name:?} has the role {}, but this call needs the role {}",
+                self.role,
+                needed.roles().iter().format(" or ")
+            )));
+        }
+        match needed {
+            Right::Metrics => self.check_unscoped("read the metrics, which cover all teams"),
+            _ => Ok(()),
+        }
+    }
+
+    /// Rejects an `action` on the whole cluster if the client has a scope.
+    pub(crate) fn check_unscoped(&self, action: &str) -> Result<(), Problem> {
+        match self.scope {
+            None => Ok(()),
+            Some(_) => Err(Problem::forbidden(format!(
+                "only an account without a scope may {action}"
+            ))),
+        }
+    }
+
+    /// Rejects access to a resource outside the scope, whether or not the resource exists.
+    pub(crate) fn check_name(&self, kind: Kind, name: &str) -> Result<(), Problem> {
+        let mut scope = self.scope.iter();
+        Ok(scope.try_for_each(|scope| scope.check_name(kind, name))?)
+    }
+
+    /// Returns true if the client may read the resources with this name.
+    pub(crate) fn sees(&self, name: &str) -> bool {
+        self.scope.as_ref().is_none_or(|scope| scope.owns(name))
+    }
+
+    /// Returns true if the client may read all resources.
+    pub(crate) fn sees_all(&self) -> bool {
+        self.scope.is_none() && Right::Read.roles().contains(&self.role)
+    }
+
+    /// Returns the part of `selection` that the client may read.
+    pub(crate) fn visible(&self, selection: Selection) -> Selection {
+        match &self.scope {
+            None => selection,
+            Some(scope) => selection.with_prefixes(&scope.prefixes),
+        }
+    }
+
+    /// Returns the level of detail at which the client sees specs.
+    pub(crate) fn detail(&self) -> Detail {
+        match self.role {
+            Role::Editor | Role::Admin => Detail::Full,
+            Role::Viewer | Role::Endpoints | Role::Metrics => Detail::Masked,
+        }
+    }
+
+    /// Removes the names of other teams' resources from a message, including from its suggestions.
+    /// The result does not depend on whether those resources exist.
+    pub(crate) fn censor(&self, message: &str) -> String {
+        static NAMED: LazyLock<Regex> = LazyLock::new(|| {
+            let kinds = Kind::SERVED.map(Kind::as_str).join("|");
+            let pattern =
+                format!(r#"(?:; did you mean|\b(?<kind>(?i:{kinds}))) "(?<name>[^"]*)"\??"#);
+            Regex::new(&pattern).expect("a valid pattern")
+        });
+        let Some(scope) = &self.scope else {
+            return message.to_owned();
+        };
+        let censored = NAMED.replace_all(message, |found: &Captures<'_>| {
+            let name = &found["name"];
+            let word = found.name("kind").map(|word| word.as_str());
+            let kind = word.and_then(Kind::from_typed);
+            match word {
+                _ if scope.owns(name) || kind.is_some_and(|kind| scope.knows(kind, name)) => {
+                    found[0].to_owned()
+                }
+                Some(word) => format!("{word} {HIDDEN}"),
+                None => String::new(),
+            }
+        });
+        censored.into_owned()
+    }
+}
+
+fn is_about_endpoints_of(services: &[Name], path: &str) -> bool {
+    let rest = path.strip_prefix("/v1/services/");
+    rest.and_then(|rest| rest.split_once('/'))
+        .is_some_and(|(service, rest)| {
+            let service = percent_decode_str(service).decode_utf8_lossy();
+            services.iter().any(|allowed| allowed.as_str() == service)
+                && (rest == "endpoints" || rest.starts_with("endpoints/"))
+        })
+}

@@ -1,0 +1,41 @@
+//! The calls for the state and the renewal of certificates.
+
+use http::Method;
+
+use super::parameters::{CONSISTENCY, PREFIX};
+use super::{Entry, Group};
+use crate::api;
+use crate::api::openapi::Right;
+use crate::handlers::certificates;
+use crate::model::Kind;
+
+pub(super) fn entries() -> Vec<Entry> {
+    let group = Group {
+        tag: Kind::Certificate.plural(),
+        right: Right::Read,
+    };
+    vec![
+        group
+            .call(
+                Method::GET,
+                "/v1/certificate-states",
+                certificates::list,
+                "listCertificateStates",
+                "List the state, expiry and next renewal of all certificates",
+            )
+            .accepts(&[PREFIX, CONSISTENCY])
+            .returns::<api::CertificateStates>(200, "The certificates."),
+        group
+            .needing(Right::Write)
+            .call(
+                Method::POST,
+                "/v1/renewals",
+                certificates::renew,
+                "renewCertificate",
+                "Order a certificate now, and end its back-off",
+            )
+            .body::<api::Renewal>()
+            .returns::<api::RenewalResult>(202, "The leader will place the order.")
+            .fails(&[404, 504]),
+    ]
+}

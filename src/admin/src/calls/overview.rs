@@ -1,0 +1,190 @@
+//! The calls that the console, `status`, `top` and `tail` add to the API.
+
+use http::Method;
+
+use super::parameters::{CONSISTENCY, CONTINUE, LIMIT, NAME, SELECTION, header, query};
+use super::{Entry, Group};
+use crate::api;
+use crate::api::openapi::{Body, Parameter, Right, Values};
+use crate::handlers::overview::{audit, status, tail, traffic};
+use crate::handlers::reads::PAGE_ITEMS_MAX;
+use crate::handlers::{route_path, search};
+use crate::model::Kind;
+use crate::observe::{AccessEntry, AuditEntry};
+
+const ROUTE_FILTERS: [Parameter; 2] = [
+    query(
+        "route",
+        Values::Name,
+        "Selects only the requests of the routes with this name.",
+    ),
+    query(
+        "service",
+        Values::Name,
+        "Selects only the requests to this service.",
+    ),
+];
+const TRAFFIC: [Parameter; 4] = [
+    query(
+        "node",
+        Values::AtLeast(1),
+        "Selects only the requests of this member.",
+    ),
+    query(
+        "range",
+        Values::Choice(&["5m", "1h", "24h"]),
+        "The period, in slots of 10 seconds, 1 minute or 15 minutes. The default is `5m`.",
+    ),
+    query(
+        "top",
+        Values::UpTo(PAGE_ITEMS_MAX),
+        "The maximum number of routes, and of services. The default is 10.",
+    ),
+    query(
+        "order",
+        Values::Choice(&["requests", "errors"]),
+        "Puts the routes and services with the most requests, or the most 5xx responses, first.",
+    ),
+];
+const TAIL: [Parameter; 4] = [
+    query(
+        "host",
+        Values::Text,
+        "Selects only the requests for this host.",
+    ),
+    query(
+        "status",
+        Values::Pattern("^[1-5]([0-9]{2}|xx)$"),
+        "Selects only a status such as `404`, or a class such as `5xx`.",
+    ),
+    query(
+        "minDuration",
+        Values::Text,
+        "Selects only the requests that took at least this long, such as `250ms`.",
+    ),
+    query(
+        "limit",
+        Values::AtLeast(1),
+        "Ends the stream after this many requests.",
+    ),
+];
+const SEARCH: [Parameter; 2] = [
+    query(
+        "q",
+        Values::Text,
+        "Selects the resources whose name or spec contains this text, in any letter case.",
+    ),
+    query(
+        "uses",
+        Values::Text,
+        "Selects the resources that refer to this one, given as `KIND/NAME`.",
+    ),
+];
+const UNBUFFERED: Parameter = header(
+    "X-Accel-Buffering",
+    Values::Choice(&["no"]),
+    "Makes nginx pass on each line immediately.",
+);
+
+pub(super) fn entries() -> Vec<Entry> {
+    let group = Group {
+        tag: "overview",
+        right: Right::Read,
+    };
+    vec![
+        group
+            .call(
+                Method::GET,
+                "/v1/status",
+                status::get,
+                "getStatus",
+                "Read the members and problems of the whole cluster",
+            )
+            .returns::<api::Status>(200, "The status."),
+        group
+            .call(
+                Method::GET,
+                "/v1/traffic",
+                traffic::get,
+                "getTraffic",
+                "Read the history of requests on all members",
+            )
+            .accepts(&ROUTE_FILTERS)
+            .accepts(&TRAFFIC)
+            .returns::<api::Traffic>(200, "The traffic.")
+            .fails(&[404]),
+        group
+            .needing(Right::Write)
+            .call(
+                Method::GET,
+                "/v1/tail",
+                tail::get,
+                "tailRequests",
+                "Stream the requests of all members",
+            )
+            .accepts(&ROUTE_FILTERS)
+            .accepts(&TAIL)
+            .status(
+                200,
+                "A stream of up to 10 minutes. Each non-empty line is a `TailLine`.",
+            )
+            .content(
+                "application/x-ndjson",
+                Body::of::<api::TailLine<AccessEntry>>(),
+            )
+            .header(UNBUFFERED),
+        group
+            .needing(Right::Administer)
+            .call(
+                Method::GET,
+                "/v1/audit",
+                audit::list,
+                "listAuditLines",
+                "List the latest audit lines of all members",
+            )
+            .accepts(&[LIMIT])
+            .returns::<api::AuditLines<AuditEntry>>(200, "The lines."),
+        group
+            .call(
+                Method::GET,
+                "/v1/kinds",
+                search::kinds,
+                "listKinds",
+                "List the kinds of resources",
+            )
+            .returns::<api::Kinds>(200, "The kinds."),
+        group
+            .call(
+                Method::GET,
+                "/v1/search",
+                search::get,
+                "searchResources",
+                "Find resources by a text or by a reference",
+            )
+            .accepts(&SEARCH)
+            .accepts(&SELECTION)
+            .accepts(&[LIMIT, CONTINUE, CONSISTENCY])
+            .returns::<api::Page<api::SearchHit>>(200, "The hits of up to 200 ms of searching."),
+        path_of(Kind::Route),
+        path_of(Kind::GrpcRoute),
+    ]
+}
+
+fn path_of(kind: Kind) -> Entry {
+    let group = Group {
+        tag: kind.plural(),
+        right: Right::Read,
+    };
+    group
+        .call(
+            Method::GET,
+            &format!("/v1/{}/{{name}}/path", kind.plural()),
+            route_path::get,
+            &format!("get{kind}Path"),
+            &format!("Read the listeners, rules, policies and services of one {kind}"),
+        )
+        .accepts(&[NAME])
+        .returns::<api::RoutePath>(200, "The route as the node serves it.")
+        .fails(&[404])
+        .of_kind(kind)
+}

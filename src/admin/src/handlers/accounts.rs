@@ -1,0 +1,384 @@
+//! Accounts and their tokens: `/v1/access`, `/v1/accounts` and `/v1/whoami`.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State as Shares};
+use axum::response::Response;
+use http::request::Parts;
+use http::{StatusCode, header};
+use serde_json::Value;
+
+use super::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
+use super::target::Segments;
+use crate::Shared;
+use crate::api;
+use crate::model::access::{
+    AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountSpec, Credential,
+    LIFETIME_DEFAULT, Token, account_name, deserialize, is_token_id, parse_lifetime, parse_sha256,
+};
+use crate::model::spec::FieldError;
+use crate::model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};
+use crate::protocol::body::Received;
+use crate::protocol::call::Call;
+use crate::protocol::headers::{check_note, tag_of, version_condition};
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{json_at, now, sorted, time};
+use crate::write::{Shape, WriteOptions, propose, refused};
+
+type Handled = Result<Response, Problem>;
+
+/// The lifetime up to which a token is expected to expire, so that no warning is needed.
+const SHORT_LIFETIME_MILLIS: u64 = 14 * 86_400_000;
+
+/// Returns the account, ID and expiry of each valid token with a long but limited lifetime.
+pub(super) fn lasting_tokens(state: &State) -> impl Iterator<Item = (&Name, &str, Timestamp)> {
+    state.access().accounts_after(None).flat_map(|account| {
+        account.tokens.iter().filter_map(|token| {
+            let end = token.expires_at.filter(|end| *end > now())?;
+            let is_lasting = end > token.created_at.plus_millis(SHORT_LIFETIME_MILLIS);
+            is_lasting.then_some((&account.name, token.id.as_str(), end))
+        })
+    })
+}
+
+/// `GET /v1/whoami`
+pub(crate) async fn whoami(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Response {
+    let principal = &call.principal;
+    let services = principal.services.as_ref();
+    let body = api::Identity {
+        name: principal.name.to_string(),
+        role: principal.role.to_string(),
+        scope: principal.scope.as_ref().map(sorted),
+        services: services.map(|names| names.iter().map(Name::to_string).collect()),
+        credential: principal.proof.name(&principal.name),
+        expires_at: principal.expires_at.map(time),
+    };
+    json_at(
+        StatusCode::OK,
+        shared.admin.cluster.state().revision(),
+        &body,
+    )
+}
+
+/// `GET /v1/access`
+pub(crate) async fn history(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Handled {
+    let state = state_for(&shared, &call).await?;
+    let body = api::AccessHistory {
+        initialized: state.access().is_initialized(),
+        changes: state.access().events().rev().map(event).collect(),
+    };
+    Ok(json_at(StatusCode::OK, state.revision(), &body))
+}
+
+/// `POST /v1/access`: creates the first account, after which no admin API is open.
+pub(crate) async fn initialize(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Handled {
+    let (write, body) = Write::with_body(&shared, &call, request).await?;
+    let first: api::FirstAccount = deserialize(&body).map_err(invalid)?;
+    let name = account_name(&first.account).map_err(|it| Problem::invalid_at("/account", it))?;
+    let settings = api::NewToken {
+        sha256: first.sha256,
+        expires_in: first.expires_in,
+        description: None,
+    };
+    let token = new_token(&first.token_id, "/tokenId", settings)?;
+    write.commit(name, AccessChange::Initialize(token)).await
+}
+
+/// `GET /v1/accounts?limit=&continue=`
+pub(crate) async fn list(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Handled {
+    let limit = call
+        .parameters
+        .number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
+    let after = call.parameters.get("continue").map(Name::new).transpose();
+    let after = after.map_err(|_| Problem::foreign_continue())?;
+    let state = state_for(&shared, &call).await?;
+    let mut accounts = state.access().accounts_after(after);
+    let items: Vec<api::Account> = accounts.by_ref().take(limit).map(account).collect();
+    let last = items.last().filter(|_| accounts.next().is_some());
+    let r#continue = last.map(|last| last.name.clone());
+    let page = api::Page { items, r#continue };
+    Ok(json_at(StatusCode::OK, state.revision(), &page))
+}
+
+/// `GET /v1/accounts/{name}`
+pub(crate) async fn get(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments(name): Segments<String>,
+) -> Handled {
+    let state = state_for(&shared, &call).await?;
+    let found = find(&state, &name)?;
+    let mut response = json_at(StatusCode::OK, state.revision(), &account(found));
+    let tag = tag_of(Revision(found.version));
+    response.headers_mut().insert(header::ETAG, tag);
+    Ok(response)
+}
+
+/// `PUT /v1/accounts/{name}`: the body is the spec.
+pub(crate) async fn put(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments(name): Segments<String>,
+    request: Request,
+) -> Handled {
+    let name = name_in_path(&name)?;
+    let (mut write, body) = Write::with_body(&shared, &call, request).await?;
+    let spec = AccountSpec::parse(&body).map_err(Problem::invalid)?;
+    write.warnings = warnings(&shared, &spec);
+    let change = AccessChange::Put {
+        document: spec.document().map_err(invalid)?,
+        expected: write.expected.take(),
+    };
+    write.commit(name, change).await
+}
+
+/// `DELETE /v1/accounts/{name}`
+pub(crate) async fn delete(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments(name): Segments<String>,
+    parts: Parts,
+) -> Handled {
+    let write = Write::new(&shared, &call, &parts, &[])?;
+    write
+        .commit(name_in_path(&name)?, AccessChange::Delete)
+        .await
+}
+
+/// `GET /v1/accounts/{name}/tokens/{id}`
+pub(crate) async fn get_token(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments((name, id)): Segments<(String, String)>,
+) -> Handled {
+    let state = state_for(&shared, &call).await?;
+    let found = find(&state, &name)?.token(&id);
+    let body = token(found.ok_or(AccessRefusal::NoSuchToken)?);
+    Ok(json_at(StatusCode::OK, state.revision(), &body))
+}
+
+/// `PUT /v1/accounts/{name}/tokens/{id}`
+pub(crate) async fn put_token(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments((name, id)): Segments<(String, String)>,
+    request: Request,
+) -> Handled {
+    let name = name_in_path(&name)?;
+    let (write, body) = Write::with_body(&shared, &call, request).await?;
+    let token = new_token(&id, "/id", deserialize(&body).map_err(invalid)?)?;
+    write.commit(name, AccessChange::AddToken(token)).await
+}
+
+/// `DELETE /v1/accounts/{name}/tokens/{id}`
+pub(crate) async fn revoke_token(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments((name, id)): Segments<(String, String)>,
+    parts: Parts,
+) -> Handled {
+    let name = name_in_path(&name)?;
+    // A whole token that was sent by mistake must not reach the log.
+    check_id(&id, "/id")?;
+    let write = Write::new(&shared, &call, &parts, &[])?;
+    write.commit(name, AccessChange::RevokeToken(id)).await
+}
+
+/// A change of accounts that has not been proposed yet.
+struct Write<'a> {
+    shared: &'a Shared,
+    call: &'a Call,
+    options: WriteOptions,
+    /// The version in the request's precondition, until the change takes it.
+    expected: Option<u64>,
+    warnings: Vec<String>,
+}
+
+impl<'a> Write<'a> {
+    fn new(
+        shared: &'a Shared,
+        call: &'a Call,
+        parts: &Parts,
+        body: &[u8],
+    ) -> Result<Write<'a>, Problem> {
+        Ok(Write {
+            shared,
+            call,
+            options: WriteOptions::read(parts, call, body)?,
+            expected: version_condition(&parts.headers)?,
+            warnings: Vec::new(),
+        })
+    }
+
+    async fn with_body(
+        shared: &'a Shared,
+        call: &'a Call,
+        request: Request,
+    ) -> Result<(Write<'a>, Value), Problem> {
+        let (parts, body) = request.into_parts();
+        let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+        let write = Write::new(shared, call, &parts, &received.bytes)?;
+        Ok((write, received.json().await?.0))
+    }
+
+    async fn commit(self, name: Name, change: AccessChange) -> Handled {
+        if self.expected.is_some() {
+            return Err(Problem::malformed(
+                "headers if-match and if-none-match are not supported for this request",
+            ));
+        }
+        let body = CommandBody::ChangeAccess {
+            account: name.clone(),
+            change,
+            idempotency: self.options.idempotency,
+        };
+        check_lockout(self.shared, self.call, &body)?;
+        let (revision, changed) = match propose(self.shared, self.call, body).await? {
+            Outcome::Applied {
+                revision, changed, ..
+            } => (revision, changed),
+            Outcome::Refused { revision, refusal } => {
+                return Err(refused(revision, &refusal, Shape::Single));
+            }
+        };
+        // The change is committed, even if this read times out.
+        let state = self.shared.admin.cluster.read(self.call.deadline).await;
+        let body = api::AccessResult {
+            changed,
+            warnings: self.warnings,
+            account: state
+                .ok()
+                .and_then(|it| it.access().get(&name).map(account)),
+        };
+        Ok(json_at(StatusCode::OK, revision, &body))
+    }
+}
+
+/// Rejects a change by an account after which no client could use an admin account at this node.
+fn check_lockout(shared: &Shared, call: &Call, body: &CommandBody) -> Result<(), Problem> {
+    let before = shared.admin.cluster.state();
+    let (_, after) = before.preview(&Command {
+        proposed_at: now(),
+        actor: call.principal.actor(),
+        body: body.clone(),
+    });
+    let has_admin = |state: &State| {
+        let mut admins = state.access().admins();
+        admins.any(|admin| shared.admin.callers.can_reach(admin, now()))
+    };
+    let is_account = matches!(call.principal.credential, Credential::Account { .. });
+    if is_account && has_admin(&before) && !has_admin(&after) {
+        return Err(Problem::conflict(
+            "no admin account would have a valid credential afterwards; first run `raftgate token \
+             create` for an admin account that stays",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns warnings about entries that have no effect on this node, or more effect than they seem.
+fn warnings(shared: &Shared, spec: &AccountSpec) -> Vec<String> {
+    let callers = &shared.admin.callers;
+    let mut warnings = Vec::new();
+    if !(spec.subjects.is_empty() && spec.groups.is_empty()) && callers.oidc_keys().is_none() {
+        warnings
+            .push("`subjects` and `groups` need `admin.oidc`, which this node lacks".to_owned());
+    }
+    if !spec.certificates.is_empty() && !callers.certificates_need_account() {
+        let warning = "`certificates` needs `admin.tls.clients = \"accounts\"`, which this node \
+                       lacks; without it, every client certificate has the role admin";
+        warnings.push(warning.to_owned());
+    }
+    let prefixes = spec.scope.iter().flat_map(|scope| &scope.prefixes);
+    let unterminated = prefixes.filter(|prefix| !prefix.ends_with(['-', '.', '_']));
+    warnings.extend(unterminated.map(|prefix| {
+        format!(
+            "the prefix {prefix:?} also covers names such as \"{prefix}2\"; consider \"{prefix}-\""
+        )
+    }));
+    warnings
+}
+
+fn new_token(id: &str, id_path: &str, settings: api::NewToken) -> Result<Token, Problem> {
+    check_id(id, id_path)?;
+    let sha256 = parse_sha256(&settings.sha256).map_err(|it| Problem::invalid_at("/sha256", it))?;
+    let lifetime = parse_lifetime(settings.expires_in.as_deref().unwrap_or(LIFETIME_DEFAULT));
+    let lifetime = lifetime.map_err(|message| Problem::invalid_at("/expiresIn", message))?;
+    let description = settings.description.as_deref().map(check_note).transpose();
+    Ok(Token {
+        description: description.map_err(|it| Problem::invalid_at("/description", it))?,
+        ..Token::new(id, sha256, now(), lifetime)
+    })
+}
+
+fn check_id(id: &str, path: &str) -> Result<(), Problem> {
+    let message = "a token's ID is the 16 lowercase hexadecimal digits after `rgt_`";
+    is_token_id(id)
+        .then_some(())
+        .ok_or_else(|| Problem::invalid_at(path, message))
+}
+
+fn name_in_path(text: &str) -> Result<Name, Problem> {
+    account_name(text).map_err(|message| Problem::invalid_at("/name", message))
+}
+
+fn find<'a>(state: &'a State, name: &str) -> Result<&'a Account, Problem> {
+    let found = state.access().get(&name_in_path(name)?);
+    Ok(found.ok_or(AccessRefusal::NoSuchAccount)?)
+}
+
+fn invalid(error: FieldError) -> Problem {
+    Problem::invalid(vec![error])
+}
+
+fn account(account: &Account) -> api::Account {
+    api::Account {
+        name: account.name.to_string(),
+        version: account.version,
+        spec: sorted(&account.spec()),
+        tokens: account.tokens.iter().map(token).collect(),
+    }
+}
+
+fn token(token: &Token) -> api::Token {
+    api::Token {
+        id: token.id.clone(),
+        description: token.description.clone(),
+        created_at: time(token.created_at),
+        expires_at: token.expires_at.map(time),
+        expired: token.is_expired(now()),
+    }
+}
+
+fn event(event: &AccessEvent) -> api::AccessEvent {
+    let (change, document, token) = match &event.kind {
+        AccessEventKind::Created(document) => ("created", Some(document), None),
+        AccessEventKind::Updated(document) => ("updated", Some(document), None),
+        AccessEventKind::Deleted => ("deleted", None, None),
+        AccessEventKind::TokenAdded(id) => ("token added", None, Some(id)),
+        AccessEventKind::TokenRevoked(id) => ("token revoked", None, Some(id)),
+    };
+    api::AccessEvent {
+        at: time(event.at),
+        actor: event.actor.clone(),
+        message: event.message.clone(),
+        account: event.account.to_string(),
+        change: change.to_owned(),
+        token: token.cloned(),
+        spec: document.and_then(|document| serde_json::from_slice(document).ok()),
+    }
+}

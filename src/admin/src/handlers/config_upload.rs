@@ -1,0 +1,545 @@
+//! `PUT /v1/config`: applies a configuration document as a single revision, even if there are
+//! concurrent writers.
+//!
+//! The body is the document described in [`super::config_document`], in JSON or YAML. A YAML body
+//! may also be a stream of such documents or of single `{kind, name, spec}` documents. Unless
+//! `prune` is set, resources that the document does not list are kept. `prefix`, `kind` and the
+//! client's scope limit both the resources that the document may list and those that are pruned.
+//!
+//! The body is parsed as it arrives ([`super::config_reader`]) and compared with the state from a
+//! linearizable read. Only the differences are proposed, so a large file with one change results in
+//! a small transaction. Changes that do not fit in one transaction are staged in the log in batches
+//! and then activated together ([`CommandBody::Activate`]). Both the transaction and the activation
+//! succeed only if the state has not changed since the read. If the state has changed, the handler
+//! accounts for the concurrent writes and proposes the changes again.
+//!
+//! `Raftgate-Timeout` limits each step of a large upload, such as receiving the next piece of the
+//! body or committing a batch. [`UPLOAD_TIME_MAX`] limits the whole upload.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::{Request, State as Shares};
+use axum::response::Response;
+use bytes::Bytes;
+use http::StatusCode;
+use http_body_util::BodyExt as _;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
+use uuid::Uuid;
+
+use super::config_reader::{Batch, BodyReader, DesiredConfig, Reading};
+use crate::Shared;
+use crate::model::{
+    Activation, Chunk, CommandBody, IdempotencyKey, Operation, Outcome, Precondition, Refusal,
+    Revision, Selection, State, Transaction, UploadId,
+};
+use crate::protocol::body::discard;
+use crate::protocol::call::Call;
+use crate::protocol::document::Format;
+use crate::protocol::headers::{body_format, state_condition};
+use crate::protocol::problem::Problem;
+use crate::write::risks::Present;
+use crate::write::write_result::{WriteResult, deleted};
+use crate::write::write_warnings::{OtherResources, WriteWarnings, warnings};
+use crate::write::{
+    Shape, WriteOptions, attempt_key, await_live, dry_run, propose, refused, result_of,
+};
+
+/// The maximum number of concurrent uploads on a node. Each upload keeps a few batches in memory.
+pub(crate) const CONFIGURATIONS_MAX: usize = 16;
+
+/// The time limit for a whole upload.
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(600);
+
+/// The extra activation time allowed per operation. It is needed because an activation does not
+/// respond until it has applied all operations.
+const ACTIVATION_TIME_PER_OPERATION: Duration = Duration::from_micros(50);
+
+/// The maximum number of body pieces queued for the parser.
+const PIECES_MAX: usize = 4;
+
+/// `PUT /v1/config?prune=true`
+pub(crate) async fn put(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    let prune = call.parameters.flag("prune")?;
+    let expected = state_condition(&parts.headers)?;
+    let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
+    let options = WriteOptions::without_key(&call)?;
+    let requested = call.parameters.selection()?;
+    let pruned = prune.then(|| prunable(&call, &requested)).transpose()?;
+    let Ok(_permit) = shared.configurations.try_acquire() else {
+        return Err(Problem::unavailable(
+            "too many configuration uploads are in progress on this node; retry later",
+        ));
+    };
+    let mut pace = StepDeadlines::new(&call);
+    let base = call.read(&shared).await?;
+    let mut upload = Upload::new(&shared, &call);
+    let (batches, received) = mpsc::channel(1);
+    let live = Arc::clone(&shared.admin.live);
+    let listeners = shared.admin.listeners();
+    let reading = Reading {
+        base: base.clone(),
+        live,
+        listeners,
+        requested,
+        pruned,
+        scope: call.principal.scope.clone(),
+        dry_run: options.dry_run,
+        batches,
+    };
+    let (mut desired, body_sha256) =
+        read_and_stage(body, format, reading, received, &mut upload, &mut pace).await?;
+    let options = options
+        .keyed(&parts, body_sha256)?
+        .guarded(&shared, desired.findings.had_plain_secret);
+    let rest = OtherResources {
+        state: base.clone(),
+        gone: std::mem::take(&mut desired.gone),
+        removed: desired.removed.take(),
+    };
+    let write_warnings = WriteWarnings::of(&shared, &desired.findings);
+    if write_warnings.is_some() {
+        call.principal.check_unscoped(
+            "write more than 10,000 routes at a time in a cluster with GRPCRoutes",
+        )?;
+    }
+    let findings = std::mem::take(&mut desired.findings);
+    let mut all_warnings = warnings(&shared, &call, findings, rest).await?;
+    all_warnings.append(std::mem::take(&mut desired.warnings));
+    if options.strict && write_warnings.is_some() {
+        let warning = "conflicts between Routes and GRPCRoutes cannot be checked before a write of more than 10,000 routes: \
+                       write fewer at a time, or without strict";
+        all_warnings.add([warning.to_owned()]);
+    }
+    options.check_warnings(&all_warnings)?;
+    let result = apply_config(
+        &shared,
+        &mut pace,
+        base,
+        &mut desired,
+        upload,
+        expected,
+        &options,
+    )
+    .await?;
+    all_warnings.append(std::mem::take(&mut desired.warnings));
+    // The results may come from an earlier call with the same idempotency key. Resources deleted by
+    // that call appear neither in the document nor among the pending operations.
+    let deleted = deleted(desired.pending.operations());
+    let result = result
+        .with_deleted(|key| deleted.contains(key) || !desired.names(key))
+        .with_unchanged(desired.unchanged_count());
+    if let Some(write_warnings) = write_warnings {
+        let revision = (!options.dry_run).then_some(result.revision);
+        let deadline = pace.step(Duration::ZERO).deadline;
+        let mut conflict_warnings = write_warnings
+            .warnings(&shared, revision, deadline, move |key| desired.names(key))
+            .await;
+        conflict_warnings.append(all_warnings);
+        all_warnings = conflict_warnings;
+    }
+    Ok(result.response(StatusCode::OK, all_warnings, &call.principal))
+}
+
+/// Returns the part of `requested` that the client may prune.
+fn prunable(call: &Call, requested: &Selection) -> Result<Selection, Problem> {
+    if call.principal.scope.is_none() {
+        return Ok(requested.clone());
+    }
+    let visible = call.principal.visible(requested.clone());
+    let writable = visible.with_kinds(|kind| kind.info().is_delegable);
+    if writable.is_empty() {
+        call.principal
+            .check_unscoped(&format!("prune resources with {requested}"))?;
+    }
+    Ok(writable)
+}
+
+/// The per-step and overall deadlines of an upload.
+pub(crate) struct StepDeadlines {
+    call: Call,
+    timeout: Duration,
+    end: Instant,
+}
+
+impl StepDeadlines {
+    pub(crate) fn new(call: &Call) -> StepDeadlines {
+        let now = Instant::now();
+        StepDeadlines {
+            call: call.clone(),
+            timeout: call.deadline - now,
+            end: now + UPLOAD_TIME_MAX,
+        }
+    }
+
+    /// Starts a step. Returns the call with its deadline set to the step's timeout plus `longer`.
+    pub(crate) fn step(&mut self, longer: Duration) -> &Call {
+        self.call.deadline = (Instant::now() + self.timeout + longer).min(self.end);
+        &self.call
+    }
+}
+
+/// Reads the body and stages every full batch. Returns the remaining changes and the body's SHA-256
+/// hash.
+async fn read_and_stage(
+    body: Body,
+    format: Format,
+    reading: Reading,
+    batches: mpsc::Receiver<Vec<Operation>>,
+    upload: &mut Upload,
+    pace: &mut StepDeadlines,
+) -> Result<(DesiredConfig, [u8; 32]), Problem> {
+    let (pieces, receiver) = mpsc::channel(PIECES_MAX);
+    let reader =
+        tokio::task::spawn_blocking(move || reading.run(BodyReader::new(receiver), format));
+    let mut body_pace = StepDeadlines {
+        call: pace.call.clone(),
+        ..*pace
+    };
+    let pumped = pump(body, pieces, &mut body_pace);
+    let staged = stage_all(batches, upload, pace);
+    // If any of the three tasks finishes, its channels close, which makes the other two finish as
+    // well.
+    let (pumped, staged, read) = tokio::join!(pumped, staged, reader);
+    let body_sha256 = pumped?;
+    staged?;
+    let desired =
+        read.map_err(|error| Problem::internal(format!("the reader failed: {error}")))??;
+    Ok((desired, body_sha256))
+}
+
+/// Forwards the body to the parser piece by piece. Returns the SHA-256 hash of the body, or of the
+/// part read so far if the parser stopped early.
+async fn pump(
+    mut body: Body,
+    pieces: mpsc::Sender<io::Result<Bytes>>,
+    pace: &mut StepDeadlines,
+) -> Result<[u8; 32], Problem> {
+    let mut hasher = Sha256::new();
+    loop {
+        let problem = match timeout_at(pace.step(Duration::ZERO).deadline, body.frame()).await {
+            Ok(None) => return Ok(hasher.finalize().into()),
+            Ok(Some(Ok(frame))) => {
+                let Ok(data) = frame.into_data() else {
+                    continue;
+                };
+                hasher.update(&data);
+                if pieces.send(Ok(data)).await.is_err() {
+                    // Drain the body, because a client that is blocked on writing would never read
+                    // the error response. Errors while draining can be ignored.
+                    let _ = timeout_at(pace.step(Duration::ZERO).deadline, discard(body)).await;
+                    return Ok(hasher.finalize().into());
+                }
+                continue;
+            }
+            Ok(Some(Err(error))) => {
+                Problem::malformed(format!("the request body was interrupted: {error}"))
+            }
+            Err(_) => Problem::slow_request(
+                "the next part of the request body did not arrive within Raftgate-Timeout",
+            ),
+        };
+        // A truncated body must not be mistaken for a complete one.
+        let _ = pieces.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
+        return Err(problem);
+    }
+}
+
+async fn stage_all(
+    mut batches: mpsc::Receiver<Vec<Operation>>,
+    upload: &mut Upload,
+    pace: &mut StepDeadlines,
+) -> Result<(), Problem> {
+    while let Some(operations) = batches.recv().await {
+        upload.stage(operations, pace).await?;
+    }
+    Ok(())
+}
+
+/// The staged chunks of one configuration. They are discarded on drop unless they were activated.
+pub(crate) struct Upload {
+    shared: Arc<Shared>,
+    call: Call,
+    id: UploadId,
+    chunk_count: u32,
+    /// The total numbers of puts and deletes in all chunks.
+    counts: [u64; 2],
+}
+
+impl Upload {
+    pub(crate) fn new(shared: &Arc<Shared>, call: &Call) -> Upload {
+        let id = UploadId(Uuid::new_v4().into_bytes());
+        Upload {
+            shared: Arc::clone(shared),
+            call: call.clone(),
+            id,
+            chunk_count: 0,
+            counts: [0; 2],
+        }
+    }
+
+    pub(crate) async fn stage(
+        &mut self,
+        operations: Vec<Operation>,
+        pace: &mut StepDeadlines,
+    ) -> Result<(), Problem> {
+        let deletes = operations
+            .iter()
+            .filter(|operation| operation.spec().is_none())
+            .count() as u64;
+        let counts = [operations.len() as u64 - deletes, deletes];
+        let chunk = Chunk {
+            upload: self.id,
+            sequence: self.chunk_count,
+            operations,
+        };
+        // Count the chunk before proposing it, so that it is later discarded even if the proposal's
+        // outcome is unknown.
+        self.chunk_count += 1;
+        let outcome = propose(
+            &self.shared,
+            pace.step(Duration::ZERO),
+            CommandBody::Stage(chunk),
+        )
+        .await;
+        match outcome.map_err(Problem::of_staging)? {
+            Outcome::Applied { .. } => {
+                self.counts
+                    .iter_mut()
+                    .zip(counts)
+                    .for_each(|(sum, count)| *sum += count);
+                Ok(())
+            }
+            Outcome::Refused { revision, refusal } => {
+                Err(refused(revision, &refusal, Shape::Single))
+            }
+        }
+    }
+
+    /// Proposes the pending operations as one transaction. If chunks have already been staged,
+    /// proposes the operations as the last chunk instead, followed by an activation.
+    async fn propose(
+        &mut self,
+        pending: &mut Batch,
+        revision: Revision,
+        idempotency: Option<IdempotencyKey>,
+        attempt: u64,
+        pace: &mut StepDeadlines,
+    ) -> Result<Outcome, Problem> {
+        let precondition = Precondition::State { revision };
+        if self.chunk_count == 0 {
+            // Copy the operations, because a rejected transaction is extended and proposed again.
+            let operations = pending.operations().to_vec();
+            let transaction = Transaction {
+                preconditions: vec![precondition],
+                operations,
+                idempotency,
+            };
+            return propose(
+                &self.shared,
+                pace.step(Duration::ZERO),
+                CommandBody::Transaction(transaction),
+            )
+            .await;
+        }
+        if !pending.is_empty() {
+            self.stage(pending.take(), pace).await?;
+        }
+        let longer = self.activation_time();
+        propose(
+            &self.shared,
+            pace.step(longer),
+            self.activation(precondition, idempotency, attempt),
+        )
+        .await
+    }
+
+    fn activation(
+        &self,
+        precondition: Precondition,
+        idempotency: Option<IdempotencyKey>,
+        attempt: u64,
+    ) -> CommandBody {
+        // The upload id is unique, so it can serve as an idempotency key. This makes it safe to
+        // retry after a lost response.
+        let default_key = || IdempotencyKey {
+            scoped_key: format!("\0upload\0{}\0{attempt}", Uuid::from_bytes(self.id.0)),
+            request_sha256: [0; 32],
+        };
+        CommandBody::Activate(Activation {
+            upload: self.id,
+            chunk_count: self.chunk_count,
+            preconditions: vec![precondition],
+            idempotency: Some(idempotency.unwrap_or_else(default_key)),
+        })
+    }
+
+    fn activation_time(&self) -> Duration {
+        let count = self.counts.iter().sum::<u64>();
+        ACTIVATION_TIME_PER_OPERATION.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
+    }
+
+    /// Marks the upload as activated. Returns the numbers of puts and deletes if anything was
+    /// staged.
+    fn finish(&mut self) -> Option<[u64; 2]> {
+        (std::mem::take(&mut self.chunk_count) > 0).then_some(self.counts)
+    }
+
+    /// Commits all changes if the state is at revision `expected`, or at `present` if `expected` is
+    /// `None`. Returns `None` if other clients have written since `present`, in which case the next
+    /// attempt must account for their changes.
+    pub(crate) async fn conclude(
+        &mut self,
+        pending: &mut Batch,
+        (expected, present): (Option<Revision>, Revision),
+        options: &WriteOptions,
+        attempt: u64,
+        pace: &mut StepDeadlines,
+    ) -> Result<Option<WriteResult>, Problem> {
+        let idempotency = options
+            .idempotency
+            .as_ref()
+            .map(|key| attempt_key(key, attempt));
+        let outcome = self
+            .propose(
+                pending,
+                expected.unwrap_or(present),
+                idempotency,
+                attempt,
+                pace,
+            )
+            .await?;
+        if matches!(
+            outcome,
+            Outcome::Refused {
+                refusal: Refusal::StateRevision { .. },
+                ..
+            }
+        ) && expected.is_none()
+        {
+            return Ok(None);
+        }
+        let result = result_of(outcome, Shape::Single)?;
+        let longer = self.activation_time();
+        let result = result.with_uploaded(self.finish());
+        Ok(Some(
+            await_live(&self.shared, pace.step(longer), options, result).await,
+        ))
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if self.chunk_count == 0 {
+            return;
+        }
+        let shared = Arc::clone(&self.shared);
+        let call = self.call.clone();
+        let id = self.id;
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn(async move {
+                let call = Call {
+                    deadline: Instant::now() + Duration::from_secs(5),
+                    ..call
+                };
+                if propose(&shared, &call, CommandBody::Discard(id))
+                    .await
+                    .is_err()
+                {
+                    tracing::warn!(
+                        "a cancelled upload could not be discarded; it will expire \
+                         automatically"
+                    );
+                }
+            });
+        }
+    }
+}
+
+async fn apply_config(
+    shared: &Shared,
+    pace: &mut StepDeadlines,
+    base: State,
+    desired: &mut DesiredConfig,
+    mut upload: Upload,
+    expected: Option<Revision>,
+    options: &WriteOptions,
+) -> Result<WriteResult, Problem> {
+    if options.dry_run {
+        let preconditions = vec![Precondition::State {
+            revision: expected.unwrap_or(base.revision()),
+        }];
+        let transaction = Transaction {
+            preconditions,
+            operations: desired.pending.take(),
+            idempotency: None,
+        };
+        let result = dry_run(pace.step(Duration::ZERO), transaction, base, Shape::Single).await?;
+        return Ok(result.with_omitted(desired.omitted));
+    }
+    // A request with an idempotency key is recorded even if it changes nothing, so that a later
+    // retry is also guaranteed to change nothing.
+    let is_idle =
+        upload.chunk_count == 0 && desired.pending.is_empty() && options.idempotency.is_none();
+    if is_idle && expected.is_none_or(|expected| expected == base.revision()) {
+        return Ok(await_live(
+            shared,
+            pace.step(Duration::ZERO),
+            options,
+            WriteResult::nothing(base.revision()),
+        )
+        .await);
+    }
+    let mut present = base.revision();
+    let last = pace.step(Duration::ZERO).deadline;
+    for attempt in 0_u64.. {
+        if let Some(result) = upload
+            .conclude(
+                &mut desired.pending,
+                (expected, present),
+                options,
+                attempt,
+                pace,
+            )
+            .await?
+        {
+            return Ok(result);
+        }
+        if Instant::now() >= last.max(pace.call.deadline) {
+            break;
+        }
+        let state = pace.call.read(shared).await?;
+        let operations = desired.catch_up(&state)?;
+        if desired.is_pruning() {
+            let present = Present {
+                state: &state,
+                table: &shared.admin.live.load(),
+                listeners: &shared.admin.listeners(),
+            };
+            let risks = present.risks(&operations, |key| desired.changes(key));
+            options.check_warnings(&risks)?;
+            desired.warnings.append(risks);
+        }
+        let batches = operations
+            .into_iter()
+            .filter_map(|it| desired.pending.push(it));
+        for full in batches.collect::<Vec<_>>() {
+            upload.stage(full, pace).await?;
+        }
+        present = state.revision();
+    }
+    Err(Problem::unavailable(
+        "concurrent writes changed the configuration before every attempt to apply this one; \
+         retry later",
+    ))
+}

@@ -1,0 +1,85 @@
+//! Explains the handshake and the redirects of a request.
+
+use itertools::Itertools as _;
+
+use super::Question;
+use crate::api;
+use crate::handlers::certificates::{expiry, validity};
+use crate::model::redirect::{ClientOrigin, HttpsRedirect};
+use crate::model::secret_text::HIDDEN;
+use crate::model::spec::Filter;
+use crate::policy::parameter_value;
+use crate::table::{Matched, Snapshot};
+
+/// Describes the certificate that an HTTPS listener presents.
+pub(super) fn handshake(snapshot: &Snapshot, question: &Question) -> api::Handshake {
+    let covering = snapshot.certificate_covering(&question.host);
+    let certificate = covering.or_else(|| snapshot.certificate_for(None));
+    api::Handshake {
+        certificate: certificate.map(|it| snapshot.name_of(it, &question.host).to_string()),
+        covers_host: covering.is_some(),
+        state: certificate.map(|it| validity(it).to_owned()),
+        expires_at: certificate.map(|it| expiry(it)),
+    }
+}
+
+/// Returns the listener's redirect to HTTPS, if it applies to the request.
+pub(super) fn listener_redirect(snapshot: &Snapshot, question: &Question) -> Option<api::Redirect> {
+    let redirect = question.redirect_to_https?;
+    Some(api::Redirect {
+        status: HttpsRedirect::STATUS.as_u16(),
+        location: redirect.location(
+            &question.headers,
+            &question.path,
+            shown_query(snapshot, question).as_deref(),
+        )?,
+    })
+}
+
+/// Returns the redirect of the matching rule, or of its only backend.
+pub(super) fn rule_redirect(matched: &Matched, question: &Question) -> Option<api::Redirect> {
+    let rule = &matched.rule.rule;
+    let of_backend: &[Filter] = match &rule.backend_refs[..] {
+        [only] => &only.filters,
+        _ => &[],
+    };
+    let redirect = rule
+        .filters
+        .iter()
+        .chain(of_backend)
+        .find_map(|filter| match filter {
+            Filter::RequestRedirect(redirect) => Some(redirect),
+            _ => None,
+        })?;
+    let client = ClientOrigin::of(&question.headers, question.is_secured);
+    Some(api::Redirect {
+        status: redirect.status_code.as_u16(),
+        location: matched.location(
+            redirect,
+            &client,
+            &question.path,
+            shown_query(&matched.snapshot, question).as_deref(),
+        ),
+    })
+}
+
+/// Returns the query without the values that any policy reads as credentials.
+fn shown_query(snapshot: &Snapshot, question: &Question) -> Option<String> {
+    let query = question.query.as_ref()?;
+    let methods = snapshot
+        .all_policies()
+        .flat_map(|it| &it.spec.authentication);
+    let names = methods.flat_map(|methods| {
+        let of_keys = methods.api_key.iter().flat_map(|it| &it.query_param);
+        of_keys.chain(methods.jwt.iter().flat_map(|it| &it.query_param))
+    });
+    let names: Vec<_> = names.collect();
+    let shown = |parameter: &str| match names
+        .iter()
+        .find(|name| parameter_value(parameter, name).is_some())
+    {
+        Some(name) => format!("{name}={HIDDEN}"),
+        None => parameter.to_owned(),
+    };
+    Some(query.split('&').map(shown).join("&"))
+}

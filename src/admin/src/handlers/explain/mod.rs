@@ -1,0 +1,558 @@
+//! `POST /v1/explain`: reports which rule matches a request, and why the other rules do not. The
+//! request is evaluated against the live table or the table of an earlier revision.
+//!
+//! The checks that the proxy performs before matching also apply here. An invalid request target is
+//! a validation error. If the proxy does not forward the request's method, no rule matches, and the
+//! status and reason are reported in `refused`.
+
+mod censor;
+mod https;
+
+use std::borrow::Cow;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
+use serde_json::Value;
+
+use super::endpoints::endpoint;
+use crate::Shared;
+use crate::access::Principal;
+use crate::api::openapi::Right;
+use crate::api::{self, field_names};
+use crate::cluster::Listener;
+use crate::model::client_info::{self, ClientInfo};
+use crate::model::path::{escaped_for_clients, is_whole_server, normalize};
+use crate::model::redirect::HttpsRedirect;
+use crate::model::spec::{FieldError, Filter};
+use crate::model::{MethodRefusal, Name, Revision, hostname};
+use crate::policy::{self, Section, client_address};
+use crate::protocol::body::{Received, offload};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{json_at, sorted, system_time};
+use crate::table::{Attachment, CandidateReport, Matched, RequestView, Snapshot, is_grpc};
+use crate::write::content::{Fields, at, type_of};
+
+/// The client address to assume if `sourceAddress` is absent.
+const SOURCE_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+/// `POST /v1/explain`
+pub(crate) async fn post(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+    let (question, _share) = received.json().await?;
+    let question =
+        Question::read(&question, &shared.admin.listeners()).map_err(Problem::invalid)?;
+    if let Some(scope) = &call.principal.scope {
+        scope.check_request(&question.host, &question.path)?;
+    }
+    let snapshot = snapshot_at(&shared, question.revision).await?;
+    let view = question.view();
+    let refusal = question.refusal();
+    let mut explanation = snapshot.explain(&view);
+    let redirect = https::listener_redirect(&snapshot, &question).filter(|_| refusal.is_none());
+    if refusal.is_some() || redirect.is_some() {
+        // The proxy responds to this request before it matches any rule.
+        explanation.outcome = None;
+        explanation.candidates = Vec::new();
+        explanation.truncated = false;
+        explanation.unmatched = None;
+    }
+    let matched = explanation
+        .outcome
+        .as_ref()
+        .and_then(|_| snapshot.find(&view));
+    let bypass = matched.as_ref().and_then(|matched| matched.bypass(&view));
+    let is_preflight = matched
+        .as_ref()
+        .is_some_and(|matched| matched.responds_to_preflight(&view));
+    let grpc = refusal.is_none() && is_grpc(view.method, view.headers);
+    let refusal = refusal.map(|(status, detail)| (status, detail.to_owned()));
+    let refusal = refusal.or(bypass.map(|bypass| (StatusCode::BAD_REQUEST, bypass.to_string())));
+    let mut report = api::Explanation {
+        revision: explanation.revision,
+        request: api::ExplainedRequest {
+            listener: view.listener.to_owned(),
+            host: view.host.to_owned(),
+            path: view.path.to_owned(),
+            method: view.method.to_string(),
+        },
+        outcome: explanation.outcome.map(candidate),
+        candidates: explanation.candidates.into_iter().map(candidate).collect(),
+        truncated: explanation.truncated,
+        unmatched: explanation.unmatched,
+        host_levels: explanation.host_levels,
+        grpc,
+        preflight: is_preflight,
+        tls: question
+            .is_secured
+            .then(|| https::handshake(&snapshot, &question)),
+        redirect,
+        refused: refusal.map(|(status, detail)| api::Refusal {
+            status: status.as_u16(),
+            detail,
+        }),
+        ..api::Explanation::default()
+    };
+    if let Some(matched) = matched.filter(|_| report.refused.is_none() && !is_preflight) {
+        report.redirect = https::rule_redirect(&matched, &question);
+        report.backends = backends(&shared, &snapshot, &matched);
+        report.mirrors = mirrors(&shared, &snapshot, &matched);
+        report.policies = policies(&shared, &snapshot, &matched, &question, &call.principal).await;
+    }
+    if let Some(scope) = &call.principal.scope {
+        censor::censor(&mut report, &call.principal, scope);
+    }
+    Ok(json_at(StatusCode::OK, snapshot.revision, &report))
+}
+
+fn candidate(report: CandidateReport) -> api::Candidate {
+    let passed_over = report.passed_over.map(|reason| api::PassedOver {
+        condition: sorted(&reason.condition)
+            .as_str()
+            .unwrap_or_default()
+            .to_owned(),
+        detail: reason.detail,
+    });
+    api::Candidate {
+        kind: report.kind.to_owned(),
+        route: report.route,
+        rule: report.rule,
+        rule_name: report.rule_name,
+        match_index: report.match_index,
+        host: report.host,
+        path: report.path,
+        unservable: report.unservable,
+        passed_over,
+    }
+}
+
+/// Returns the live table, or rebuilds the table of an earlier revision by undoing later changes.
+async fn snapshot_at(
+    shared: &Shared,
+    revision: Option<Revision>,
+) -> Result<Arc<Snapshot>, Problem> {
+    let live = shared.admin.live.load();
+    let Some(revision) = revision.filter(|revision| *revision != live.revision) else {
+        return Ok(live);
+    };
+    let state = shared.admin.cluster.state();
+    if revision > live.revision {
+        let detail = format!(
+            "revision {revision} is not live on this node yet (the live revision is {})",
+            live.revision
+        );
+        return Err(Problem::not_found(detail).at(live.revision));
+    }
+    let newest = state.revision();
+    let gone = move || {
+        Problem::gone(format!(
+            "the history no longer contains the changes after revision {revision}"
+        ))
+        .at(newest)
+    };
+    offload(usize::MAX, move || {
+        let present = state.at(live.revision).ok_or_else(gone)?;
+        let past = state.at(revision).ok_or_else(gone)?;
+        Ok(Arc::new(live.updated(&present, &past)))
+    })
+    .await
+}
+
+/// Lists the backends of the matching rule.
+fn backends(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Vec<api::Backend> {
+    let is_redirect = |filter: &Filter| matches!(filter, Filter::RequestRedirect(_));
+    let references = matched
+        .rule
+        .rule
+        .backend_refs
+        .iter()
+        .map(|reference| api::Backend {
+            target: service(shared, snapshot, &reference.name),
+            weight: reference.weight,
+            redirects: reference.filters.iter().any(is_redirect),
+        });
+    references.collect()
+}
+
+/// Lists the mirrors of the matching rule and the fraction of requests that each receives.
+fn mirrors(shared: &Shared, snapshot: &Snapshot, matched: &Matched) -> Vec<api::Mirror> {
+    let mirrors = matched
+        .rule
+        .rule
+        .filters
+        .iter()
+        .filter_map(|filter| match filter {
+            Filter::RequestMirror(mirror) => Some(mirror),
+            _ => None,
+        });
+    let mirrors = mirrors.map(|mirror| api::Mirror {
+        target: service(shared, snapshot, &mirror.service),
+        fraction: api::Fraction {
+            numerator: mirror.share.numerator,
+            denominator: mirror.share.denominator,
+        },
+    });
+    mirrors.collect()
+}
+
+/// Evaluates the applicable policies step by step. If the rule has several backends, only the first
+/// backend's policies are included.
+async fn policies(
+    shared: &Shared,
+    snapshot: &Snapshot,
+    matched: &Matched,
+    question: &Question,
+    client: &Principal,
+) -> Vec<api::PolicyStep> {
+    let service = matched
+        .rule
+        .rule
+        .backend_refs
+        .iter()
+        .find(|backend| backend.weight > 0);
+    let service = service.and_then(|backend| snapshot.service(&backend.name));
+    let chain = matched.policies(&question.listener, service.map(|service| &**service));
+    let policy_request = policy::Question {
+        method: &question.method,
+        headers: &question.headers,
+        query: question.query.as_deref(),
+        host: &question.host,
+        matched,
+        client: client_address(&question.headers, &question.trusted_proxies),
+        certificate: None,
+        consumers: snapshot.consumers(),
+    };
+    let may_test = client.scope.is_none() && Right::Write.roles().contains(&client.role);
+    let steps = policy::explain_with(&chain, &policy_request, &shared.checks, may_test).await;
+    let steps = steps.into_iter().filter_map(|step| {
+        let attached = chain.get(step.policy)?;
+        let from = match attached.from {
+            Attachment::Rule(filter) => format!("filter {filter} of the rule"),
+            Attachment::Route => "route".to_owned(),
+            Attachment::Service => service.map_or_else(String::new, |service| {
+                format!("service {}", service.id.name)
+            }),
+            Attachment::Listener => format!("listener {}", question.listener),
+        };
+        Some(api::PolicyStep {
+            policy: attached.name.to_string(),
+            from,
+            section: step.section.map(Section::as_str).map(str::to_owned),
+            verdict: step.verdict,
+        })
+    });
+    steps.collect()
+}
+
+/// Describes a service that a rule refers to. If the service exists, the description includes this
+/// node's view of its endpoints.
+fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::ReferencedService {
+    let service = snapshot.service(name);
+    let endpoints = service.map(|service| {
+        shared
+            .admin
+            .endpoints
+            .endpoints(service)
+            .iter()
+            .map(endpoint)
+            .collect::<Vec<_>>()
+    });
+    let client_certificate = service
+        .and_then(|service| service.spec.client_certificate())
+        .map(|certificate| api::ClientCertificate {
+            name: certificate.to_string(),
+            served: snapshot.certificate(certificate).is_some(),
+        });
+    let open_until = service.and_then(|service| shared.admin.endpoints.open_until(service));
+    api::ReferencedService {
+        service: name.to_string(),
+        exists: service.is_some(),
+        endpoints,
+        protocol: service.map(|service| service.spec.protocol.as_str().to_owned()),
+        client_certificate,
+        breaker_open_until: open_until.map(system_time),
+    }
+}
+
+/// The request to explain.
+#[derive(Debug)]
+struct Question {
+    listener: String,
+    /// Whether any listener on the address accepts the host.
+    is_accepted: bool,
+    is_secured: bool,
+    redirect_to_https: Option<HttpsRedirect>,
+    host: String,
+    path: String,
+    query: Option<String>,
+    method: Method,
+    headers: HeaderMap,
+    /// The listener's trusted proxies.
+    trusted_proxies: Vec<(IpAddr, u8)>,
+    /// The revision to evaluate, or `None` for the live one.
+    revision: Option<Revision>,
+}
+
+impl Question {
+    fn read(body: &Value, listeners: &[Listener]) -> Result<Question, Vec<FieldError>> {
+        let fields = Fields::read(body, "", field_names::<api::ExplainRequest>())?;
+        Question::of(&fields, listeners).map_err(|error| vec![error])
+    }
+
+    fn of(fields: &Fields<'_>, listeners: &[Listener]) -> Result<Question, FieldError> {
+        let method = fields
+            .get("method")
+            .map_or(Ok("GET"), |_| fields.string("method"))?;
+        let method = method
+            .parse()
+            .map_err(|_| at("/method", format!("{method:?} is not a method")))?;
+        let mut headers = headers(fields.get("headers"))?;
+        let url = fields.string("url")?;
+        if url.contains('#') {
+            return Err(at(
+                "/url",
+                "a fragment (`#...`) is never sent to a server; remove it",
+            ));
+        }
+        let uri: Uri = escaped_for_clients(url)
+            .parse()
+            .map_err(|error| at("/url", format!("is not a URL: {error}")))?;
+        if let Some(scheme) = uri
+            .scheme_str()
+            .filter(|scheme| !["http", "https"].contains(scheme))
+        {
+            return Err(at(
+                "/url",
+                format!("the URL scheme must be http or https, not {scheme}"),
+            ));
+        }
+        let named = listener(fields, &uri, listeners)?;
+        let host = host(&uri, &mut headers)?;
+        let taking = taking(named, listeners, &host);
+        let listener = taking.unwrap_or(named);
+        set_forwarding_headers(&mut headers, listener, source(fields)?)?;
+        let path = match is_whole_server(&method, uri.path()) {
+            true => Cow::Borrowed("*"),
+            false => normalize(uri.path(), listener.escaped_slashes)
+                .map_err(|error| at("/url", error.to_string()))?,
+        };
+        Ok(Question {
+            listener: listener.name.clone(),
+            is_accepted: taking.is_some(),
+            is_secured: listener.tls,
+            redirect_to_https: listener.redirect_to_https,
+            host,
+            path: path.into_owned(),
+            query: uri.query().map(str::to_owned),
+            method,
+            headers,
+            trusted_proxies: listener.trusted_proxies.clone(),
+            revision: revision(fields)?,
+        })
+    }
+
+    /// Returns the error response, if any, that the proxy sends before matching rules.
+    fn refusal(&self) -> Option<(StatusCode, &'static str)> {
+        let refusal =
+            MethodRefusal::of(&self.method).map(|refusal| (refusal.status(), refusal.detail()));
+        refusal.or((!self.is_accepted).then_some((
+            StatusCode::NOT_FOUND,
+            "no listener on this address accepts the host",
+        )))
+    }
+
+    fn view(&self) -> RequestView<'_> {
+        RequestView {
+            listener: &self.listener,
+            host: &self.host,
+            path: &self.path,
+            query: self.query.as_deref(),
+            method: &self.method,
+            headers: &self.headers,
+        }
+    }
+}
+
+fn revision(fields: &Fields<'_>) -> Result<Option<Revision>, FieldError> {
+    let Some(value) = fields.get("revision") else {
+        return Ok(None);
+    };
+    let number = value.as_u64().ok_or_else(|| {
+        at(
+            "/revision",
+            format!("expected a revision, found {}", type_of(value)),
+        )
+    })?;
+    Ok(Some(Revision(number)))
+}
+
+/// Returns the client address of the request.
+fn source(fields: &Fields<'_>) -> Result<IpAddr, FieldError> {
+    if fields.get("sourceAddress").is_none() {
+        return Ok(SOURCE_DEFAULT);
+    }
+    let text = fields.string("sourceAddress")?;
+    text.parse()
+        .map_err(|_| at("/sourceAddress", format!("{text:?} is not an IP address")))
+}
+
+/// Sets the forwarding headers as the proxy does before matching. Assumes that there is no client
+/// certificate.
+fn set_forwarding_headers(
+    headers: &mut HeaderMap,
+    listener: &Listener,
+    source: IpAddr,
+) -> Result<(), FieldError> {
+    // The proxy does not match rules for a request without a host.
+    let Some(authority) = headers.get(header::HOST).cloned() else {
+        return Ok(());
+    };
+    let address = HeaderValue::try_from(source.to_string())
+        .map_err(|_| at("/sourceAddress", "not a valid header value"))?;
+    let is_trusted = client_info::belongs_to(&listener.trusted_proxies, source);
+    let makes_claims = headers
+        .keys()
+        .any(|name| client_info::is_claim(name.as_str()));
+    client_info::set_client_certificate(headers, None, is_trusted);
+    let sender = ClientInfo {
+        address: &address,
+        is_trusted,
+        is_secured: listener.tls,
+        makes_claims,
+        version: Version::HTTP_11,
+    };
+    client_info::set_forwarded(headers, &authority, true, sender);
+    Ok(())
+}
+
+/// Returns the listener named in the request. Falls back to the listener on the URL's port,
+/// then to the first listener with the URL's scheme, and then to the first listener.
+fn listener<'a>(
+    fields: &Fields<'_>,
+    uri: &Uri,
+    listeners: &'a [Listener],
+) -> Result<&'a Listener, FieldError> {
+    let given = fields
+        .get("listener")
+        .map(|_| fields.string("listener"))
+        .transpose()?;
+    let is_ipv6 = uri.host().is_some_and(|host| host.starts_with('['));
+    let is_https = uri.scheme_str() == Some("https");
+    let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+    let at_port = listeners
+        .iter()
+        .filter(|listener| listener.address.port() == port);
+    let found = match given {
+        Some(name) => listeners.iter().find(|listener| listener.name == name),
+        None => at_port
+            .min_by_key(|listener| listener.address.is_ipv6() != is_ipv6)
+            .or_else(|| listeners.iter().find(|listener| listener.tls == is_https))
+            .or(listeners.first()),
+    };
+    found.ok_or_else(|| {
+        let known: Vec<&str> = listeners
+            .iter()
+            .map(|listener| listener.name.as_str())
+            .collect();
+        at(
+            "/listener",
+            format!(
+                "this node has no such listener; available listeners: {}",
+                known.join(", ")
+            ),
+        )
+    })
+}
+
+/// Among the listeners on the same address as `named`, returns the one with the most specific
+/// hostname that accepts `host`.
+fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Option<&'a Listener> {
+    let shares = |other: &Listener| {
+        other.name == named.name || (other.address == named.address && named.address.port() != 0)
+    };
+    hostname::taking(
+        listeners.iter().filter(|other| shares(other)),
+        |other| other.hostname.as_deref(),
+        host,
+    )
+}
+
+/// Returns the host from the URL, falling back to the `Host` header. The host is normalized in the
+/// same way as in the proxy: it is lowercased, and any port or trailing dot is removed. Stores the
+/// original authority in `Host`.
+fn host(uri: &Uri, headers: &mut HeaderMap) -> Result<String, FieldError> {
+    if let Some(authority) = uri.authority() {
+        let field = HeaderValue::from_str(authority.as_str())
+            .map_err(|_| at("/url", "the host is not a valid header value"))?;
+        headers.insert(header::HOST, field);
+    }
+    let path = if uri.authority().is_some() {
+        "/url"
+    } else {
+        "/headers/host"
+    };
+    let mut given = headers.get_all(header::HOST).iter();
+    let Some(field) = given.next() else {
+        return Ok(String::new());
+    };
+    if given.next().is_some() {
+        return Err(at(
+            path,
+            "duplicate Host header; the proxy would respond with 400",
+        ));
+    }
+    let host = field.to_str().ok().and_then(hostname::host_of);
+    let host = host.ok_or_else(|| {
+        at(
+            path,
+            format!("{field:?} is not a valid host and port; the proxy would respond with 400"),
+        )
+    })?;
+    Ok(hostname::without_dot(host).to_ascii_lowercase())
+}
+
+/// Parses an object that maps header names to a value or a list of values.
+fn headers(value: Option<&Value>) -> Result<HeaderMap, FieldError> {
+    let mut headers = HeaderMap::new();
+    let Some(value) = value else {
+        return Ok(headers);
+    };
+    let object = value.as_object().ok_or_else(|| {
+        at(
+            "/headers",
+            format!("expected an object, found {}", type_of(value)),
+        )
+    })?;
+    for (text, values) in object {
+        let path = format!("/headers/{text}");
+        let name =
+            HeaderName::from_bytes(text.as_bytes()).map_err(|_| at(&path, "not a header name"))?;
+        let values = values
+            .as_array()
+            .map_or(std::slice::from_ref(values), Vec::as_slice);
+        for value in values {
+            let text = value.as_str().ok_or_else(|| {
+                at(
+                    &path,
+                    format!("expected a string, found {}", type_of(value)),
+                )
+            })?;
+            let value = HeaderValue::from_str(text).map_err(|_| at(&path, "not a header value"))?;
+            let appended = headers.try_append(name.clone(), value);
+            appended.map_err(|_| at("/headers", "too many headers"))?;
+        }
+    }
+    Ok(headers)
+}
+
+#[cfg(test)]
+mod tests;

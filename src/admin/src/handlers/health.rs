@@ -1,0 +1,397 @@
+//! Health checks.
+//!
+//! - `/readyz` reports the proxy's readiness. The proxy stays ready without a quorum, because it
+//!   keeps serving the last table. Control-plane problems, unreachable members, listeners without a certificate and
+//!   excluded endpoints appear as warnings.
+//! - `/readyz/control` reports only the control plane's readiness.
+//! - `/livez` only shows that the process is responsive.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use http::StatusCode;
+use http::request::Parts;
+
+use super::registries;
+use crate::Shared;
+use crate::access::accounts::{Refresh, authenticate};
+use crate::api::Readiness;
+use crate::cluster::{Listener, Phase};
+use crate::model::{Kind, Name};
+use crate::protocol::render::json_at;
+use crate::raft::ClusterStatus;
+use crate::table::Snapshot;
+use crate::upstream::{EndpointId, EndpointRegistry, ExclusionReport};
+
+/// The number of committed but unapplied entries above which a node is considered lagging.
+const LAG_ENTRIES_MAX: u64 = 1000;
+
+/// The maximum number of excluded endpoints that are listed individually in warnings.
+const EXCLUDED_MAX: usize = 20;
+
+/// `GET /livez`
+pub(crate) async fn livez() -> &'static str {
+    "ok\n"
+}
+
+/// `GET /readyz`
+pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> Response {
+    let may_read = may_read(&shared, &parts).await;
+    let mut reasons = match *shared.admin.phase.borrow() {
+        Phase::Serving if shared.admin.endpoints.awaits_first_checks() => {
+            vec!["starting: the initial endpoint health checks are in progress".to_owned()]
+        }
+        Phase::Serving => Vec::new(),
+        Phase::Starting => vec!["starting: no committed table is served yet".to_owned()],
+        Phase::Draining => vec!["draining: this node is stopping".to_owned()],
+    };
+    let status = shared.admin.cluster.status();
+    // A removed node never receives another table update, unless it joins again.
+    reasons.extend(
+        status
+            .removed
+            .iter()
+            .filter(|_| !shared.admin.cluster.is_ephemeral())
+            .map(|reason| format!("removed: {reason}")),
+    );
+    let mut warnings = visible(
+        control_reasons(&status, shared.admin.live.divergence()),
+        may_read,
+    );
+    let mut add = |summary: &str, details: Vec<String>| match may_read {
+        true => warnings.extend(details),
+        false => warnings.extend((!details.is_empty()).then(|| summary.to_owned())),
+    };
+    let silent = status.members.iter().filter(|member| member.is_missed());
+    let silent = silent.map(|it| format!("node {} at {} is unreachable", it.id, it.peer_address));
+    add("a member is unreachable", silent.collect());
+    let table = shared.admin.live.load();
+    add(
+        "a TLS listener has no certificate",
+        without_certificate(&shared.admin.listeners(), &table).collect(),
+    );
+    add(
+        "a certificate is not served by this node",
+        not_compiled(&table, Kind::Certificate, "is not served by")
+            .into_iter()
+            .collect(),
+    );
+    add(
+        "a policy refuses requests on this node",
+        not_compiled(&table, Kind::Policy, "refuses requests on")
+            .into_iter()
+            .collect(),
+    );
+    add(
+        "an endpoint gets no requests",
+        excluded(&shared.admin.endpoints, &table).collect(),
+    );
+    let registries = shared.admin.cluster.registries().into_iter();
+    add(
+        "a registry has a problem",
+        registries
+            .flat_map(|(_, registries)| registries::warnings(registries))
+            .collect(),
+    );
+    let breakers = shared
+        .admin
+        .endpoints
+        .open_breakers()
+        .into_iter()
+        .map(|(service, until)| {
+            let until = humantime::format_rfc3339_seconds(until);
+            format!(
+                "service {service}: its breaker is open until {until} because too many requests \
+                 failed"
+            )
+        });
+    add("the breaker of a service is open", breakers.collect());
+    report(&shared, visible(reasons, may_read), warnings)
+}
+
+async fn may_read(shared: &Shared, parts: &Parts) -> bool {
+    let client = authenticate(
+        shared,
+        &parts.headers,
+        parts.extensions.get(),
+        Refresh::Never,
+    )
+    .await;
+    client.is_ok_and(|client| client.sees_all())
+}
+
+/// Removes the details after the colon unless the client has read permission, because the details
+/// name resources, members and files.
+fn visible(mut reasons: Vec<String>, may_read: bool) -> Vec<String> {
+    for reason in reasons.iter_mut().filter(|_| !may_read) {
+        reason.truncate(reason.find(':').unwrap_or(reason.len()));
+    }
+    reasons
+}
+
+/// `GET /readyz/control`
+pub(crate) async fn readyz_control(State(shared): State<Arc<Shared>>, parts: Parts) -> Response {
+    let mut reasons = control_reasons(
+        &shared.admin.cluster.status(),
+        shared.admin.live.divergence(),
+    );
+    match *shared.admin.phase.borrow() {
+        Phase::Serving => {}
+        // Only a leader can report the commit index, so a node that has just started may wrongly
+        // appear up to date.
+        Phase::Starting => reasons.push("lagging: no committed table is served yet".to_owned()),
+        Phase::Draining => reasons.push("draining: this node is stopping".to_owned()),
+    }
+    report(
+        &shared,
+        visible(reasons, may_read(&shared, &parts).await),
+        Vec::new(),
+    )
+}
+
+fn report(shared: &Shared, reasons: Vec<String>, warnings: Vec<String>) -> Response {
+    let ready = reasons.is_empty();
+    let status = if ready {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
+    let revision = shared.admin.live.published().borrow().revision;
+    let body = Readiness {
+        ready,
+        reasons,
+        warnings,
+        revision,
+    };
+    json_at(status, revision, &body)
+}
+
+/// Returns a warning for each TLS listener that has no usable certificate. For a wildcard listener,
+/// any certificate counts, because the hosts that clients will request are unknown.
+fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterator<Item = String> {
+    let lacks_certificate = |listener: &&Listener| match listener
+        .hostname
+        .as_deref()
+        .filter(|hostname| !hostname.starts_with('*'))
+    {
+        _ if !listener.tls => false,
+        Some(host) => table.certificate_for(Some(host)).is_none(),
+        None => !table.has_certificates(),
+    };
+    listeners.iter().filter(lacks_certificate).map(|listener| {
+        let host = listener
+            .hostname
+            .as_deref()
+            .map(|hostname| format!(" for {hostname}"))
+            .unwrap_or_default();
+        format!(
+            "listener {:?} uses TLS, but the table has no certificate{host}: every handshake is \
+             refused",
+            listener.name
+        )
+    })
+}
+
+/// Returns a one-line summary of the resources of `kind` that this node cannot fully compile, for
+/// example because it cannot decrypt their secrets.
+fn not_compiled(table: &Snapshot, kind: Kind, effect: &str) -> Option<String> {
+    let mut failed = table.not_compiled().filter(|(key, _)| key.kind == kind);
+    let (key, reason) = failed.next()?;
+    let others = match failed.count() {
+        0 => String::new(),
+        count => format!(" ({count} more like it in /v1/table)"),
+    };
+    Some(format!("{key} {effect} this node: {reason}{others}"))
+}
+
+/// Returns warnings for the endpoints that this node excludes from load balancing.
+fn excluded(
+    endpoints: &EndpointRegistry,
+    table: &Snapshot,
+) -> impl Iterator<Item = String> + use<> {
+    let excluded = endpoints.excluded(table);
+    let more = excluded
+        .len()
+        .checked_sub(EXCLUDED_MAX)
+        .filter(|more| *more > 0);
+    let line = |(service, endpoint, report): (Name, EndpointId, ExclusionReport)| {
+        let since = humantime::format_rfc3339_seconds(report.since);
+        format!(
+            "service {service}: endpoint {endpoint} is {} since {since}: {}",
+            report.exclusion.as_str(),
+            report.reason
+        )
+    };
+    let rest =
+        more.map(|more| format!("{more} more endpoints are not receiving requests (see /metrics)"));
+    excluded
+        .into_iter()
+        .take(EXCLUDED_MAX)
+        .map(line)
+        .chain(rest)
+}
+
+/// Returns the control-plane problems that this node is aware of.
+fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<String> {
+    let mut reasons = Vec::new();
+    if let Some(reason) = &status.storage_failed {
+        reasons.push(format!("storage failed: {reason}"));
+    }
+    if let Some(reason) = &status.bootstrap_failed {
+        reasons.push(format!("no cluster: {reason}"));
+    } else if status.cluster_id.is_none() {
+        reasons.push("no cluster: this node does not belong to one yet".to_owned());
+    }
+    if status.leader.is_none() {
+        reasons.push("no leader".to_owned());
+    }
+    if !status.quorum {
+        reasons.push("no quorum".to_owned());
+    }
+    if let Some(reason) = &status.removed {
+        reasons.push(format!("removed: {reason}"));
+    }
+    if let Some(reason) = &status.diverged {
+        reasons.push(format!("diverged: {reason}"));
+    }
+    if let Some(what) = table {
+        reasons.push(format!(
+            "diverged: the routing table differed from the configuration, and was rebuilt: {what}"
+        ));
+    }
+    let lag = status.committed_index.saturating_sub(status.applied_index);
+    if lag > LAG_ENTRIES_MAX {
+        let own = status
+            .members
+            .iter()
+            .find(|member| member.id == status.node_id);
+        let address = own.map_or_else(String::new, |own| {
+            format!(
+                "; the other members reach this node at {}",
+                own.peer_address
+            )
+        });
+        reasons.push(format!(
+            "lagging: {lag} committed entries have not been applied yet{address}"
+        ));
+    }
+    reasons
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use bytes::Bytes;
+    use serde_json::json;
+
+    use super::*;
+    use crate::model::path::EscapedSlashes;
+    use crate::model::{
+        Command, CommandBody, Operation, ResourceKey, State as Resources, Timestamp, Transaction,
+    };
+    use crate::secrets::{Keyring, SecretLocation};
+
+    /// Builds a table with a certificate for `host`.
+    fn table_for(host: &str) -> Snapshot {
+        let keyring = Arc::new(Keyring::of_bytes(&[1]));
+        let name = Name::new("c").unwrap();
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = rcgen::CertificateParams::new(vec![host.to_owned()])
+            .unwrap()
+            .self_signed(&key)
+            .unwrap();
+        let place = SecretLocation {
+            kind: Kind::Certificate,
+            name: &name,
+            field: "privateKey",
+        };
+        let sealed = keyring.seal(place, &key.serialize_pem(), None).unwrap();
+        let spec = Bytes::from(
+            json!({"certificate": certificate.pem(), "privateKey": sealed.document()}).to_string(),
+        );
+        let put = Operation::Put {
+            key: ResourceKey::new(Kind::Certificate, name),
+            spec,
+        };
+        let body = CommandBody::Transaction(Transaction {
+            operations: vec![put],
+            ..Transaction::default()
+        });
+        let mut state = Resources::default();
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".into(),
+            body,
+        });
+        Snapshot::with_keyring(keyring).rebuilt(&state)
+    }
+
+    #[test]
+    fn warns_about_a_listener_without_a_certificate() {
+        let listener = |name: &str, hostname: Option<&str>, tls| Listener {
+            name: name.to_owned(),
+            address: SocketAddr::from(([127, 0, 0, 1], 443)),
+            hostname: hostname.map(str::to_owned),
+            tls,
+            redirect_to_https: None,
+            trusted_proxies: Vec::new(),
+            escaped_slashes: EscapedSlashes::Refuse,
+        };
+        let listeners = [
+            listener("plain", None, false),
+            listener("all", None, true),
+            listener("wild", Some("*.example.com"), true),
+            listener("exact", Some("a.example.com"), true),
+        ];
+        let named = |table: &Snapshot| {
+            let warnings: Vec<String> = without_certificate(&listeners, table).collect();
+            let named = |listener: &&Listener| {
+                warnings
+                    .iter()
+                    .any(|warning| warning.contains(&format!("{:?}", listener.name)))
+            };
+            listeners
+                .iter()
+                .filter(named)
+                .map(|listener| listener.name.as_str())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(named(&Snapshot::empty()), ["all", "wild", "exact"]);
+        assert_eq!(named(&table_for("b.example.com")), ["exact"]);
+        assert_eq!(named(&table_for("*.example.com")), [""; 0]);
+    }
+
+    #[test]
+    fn every_control_plane_problem_is_reported() {
+        let good = ClusterStatus {
+            cluster_id: Some(Arc::from("c1")),
+            leader: Some(1),
+            quorum: true,
+            committed_index: LAG_ENTRIES_MAX,
+            ..ClusterStatus::default()
+        };
+        assert!(control_reasons(&good, None).is_empty());
+        let bad = ClusterStatus {
+            storage_failed: Some("disk".to_owned()),
+            removed: Some("node 1".to_owned()),
+            diverged: Some("node 2".to_owned()),
+            committed_index: LAG_ENTRIES_MAX + 1,
+            ..ClusterStatus::default()
+        };
+        let reasons = control_reasons(&bad, Some(Arc::from("routes/x"))).join("; ");
+        for part in [
+            "storage failed: disk",
+            "no cluster",
+            "no leader",
+            "no quorum",
+            "removed: node 1",
+            "diverged: node 2",
+            "was rebuilt: routes/x",
+            "lagging: 1001",
+        ] {
+            assert!(reasons.contains(part), "{part} in {reasons}");
+        }
+    }
+}

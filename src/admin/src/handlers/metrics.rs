@@ -1,0 +1,90 @@
+//! `GET /metrics`, and the gauges that are computed for each scrape.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use http::header;
+
+use super::accounts::lasting_tokens;
+use crate::Shared;
+use crate::model::Timestamp;
+use crate::observe::Metrics;
+use crate::policy::limit_usage;
+use crate::protocol::body::offload;
+use crate::table::Snapshot;
+
+/// The maximum number of excluded endpoints, and of tokens, that get their own series.
+const SERIES_MAX: usize = 1_000;
+
+/// `GET /metrics`: the Prometheus text format.
+pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
+    let table = shared.admin.live.load();
+    let of_routes = Arc::clone(&table);
+    let cost = if table.uses_acme() { usize::MAX } else { 0 };
+    let certificates = offload(cost, move || Ok(of_routes.wanted_certificates())).await;
+    let rendered = shared.admin.metrics.render_sampled(|metrics| {
+        sample_cluster(&shared, metrics);
+        sample_proxy(&shared, &table, metrics);
+        for wanted in certificates.iter().flatten() {
+            let expiry = table.certificate_of(wanted).map_or(0, |it| it.not_after);
+            let family = &metrics.acme_certificate_expiry;
+            family
+                .with_label_values(&[wanted.name.as_str()])
+                .set(expiry);
+        }
+    });
+    let content_type = "text/plain; version=0.0.4; charset=utf-8";
+    ([(header::CONTENT_TYPE, content_type)], rendered).into_response()
+}
+
+fn sample_cluster(shared: &Shared, metrics: &Metrics) {
+    let members = shared.admin.cluster.status().members.into_iter();
+    // A series per ephemeral node would grow with churn.
+    let (ephemeral, numbered): (Vec<_>, Vec<_>) = members.partition(|it| it.is_ephemeral());
+    for (state, reachable) in [("reachable", true), ("silent", false)] {
+        let count = ephemeral
+            .iter()
+            .filter(|it| it.reachable == reachable)
+            .count();
+        metrics
+            .ephemeral_members
+            .with_label_values(&[state])
+            .set(count as i64);
+    }
+    for member in numbered {
+        let labels = [member.id.to_string(), member.role.as_str().to_owned()];
+        let gauge = metrics.member_reachable.with_label_values(&labels);
+        gauge.set(member.reachable.into());
+    }
+    let state = shared.admin.cluster.state();
+    for (account, id, end) in lasting_tokens(&state).take(SERIES_MAX) {
+        let gauge = (metrics.token_expiry).with_label_values(&[account.as_str(), id]);
+        gauge.set(end.seconds());
+    }
+}
+
+fn sample_proxy(shared: &Shared, table: &Snapshot, metrics: &Metrics) {
+    let excluded = shared.admin.endpoints.excluded(table);
+    for (service, endpoint, report) in excluded.into_iter().take(SERIES_MAX) {
+        let labels = [
+            service.to_string(),
+            endpoint.to_string(),
+            report.exclusion.as_str().to_owned(),
+        ];
+        let gauge = metrics.endpoint_excluded.with_label_values(&labels);
+        gauge.set(Timestamp::of(report.since).seconds());
+    }
+    for (policy, usage) in limit_usage(&shared.admin.limits, table) {
+        for (family, value) in [
+            (&metrics.rate_limit_keys, usage.keys as i64),
+            (&metrics.rate_limit_exhausted_keys, usage.exhausted as i64),
+            (
+                &metrics.rate_limit_remaining_min,
+                usage.remaining_min as i64,
+            ),
+        ] {
+            family.with_label_values(&[policy.as_str()]).set(value);
+        }
+    }
+}

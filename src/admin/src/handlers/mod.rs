@@ -1,0 +1,28 @@
+//! The request handlers, with one module per group of API calls. [`crate::calls`] maps
+//! paths to these handlers.
+
+pub(super) mod accounts;
+pub(super) mod backup;
+pub(super) mod certificates;
+pub(super) mod config_document;
+pub(super) mod config_reader;
+pub(super) mod config_upload;
+pub(super) mod endpoints;
+pub(super) mod explain;
+pub(super) mod health;
+pub(super) mod members;
+pub(super) mod metrics;
+pub(super) mod misdirected;
+pub(super) mod overview;
+pub(super) mod reads;
+pub(super) mod registration;
+pub(super) mod registries;
+pub(super) mod resources;
+pub(super) mod revisions;
+pub(super) mod rollback;
+mod rollback_plan;
+pub(super) mod route_path;
+pub(super) mod search;
+mod target;
+pub(super) mod transaction;
+pub(super) mod watch;

@@ -1,0 +1,15 @@
+//! The calls that combine the views of all members: status, traffic, live requests and audit lines.
+//!
+//! Health and traffic are not replicated, and members do disagree about them. A call therefore
+//! sends a query to every member ([`members`]), and lists the silent ones in `missing`. No quorum is
+//! needed, and no query is sent unless a client is waiting for it.
+
+pub(crate) mod audit;
+mod cluster_problems;
+pub(crate) mod members;
+mod problems;
+pub(super) mod report;
+mod resource_problems;
+pub(crate) mod status;
+pub(crate) mod tail;
+pub(crate) mod traffic;

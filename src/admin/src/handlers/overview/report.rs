@@ -1,0 +1,139 @@
+//! The facts that only a node itself knows.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::members::Reports;
+use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
+use crate::Shared;
+use crate::api::Alert;
+use crate::model::{Kind, NodeId, Timestamp};
+use crate::observe::RecentTraffic;
+use crate::protocol::render::{now, system_time};
+use crate::table::{Service, Snapshot};
+use crate::upstream::Exclusion;
+
+/// The maximum number of excluded endpoints, and of resources that are not served, in a report.
+const LISTED_MAX: usize = 1_000;
+
+/// A node's traffic and problems.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct NodeReport {
+    pub(super) traffic: RecentTraffic,
+    pub(super) excluded: Vec<Excluded>,
+    /// The problems that need no comparison with other nodes.
+    pub(super) problems: Vec<Alert>,
+}
+
+/// An endpoint that a node does not use.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Excluded {
+    pub(super) service: String,
+    pub(super) endpoint: String,
+    pub(super) exclusion: String,
+    pub(super) reason: String,
+    pub(super) since: String,
+}
+
+impl NodeReport {
+    pub(super) fn of(shared: &Shared) -> NodeReport {
+        let table = shared.admin.live.load();
+        let excluded = shared.admin.endpoints.excluded(&table).into_iter();
+        // A new endpoint is only waiting for its first check.
+        let excluded = excluded.filter(|(.., report)| report.exclusion != Exclusion::Unchecked);
+        let excluded = excluded.map(|(service, endpoint, report)| Excluded {
+            service: service.to_string(),
+            endpoint: endpoint.to_string(),
+            exclusion: report.exclusion.as_str().to_owned(),
+            reason: report.reason,
+            since: system_time(report.since),
+        });
+        let mut problems = node_problems(shared);
+        problems.extend(serving_problems(shared, &table));
+        NodeReport {
+            traffic: shared.admin.metrics.traffic_at(now()).recent(),
+            excluded: excluded.take(LISTED_MAX).collect(),
+            problems,
+        }
+    }
+}
+
+fn node_problems(shared: &Shared) -> Vec<Alert> {
+    let status = shared.admin.cluster.status();
+    let id = status.node_id;
+    let mut problems = Vec::new();
+    if let Some(reason) = status.storage_failed {
+        let text = format!("The storage of node {id} has failed");
+        problems.push(Rule::StorageFailed.critical(text, reason));
+    }
+    if let Some(difference) = shared.admin.live.divergence() {
+        let text = format!("Node {id} had to rebuild its routing table");
+        problems.push(Rule::Diverged.critical(text, &*difference));
+    }
+    let metrics = &shared.admin.metrics;
+    for (purpose, gauge) in [
+        ("peer", &metrics.peer_certificate_expiry),
+        ("admin", &metrics.admin_certificate_expiry),
+    ] {
+        let expiry = Timestamp::of_seconds(gauge.get());
+        if gauge.get() > 0 && is_near(expiry, CERTIFICATE_WARNING_DAYS) {
+            let phrase = expiry_phrase(expiry);
+            let text = format!("The {purpose} certificate of node {id} {phrase}");
+            let detail = "Replace its files; the node reloads them.";
+            problems.push(Rule::NodeCertificateExpiring.warning(text, detail));
+        }
+    }
+    problems
+}
+
+fn serving_problems(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
+    let failed = table.not_compiled();
+    let failed = failed.map(|(key, reason)| (key.clone(), reason.to_owned()));
+    let not_served = failed.chain(table.waiting()).map(|(key, reason)| {
+        let text = format!("{} {} is not served", key.kind, key.name);
+        let alert = Rule::ResourceNotServed.warning(text, reason);
+        alert.about(key.kind, key.name.as_str())
+    });
+    let breakers = shared.admin.endpoints.open_breakers().into_iter();
+    let breakers = breakers.map(|(service, _)| {
+        let text = format!("The breaker of service {service} is open");
+        let alert = Rule::BreakerOpen.critical(text, "Too many requests failed.");
+        alert.about(Kind::Service, service.as_str())
+    });
+    not_served.take(LISTED_MAX).chain(breakers).collect()
+}
+
+/// The nodes that exclude each endpoint of a service.
+pub(super) type Exclusions<'a> = BTreeMap<&'a str, Vec<(NodeId, &'a Excluded)>>;
+
+impl Reports<NodeReport> {
+    /// Returns the excluded endpoints by service.
+    pub(super) fn exclusions(&self) -> BTreeMap<&str, Exclusions<'_>> {
+        let mut services: BTreeMap<&str, Exclusions<'_>> = BTreeMap::new();
+        for (id, report) in &self.received {
+            for excluded in &report.excluded {
+                let endpoints = services.entry(&excluded.service).or_default();
+                let nodes = endpoints.entry(&excluded.endpoint).or_default();
+                nodes.push((*id, excluded));
+            }
+        }
+        services
+    }
+
+    /// Returns the number of each service's endpoints that any node excludes.
+    pub(crate) fn excluded_counts(&self) -> BTreeMap<&str, usize> {
+        let services = self.exclusions().into_iter();
+        services.map(|(name, it)| (name, it.len())).collect()
+    }
+}
+
+/// Returns the number of a service's endpoints that have a weight.
+pub(crate) fn endpoint_count(shared: &Shared, service: &Service) -> usize {
+    let endpoints = shared.admin.endpoints.endpoints(service).into_iter();
+    let weighted = endpoints.filter(|endpoint| endpoint.weight > 0);
+    let ids: BTreeSet<_> = weighted.map(|endpoint| endpoint.id).collect();
+    ids.len()
+}

@@ -1,0 +1,262 @@
+//! Finds the problems of routes, services, registries and certificates.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use itertools::Itertools as _;
+
+use super::members::Reports;
+use super::problems::{
+    CERTIFICATE_WARNING_DAYS, DAY_MILLIS, Rule, expiry_phrase, is_near, node_list,
+};
+use super::report::{Exclusions, NodeReport, endpoint_count};
+use crate::Shared;
+use crate::access::Principal;
+use crate::api::Alert;
+use crate::model::kinds::columns::joined;
+use crate::model::schema::walk::references_in;
+use crate::model::{Kind, Name, NodeId, ResourceKey, Revision, State, Timestamp};
+use crate::observe::{Counts, FAILING_SHARE, Range};
+use crate::protocol::render::{now, time};
+use crate::table::{Certificate, Snapshot};
+
+/// The number of 5xx responses below which a route does not count as failing.
+const ERRORS_MIN: u64 = 5;
+/// The longest time between a change and a failure that is attributed to it.
+const CAUSE_MILLIS_MAX: u64 = 300_000;
+const RENEWAL_WARNING_DAYS: u64 = 7;
+
+/// The recent requests of a route on all nodes.
+#[derive(Default)]
+struct RouteTotal {
+    counts: Counts,
+    failing_since: Option<u64>,
+    failing_nodes: BTreeSet<NodeId>,
+}
+
+/// Returns the routes with too many 5xx responses, worst first.
+pub(super) fn of_routes(
+    reports: &Reports<NodeReport>,
+    state: &State,
+    client: &Principal,
+) -> Vec<Alert> {
+    let mut routes: BTreeMap<(&str, &str), RouteTotal> = BTreeMap::new();
+    for (id, report) in &reports.received {
+        for recent in &report.traffic.pairs {
+            let key = (recent.pair.kind.as_str(), recent.pair.route.as_str());
+            let total = routes.entry(key).or_default();
+            total.counts += recent.counts;
+            if recent.counts.error_share() > FAILING_SHARE {
+                total.failing_nodes.insert(*id);
+                let starts = total.failing_since.into_iter().chain(recent.failing_since);
+                total.failing_since = starts.min();
+            }
+        }
+    }
+    let failing = routes.into_iter().filter(|(_, total)| {
+        total.counts.errors() >= ERRORS_MIN && total.counts.error_share() > FAILING_SHARE
+    });
+    let worst_first = failing.sorted_by_key(|(_, total)| std::cmp::Reverse(total.counts.errors()));
+    let alerts = worst_first.filter_map(|((kind, name), total)| {
+        let key = ResourceKey::new(kind.parse().ok()?, Name::in_effect(name).ok()?);
+        let exists = name.contains(':') || state.get(&key).is_some();
+        exists.then(|| failing_route(&key, total, reports.received.len(), state, client))
+    });
+    alerts.collect()
+}
+
+fn failing_route(
+    key: &ResourceKey,
+    total: RouteTotal,
+    node_count: usize,
+    state: &State,
+    client: &Principal,
+) -> Alert {
+    let percent = total.counts.error_share() * 100.0;
+    let text = format!("Route {} fails {percent:.1}% of requests", key.name);
+    let since = (total.failing_since).map(|seconds| Timestamp(seconds.saturating_mul(1000)));
+    let cause = since.and_then(|since| change_before(state, key, since));
+    let nodes: Vec<NodeId> = total.failing_nodes.into_iter().collect();
+    let is_hidden = |changed: &ResourceKey| !client.sees(changed.name.as_str());
+    let mut detail = match &cause {
+        Some((_, changed)) if is_hidden(changed) => {
+            "Began after a change of a resource outside your scope.".to_owned()
+        }
+        Some((revision, changed)) => describe_cause(state, *revision, changed, key),
+        None => "Neither it nor a resource that it refers to had just changed.".to_owned(),
+    };
+    if nodes.len() < node_count {
+        detail = format!("{detail} Seen on {}.", node_list(&nodes));
+    }
+    let cause = cause.filter(|(_, changed)| !is_hidden(changed));
+    let alert = Rule::RouteFailing.critical(text, detail);
+    Alert {
+        nodes,
+        since: since.map(time),
+        revision: cause.map(|(revision, _)| revision),
+        ..alert.about(key.kind, key.name.as_str())
+    }
+}
+
+fn describe_cause(
+    state: &State,
+    revision: Revision,
+    changed: &ResourceKey,
+    route: &ResourceKey,
+) -> String {
+    let name = match changed == route {
+        true => "it".to_owned(),
+        false => format!("{} {}", changed.kind, changed.name),
+    };
+    let began = format!("Began after revision {revision}");
+    match state.get(changed).map(|stored| stored.revision) {
+        None => format!("{began}; {name} is deleted."),
+        Some(latest) if latest == revision => format!("{began} changed {name}."),
+        Some(latest) => format!(
+            "{began} changed {name}. Revision {latest} has changed it again, which takes 40 seconds to show here."
+        ),
+    }
+}
+
+/// Returns the last change of a route, or of a resource that it uses, shortly before a failure
+/// began in the slot that starts at `since`.
+fn change_before(
+    state: &State,
+    route: &ResourceKey,
+    since: Timestamp,
+) -> Option<(Revision, ResourceKey)> {
+    let used = |key: &ResourceKey| {
+        let stored = state.get(key).into_iter();
+        stored.flat_map(|it| references_in(it.key.kind, &it.spec).map(|found| found.target))
+    };
+    let mut related: BTreeSet<ResourceKey> = used(route).collect();
+    related.extend(related.iter().flat_map(used).collect_vec());
+    related.insert(route.clone());
+    let latest = since.plus_millis(Range::FiveMinutes.step() * 1000);
+    let earlier = state.history().rev().skip_while(|entry| entry.at > latest);
+    let mut recent = earlier.take_while(|entry| entry.at.plus_millis(CAUSE_MILLIS_MAX) >= since);
+    recent.find_map(|entry| {
+        let listed = entry.changes.iter().map(|change| &change.key);
+        // The history does not list the changes of a large revision.
+        let stored = related.iter().filter_map(|key| state.get(key));
+        let stored = stored.filter(|resource| resource.revision == entry.revision);
+        let changed = listed.chain(stored.map(|resource| &resource.key));
+        let key = changed
+            .filter(|key| related.contains(key))
+            .max_by_key(|key| *key == route)?;
+        Some((entry.revision, key.clone()))
+    })
+}
+
+/// Returns one problem for each service with excluded endpoints.
+pub(super) fn of_services(
+    shared: &Shared,
+    reports: &Reports<NodeReport>,
+    table: &Snapshot,
+) -> Vec<Alert> {
+    let services = reports.exclusions().into_iter();
+    let alerts = services.filter_map(|(name, endpoints)| {
+        let service = table.service(&Name::in_effect(name).ok()?)?;
+        let total = endpoint_count(shared, service);
+        degraded_service(name, &endpoints, total, reports)
+    });
+    alerts.collect()
+}
+
+fn degraded_service(
+    name: &str,
+    endpoints: &Exclusions<'_>,
+    total: usize,
+    reports: &Reports<NodeReport>,
+) -> Option<Alert> {
+    let (endpoint, views) = endpoints.iter().rev().max_by_key(|(_, it)| it.len())?;
+    let (_, first) = views.iter().min_by_key(|(_, view)| &view.since)?;
+    let nodes: Vec<NodeId> = views.iter().map(|(id, _)| *id).collect();
+    let is_everywhere = |count| count == reports.received.len() + reports.missing.len();
+    let lost = endpoints.values().filter(|it| is_everywhere(it.len()));
+    let excluded_by_node = endpoints.values().flatten().counts_by(|(id, _)| *id);
+    let without_any = excluded_by_node.into_iter().filter(|(_, it)| *it >= total);
+    let without_any = without_any.map(|(id, _)| id).sorted().collect_vec();
+    let text = match lost.count() {
+        _ if !without_any.is_empty() && !is_everywhere(without_any.len()) => {
+            format!(
+                "Service {name} has no endpoints on {}",
+                node_list(&without_any)
+            )
+        }
+        0 => format!("An endpoint of {name} is down on {}", node_list(&nodes)),
+        lost => format!(
+            "Service {name} has {} of {total} endpoints",
+            total.saturating_sub(lost)
+        ),
+    };
+    let place = match is_everywhere(nodes.len()) {
+        true => "all nodes".to_owned(),
+        false => node_list(&nodes),
+    };
+    let more = match endpoints.len() - 1 {
+        0 => String::new(),
+        more => format!(" Other excluded endpoints: {more}."),
+    };
+    let reason = first.reason.trim_start_matches(&format!("{endpoint}: "));
+    let detail = format!(
+        "{endpoint} is {} on {place}: {reason}.{more}",
+        first.exclusion
+    );
+    let alert = Rule::EndpointExcluded.warning(text, detail);
+    Some(Alert {
+        nodes,
+        since: Some(first.since.clone()),
+        ..alert
+            .critical_if(!without_any.is_empty())
+            .about(Kind::Service, name)
+    })
+}
+
+/// Returns one problem for each registry whose queries fail.
+pub(super) fn of_registries(shared: &Shared) -> impl Iterator<Item = Alert> {
+    let registries = shared.admin.cluster.registries().into_iter();
+    let registries = registries.flat_map(|(_, registries)| registries);
+    registries.filter_map(|status| {
+        let text = format!("Registry {} has a problem", status.name);
+        let alert = Rule::RegistryFailing.warning(text, status.problems.first()?);
+        Some(alert.about(Kind::Discovery, &status.name))
+    })
+}
+
+/// Returns the certificates that expire soon, and the automatic ones that are missing.
+pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Alert> {
+    let wanted = table.wanted_certificates();
+    let automatic: BTreeSet<&Name> = wanted.iter().map(|it| &it.name).collect();
+    let stored = state.resources_after(Kind::Certificate, None);
+    let manual = stored.map(|it| &it.key.name);
+    let manual = manual.filter(|name| !automatic.contains(name));
+    let manual = manual.filter_map(|name| {
+        let certificate = table.certificate(name)?;
+        let days = CERTIFICATE_WARNING_DAYS;
+        expiring(Rule::CertificateExpiring, name, certificate, days)
+    });
+    let not_renewed = wanted.iter().filter_map(|wanted| {
+        let name = &wanted.name;
+        let Some(certificate) = table.certificate_of(wanted) else {
+            let text = format!("Certificate {name} has not been issued");
+            let detail = format!("It is needed for {}.", joined(&wanted.hosts));
+            let alert = Rule::CertificateNotRenewed.warning(text, detail);
+            return Some(alert.about(Kind::Certificate, name.as_str()));
+        };
+        // A short-lived certificate is always close to its expiry.
+        let lifetime = (certificate.not_after).abs_diff(certificate.not_before) * 1000;
+        let days = RENEWAL_WARNING_DAYS.min(lifetime / 5 / DAY_MILLIS);
+        expiring(Rule::CertificateNotRenewed, name, certificate, days)
+    });
+    manual.chain(not_renewed).collect()
+}
+
+fn expiring(rule: Rule, name: &Name, certificate: &Certificate, days: u64) -> Option<Alert> {
+    let expiry = Timestamp::of_seconds(certificate.not_after);
+    is_near(expiry, days).then(|| {
+        let text = format!("Certificate {name} {}", expiry_phrase(expiry));
+        let alert = rule.warning(text, format!("It covers {}.", joined(&certificate.hosts)));
+        let alert = alert.critical_if(expiry < now());
+        alert.about(Kind::Certificate, name.as_str())
+    })
+}

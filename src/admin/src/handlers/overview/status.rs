@@ -1,0 +1,123 @@
+//! `GET /v1/status`: the members, the number of resources, and all current problems.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use axum::Extension;
+use axum::extract::State as Shares;
+use axum::response::Response;
+use http::StatusCode;
+
+use super::members::{Query, Reports};
+use super::report::NodeReport;
+use super::traffic::{figures, recent_counts, visible_routes};
+use super::{cluster_problems, resource_problems};
+use crate::Shared;
+use crate::access::Principal;
+use crate::api::{self, Alert};
+use crate::handlers::reads::member;
+use crate::model::access::Role;
+use crate::model::{Kind, Revision, Selection, State};
+use crate::protocol::body::offload;
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::json_at;
+use crate::raft::{ClusterStatus, MemberStatus};
+
+const PROBLEMS_MAX: usize = 100;
+
+type KindCounts = BTreeMap<String, usize>;
+
+/// The numbers of resources at one revision, by selection. Counting visits every resource.
+#[derive(Debug, Default)]
+pub(crate) struct CountCache(Mutex<(Revision, HashMap<String, KindCounts>)>);
+
+impl CountCache {
+    fn counts(&self, state: &State, selection: &Selection) -> KindCounts {
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.0 != state.revision() {
+            *cache = (state.revision(), HashMap::new());
+        }
+        let count = |kind| selection.resources_after(state, kind, None).count();
+        let count_all = || Kind::SERVED.map(|it| (it.to_string(), count(it))).into();
+        let entry = cache.1.entry(selection.to_string());
+        entry.or_insert_with(count_all).clone()
+    }
+}
+
+/// `GET /v1/status`
+pub(crate) async fn get(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let reports = Reports::of_all(&shared, &Query::Status);
+    let (reports, ()) = tokio::join!(reports, shared.admin.cluster.refresh_status());
+    offload(usize::MAX, move || {
+        let status = status(&shared, &call.principal, reports);
+        Ok(json_at(StatusCode::OK, status.revision, &status))
+    })
+    .await
+}
+
+fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> api::Status {
+    let cluster = shared.admin.cluster.status();
+    let state = shared.admin.cluster.state();
+    let mut problems = problems(shared, client, &cluster, &state, &reports);
+    if client.role == Role::Admin {
+        problems.extend(cluster_problems::of_tokens(&state));
+    }
+    problems.retain(|alert| {
+        let resource = alert.resource.as_ref().and_then(|it| it.split_once('/'));
+        resource.is_none_or(|(_, name)| client.sees(name))
+    });
+    problems.sort_by_key(|alert| alert.severity != "critical");
+    let problem_count = problems.len();
+    problems.truncate(PROBLEMS_MAX);
+    for alert in &mut problems {
+        alert.detail = client.censor(&alert.detail);
+    }
+    let filter = visible_routes(client);
+    let node = |status: MemberStatus| {
+        let report = reports.received.iter().find(|(id, _)| *id == status.id);
+        api::NodeStatus {
+            traffic: report.map(|(_, report)| figures(&recent_counts(report, &filter))),
+            member: member(status),
+        }
+    };
+    let selection = client.visible(Selection::default());
+    api::Status {
+        cluster_name: cluster.cluster_name.to_string(),
+        node_id: cluster.node_id,
+        leader: cluster.leader,
+        revision: state.revision(),
+        counts: shared.counts.counts(&state, &selection),
+        nodes: cluster.members.into_iter().map(node).collect(),
+        problems,
+        problem_count,
+        missing: reports.missing,
+    }
+}
+
+fn problems(
+    shared: &Shared,
+    client: &Principal,
+    cluster: &ClusterStatus,
+    state: &State,
+    reports: &Reports<NodeReport>,
+) -> Vec<Alert> {
+    let table = shared.admin.live.load();
+    let mut problems = cluster_problems::of_members(shared, cluster, state);
+    problems.extend(resource_problems::of_routes(reports, state, client));
+    problems.extend(resource_problems::of_services(shared, reports, &table));
+    let mut reported: BTreeMap<&str, Alert> = BTreeMap::new();
+    for (id, report) in &reports.received {
+        for alert in &report.problems {
+            let merged = reported.entry(&alert.text).or_insert_with(|| alert.clone());
+            merged.nodes.push(*id);
+        }
+    }
+    problems.extend(reported.into_values());
+    problems.extend(resource_problems::of_registries(shared));
+    problems.extend(resource_problems::of_certificates(state, &table));
+    problems
+}

@@ -1,0 +1,242 @@
+//! `GET /v1/tail`: streams samples of the requests that all members handle.
+//!
+//! The node polls the members only as fast as the client reads, so nothing piles up.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::{StreamExt as _, stream};
+use itertools::Itertools as _;
+use serde_json::Value;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+use super::members::{Query, Reports};
+use super::traffic::route_filter;
+use crate::Shared;
+use crate::access::Principal;
+use crate::access::accounts::is_current;
+use crate::api::{JsonObject, TailNotice};
+use crate::cluster::Phase;
+use crate::model::secret_text::HIDDEN;
+use crate::model::{Kind, NodeId, hostname, units};
+use crate::observe::{POLL_TIMEOUT, TailFilter};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::text;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const DURATION_MAX: Duration = Duration::from_secs(600);
+/// The idle time after which an empty line is sent, so that proxies keep the connection open.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A member's new entries, and the number of requests that it skipped.
+type Polled = (Vec<JsonObject>, u64);
+
+/// `GET /v1/tail?route=&service=&host=&status=&minDuration=&limit=`
+pub(crate) async fn get(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let filter = filter(&call)?;
+    let requests_left = call.parameters.number("limit", usize::MAX, usize::MAX)?;
+    call.confirm(&shared).await?;
+    let mut tail = Tail {
+        node: shared.admin.cluster.status().node_id,
+        shared,
+        client: call.principal,
+        id: fastrand::u64(..),
+        filter,
+        requests_left,
+        missing: BTreeSet::new(),
+        ends_at: Instant::now() + DURATION_MAX,
+        polled_at: Instant::now(),
+    };
+    let first = tail.poll().await;
+    if let Some(own) = first.missing.iter().find(|it| it.id == tail.node) {
+        let detail = format!("this node cannot start a tail: {}", own.reason);
+        return Err(Problem::unavailable(detail));
+    }
+    // The empty line makes proxies pass on the headers.
+    let first = format!("\n{}", tail.lines(first));
+    let pieces = stream::iter([first]).chain(stream::unfold(Some(tail), Tail::next));
+    let headers = [
+        ("content-type", "application/x-ndjson"),
+        ("x-accel-buffering", "no"),
+    ];
+    Ok((headers, Body::from_stream(pieces.map(Ok::<_, Infallible>))).into_response())
+}
+
+fn filter(call: &Call) -> Result<TailFilter, Problem> {
+    let invalid = |name: &str, expected: &str| {
+        let given = call.parameters.get(name).unwrap_or_default();
+        Problem::malformed(format!(
+            "query parameter {name:?} must be {expected}, not {given:?}"
+        ))
+    };
+    let statuses = call.parameters.get("status").map(statuses);
+    let duration = call.parameters.get("minDuration").map(units::duration);
+    let host = call.parameters.get("host").map(|text| {
+        let text = hostname::to_ascii(text);
+        Some(hostname::without_dot(hostname::host_of(&text)?).to_ascii_lowercase())
+    });
+    Ok(TailFilter {
+        routes: route_filter(call)?,
+        host: (host.map(|it| it.ok_or_else(|| invalid("host", "a host name")))).transpose()?,
+        statuses: (statuses.unwrap_or(Some((0, u16::MAX))))
+            .ok_or_else(|| invalid("status", "a status such as 404, or a class such as 5xx"))?,
+        seconds_min: (duration.unwrap_or(Some(Duration::ZERO)))
+            .ok_or_else(|| invalid("minDuration", "a duration such as 250ms"))?
+            .as_secs_f64(),
+    })
+}
+
+/// Parses `404` or `5xx` into the lowest and the highest status.
+fn statuses(text: &str) -> Option<(u16, u16)> {
+    let text = text.to_ascii_lowercase();
+    let bound = |digits| {
+        let status: u16 = text.replacen("xx", digits, 1).parse().ok()?;
+        (100..600).contains(&status).then_some(status)
+    };
+    bound("00").zip(bound("99"))
+}
+
+/// The state of one client's tail. Dropping it ends the tail on all members.
+struct Tail {
+    shared: Arc<Shared>,
+    client: Arc<Principal>,
+    /// This node's ID.
+    node: NodeId,
+    id: u64,
+    filter: TailFilter,
+    requests_left: usize,
+    /// The members that the client knows to be missing.
+    missing: BTreeSet<NodeId>,
+    ends_at: Instant,
+    polled_at: Instant,
+}
+
+impl Tail {
+    /// Returns the next piece of the stream. Also returns the tail, unless this is the last piece.
+    async fn next(tail: Option<Tail>) -> Option<(String, Option<Tail>)> {
+        let mut tail = tail?;
+        let keep_alive_at = Instant::now() + KEEP_ALIVE_INTERVAL;
+        while Instant::now() < keep_alive_at {
+            if let Some(reason) = tail.end_reason() {
+                return Some((notice("ended", tail.node, 0, reason), None));
+            }
+            sleep(POLL_INTERVAL).await;
+            let pause = std::mem::replace(&mut tail.polled_at, Instant::now()).elapsed();
+            if pause > POLL_TIMEOUT {
+                let seconds = pause.as_secs();
+                let detail =
+                    format!("the client did not read for {seconds} s, so requests are missing");
+                return Some((notice("skipped", tail.node, 0, &detail), Some(tail)));
+            }
+            let polled = tail.poll().await;
+            let lines = tail.lines(polled);
+            if !lines.is_empty() && is_current(&tail.shared, &tail.client) {
+                return Some((lines, Some(tail)));
+            }
+        }
+        Some(("\n".to_owned(), Some(tail)))
+    }
+
+    fn end_reason(&self) -> Option<&'static str> {
+        if self.requests_left == 0 {
+            Some("the limit is reached")
+        } else if Instant::now() >= self.ends_at {
+            Some("a tail ends after 10 minutes")
+        } else if *self.shared.admin.phase.borrow() == Phase::Draining {
+            Some("the node is stopping")
+        } else {
+            (!is_current(&self.shared, &self.client)).then_some("the credential is no longer valid")
+        }
+    }
+
+    async fn poll(&self) -> Reports<Polled> {
+        Reports::unshared(&self.shared, &Query::PollTail(self.id, self.filter.clone())).await
+    }
+
+    fn lines(&mut self, reports: Reports<Polled>) -> String {
+        let mut lines = String::new();
+        for node in reports.missing {
+            if self.missing.insert(node.id) {
+                let detail = format!("node {} is not included: {}", node.id, node.reason);
+                lines += &notice("missing", node.id, 0, &detail);
+            }
+        }
+        let mut entries = Vec::new();
+        for (id, (new, skipped)) in reports.received {
+            if self.missing.remove(&id) {
+                lines += &notice("resumed", id, 0, &format!("node {id} is included again"));
+            }
+            if skipped > 0 {
+                let detail = format!("node {id} skipped {skipped} requests");
+                lines += &notice("skipped", id, skipped, &detail);
+            }
+            entries.extend(new);
+        }
+        let time = |entry: &JsonObject| entry.get("time").map(Value::to_string);
+        let entries = entries.into_iter().sorted_by_cached_key(time);
+        for mut entry in entries.take(self.requests_left) {
+            self.requests_left -= 1;
+            self.censor(&mut entry);
+            lines += &text(&entry);
+            lines.push('\n');
+        }
+        lines
+    }
+
+    /// Hides what the client could not read in the resources themselves.
+    fn censor(&self, entry: &mut JsonObject) {
+        let Some(scope) = &self.client.scope else {
+            return;
+        };
+        for (field, kind, details) in [
+            ("policy", Kind::Policy, &["refusal", "errorDetail"][..]),
+            ("service", Kind::Service, &["endpoint", "errorDetail"]),
+            ("consumer", Kind::Consumer, &["credential"]),
+        ] {
+            let name = entry.get(field).and_then(Value::as_str);
+            let Some(name) = name.filter(|name| !name.is_empty() && !scope.owns(name)) else {
+                continue;
+            };
+            let unknown = (!scope.knows(kind, name)).then_some(field);
+            for field in details.iter().copied().chain(unknown) {
+                entry.entry(field).and_modify(|it| *it = HIDDEN.into());
+            }
+        }
+        if let Some(Value::String(detail)) = entry.get_mut("errorDetail") {
+            *detail = self.client.censor(detail);
+        }
+    }
+}
+
+impl Drop for Tail {
+    fn drop(&mut self) {
+        self.shared.admin.metrics.tails.end(self.id);
+        let shared = Arc::clone(&self.shared);
+        let query = Query::EndTail(self.id);
+        // The task ends within a second. Without it, the members would wait for the tail to expire.
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn(async move { Reports::<()>::unshared(&shared, &query).await });
+        }
+    }
+}
+
+fn notice(notice: &str, node: NodeId, count: u64, detail: &str) -> String {
+    let notice = TailNotice {
+        notice: notice.to_owned(),
+        node,
+        count,
+        detail: detail.to_owned(),
+    };
+    text(&notice) + "\n"
+}

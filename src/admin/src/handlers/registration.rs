@@ -1,0 +1,304 @@
+//! Self-registration of service endpoints.
+//!
+//! The same call registers and renews an endpoint. Only calls that change something are written to
+//! the log.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::response::Response;
+use bytes::Bytes;
+use http::StatusCode;
+use serde_json::Value;
+use tokio::time::timeout_at;
+
+use super::target::Segments;
+use crate::Shared;
+use crate::api::RegistrationResult;
+use crate::model::spec::{canonical, format_duration, parse_registration};
+use crate::model::spelling::suggested_resource;
+use crate::model::{
+    CommandBody, ENDPOINT_ID_BYTES_MAX, ENDPOINTS_MAX, ENDPOINTS_PER_SOURCE_MAX, EndpointChange,
+    EndpointChanges, EndpointSource, Kind, Name, Outcome, ResourceKey, State as Resources,
+};
+use crate::protocol::body::Received;
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::json_at;
+use crate::raft::ReadError;
+use crate::write::propose;
+use crate::write::write_result::Served;
+
+/// `PUT /v1/services/{service}/endpoints/{id}`: registers an endpoint, or renews its registration.
+pub(crate) async fn put(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments((service, id)): Segments<(String, String)>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    let waits = waits_for_all(&call)?;
+    call.principal.check_name(Kind::Service, &service)?;
+    check_id(&id)?;
+    let (document, _) = Received::read(&parts, body, &shared.bodies, call.deadline)
+        .await?
+        .json()
+        .await?;
+    let registration = parse_registration(&document)
+        .map_err(Problem::invalid)?
+        .spec;
+    if let Some(scope) = &call.principal.scope {
+        scope.check_address(&registration.address)?;
+    }
+    let document =
+        canonical(&registration.document()).map_err(|error| Problem::invalid(vec![error]))?;
+    let (mut state, source) = source_of(&shared, &call, &service).await?;
+    if waits {
+        // The local state may not yet reflect a recent change or removal made through another node.
+        state = shared
+            .admin
+            .cluster
+            .read(call.deadline)
+            .await
+            .map_err(not_read)?;
+    }
+    let key = (source.clone(), id.clone());
+    let present = state.endpoints().get(&key);
+    check_replaced(&call, present)?;
+    let mut status = StatusCode::OK;
+    let mut change = Change::none(&state);
+    if present != Some(&document) {
+        let is_full = present.is_none()
+            && (state.endpoints().count_of(&source) >= ENDPOINTS_PER_SOURCE_MAX
+                || state.endpoints().count() >= ENDPOINTS_MAX);
+        if is_full {
+            let detail = format!(
+                "a service can have at most {ENDPOINTS_PER_SOURCE_MAX} registered endpoints, \
+                 and the cluster at most {ENDPOINTS_MAX}"
+            );
+            return Err(Problem::conflict(detail));
+        }
+        let is_new = present.is_none();
+        // The local state may have been stale, so use the write's outcome to decide whether the
+        // endpoint is new.
+        change = write(&shared, &call, source, vec![(id, document)], Vec::new()).await?;
+        if is_new && change.is_made {
+            status = StatusCode::CREATED;
+        }
+    }
+    let unconfirmed = shared.admin.cluster.renew_endpoint(key);
+    // Report a problem once half the TTL has passed without confirmation, so that the service still
+    // has time to renew at another node.
+    let is_confirmed = unconfirmed < registration.ttl / 2;
+    let body = RegistrationResult {
+        ttl: Some(format_duration(registration.ttl)),
+        confirmed: Some(is_confirmed),
+        ..RegistrationResult::default()
+    };
+    Ok(respond(&shared, &call, change, waits, status, body).await)
+}
+
+/// `DELETE /v1/services/{service}/endpoints/{id}`: returns 200 even if the endpoint does not exist,
+/// so that a service that is shutting down does not need to handle that case.
+pub(crate) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments((service, id)): Segments<(String, String)>,
+) -> Result<Response, Problem> {
+    let waits = waits_for_all(&call)?;
+    call.principal.check_name(Kind::Service, &service)?;
+    check_id(&id)?;
+    let (_, source) = source_of(&shared, &call, &service).await?;
+    // The local state may not yet reflect a recent registration made through another node.
+    let state = shared
+        .admin
+        .cluster
+        .read(call.deadline)
+        .await
+        .map_err(not_read)?;
+    let present = state.endpoints().get(&(source.clone(), id.clone()));
+    check_replaced(&call, present)?;
+    let change = if present.is_some() {
+        write(&shared, &call, source, Vec::new(), vec![id]).await?
+    } else {
+        Change::none(&state)
+    };
+    let body = RegistrationResult::default();
+    Ok(respond(&shared, &call, change, waits, StatusCode::OK, body).await)
+}
+
+/// Rejects a change to a `stored` registration that the client's scope could not have made.
+fn check_replaced(call: &Call, stored: Option<&Bytes>) -> Result<(), Problem> {
+    let Some((scope, stored)) = call.principal.scope.as_ref().zip(stored) else {
+        return Ok(());
+    };
+    let stored: Value = serde_json::from_slice(stored).unwrap_or_default();
+    Ok(scope.check_address(stored["address"].as_str().unwrap_or_default())?)
+}
+
+fn waits_for_all(call: &Call) -> Result<bool, Problem> {
+    call.parameters.choice("wait", "live", "commit")
+}
+
+fn check_id(id: &str) -> Result<(), Problem> {
+    let is_valid = !id.is_empty()
+        && id.len() <= ENDPOINT_ID_BYTES_MAX
+        && id.bytes().all(|byte| byte.is_ascii_graphic());
+    let message = format!(
+        "an endpoint id must consist of 1 to {ENDPOINT_ID_BYTES_MAX} visible ASCII characters"
+    );
+    if is_valid {
+        Ok(())
+    } else {
+        Err(Problem::malformed(message))
+    }
+}
+
+/// Returns a state that contains the service, and the source under which its registrations are
+/// stored.
+async fn source_of(
+    shared: &Shared,
+    call: &Call,
+    service: &str,
+) -> Result<(Resources, EndpointSource), Problem> {
+    let name = Name::new(service).map_err(|error| {
+        let reason = if service.contains(':') {
+            "such names are generated by a registry's `routes`".to_owned()
+        } else {
+            error.to_string()
+        };
+        Problem::not_found(format!(
+            "service {service:?} cannot accept registrations: {reason}"
+        ))
+    })?;
+    let source = |state: &Resources| {
+        let resource = state.get(&ResourceKey::new(Kind::Service, name.clone()))?;
+        Some(EndpointSource::Registration {
+            service: name.clone(),
+            created_revision: resource.created_revision,
+        })
+    };
+    let local = shared.admin.cluster.state();
+    if let Some(source) = source(&local) {
+        return Ok((local, source));
+    }
+    // The service may have just been created through another node.
+    let state = shared
+        .admin
+        .cluster
+        .read(call.deadline)
+        .await
+        .map_err(not_read)?;
+    let Some(source) = source(&state) else {
+        let suggestion = call
+            .principal
+            .censor(&suggested_resource(&name, Kind::Service, &state));
+        let advice = if suggestion.is_empty() {
+            ": create the service first (it does not need any endpoints)"
+        } else {
+            &suggestion
+        };
+        return Err(Problem::not_found(format!(
+            "there is no service {service:?}{advice}"
+        )));
+    };
+    Ok((state, source))
+}
+
+fn not_read(error: ReadError) -> Problem {
+    Problem::unavailable(format!(
+        "nothing was changed: the cluster currently has no leader ({error})"
+    ))
+}
+
+/// The effect of a call on the registrations.
+struct Change {
+    is_made: bool,
+    /// An endpoints version that includes the result, or `None` if this node did not learn the
+    /// version in time.
+    version: Option<u64>,
+}
+
+impl Change {
+    /// Returns the result for a call that changes nothing in `state`.
+    fn none(state: &Resources) -> Change {
+        Change {
+            is_made: false,
+            version: Some(state.endpoints().version()),
+        }
+    }
+}
+
+async fn write(
+    shared: &Shared,
+    call: &Call,
+    source: EndpointSource,
+    put: Vec<(String, bytes::Bytes)>,
+    remove: Vec<String>,
+) -> Result<Change, Problem> {
+    let change = EndpointChange {
+        source,
+        base: None,
+        put,
+        remove,
+    };
+    let body = CommandBody::ChangeEndpoints(EndpointChanges {
+        term: None,
+        changes: vec![change],
+    });
+    let is_made = matches!(
+        propose(shared, call, body).await?,
+        Outcome::Applied { changed: true, .. }
+    );
+    // The change is committed, even if this read times out.
+    let state = shared.admin.cluster.read(call.deadline).await.ok();
+    Ok(Change {
+        is_made,
+        version: state.map(|state| state.endpoints().version()),
+    })
+}
+
+/// Responds once this node serves the change. If `waits` is set, waits until every member serves
+/// it.
+async fn respond(
+    shared: &Shared,
+    call: &Call,
+    change: Change,
+    waits: bool,
+    status: StatusCode,
+    body: RegistrationResult,
+) -> Response {
+    let served = match change.version {
+        Some(version) if waits => Served::By(
+            shared
+                .admin
+                .cluster
+                .wait_endpoints_live(version, call.deadline)
+                .await,
+        ),
+        Some(version) if !change.is_made || is_served_in_time(shared, call, version).await => {
+            Served::Here
+        }
+        _ => Served::NotHere,
+    };
+    let body = RegistrationResult {
+        changed: change.is_made,
+        endpoints_version: change.version,
+        live: served.live(),
+        members: served.members(),
+        ..body
+    };
+    json_at(status, shared.admin.cluster.state().revision(), &body)
+}
+
+/// Waits until this node serves endpoints version `version`. Returns false on timeout, or
+/// immediately if the node has no table yet.
+async fn is_served_in_time(shared: &Shared, call: &Call, version: u64) -> bool {
+    let mut published = shared.admin.live.published();
+    let served = published.wait_for(|published| published.endpoints_version >= version);
+    shared.admin.live.load().published_at().is_some()
+        && timeout_at(call.deadline, served)
+            .await
+            .is_ok_and(|served| served.is_ok())
+}

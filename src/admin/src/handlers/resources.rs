@@ -1,0 +1,141 @@
+//! Handlers for a single resource: `GET`, `PUT` and `DELETE` on `/v1/{kind-plural}/{name}`.
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::response::{IntoResponse as _, Response};
+use http::{HeaderValue, StatusCode, header};
+
+use super::reads::state_for;
+use super::target::Target;
+use crate::Shared;
+use crate::model::Transaction;
+use crate::model::spelling::suggested_resource;
+use crate::protocol::body::{Received, offload};
+use crate::protocol::call::Call;
+use crate::protocol::document::{Format, read_json};
+use crate::protocol::headers::{
+    REVISION, already_has, body_format, conditions, response_format, tag_of,
+};
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{resource_text, text_at};
+use crate::protocol::yaml::{resource_yaml, spec_as_json};
+use crate::write::content::{Draft, check_limits};
+use crate::write::sealing::{Sealer, SecretUse};
+use crate::write::write_warnings::check_against_table;
+use crate::write::{Shape, WriteOptions, perform};
+
+/// `GET /v1/{kind-plural}/{name}`
+pub(crate) async fn get(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Target(key): Target,
+    request: Request,
+) -> Result<Response, Problem> {
+    call.principal.check_name(key.kind, key.name.as_str())?;
+    let state = state_for(&shared, &call).await?;
+    let Some(resource) = state.get(&key) else {
+        let suggestion = call
+            .principal
+            .censor(&suggested_resource(&key.name, key.kind, &state));
+        return Err(
+            Problem::not_found(format!("{key} does not exist{suggestion}")).at(state.revision()),
+        );
+    };
+    let tag = tag_of(resource.revision);
+    let mut response = if already_has(request.headers(), &tag) {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else if response_format(request.headers()) == Format::Yaml {
+        let headers = [
+            (header::CONTENT_TYPE, "application/yaml".to_owned()),
+            (REVISION, state.revision().to_string()),
+        ];
+        (headers, resource_yaml(resource, call.principal.detail())?).into_response()
+    } else {
+        text_at(
+            StatusCode::OK,
+            state.revision(),
+            resource_text(resource, call.principal.detail()),
+        )
+    };
+    let headers = response.headers_mut();
+    headers.insert(header::ETAG, tag);
+    headers.insert(header::VARY, HeaderValue::from_static("accept"));
+    Ok(response)
+}
+
+/// `PUT /v1/{kind-plural}/{name}`: the body is the spec, or in YAML also a whole resource.
+pub(crate) async fn put(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Target(key): Target,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (parts, body) = request.into_parts();
+    let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
+    let format = body_format(&parts.headers, &[Format::Json, Format::Yaml])?;
+    let mut received = Received::read_any(body, &shared.bodies, call.deadline).await?;
+    let options = WriteOptions::read(&parts, &call, &received.bytes)?;
+    if format == Format::Yaml {
+        let yaml = received.bytes.clone();
+        let key = key.clone();
+        // Aliases can make a small document large.
+        received.bytes = offload(usize::MAX, move || spec_as_json(&yaml, &key)).await?;
+    }
+    let secrets = SecretUse::of_body(key.kind, &received.bytes).await?;
+    let sealer = Sealer::of_call(&shared, &call, secrets).await?;
+    let Received {
+        bytes,
+        share: _share,
+    } = received;
+    // Password hashing is slow regardless of the size of the body.
+    let cost = if secrets == SecretUse::Hashes {
+        usize::MAX
+    } else {
+        bytes.len()
+    };
+    let scope = call.principal.scope.clone();
+    let content = offload(cost, move || {
+        let spec = read_json(&bytes)?;
+        let mut draft = Draft::new(sealer).within(scope);
+        draft.put(key, &spec, "");
+        draft.finish()
+    })
+    .await?;
+    check_limits(&content.operations)?;
+    let options = options.guarded(&shared, content.findings.had_plain_secret);
+    let (content, warnings) = check_against_table(&shared, &call, content).await?;
+    options.check_warnings(&warnings)?;
+    let transaction = Transaction {
+        preconditions,
+        operations: content.operations,
+        idempotency: options.idempotency.clone(),
+    };
+    let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
+    Ok(result.single_response(true, warnings, &call.principal))
+}
+
+/// `DELETE /v1/{kind-plural}/{name}`
+pub(crate) async fn delete(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Target(key): Target,
+    request: Request,
+) -> Result<Response, Problem> {
+    let (parts, _) = request.into_parts();
+    let preconditions = conditions(&parts.headers, &key)?.into_iter().collect();
+    let options = WriteOptions::read(&parts, &call, &[])?;
+    let mut draft = Draft::default().within(call.principal.scope.clone());
+    draft.delete(key);
+    let content = draft.finish()?;
+    let (content, warnings) = check_against_table(&shared, &call, content).await?;
+    options.check_warnings(&warnings)?;
+    let transaction = Transaction {
+        preconditions,
+        operations: content.operations,
+        idempotency: options.idempotency.clone(),
+    };
+    let result = perform(&shared, &call, transaction, &options, Shape::Single).await?;
+    Ok(result.single_response(false, warnings, &call.principal))
+}

@@ -1,0 +1,265 @@
+//! Reads the request of `POST /v1/rollback`, and computes its operations from the history.
+//!
+//! The documents were validated when they were first written, so they are not checked again, except
+//! against the client's scope. Secrets stay sealed.
+//!
+//! If a resource has since been deleted, or deleted and recreated, its original `createdRevision`
+//! is restored. This matters because the oldest of several equally specific routes wins, and a
+//! rollback should restore the same winner. An account with a scope cannot do that, because it
+//! would gain precedence over other teams' routes. Neither can a cluster below feature level
+//! [`RESTORE_LEVEL`], so the response includes a warning in that case.
+
+use std::collections::BTreeSet;
+
+use itertools::Itertools as _;
+use serde_json::Value;
+
+use super::revisions::{check_present, kept_entry, no_longer_kept};
+use crate::access::Principal;
+use crate::api::{self, field_names};
+use crate::model::access::Scope;
+use crate::model::limits::{RESTORE_LEVEL, TRANSACTION_OPERATIONS_MAX};
+use crate::model::spec::FieldError;
+use crate::model::{Change, Operation, ResourceKey, Revision, State, Version};
+use crate::protocol::problem::Problem;
+use crate::table::RouteOutline;
+use crate::write::content::{Fields, at, gone, kind_at, name_at};
+use crate::write::risks::Present;
+use crate::write::scoped::{check_displaced, check_replaced};
+use crate::write::warnings::Warnings;
+
+/// The maximum number of resources named in a message.
+const NAMES_MAX: usize = 5;
+
+/// The part of the history that a request takes back.
+#[derive(Debug, Clone)]
+pub(super) enum Target {
+    /// Everything after this revision.
+    All(Revision),
+    /// The changes of these resources after this revision.
+    Resources(Revision, BTreeSet<ResourceKey>),
+    /// Only this revision.
+    Undo(Revision),
+}
+
+/// The operations that restore earlier versions of resources.
+pub(super) struct Plan {
+    /// The operations, sorted by kind and name.
+    pub(super) operations: Vec<Operation>,
+    pub(super) warnings: Warnings,
+    /// The warnings about references to deleted resources, which may take long to find.
+    pub(super) dangling: Option<Vec<String>>,
+}
+
+impl Target {
+    /// Reads `{"toRevision", "resources"?}` or `{"revert"}`.
+    pub(super) fn read(body: &Value) -> Result<Target, Vec<FieldError>> {
+        let fields = Fields::read(body, "", field_names::<api::Rollback>())?;
+        let revision = |name: &str| {
+            let number = fields.get(name).and_then(Value::as_u64).map(Revision);
+            number.ok_or_else(|| vec![at(fields.path(name), "expected a revision (a number)")])
+        };
+        let has = |name| fields.get(name).is_some();
+        match (has("revert"), has("toRevision"), has("resources")) {
+            (true, false, false) => Ok(Target::Undo(revision("revert")?)),
+            (true, ..) => Err(vec![at("/revert", "cannot be combined with other fields")]),
+            (false, _, false) => Ok(Target::All(revision("toRevision")?)),
+            (false, _, true) => {
+                let listed = fields.list("resources").map_err(|error| vec![error])?;
+                // An empty list must not be mistaken for all resources.
+                if !(1..=TRANSACTION_OPERATIONS_MAX).contains(&listed.len()) {
+                    let message = format!("must have 1 to {TRANSACTION_OPERATIONS_MAX} entries");
+                    return Err(vec![at("/resources", message)]);
+                }
+                let keys = listed.iter().enumerate();
+                let keys = keys.map(|(index, entry)| key(entry, &format!("/resources/{index}")));
+                Ok(Target::Resources(
+                    revision("toRevision")?,
+                    keys.try_collect()?,
+                ))
+            }
+        }
+    }
+
+    /// Computes the operations and their warnings. A retry passes the `dangling` of the first plan,
+    /// because a search of all routes could lose against concurrent writes every time.
+    pub(super) fn plan(
+        &self,
+        present: &Present<'_>,
+        client: &Principal,
+        mut dangling: Option<Vec<String>>,
+    ) -> Result<Plan, Problem> {
+        let state = present.state;
+        let changes = match self {
+            Target::All(to) => {
+                client.check_unscoped(
+                    "roll back all resources; undo one revision, or name the resources",
+                )?;
+                since(state, *to)?
+            }
+            Target::Resources(to, keys) => of_resources(state, *to, keys, client)?,
+            Target::Undo(revision) => of_revision(state, *revision, client)?,
+        };
+        let has_level = state.feature_level() >= RESTORE_LEVEL;
+        let mut younger = Vec::new();
+        let operation = |Change { key, before, after }| {
+            let Some(before) = before else {
+                return Operation::Delete { key };
+            };
+            let created_revision = before.created_revision;
+            let spec = before.spec;
+            let is_same = after.is_some_and(|it: Version| it.created_revision == created_revision);
+            if is_same || client.scope.is_some() {
+                Operation::Put { key, spec }
+            } else if has_level {
+                Operation::Restore {
+                    key,
+                    spec,
+                    created_revision,
+                }
+            } else {
+                younger.push(key.clone());
+                Operation::Put { key, spec }
+            }
+        };
+        let operations: Vec<Operation> = changes.into_iter().map(operation).collect();
+        if let Some(scope) = &client.scope {
+            check_scope(scope, present, &operations)?;
+        }
+        let is_changed = |key: &ResourceKey| {
+            let found = operations.binary_search_by(|operation| operation.key().cmp(key));
+            found.is_ok()
+        };
+        let mut warnings = present.risks(&operations, is_changed);
+        if !matches!(self, Target::All(_)) {
+            let search = || present.dangling(gone(&operations), is_changed);
+            warnings.add(dangling.get_or_insert_with(search).clone());
+        }
+        warnings.add((!younger.is_empty()).then(|| not_restored(&younger, state.feature_level())));
+        Ok(Plan {
+            operations,
+            warnings,
+            dangling,
+        })
+    }
+}
+
+/// Reads `{"kind", "name"}` or `"KIND/NAME"`.
+fn key(entry: &Value, pointer: &str) -> Result<ResourceKey, Vec<FieldError>> {
+    let Some((kind, name)) = entry.as_str().and_then(|text| text.split_once('/')) else {
+        return Fields::read(entry, pointer, field_names::<api::ResourceName>())?.key();
+    };
+    let kind = kind_at(kind, pointer).map_err(|error| vec![error])?;
+    let name = name_at(name, pointer).map_err(|error| vec![error])?;
+    Ok(ResourceKey::new(kind, name))
+}
+
+fn since(state: &State, to: Revision) -> Result<Vec<Change>, Problem> {
+    check_present(state, to)?;
+    let changes = state.difference(to, state.revision());
+    changes.ok_or_else(|| no_longer_kept(state))
+}
+
+fn of_resources(
+    state: &State,
+    to: Revision,
+    keys: &BTreeSet<ResourceKey>,
+    client: &Principal,
+) -> Result<Vec<Change>, Problem> {
+    for key in keys {
+        client.check_name(key.kind, key.name.as_str())?;
+    }
+    let mut changes = since(state, to)?;
+    changes.retain(|change| keys.contains(&change.key));
+    // A name that the history has is no mistake, and a repeated request must find it too.
+    let mut unknown: BTreeSet<_> = keys.iter().filter(|key| state.get(key).is_none()).collect();
+    for change in state.history().flat_map(|entry| &entry.changes) {
+        unknown.remove(&change.key);
+    }
+    match unknown.first() {
+        None => Ok(changes),
+        Some(key) => Err(Problem::not_found(format!(
+            "{key} exists neither now nor in the history"
+        ))),
+    }
+}
+
+/// Returns the changes of one revision that are still in effect.
+fn of_revision(
+    state: &State,
+    revision: Revision,
+    client: &Principal,
+) -> Result<Vec<Change>, Problem> {
+    let entry = kept_entry(state, revision)?;
+    if entry.omitted.is_some() {
+        return Err(no_longer_kept(state));
+    }
+    if !entry
+        .changes
+        .iter()
+        .all(|it| client.sees(it.key.name.as_str()))
+    {
+        client.check_unscoped(&format!(
+            "undo revision {revision}, because it changed resources outside `scope.prefixes`"
+        ))?;
+    }
+    let mut changes = Vec::new();
+    let mut changed_since = Vec::new();
+    for change in entry.changes.iter().sorted_by_key(|change| &change.key) {
+        let stored = state.get(&change.key);
+        let is_stored = |version: &Option<Version>| {
+            stored.map(|it| &it.spec) == version.as_ref().map(|it| &it.spec)
+        };
+        if is_stored(&change.after) {
+            changes.push(change.clone());
+        } else if !is_stored(&change.before) {
+            changed_since.push(change.key.clone());
+        }
+    }
+    if changed_since.is_empty() {
+        return Ok(changes);
+    }
+    Err(Problem::conflict(format!(
+        "later revisions changed {}; undo those first, or discard them with `raftgate rollback {} \
+         KIND/NAME`",
+        names(&changed_since),
+        revision.0 - 1
+    )))
+}
+
+fn check_scope(
+    scope: &Scope,
+    present: &Present<'_>,
+    operations: &[Operation],
+) -> Result<(), Problem> {
+    let mut routes = Vec::new();
+    let mut removed = Vec::new();
+    for operation in operations {
+        let key = operation.key();
+        check_replaced(scope, present.state, key)?;
+        match operation.spec() {
+            Some(spec) => {
+                scope.check_document(key, spec)?;
+                routes.extend(RouteOutline::of_document(key, spec));
+            }
+            None => removed.push(key.clone()),
+        }
+    }
+    check_displaced(scope, present.table, &routes, &removed)
+}
+
+fn names(keys: &[ResourceKey]) -> String {
+    let named = keys.iter().take(NAMES_MAX).map(ToString::to_string);
+    let more = (keys.len() > NAMES_MAX).then(|| format!("{} more", keys.len() - NAMES_MAX));
+    named.chain(more).join(", ")
+}
+
+fn not_restored(younger: &[ResourceKey], level: u32) -> String {
+    format!(
+        "createdRevision is not restored, because the cluster is at feature level {level}: {}; \
+         if several routes match a request equally, the oldest one wins, which may not be the \
+         same route as before. Raise the level (raftgate cluster raise-feature-level \
+         {RESTORE_LEVEL}) and roll back again",
+        names(younger)
+    )
+}

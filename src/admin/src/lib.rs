@@ -1,0 +1,226 @@
+//! The admin API: REST and JSON, built on axum.
+//!
+//! Any node can handle any call. A read uses a state that [`crate::raft::Node::read`] has confirmed
+//! to be up to date, or the node's local state if the request has `consistency=local`. A write is
+//! fully validated here and becomes one transaction, which [`crate::raft::Node::propose`] sends to
+//! the leader. Validation errors are reported with their field paths before anything is proposed.
+//! If `apply` rejects a transaction, all nodes agree on that outcome.
+//!
+//! | folder | purpose |
+//! |---|---|
+//! | `calls` | the table of calls, from which the router and the OpenAPI document are built |
+//! | `console` | the files of the web console |
+//! | `server` | connections, TLS, origin checks |
+//! | `access` | authentication, roles and scopes, the audit log |
+//! | `protocol` | request headers and queries, bodies, documents, problem responses |
+//! | `handlers` | one module per group of calls |
+//! | `write` | the write path: validation, secret encryption, warnings, proposal |
+//!
+//! Each folder imports only from the folders below it in this table. The bodies of requests and
+//! responses are declared in `crate::api`. Configurations are streamed, so they can be of any size:
+//! `config_upload` receives them, and `config_reader` turns them into operations.
+//!
+//! There are deliberately no redirects to the leader, because a client never needs to know which
+//! node is the leader.
+
+mod access;
+mod calls;
+mod cluster;
+mod console;
+mod handlers;
+mod protocol;
+mod server;
+mod write;
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::handler::Handler as _;
+use axum::middleware::{from_fn, from_fn_with_state};
+use axum::routing::post;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::sync::watch::Receiver;
+
+// Other crates appear as modules, so that all paths start with `crate::`.
+use raftgate_api::{api, documents};
+use raftgate_base::{config, descriptors, limits, observe, secrets, tls};
+use raftgate_model as model;
+use raftgate_raft::{raft, store};
+use raftgate_table::{policy, table};
+use raftgate_upstream::upstream;
+
+use crate::api::openapi::Right;
+use crate::limits::Limits;
+use crate::model::Kind;
+use crate::observe::{AuditLog, Metrics};
+use crate::policy::{Checks, IssuerKeys};
+use crate::table::Live;
+use crate::upstream::EndpointRegistry;
+
+pub use self::access::callers::Callers;
+pub use self::access::oidc::OidcError;
+pub use self::calls::descriptions;
+pub use self::cluster::Listener;
+pub use self::cluster::Phase;
+pub use self::server::{Secured, serve};
+pub use cluster::Cluster;
+pub use write::offline::check_resources;
+
+use self::access::audit::Audit;
+use self::handlers::overview::members::{Responder, SharedReports};
+use self::handlers::overview::status::CountCache;
+use self::protocol::problem::Problem;
+
+/// The parts of a node that the admin API depends on.
+#[derive(Clone)]
+pub struct AdminState {
+    /// The cluster node, which is a [`crate::raft::Node`] except in tests.
+    pub cluster: Arc<dyn Cluster>,
+    /// The table that this node serves.
+    pub live: Arc<Live>,
+    /// This node's metrics.
+    pub metrics: Metrics,
+    /// This node's view of endpoint health.
+    pub endpoints: Arc<EndpointRegistry>,
+    /// The issuer keys used to verify the tokens in proxied requests.
+    pub issuer_keys: Arc<IssuerKeys>,
+    /// The rate limit counters.
+    pub limits: Arc<Limits>,
+    /// The clients that may call the API.
+    pub callers: Callers,
+    /// This node's listeners. They are used by `/v1/explain`, and to warn about routes bound to
+    /// unknown listeners.
+    pub listeners: Receiver<Arc<[Listener]>>,
+    /// The serving state of the proxy.
+    pub phase: Receiver<Phase>,
+}
+
+impl AdminState {
+    /// Returns the current listeners.
+    fn listeners(&self) -> Arc<[Listener]> {
+        Arc::clone(&self.listeners.borrow())
+    }
+}
+
+/// The number of blocking threads that the admin API needs so that no task has to wait for a
+/// thread. Each configuration upload and each backup occupies a thread until it finishes.
+pub const BLOCKING_THREADS_MAX: usize = handlers::config_upload::CONFIGURATIONS_MAX
+    + handlers::backup::BACKUPS_MAX
+    + protocol::body::OFFLOADED_MAX;
+
+/// The maximum number of in-flight calls. Additional calls are rejected with 503.
+const CALLS_MAX: usize = 1024;
+
+/// The state shared by all handlers.
+struct Shared {
+    admin: AdminState,
+    /// One permit per in-flight call.
+    calls: Semaphore,
+    /// One permit per byte of memory that request bodies may use.
+    bodies: Arc<Semaphore>,
+    /// One permit per configuration upload.
+    configurations: Semaphore,
+    /// One permit per backup in progress.
+    backups: Arc<Semaphore>,
+    /// The credential and limit checks that `/v1/explain` uses.
+    checks: Checks,
+    /// One permit per watch.
+    watches: Arc<Semaphore>,
+    /// One permit per call that waits for the latest accounts.
+    refreshes: Semaphore,
+    audit: Audit,
+    /// The members' latest reports about themselves.
+    reports: SharedReports,
+    counts: CountCache,
+}
+
+/// The optional parts of the admin API.
+#[derive(Debug)]
+pub struct RouterOptions {
+    /// The file for the audit lines, or `None` for the program's log.
+    pub audit_log: Option<AuditLog>,
+    /// Whether the console is served.
+    pub has_console: bool,
+}
+
+/// Builds the router of the admin API, with the console. Its audit lines go to the program's log.
+pub fn router(admin: AdminState) -> Router {
+    let options = RouterOptions {
+        audit_log: None,
+        has_console: true,
+    };
+    router_with(admin, options)
+}
+
+/// Builds the router of the admin API. The current runtime also handles the queries of other
+/// members.
+pub fn router_with(admin: AdminState, options: RouterOptions) -> Router {
+    let audit = Audit::new(options.audit_log, admin.metrics.admin_refusals.clone());
+    let bodies = Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX));
+    let configurations = Semaphore::new(handlers::config_upload::CONFIGURATIONS_MAX);
+    let backups = Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX));
+    let watches = Arc::new(Semaphore::new(handlers::watch::WATCHES_MAX));
+    let checks = Checks::new(Arc::clone(&admin.issuer_keys), Arc::clone(&admin.limits));
+    let shared = Arc::new(Shared {
+        admin,
+        calls: Semaphore::new(CALLS_MAX),
+        bodies,
+        configurations,
+        backups,
+        checks,
+        watches,
+        refreshes: Semaphore::new(access::accounts::REFRESHES_MAX),
+        audit,
+        reports: SharedReports::default(),
+        counts: CountCache::default(),
+    });
+    if let Ok(runtime) = Handle::try_current() {
+        let responder = Responder {
+            shared: Arc::downgrade(&shared),
+            runtime,
+        };
+        shared.admin.cluster.serve_inspections(Box::new(responder));
+    }
+    // Only authenticated clients learn which paths and methods exist. A restricted token learns it
+    // only for the endpoints of its own services.
+    let admit = from_fn_with_state(
+        (Arc::clone(&shared), Right::Identity),
+        protocol::call::admit,
+    );
+    let guarded = calls::routes(&shared, |right| right != Right::Public)
+        .fallback(unknown_path.layer(admit.clone()))
+        .method_not_allowed_fallback(wrong_method.layer(admit));
+    let open = calls::routes(&shared, |right| right == Right::Public)
+        .merge(console::routes(options.has_console))
+        .route(
+            "/raftgate.peer.v1.Peer/{call}",
+            post(handlers::misdirected::peer_call),
+        )
+        .method_not_allowed_fallback(wrong_method);
+    open.merge(guarded)
+        .layer(from_fn(server::origin::check))
+        .layer(from_fn_with_state(
+            Arc::clone(&shared),
+            protocol::call::finish,
+        ))
+        .with_state(shared)
+}
+
+async fn unknown_path(request: Request) -> Problem {
+    let path = request.uri().path();
+    // In `/v1/{kind}/{name}`, only the kind can be unknown.
+    let missing = match path.split('/').collect::<Vec<_>>()[..] {
+        ["", "v1", kind, _] if Kind::from_plural(kind).is_none() => &format!("/v1/{kind}"),
+        _ => path,
+    };
+    Problem::not_found(format!("there is no {missing}"))
+}
+
+async fn wrong_method(request: Request) -> Problem {
+    Problem::method_not_allowed(format!("{} {}", request.method(), request.uri().path()))
+}

@@ -1,0 +1,259 @@
+//! Tests that the OpenAPI document describes every call, and that every call has a test.
+
+use std::collections::BTreeSet;
+
+use http::{HeaderMap, HeaderValue, Method, header};
+use itertools::Itertools as _;
+
+use super::certificates::{TestCertificate, raise};
+use super::conformance::{Checker, STRICT};
+use super::*;
+use crate::api::openapi::{Location, Right, document};
+use crate::calls::descriptions;
+use crate::model::access::token_id;
+use crate::model::limits::FEATURE_LEVEL_MAX;
+use crate::model::{Kind, Name};
+
+/// Returns a valid spec. Kinds that have no required fields need no entry.
+fn example(kind: Kind) -> Value {
+    let mirror = json!({"type": "RequestMirror", "requestMirror": {"backendRef": {"name": "a"}}});
+    let examples = json!({
+        "Route": {"policies": ["a"], "rules": [{"backendRefs": [{"name": "a"}], "filters": [mirror]}]},
+        "GRPCRoute": {"hostnames": ["grpc.example"], "rules": [{"backendRefs": [{"name": "a"}]}]},
+        "Service": service(9001),
+        "Certificate": TestCertificate::new(&["a.example"]).spec(),
+        "Discovery": {"type": "Consul", "addresses": ["http://127.0.0.1:8500"], "token": "t0ken"},
+        "ACMEIssuer": {"server": "https://ca.example/dir", "agreeToTerms": true, "routes": {}},
+        "Policy": {"addresses": {"deny": ["192.0.2.0/24"]}},
+        "Consumer": {"apiKeys": [{"name": "a", "key": "a-key-that-is-long-enough-0123456789"}]},
+    });
+    examples.get(kind.as_str()).cloned().unwrap_or(json!({}))
+}
+
+#[tokio::test]
+async fn every_described_response_of_every_call_occurs() {
+    let api = Api::with_keys(&[1]);
+    raise(&api, FEATURE_LEVEL_MAX);
+    let any_tag = [("if-none-match", "*")];
+    for kind in Kind::SERVED {
+        let path = format!("/v1/{}/a", kind.plural());
+        let spec = example(kind);
+        let created = api.put(&path, &spec).await;
+        assert_eq!(created.status, 201, "{created:?}");
+        api.send(&format!("DELETE {path}?dryRun"), &[], "").await;
+        api.put(&format!("{path}?wait=live"), &spec).await;
+        api.get(&path).await;
+        api.get(&format!("/v1/{}", kind.plural())).await;
+        api.send(&format!("GET {path}"), &any_tag, "").await;
+    }
+    let registration = json!({"address": "127.0.0.1:9002"});
+    let operations = [put_operation("Service", "b", &service(1))];
+    for (call, body) in [
+        (
+            "PUT /v1/certificates/b",
+            json!({"acme": {"issuer": "a", "hosts": ["b.example"]}}),
+        ),
+        ("POST /v1/renewals", json!({"name": "b"})),
+        ("POST /v1/explain", json!({"url": "http://a.example/"})),
+        ("PUT /v1/services/a/endpoints/1", registration.clone()),
+        ("PUT /v1/services/a/endpoints/1?wait=live", registration),
+        ("POST /v1/transactions", json!({"operations": operations})),
+        ("PUT /v1/config", api.get("/v1/config").await.body),
+        (
+            "POST /v1/rollback",
+            json!({"toRevision": Kind::SERVED.len()}),
+        ),
+        ("POST /v1/cluster/members", json!({"peerAddress": "h:1"})),
+        ("PATCH /v1/cluster/members/4", json!({"role": "voter"})),
+        ("POST /v1/cluster/leader", json!({"id": 4})),
+        ("POST /v1/cluster/feature-level", json!({"level": 0})),
+        #[cfg(feature = "next-format")]
+        ("PUT /v1/note", json!({"text": "a"})),
+    ] {
+        api.send(call, &[], body.to_string()).await;
+    }
+    for call in [
+        "GET /v1/services/a/endpoints",
+        "DELETE /v1/services/a/endpoints/1",
+        "DELETE /v1/cluster/members/4",
+        "GET /v1/revisions",
+        "GET /v1/revisions/1",
+        "GET /v1/revisions/0..7",
+        "GET /v1/backup",
+        "GET /v1/certificate-states",
+        "GET /v1/registries",
+        "GET /v1/status",
+        "GET /v1/traffic",
+        "GET /v1/audit",
+        "GET /v1/kinds",
+        "GET /v1/search",
+        "GET /v1/routes/a/path",
+        "GET /v1/grpcroutes/a/path",
+        "GET /v1/cluster",
+        "GET /v1/table",
+        "GET /v1/table/publications",
+        "GET /metrics",
+        "GET /livez",
+        "GET /readyz",
+        "GET /readyz/control",
+        "GET /openapi.json",
+        "GET /schema.json",
+    ] {
+        api.fetch(call, &[], "").await;
+    }
+    api.send("GET /v1/config", &any_tag, "").await;
+    // A draining node is not ready, and ends each watch after its backlog.
+    api.phase.send_replace(Phase::Draining);
+    for path in [
+        "/readyz",
+        "/readyz/control",
+        "/v1/watch?fromRevision=0",
+        "/v1/tail",
+    ] {
+        api.get(path).await;
+    }
+
+    let teams = super::access::Teams::new().await;
+    let token = teams.account("a", &json!({"role": "viewer"})).await;
+    let token = format!("/v1/accounts/a/tokens/{}", token_id(&token).unwrap());
+    for call in [
+        "GET /v1/whoami",
+        "GET /v1/access",
+        "GET /v1/accounts",
+        "GET /v1/accounts/a",
+        &format!("GET {token}"),
+        &format!("DELETE {token}"),
+        "DELETE /v1/accounts/a",
+    ] {
+        teams.ok(&teams.admin, call, &json!({})).await;
+    }
+    let with_accounts = teams.api.seen.lock().unwrap().clone();
+    api.seen.lock().unwrap().extend(with_accounts);
+
+    let mut described = BTreeSet::new();
+    for call in descriptions() {
+        assert!(!call.replies.is_empty(), "{} has no response", call.id);
+        described.extend(
+            call.replies
+                .iter()
+                .map(|reply| (call.id.clone(), reply.status)),
+        );
+    }
+    assert_eq!(
+        described,
+        *api.seen.lock().unwrap(),
+        "described and tested responses differ"
+    );
+}
+
+#[tokio::test]
+async fn the_checker_rejects_undescribed_fields_statuses_headers_and_calls() {
+    let api = Api::open();
+    api.put("/v1/services/a", &service(1)).await;
+    let read = api.get("/v1/services/a").await;
+    let path = "/v1/services/{name}";
+    let check = |checker: &Checker, status, headers: &HeaderMap, body: &Value| {
+        checker.check(
+            &Method::GET,
+            path,
+            status,
+            headers,
+            body.to_string().as_bytes(),
+        )
+    };
+    assert_eq!(check(&STRICT, 200, &read.headers, &read.body), Ok(()));
+
+    let published = Checker::new(api.get("/openapi.json").await.body);
+    for pointer in ["", "/spec", "/spec/endpoints/0"] {
+        let mut body = read.body.clone();
+        body.pointer_mut(pointer).unwrap()["later"] = json!(1);
+        let error = check(&STRICT, 200, &read.headers, &body).unwrap_err();
+        assert!(error.contains("later"), "{error}");
+        assert_eq!(check(&published, 200, &read.headers, &body), Ok(()));
+    }
+
+    let error = check(&STRICT, 202, &read.headers, &read.body).unwrap_err();
+    assert_eq!(error, "status 202 is not described");
+    let mut headers = read.headers.clone();
+    headers.insert(header::LOCATION, HeaderValue::from_static("/"));
+    let error = check(&STRICT, 200, &headers, &read.body).unwrap_err();
+    assert_eq!(error, "header location is not described");
+    let error = STRICT
+        .check(&Method::POST, path, 200, &read.headers, b"{}")
+        .unwrap_err();
+    assert_eq!(error, "an undescribed call returned 200");
+}
+
+#[tokio::test]
+async fn a_token_for_endpoints_in_the_file_may_call_nothing_else() {
+    let tokens = [("registrar".to_owned(), "s3cret".to_owned())];
+    let callers = Callers::new(tokens, false).restrict("registrar", vec![Name::new("a").unwrap()]);
+    let api = Api::new(callers);
+    let token = [("authorization", "Bearer s3cret")];
+    for call in descriptions() {
+        let line = format!("{} {}", call.method, filled(&call.path, "a"));
+        let anonymous = api.send(&line, &[], "").await;
+        assert_eq!(
+            anonymous.status == 401,
+            call.right != Right::Public,
+            "{line}"
+        );
+        let registrar = api.send(&line, &token, "").await;
+        let is_allowed =
+            matches!(call.right, Right::Public | Right::Identity) || line.contains("/endpoints");
+        assert_eq!(registrar.status != 403, is_allowed, "{line}");
+    }
+}
+
+#[tokio::test]
+async fn a_path_that_is_not_utf8_is_a_problem() {
+    let api = Api::open();
+    for call in descriptions().iter().filter(|call| call.path.contains('{')) {
+        let line = format!("{} {}", call.method, filled(&call.path, "%ff"));
+        let response = api.send(&line, &[], "").await;
+        assert_eq!(response.body["status"], 400, "{line}");
+    }
+}
+
+/// Replaces each parameter of a path with `value`.
+pub(super) fn filled(path: &str, value: &str) -> String {
+    let segment = |segment| {
+        if str::starts_with(segment, '{') {
+            value
+        } else {
+            segment
+        }
+    };
+    path.split('/').map(segment).join("/")
+}
+
+#[test]
+fn names_are_unique_and_everything_has_a_description() {
+    let calls = descriptions();
+    assert!(calls.iter().map(|call| &call.id).all_unique());
+    for call in &calls {
+        let in_path = call
+            .path
+            .split('/')
+            .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
+        let described = call
+            .parameters
+            .iter()
+            .filter(|one| one.location == Location::Path);
+        assert!(in_path.eq(described.map(|one| one.name)), "{}", call.id);
+        assert!(
+            call.parameters.iter().map(|one| one.name).all_unique(),
+            "{}",
+            call.id
+        );
+    }
+    for (name, schema) in document(&calls)["components"]["schemas"]
+        .as_object()
+        .unwrap()
+    {
+        assert!(schema["description"].is_string(), "{name}");
+        for (field, schema) in schema["properties"].as_object().into_iter().flatten() {
+            assert!(schema["description"].is_string(), "{name}.{field}");
+        }
+    }
+}

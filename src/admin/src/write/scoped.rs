@@ -1,0 +1,103 @@
+//! The checks of a scoped write that depend on the current configuration. The new documents are
+//! checked earlier, by [`Draft`](super::content::Draft).
+
+use tokio::time::Instant;
+
+use super::{attempt_key, propose};
+use crate::Shared;
+use crate::model::access::{Scope, ScopeError};
+use crate::model::{
+    CommandBody, Operation, Outcome, Precondition, Refusal, ResourceKey, Revision, State,
+    Transaction,
+};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::table::{Others, RouteOutline, Snapshot};
+
+/// Checks that the scope covers the document that a write to `key` replaces or deletes. An admin
+/// may have put more into it than the team could.
+pub(crate) fn check_replaced(
+    scope: &Scope,
+    state: &State,
+    key: &ResourceKey,
+) -> Result<(), Problem> {
+    scope.check_key(key)?;
+    let checked = state
+        .get(key)
+        .map(|old| scope.check_document(key, &old.spec));
+    checked.unwrap_or(Ok(())).map_err(|error: ScopeError| {
+        Problem::forbidden(format!(
+            "the stored resource exceeds the scope, so only an account without a scope may change \
+             it: {error}"
+        ))
+    })
+}
+
+/// Checks the stored documents and the client's own preconditions of a transaction.
+pub(super) fn check_transaction(
+    scope: &Scope,
+    state: &State,
+    transaction: &Transaction,
+) -> Result<(), Problem> {
+    for precondition in &transaction.preconditions {
+        if let Precondition::Revision { key, .. } | Precondition::Exists { key } = precondition {
+            scope.check_name(key.kind, key.name.as_str())?;
+        }
+    }
+    let mut keys = transaction.operations.iter().map(Operation::key);
+    keys.try_for_each(|key| check_replaced(scope, state, key))
+}
+
+/// Commits a transaction if the documents that it replaces are in the scope. If one of them changes
+/// between the check and the commit, both are repeated.
+pub(super) async fn commit(
+    shared: &Shared,
+    call: &Call,
+    scope: &Scope,
+    transaction: Transaction,
+) -> Result<Outcome, Problem> {
+    for attempt in 0_u64.. {
+        let state = call.read(shared).await?;
+        check_transaction(scope, &state, &transaction)?;
+        let mut guarded = transaction.clone();
+        guarded.idempotency = guarded.idempotency.map(|key| attempt_key(&key, attempt));
+        let keys = transaction.operations.iter().map(Operation::key);
+        guarded
+            .preconditions
+            .extend(keys.map(|key| Precondition::Revision {
+                key: key.clone(),
+                revision: state.get(key).map_or(Revision::ZERO, |old| old.revision),
+            }));
+        match propose(shared, call, CommandBody::Transaction(guarded)).await? {
+            Outcome::Refused {
+                refusal: Refusal::Precondition { index, .. },
+                ..
+            } if index as usize >= transaction.preconditions.len() => {}
+            outcome => return Ok(outcome),
+        }
+        if Instant::now() >= call.deadline {
+            break;
+        }
+    }
+    Err(Problem::unavailable(
+        "concurrent writes changed the resources before every attempt; retry later",
+    ))
+}
+
+/// Checks that the written routes deactivate no route of another team. That can happen if a `Route`
+/// and a `GRPCRoute` share a host, such as through a wildcard.
+pub(crate) fn check_displaced(
+    scope: &Scope,
+    table: &Snapshot,
+    written: &[RouteOutline],
+    removed: &[ResourceKey],
+) -> Result<(), Problem> {
+    let waiting = table.waiting_after(written, Others::StayBut(removed));
+    if waiting.iter().all(|(key, _)| scope.owns(key.name.as_str())) {
+        return Ok(());
+    }
+    Err(Problem::forbidden(
+        "the write would deactivate a route outside `scope.prefixes`, because a Route and a \
+         GRPCRoute cannot share a host; create the route under a new name, or on other listeners",
+    ))
+}

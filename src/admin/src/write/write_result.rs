@@ -1,0 +1,255 @@
+//! The result of a write and its HTTP response.
+
+use std::collections::HashSet;
+
+use axum::response::Response;
+use http::{StatusCode, header};
+
+use super::warnings::Warnings;
+use crate::access::Principal;
+use crate::api;
+use crate::model::{Operation, ResourceKey, ResultItem, Revision};
+use crate::protocol::headers::tag_of;
+use crate::protocol::render::{change_word, json_at};
+use crate::raft::MemberLive;
+
+/// The result of a committed or previewed write.
+#[derive(Debug)]
+pub(crate) struct WriteResult {
+    /// The new revision, or the current one if nothing changed.
+    pub(crate) revision: Revision,
+    /// Whether the write created a revision.
+    changed: bool,
+    /// One result per operation.
+    results: Vec<Written>,
+    /// The changes that a dry run would make.
+    difference: Option<Vec<api::Change>>,
+    /// The number of changes that `difference` omits.
+    omitted: usize,
+    /// The number of puts and deletes in a staged upload, which has no per-operation results.
+    uploaded: Option<[u64; 2]>,
+    /// The number of resources in an uploaded configuration that were unchanged and therefore have
+    /// no result.
+    unchanged: Option<usize>,
+    served: Served,
+    /// Warnings that arose after the commit.
+    warnings: Vec<String>,
+}
+
+/// The result for one resource.
+#[derive(Debug)]
+struct Written {
+    item: ResultItem,
+    is_changed: bool,
+    is_deleted: bool,
+}
+
+/// The nodes that serve a write when its response is sent.
+#[derive(Debug, Default)]
+pub(crate) enum Served {
+    /// This node serves the write, or nothing was written.
+    #[default]
+    Here,
+    /// This node does not serve the write yet.
+    NotHere,
+    /// The status of each member, if the request waited for all of them.
+    By(Vec<MemberLive>),
+}
+
+impl Served {
+    /// Returns the `live` field of a response.
+    pub(crate) fn live(&self) -> Option<bool> {
+        match self {
+            Served::Here => None,
+            Served::NotHere => Some(false),
+            Served::By(members) => Some(members.iter().all(MemberLive::is_settled)),
+        }
+    }
+
+    /// Returns the `members` field of a response.
+    pub(crate) fn members(&self) -> Option<Vec<api::MemberLive>> {
+        let Served::By(members) = self else {
+            return None;
+        };
+        let members = members.iter().map(|member| api::MemberLive {
+            id: member.id,
+            revision: member.revision,
+            live: member.live,
+            reason: member.reason.clone(),
+        });
+        Some(members.collect())
+    }
+}
+
+impl WriteResult {
+    /// Returns the result of a write that changed nothing.
+    pub(crate) fn nothing(revision: Revision) -> WriteResult {
+        WriteResult {
+            revision,
+            changed: false,
+            results: Vec::new(),
+            difference: None,
+            omitted: 0,
+            uploaded: None,
+            unchanged: None,
+            served: Served::default(),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Returns the result of a command that was applied at `revision`.
+    pub(crate) fn applied(
+        revision: Revision,
+        changed: bool,
+        results: Vec<ResultItem>,
+    ) -> WriteResult {
+        let written = |item: ResultItem| Written {
+            is_changed: changed && item.revision == revision,
+            is_deleted: false,
+            item,
+        };
+        WriteResult {
+            changed,
+            results: results.into_iter().map(written).collect(),
+            ..WriteResult::nothing(revision)
+        }
+    }
+
+    /// Marks the deleted resources, because a raw result does not distinguish a delete from an
+    /// update.
+    pub(crate) fn with_deleted(mut self, is_deleted: impl Fn(&ResourceKey) -> bool) -> WriteResult {
+        for written in self
+            .results
+            .iter_mut()
+            .filter(|written| written.is_changed && !written.item.created)
+        {
+            written.is_deleted |= is_deleted(&written.item.key);
+        }
+        self
+    }
+
+    /// Marks the result as a dry run at revision `present`. `difference` lists the changes that the
+    /// write would make.
+    pub(crate) fn into_dry_run(
+        self,
+        present: Revision,
+        difference: Vec<api::Change>,
+    ) -> WriteResult {
+        WriteResult {
+            revision: present,
+            difference: Some(difference),
+            ..self
+        }
+    }
+
+    /// Sets the number of changes that a dry run omits.
+    pub(crate) fn with_omitted(self, omitted: usize) -> WriteResult {
+        WriteResult { omitted, ..self }
+    }
+
+    /// Sets the number of staged puts and deletes.
+    pub(crate) fn with_uploaded(self, uploaded: Option<[u64; 2]>) -> WriteResult {
+        WriteResult { uploaded, ..self }
+    }
+
+    /// Sets the number of resources in a configuration that needed no change.
+    pub(crate) fn with_unchanged(self, unchanged: usize) -> WriteResult {
+        WriteResult {
+            unchanged: Some(unchanged),
+            ..self
+        }
+    }
+
+    /// Sets the nodes that serve the write.
+    pub(crate) fn with_served(self, served: Served) -> WriteResult {
+        WriteResult { served, ..self }
+    }
+
+    /// Adds warnings that arose after the commit.
+    pub(crate) fn with_warnings(self, warnings: Vec<String>) -> WriteResult {
+        WriteResult { warnings, ..self }
+    }
+
+    /// Returns the HTTP status for a write of a single resource.
+    fn status(&self) -> StatusCode {
+        let created = self.difference.is_none()
+            && matches!(self.results.as_slice(), [only] if only.item.created);
+        if created {
+            StatusCode::CREATED
+        } else {
+            StatusCode::OK
+        }
+    }
+
+    /// Builds the response.
+    pub(crate) fn response(
+        &self,
+        status: StatusCode,
+        warnings: Warnings,
+        client: &Principal,
+    ) -> Response {
+        let risks = warnings.risks();
+        let is_dry_run = self.difference.is_some();
+        let body = api::WriteResult {
+            revision: self.revision,
+            changed: self.changed,
+            results: self.results.iter().map(Written::result).collect(),
+            warnings: [warnings.lines_for(client), self.warnings.clone()].concat(),
+            risks,
+            dry_run: is_dry_run.then_some(true),
+            changes: self.difference.clone(),
+            changes_omitted: is_dry_run.then_some(self.omitted),
+            operations: self
+                .uploaded
+                .map(|[put, delete]| api::OperationCounts { put, delete }),
+            unchanged: self.unchanged,
+            live: self.served.live(),
+            members: self.served.members(),
+        };
+        json_at(status, self.revision, &body)
+    }
+
+    /// Builds the response to a write of a single resource, with an `ETag` after a committed put.
+    pub(crate) fn single_response(
+        &self,
+        is_put: bool,
+        warnings: Warnings,
+        client: &Principal,
+    ) -> Response {
+        let mut response = self.response(self.status(), warnings, client);
+        if let [only] = self.results.as_slice()
+            && is_put
+            && self.difference.is_none()
+        {
+            response
+                .headers_mut()
+                .insert(header::ETAG, tag_of(only.item.revision));
+        }
+        response
+    }
+}
+
+impl Written {
+    fn result(&self) -> api::ResourceResult {
+        let change = match self.is_changed {
+            true => change_word(!self.item.created, !self.is_deleted),
+            false => "unchanged",
+        };
+        api::ResourceResult {
+            kind: self.item.key.kind.to_string(),
+            name: self.item.key.name.to_string(),
+            revision: self.item.revision,
+            created: self.item.created,
+            change: change.to_owned(),
+        }
+    }
+}
+
+/// Returns the resources that `operations` delete.
+pub(crate) fn deleted(operations: &[Operation]) -> HashSet<ResourceKey> {
+    operations
+        .iter()
+        .filter(|operation| operation.spec().is_none())
+        .map(|operation| operation.key().clone())
+        .collect()
+}
