@@ -53,16 +53,15 @@
 //! nodes with a simulated network, clock and disk, through [`raft::Transport`], [`store::LogFile`]
 //! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 
-pub mod ctl;
 pub mod server;
 #[cfg(test)]
 mod tests;
 
 pub use raftgate_admin as admin;
-use raftgate_api::{api, documents};
 pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
 use raftgate_controllers::acme;
 pub use raftgate_controllers::{discovery, jwks};
+pub use raftgate_ctl as ctl;
 pub use raftgate_model as model;
 pub use raftgate_proxy as proxy;
 use raftgate_raft::controller;

@@ -1,0 +1,82 @@
+//! Arguments of `raftgate certs`.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// The default validity period of a CA, in days.
+pub(crate) const CA_DAYS: u32 = 3650;
+/// The default validity period of a node or client certificate, in days.
+pub(crate) const CERTIFICATE_DAYS: u32 = 365;
+
+/// Commands under `certs`.
+#[derive(Debug, Subcommand)]
+pub enum CertsCommand {
+    /// Create the cluster CA (ca.pem and ca-key.pem)
+    Ca {
+        /// Output options
+        #[command(flatten)]
+        common: CertsArguments,
+        /// Validity period in days
+        #[arg(long, value_name = "DAYS", default_value_t = CA_DAYS, value_parser = days())]
+        days: u32,
+    },
+    /// Create a node certificate for peer connections and the admin API (nodeN.pem and
+    /// nodeN-key.pem)
+    Node {
+        /// Node ID (key `node_id`)
+        #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        id: u64,
+        /// Host name or IP address that peers and clients use to reach the node, without a port;
+        /// may be repeated
+        #[arg(long = "host", value_name = "NAME|IP", required = true)]
+        hosts: Vec<String>,
+        /// The cluster's name (key `cluster.name`)
+        #[arg(long, value_name = "NAME", default_value = "raftgate")]
+        cluster: String,
+        /// Output options
+        #[command(flatten)]
+        common: CertsArguments,
+        /// Validity period in days
+        #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
+        days: u32,
+    },
+    /// Create the certificate that all ephemeral nodes share (proxy.pem and proxy-key.pem)
+    Proxy {
+        /// The cluster's name (key `cluster.name`)
+        #[arg(long, value_name = "NAME", default_value = "raftgate")]
+        cluster: String,
+        /// Output options
+        #[command(flatten)]
+        common: CertsArguments,
+        /// Validity period in days
+        #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
+        days: u32,
+    },
+    /// Create a client certificate for the admin API (client-NAME.pem and client-NAME-key.pem)
+    Client {
+        /// Client name, as shown in the history
+        name: String,
+        /// Output options
+        #[command(flatten)]
+        common: CertsArguments,
+        /// Validity period in days
+        #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
+        days: u32,
+    },
+}
+
+/// Flags shared by all `certs` commands.
+#[derive(Debug, Args)]
+pub struct CertsArguments {
+    /// Directory for the CA and the certificates it signs
+    #[arg(long, value_name = "DIR", default_value = "certs")]
+    pub dir: PathBuf,
+    /// Overwrite existing files
+    #[arg(long)]
+    pub force: bool,
+}
+
+fn days() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..=36_500)
+}

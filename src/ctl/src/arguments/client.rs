@@ -1,0 +1,557 @@
+//! Arguments of the commands that connect to a running node.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+
+use super::access::{AccessCommand, AccountCommand, TokenCommand};
+use super::certificate::CertificateCommand;
+use super::entries::{ConsumerCommand, EndpointCommand};
+use super::gateway::{GatewayArgument, gateway};
+use super::overview::{TailArguments, TopArguments};
+use super::reach::{HistoryFilter, RollbackOptions, SelectionArguments, message, resource};
+use crate::model::spec::{format_duration, parse_duration};
+use crate::model::spelling::suggestion;
+use crate::model::{Kind, ResourceKey, units};
+
+/// Commands that use the admin API of a running node.
+#[derive(Debug, Subcommand)]
+pub enum ClientCommand {
+    /// Create or update resources from files in a single revision
+    Apply {
+        /// The files
+        #[command(flatten)]
+        apply: ApplyArguments,
+    },
+    /// Show the changes that `apply` would make; exit with status 3 if there are any
+    Diff(DiffArguments),
+    /// Show resources
+    Get {
+        /// The kind to show
+        #[arg(value_parser = kinds, help = format!("{}; or all", kind_names()))]
+        kind: Kinds,
+        /// Resource name [default: all resources of the kind]
+        name: Option<String>,
+        /// Read this node's own data, which works without a quorum but may be stale
+        #[arg(long)]
+        local: bool,
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// Create and revoke a consumer's API keys
+    #[command(subcommand)]
+    Consumer(ConsumerCommand),
+    /// Register endpoints with a service, or remove them
+    #[command(subcommand)]
+    Endpoint(EndpointCommand),
+    /// Remove resources in a single revision
+    #[command(name = "delete")]
+    DeleteResources(DeleteArguments),
+    /// Create or change a route without a file
+    #[command(subcommand)]
+    Route(RouteCommand),
+    /// Obtain, store or renew certificates for HTTPS listeners
+    #[command(subcommand)]
+    Certificate(CertificateCommand),
+    /// Show which rule handles a request and why other rules do not match
+    Explain {
+        /// The request's URL, or HOST/PATH
+        url: String,
+        /// The request's method
+        #[arg(long, short = 'X', default_value = "GET")]
+        method: String,
+        /// Request header, as `Name: value`; may be repeated
+        #[arg(long = "header", short = 'H', value_name = "NAME: VALUE", value_parser = header)]
+        headers: Vec<(String, String)>,
+        /// Listener that accepts the request [default: the listener matching the URL's port and
+        /// host]
+        #[arg(long)]
+        listener: Option<String>,
+        /// Client IP address [default: 127.0.0.1]
+        #[arg(long, value_name = "IP")]
+        source_address: Option<IpAddr>,
+        /// Use the routes from this revision, which must still be in the history [default: current
+        /// routes]
+        #[arg(long)]
+        revision: Option<u64>,
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// Show the problems, the nodes and their traffic
+    Status {
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// Show the busiest routes of all nodes, until Ctrl-C
+    Top(TopArguments),
+    /// Print the requests that all nodes handle, for up to 10 minutes
+    Tail(TailArguments),
+    /// Show the history of changes
+    #[command(name = "history")]
+    FilteredHistory {
+        /// Revision to show, or two revisions to compare [default: the latest revisions]
+        #[arg(value_name = "REVISION|FROM..TO", value_parser = revisions)]
+        asked: Option<String>,
+        /// Maximum number of revisions to show
+        #[arg(long, short = 'n', value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
+        limit: u16,
+        /// The filters
+        #[command(flatten)]
+        filter: HistoryFilter,
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// Restore resources to an earlier revision, creating a single new revision
+    #[command(name = "rollback")]
+    RollbackResources {
+        /// Revision to restore
+        revision: u64,
+        /// Resources to restore [default: all resources]
+        #[arg(value_name = "KIND/NAME", value_parser = resource)]
+        resources: Vec<ResourceKey>,
+        /// The flags
+        #[command(flatten)]
+        options: RollbackOptions,
+    },
+    /// Revert the changes of one revision, and keep all others
+    Undo {
+        /// Revision to revert
+        revision: u64,
+        /// The flags
+        #[command(flatten)]
+        options: RollbackOptions,
+    },
+    /// Print each revision as soon as a node serves it, until Ctrl-C
+    Watch {
+        /// Start after this revision [default: the current one]
+        #[arg(long, value_name = "REVISION")]
+        from: Option<u64>,
+        /// Show only changes to resources of this kind, as for `get`
+        #[arg(long, value_parser = kind)]
+        kind: Option<Kind>,
+        /// Output format; `json` prints one revision per line
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// Back up all resources and their history to a file for use with `raftgate restore`
+    Backup {
+        /// Output file, or `-` for stdout; an existing file is replaced once the backup is complete
+        file: PathBuf,
+        /// Read this node's own data, which works without a quorum but may be stale
+        #[arg(long)]
+        local: bool,
+    },
+    /// Show cluster status and manage members
+    #[command(subcommand)]
+    Cluster(ClusterCommand),
+    /// Switch on accounts, and show their changes
+    #[command(subcommand)]
+    Access(AccessCommand),
+    /// Manage the accounts of the admin API, with their roles and scopes
+    #[command(subcommand)]
+    Account(AccountCommand),
+    /// Create and revoke the tokens of accounts
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Show the name, role and scope of your credential
+    Whoami {
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// A short form of [`ClientCommand::DeleteResources`] for programs.
+    #[command(skip)]
+    Delete {
+        /// The kind of the resources.
+        kind: Kind,
+        /// The names of the resources.
+        names: Vec<String>,
+        /// Whether to skip the confirmation.
+        yes: bool,
+    },
+    /// A short form of [`ClientCommand::FilteredHistory`] for programs.
+    #[command(skip)]
+    History {
+        /// A revision or a range, or `None` for the latest revisions.
+        asked: Option<String>,
+        /// The maximum number of revisions.
+        limit: u16,
+        /// The output format.
+        output: Output,
+    },
+    /// A short form of [`ClientCommand::RollbackResources`] for programs. It restores all resources
+    /// without a prompt.
+    #[command(skip)]
+    Rollback {
+        /// The revision to restore.
+        revision: u64,
+        /// Whether to only show the changes.
+        dry_run: bool,
+        /// Whether to wait until all nodes serve the change.
+        wait: bool,
+    },
+}
+
+impl ClientCommand {
+    /// Returns true if the command can change the cluster.
+    pub(super) fn writes(&self) -> bool {
+        !matches!(
+            self,
+            ClientCommand::Diff(_)
+                | ClientCommand::Get { .. }
+                | ClientCommand::Explain { .. }
+                | ClientCommand::FilteredHistory { .. }
+                | ClientCommand::History { .. }
+                | ClientCommand::Status { .. }
+                | ClientCommand::Top(_)
+                | ClientCommand::Tail(_)
+                | ClientCommand::Watch { .. }
+                | ClientCommand::Backup { .. }
+                | ClientCommand::Whoami { .. }
+                | ClientCommand::Cluster(ClusterCommand::Status { .. })
+                | ClientCommand::Access(AccessCommand::History { .. })
+                | ClientCommand::Account(AccountCommand::List { .. })
+                | ClientCommand::Token(TokenCommand::List { .. })
+        )
+    }
+}
+
+/// Commands under `route`.
+#[derive(Debug, Subcommand)]
+pub enum RouteCommand {
+    /// Create a single-rule route, or change the specified parts of an existing one
+    Set {
+        /// The route
+        #[command(flatten)]
+        route: RouteArguments,
+    },
+}
+
+/// Commands under `cluster`.
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Show the members, the leader, and the revision that each member serves
+    Status {
+        /// Output format
+        #[arg(long, short, value_enum, default_value_t = Output::Table)]
+        output: Output,
+    },
+    /// Add a waiting node as a learner (a node started with --join adds itself)
+    Add {
+        /// Address at which other nodes reach the new node
+        #[arg(value_name = "HOST:PORT")]
+        peer_address: String,
+        /// ID to assign [default: the next unused ID]
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        id: Option<u64>,
+    },
+    /// Promote a learner to voter after it has caught up
+    Promote {
+        /// Node ID
+        id: u64,
+    },
+    /// Demote a voter to learner
+    Demote {
+        /// Node ID
+        id: u64,
+    },
+    /// Remove a member permanently; its ID is never reused
+    Remove {
+        /// Node ID
+        id: u64,
+        /// Do not prompt for confirmation
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Raise the cluster to a feature level that all nodes support; this cannot be undone
+    RaiseFeatureLevel {
+        /// Feature level to enable
+        level: u32,
+    },
+    /// Transfer leadership to a voter
+    Transfer {
+        /// Node ID of the new leader
+        id: u64,
+    },
+}
+
+/// The clap IDs of the options in [`Connection`].
+pub(super) const CONNECTION_OPTIONS: [&str; 7] =
+    ["server", "token", "timeout", "ca", "cert", "key", "message"];
+
+/// Options for connecting to a node. They may appear before or after the command name.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Connection options")]
+pub struct Connection {
+    /// Comma-separated admin addresses of nodes; the first node that responds is used. Use
+    /// `https://HOST:PORT` for TLS (implied by --ca and --cert)
+    #[arg(
+        long,
+        short,
+        global = true,
+        env = "RAFTGATE_SERVER",
+        value_name = "HOST:PORT,...",
+        value_delimiter = ',',
+        default_value = "127.0.0.1:9081"
+    )]
+    pub server: Vec<String>,
+    /// Bearer token
+    #[arg(long, global = true, env = "RAFTGATE_TOKEN", hide_env_values = true)]
+    pub token: Option<String>,
+    /// CA certificates to trust (PEM) [default: the system trust store]
+    #[arg(long, global = true, env = "RAFTGATE_CA", value_name = "FILE")]
+    pub ca: Option<PathBuf>,
+    /// Client certificate (PEM)
+    #[arg(long, global = true, env = "RAFTGATE_CERT", value_name = "FILE")]
+    pub cert: Option<PathBuf>,
+    /// Private key of the client certificate (PEM)
+    #[arg(long, global = true, env = "RAFTGATE_KEY", value_name = "FILE")]
+    pub key: Option<PathBuf>,
+    /// Request timeout, at most 30s
+    #[arg(long, global = true, value_name = "DURATION", value_parser = timeout, default_value = "5s")]
+    pub timeout: Duration,
+    /// Reason for a change, kept in the history and the audit log
+    #[arg(long, short, global = true, value_name = "TEXT", value_parser = message)]
+    pub message: Option<String>,
+}
+
+/// Flags of `apply`.
+#[derive(Debug, Clone, Args)]
+pub struct ApplyArguments {
+    /// File or directory of YAML or JSON documents, either {kind, name, spec} or unmodified
+    /// Kubernetes HTTPRoutes and GRPCRoutes; `-` reads from stdin; may be repeated
+    #[arg(long = "file", short, value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Import the Kubernetes routes of this Gateway and serve them on these listeners; without
+    /// `=LISTENER,...`, routes use the listeners in their `sectionName`, or all listeners. May be
+    /// repeated; required if the files refer to more than one Gateway
+    #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway)]
+    pub gateways: Vec<GatewayArgument>,
+    /// Dry run: validate and show the changes
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Delete resources that are not in the files
+    #[arg(long)]
+    pub prune: bool,
+    /// The resources that the files stand for
+    #[command(flatten)]
+    pub selection: SelectionArguments,
+    /// Do not prompt before --prune deletes a certificate or consumer, or restores an older one
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Wait until all nodes serve the change; a dry run has nothing to wait for
+    #[arg(long)]
+    pub wait: bool,
+    /// Fail without changing anything if there are warnings
+    #[arg(long)]
+    pub strict: bool,
+    /// Print one line per resource, even for large changes
+    #[arg(long, short)]
+    pub verbose: bool,
+}
+
+/// Flags of `diff`.
+#[derive(Debug, Args)]
+pub struct DiffArguments {
+    /// Files or directories, as for `apply`; may be repeated
+    #[arg(long = "file", short, value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Kubernetes Gateway whose routes are imported, as for `apply`
+    #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway)]
+    pub gateways: Vec<GatewayArgument>,
+    /// Treat resources that are not in the files as deleted
+    #[arg(long)]
+    pub prune: bool,
+    /// The resources that the files stand for
+    #[command(flatten)]
+    pub selection: SelectionArguments,
+}
+
+/// Arguments of `delete`.
+#[derive(Debug, Args)]
+pub struct DeleteArguments {
+    /// The kind of the named resources
+    #[arg(value_parser = kind, help = kind_names(), required_unless_present = "files", requires = "names")]
+    pub kind: Option<Kind>,
+    /// Names of the resources to delete
+    #[arg(value_name = "NAME")]
+    pub names: Vec<String>,
+    /// Delete the resources that these files or directories define, as for `apply`; may be repeated
+    #[arg(long = "file", short, value_name = "FILE", conflicts_with = "kind")]
+    pub files: Vec<PathBuf>,
+    /// Kubernetes Gateway whose routes are deleted, as for `apply`
+    #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway, conflicts_with = "kind")]
+    pub gateways: Vec<GatewayArgument>,
+    /// Do not prompt for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+/// Arguments of `route set`.
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("parts").args(["hosts", "any_host", "path", "to"]).required(true).multiple(true))]
+pub struct RouteArguments {
+    /// The route's name
+    pub name: String,
+    /// Host name to match; may be repeated. A new route matches every host by default
+    #[arg(long = "host", value_name = "HOST")]
+    pub hosts: Vec<String>,
+    /// Match every host, removing the route's current host names
+    #[arg(long, conflicts_with = "hosts")]
+    pub any_host: bool,
+    /// Path prefix, or a template if it contains `{...}`; defaults to `/` for a new route
+    #[arg(long)]
+    pub path: Option<String>,
+    /// Service name, or a backend address. An address becomes the only endpoint of a service named
+    /// after the route. Required for a new route. Repeat it with weights to split the requests:
+    /// `--to v1=90 --to v2=10`
+    #[arg(long, value_name = "SERVICE[=WEIGHT]|HOST:PORT", value_delimiter = ',')]
+    pub to: Vec<String>,
+    /// Wait until all nodes serve the change
+    #[arg(long)]
+    pub wait: bool,
+}
+
+/// The output format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Output {
+    /// Human-readable text
+    Table,
+    /// The node's response as JSON
+    Json,
+    /// The node's response as YAML
+    Yaml,
+}
+
+/// The resource kinds that `get` shows.
+#[derive(Debug, Clone, Copy)]
+pub enum Kinds {
+    /// Every kind.
+    All,
+    /// A single kind.
+    One(Kind),
+}
+
+fn kinds(text: &str) -> Result<Kinds, String> {
+    if text.eq_ignore_ascii_case("all") {
+        Ok(Kinds::All)
+    } else {
+        kind(text)
+            .map(Kinds::One)
+            .map_err(|error| error.replacen("expected ", "expected all, ", 1))
+    }
+}
+
+/// Parses the name, plural or short name of a kind, ignoring case: `Service`, `services`, `svc`.
+pub(crate) fn kind(text: &str) -> Result<Kind, String> {
+    Kind::from_typed(text).ok_or_else(|| {
+        let names = Kind::SERVED.map(Kind::as_str);
+        let plurals = Kind::SERVED.map(Kind::plural);
+        let close = suggestion(text, names.into_iter().chain(plurals));
+        format!("expected {}{close}", kind_names())
+    })
+}
+
+fn kind_names() -> String {
+    Kind::SERVED.map(Kind::as_str).join(", ")
+}
+
+/// Validates a revision (`7`) or a range of revisions (`3..7`).
+fn revisions(text: &str) -> Result<String, String> {
+    let is_number = |text: &str| text.parse::<u64>().is_ok();
+    let is_valid = text.split_once("..").map_or_else(
+        || is_number(text),
+        |(from, to)| is_number(from) && is_number(to),
+    );
+    if is_valid {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a revision (7) or a range (3..7)".to_owned())
+    }
+}
+
+fn header(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once(':').ok_or("expected `Name: value`")?;
+    Ok((name.trim().to_owned(), value.trim().to_owned()))
+}
+
+const DURATION_EXPECTED: &str =
+    "expected a number with the unit ms, s, m, h or d, such as 30s or 1h30m";
+
+/// Converts a duration to a spelling that nodes of every version accept.
+pub(super) fn stored_duration(text: &str) -> Result<String, String> {
+    if parse_duration(text).is_ok() {
+        return Ok(text.to_owned());
+    }
+    let duration = units::duration(text).ok_or(DURATION_EXPECTED)?;
+    let stored = format_duration(duration);
+    if parse_duration(&stored) == Ok(duration) {
+        Ok(stored)
+    } else {
+        Err("expected a whole number of milliseconds, below 100000h".to_owned())
+    }
+}
+
+fn timeout(text: &str) -> Result<Duration, String> {
+    // This flag has always accepted a few more unit names, such as `nanos`.
+    let timeout = units::duration(text)
+        .or_else(|| humantime::parse_duration(text).ok())
+        .ok_or(DURATION_EXPECTED)?;
+    let allowed = Duration::from_millis(1)..=Duration::from_secs(30);
+    if allowed.contains(&timeout) {
+        Ok(timeout)
+    } else {
+        Err("expected a duration between 1ms and 30s".to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_headers_revisions_and_timeouts_are_parsed() {
+        for text in ["Route", "route", "routes", "ROUTES"] {
+            assert_eq!(kind(text).unwrap().plural(), "routes", "{text}");
+        }
+        assert_eq!(kind("GRPCRoute").unwrap().plural(), "grpcroutes");
+        assert_eq!(kind("certificate").unwrap().plural(), "certificates");
+        assert_eq!(kind("svc"), Ok(Kind::Service));
+        assert!(kind("pod").is_err());
+        assert_eq!(
+            header("X-Env: a:b").unwrap(),
+            ("X-Env".to_owned(), "a:b".to_owned())
+        );
+        assert!(header("X-Env").is_err());
+        assert!(
+            ["7", "3..7", "7..3"]
+                .into_iter()
+                .all(|text| revisions(text).as_deref() == Ok(text))
+        );
+        assert!(
+            ["", "x", "3..", "..7", "3...7", "-1"]
+                .into_iter()
+                .all(|text| revisions(text).is_err())
+        );
+        assert!(timeout("31s").is_err() && timeout("250ms").is_ok());
+    }
+
+    #[test]
+    fn flags_accept_all_spellings_of_a_duration() {
+        for text in ["1.5s", "1500 ms", "1.5 Seconds", "1s 500000000nanos"] {
+            assert_eq!(timeout(text), Ok(Duration::from_millis(1_500)), "{text}");
+        }
+        for (text, stored) in [("90s", "90s"), ("1d", "24h"), ("1.5min", "1m30s")] {
+            assert_eq!(stored_duration(text).as_deref(), Ok(stored));
+        }
+        for text in ["30", "1M", "1.5ms", "100000h"] {
+            assert!(stored_duration(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! The command line: argument definitions, and the commands that connect to a running node.
+//!
+//! Commands use only the admin API, so they have the same capabilities as any other client. `serve`
+//! is only declared here; `main` dispatches it to `raftgate::server`. [`run`] returns the exit
+//! status, which is 0 on success or 1 on failure. Errors are printed to stderr. clap exits with
+//! status 2 on a usage error.
+//!
+//! A command parses its [`arguments`], reads [`documents`] (including [`kubernetes`] manifests,
+//! streamed by [`reading`]), sends a request with [`client`], and shows the response with
+//! [`mod@print`]. [`demo`] runs three nodes as child processes and controls them through the same
+//! client. [`certs`] only writes files.
+
+mod access;
+mod apply;
+mod arguments;
+mod backup;
+mod certificate;
+mod certificate_states;
+mod certs;
+mod changes;
+mod check;
+mod client;
+mod cluster;
+mod completions;
+mod consumer;
+mod delete;
+mod demo;
+mod describe;
+mod documents;
+mod endpoint;
+mod explain;
+mod formats;
+mod history;
+mod init;
+mod kubernetes;
+mod node_warning;
+mod overview;
+mod pages;
+mod print;
+mod prompt;
+mod reading;
+mod registries;
+mod rollback;
+mod route;
+mod secret_sources;
+mod secrets;
+mod show;
+mod stored;
+mod watch;
+
+use std::process::ExitCode;
+
+// Other crates appear as modules, so that all paths start with `crate::`.
+use raftgate_api::api;
+use raftgate_base::{config, observe, tls};
+use raftgate_model as model;
+
+pub use arguments::{
+    Arguments, CertsCommand, CheckArguments, ClientCommand, Command, Connection, ConsumerCommand,
+    DemoArguments, DescribeArguments, EndpointCommand, RecoverArguments, RestoreArguments,
+    SecretsCommand, ServeArguments,
+};
+use arguments::{DeleteArguments, HistoryFilter, Kinds, RollbackOptions, RouteCommand};
+pub use check::{check_resources, report_warnings};
+use client::Client;
+pub use completions::{complete, print_completions};
+pub use describe::{describe, print_schema};
+pub use init::{announce_standalone, init};
+pub use prompt::{confirm, say};
+pub use secrets::run_secrets;
+
+use crate::api::ExplainRequest;
+use crate::model::Kind;
+use crate::model::Revision;
+use crate::model::secret_text::HIDDEN;
+use crate::observe::within_patience;
+
+/// The exit status of a `diff` that found differences.
+const DIFFERS: u8 = 3;
+
+/// Runs a command against the nodes listed in `connection`, and returns the exit status.
+pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
+    let secrets = possible_secrets(&connection, &command);
+    dispatch(&connection, command)
+        .await
+        .unwrap_or_else(|error| {
+            print::error(
+                &secrets
+                    .iter()
+                    .fold(chain(&error), |text, secret| text.replace(secret, HIDDEN)),
+            );
+            ExitCode::FAILURE
+        })
+}
+
+/// Returns the arguments that must not appear in an error message: the token, and any consumer
+/// names that are long enough to be API keys.
+fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<String> {
+    let names = match command {
+        ClientCommand::Get {
+            kind: Kinds::One(Kind::Consumer),
+            name,
+            ..
+        } => name.as_slice(),
+        ClientCommand::DeleteResources(DeleteArguments {
+            kind: Some(Kind::Consumer),
+            names,
+            ..
+        })
+        | ClientCommand::Delete {
+            kind: Kind::Consumer,
+            names,
+            ..
+        } => names.as_slice(),
+        _ => &[],
+    };
+    // Replacing a very short token would garble ordinary words.
+    let token = connection.token.iter().filter(|token| token.len() >= 12);
+    names
+        .iter()
+        .filter(|name| name.len() >= 20)
+        .chain(token)
+        .cloned()
+        .collect()
+}
+
+/// Runs a `certs` subcommand.
+///
+/// # Errors
+///
+/// Returns an error if a file already exists or cannot be written, or if a name is not valid in a
+/// certificate.
+pub fn make_certificates(command: &CertsCommand) -> anyhow::Result<()> {
+    certs::run(command)
+}
+
+/// Runs the demo with three nodes and a backend, and returns the exit status.
+pub async fn run_demo(arguments: DemoArguments) -> ExitCode {
+    match demo::run(&arguments).await {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => fail_within_patience(error),
+    }
+}
+
+/// Like [`fail()`], but does not block indefinitely if the reader of stderr has stalled.
+pub fn fail_within_patience(error: anyhow::Error) -> ExitCode {
+    within_patience(move || _ = fail(&error));
+    ExitCode::FAILURE
+}
+
+/// Prints `error` to stderr and returns a failure status.
+pub fn fail(error: &anyhow::Error) -> ExitCode {
+    print::error(&chain(error));
+    ExitCode::FAILURE
+}
+
+/// Joins an error with its causes, omitting any cause that the text already contains.
+fn chain(error: &anyhow::Error) -> String {
+    error
+        .chain()
+        .map(ToString::to_string)
+        .fold(String::new(), |text, cause| match text.as_str() {
+            "" => cause,
+            message if message.contains(&cause) => text,
+            message => format!("{message}: {cause}"),
+        })
+}
+
+async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
+    let client = Client::new(connection)?;
+    let result = match command {
+        ClientCommand::Diff(arguments) => {
+            return Ok(if apply::diff(&client, arguments).await? {
+                DIFFERS.into()
+            } else {
+                ExitCode::SUCCESS
+            });
+        }
+        ClientCommand::Certificate(command) => certificate::run(&client, &command).await,
+        ClientCommand::Apply { mut apply } => {
+            apply.wait &= !apply.dry_run;
+            apply::run(&client, &apply).await
+        }
+        ClientCommand::Get {
+            kind: Kinds::All,
+            name: None,
+            local,
+            output,
+        } => show::get_all(&client, local, output).await,
+        ClientCommand::Get {
+            kind: Kinds::All, ..
+        } => anyhow::bail!("`get all` does not accept a name; specify the resource's kind instead"),
+        ClientCommand::Get {
+            kind: Kinds::One(kind),
+            name,
+            local,
+            output,
+        } => show::get(&client, kind, name.as_deref(), local, output).await,
+        ClientCommand::Consumer(command) => consumer::run(&client, &command).await,
+        ClientCommand::Endpoint(command) => endpoint::run(&client, &command).await,
+        ClientCommand::DeleteResources(arguments) => delete::run(&client, &arguments).await,
+        ClientCommand::Delete { kind, names, yes } => {
+            let arguments = DeleteArguments {
+                kind: Some(kind),
+                names,
+                files: Vec::new(),
+                gateways: Vec::new(),
+                yes,
+            };
+            delete::run(&client, &arguments).await
+        }
+        ClientCommand::Route(RouteCommand::Set { route }) => route::set(&client, &route).await,
+        ClientCommand::Explain {
+            url,
+            method,
+            headers,
+            listener,
+            source_address,
+            revision,
+            output,
+        } => {
+            let url = explain::whole_url(&url);
+            if let Some(error) = explain::without_host(&url, &headers) {
+                anyhow::bail!(error);
+            }
+            let request = ExplainRequest {
+                method: Some(method),
+                url,
+                headers: explain::grouped(headers),
+                listener,
+                source_address: source_address.map(|address| address.to_string()),
+                revision: revision.map(Revision),
+            };
+            explain::explain(&client, &request, output).await
+        }
+        ClientCommand::History {
+            asked,
+            limit,
+            output,
+        } => {
+            let filter = HistoryFilter::default();
+            history::run(&client, asked.as_deref(), limit, &filter, output).await
+        }
+        ClientCommand::FilteredHistory {
+            asked,
+            limit,
+            filter,
+            output,
+        } => history::run(&client, asked.as_deref(), limit, &filter, output).await,
+        ClientCommand::Rollback {
+            revision,
+            dry_run,
+            wait,
+        } => {
+            let options = RollbackOptions {
+                dry_run,
+                wait,
+                strict: false,
+                yes: true,
+            };
+            rollback::roll_back(&client, revision, &[], &options).await
+        }
+        ClientCommand::RollbackResources {
+            revision,
+            resources,
+            options,
+        } => rollback::roll_back(&client, revision, &resources, &options).await,
+        ClientCommand::Undo { revision, options } => {
+            rollback::undo(&client, revision, &options).await
+        }
+        ClientCommand::Watch { from, kind, output } => {
+            watch::run(&client, from, kind, output).await
+        }
+        ClientCommand::Status { output } => overview::status::run(&client, output).await,
+        ClientCommand::Top(arguments) => overview::top::run(&client, arguments).await,
+        ClientCommand::Tail(arguments) => overview::tail::run(&client, arguments).await,
+        ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
+        ClientCommand::Cluster(command) => cluster::run(&client, &command).await,
+        ClientCommand::Access(command) => access::run(&client, &command).await,
+        ClientCommand::Account(command) => access::account::run(&client, &command).await,
+        ClientCommand::Token(command) => access::token::run(&client, &command).await,
+        ClientCommand::Whoami { output } => access::whoami(&client, output).await,
+    };
+    result.map(|()| ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_causes_are_omitted() {
+        let inner = std::io::Error::other("no such file");
+        assert_eq!(
+            chain(&anyhow::Error::new(inner).context("file a: no such file")),
+            "file a: no such file"
+        );
+        let inner = std::io::Error::other("refused");
+        assert_eq!(
+            chain(&anyhow::Error::new(inner).context("GET /x")),
+            "GET /x: refused"
+        );
+    }
+}

@@ -1,0 +1,83 @@
+//! The `status` command, which shows the problems and the nodes.
+
+use itertools::Itertools as _;
+
+use super::{FIGURE_HEADINGS, figure_cells, printable, warn_missing};
+use crate::api::{Alert, NodeStatus, Status};
+use crate::arguments::Output;
+use crate::client::Client;
+use crate::print::{BAD, DIM, GOOD, STRONG, WARN, or_dash, out, print_or_parse, styled, table};
+
+/// Runs `status`.
+pub(crate) async fn run(client: &Client, output: Output) -> anyhow::Result<()> {
+    let Some(status) = print_or_parse::<Status>(client.get("/v1/status").await?, output)? else {
+        return Ok(());
+    };
+    let is_live = |node: &&NodeStatus| {
+        node.member.reachable && node.member.published >= Some(status.revision)
+    };
+    out(format!(
+        "{}: revision {} is live on {} of {} nodes",
+        styled(STRONG, format!("cluster {}", status.cluster_name)),
+        status.revision,
+        status.nodes.iter().filter(is_live).count(),
+        status.nodes.len()
+    ));
+    let counts = status.counts.iter().filter(|(_, count)| **count > 0);
+    let counts = counts
+        .map(|(kind, count)| format!("{kind} {count}"))
+        .join(", ");
+    if !counts.is_empty() {
+        out(format!("resources: {counts}"));
+    }
+    out("");
+    status.problems.iter().for_each(print_problem);
+    match status.problem_count.saturating_sub(status.problems.len()) {
+        0 if status.problems.is_empty() => out(styled(GOOD, "no problems")),
+        0 => {}
+        more => out(format!("and {more} more problems")),
+    }
+    out("");
+    let headings = ["NODE", "ROLE", "ADMIN ADDRESS", "REVISION"];
+    let rows: Vec<_> = status.nodes.iter().map(|it| row(it, &status)).collect();
+    table(&[headings, FIGURE_HEADINGS].concat(), &rows);
+    warn_missing(&status.missing);
+    Ok(())
+}
+
+fn print_problem(alert: &Alert) {
+    let style = if alert.severity == "critical" {
+        BAD
+    } else {
+        WARN
+    };
+    let severity = styled(style, format!("{}:", alert.severity));
+    let since = alert
+        .since
+        .as_ref()
+        .map(|since| format!(" (since {since})"));
+    let since = styled(DIM, since.unwrap_or_default());
+    out(format!("{severity} {}{since}", printable(&alert.text)));
+    out(format!("  {}", printable(&alert.detail)));
+    if let Some(revision) = alert.revision {
+        out(format!(
+            "  See `raftgate history {revision}` and `raftgate undo {revision}`."
+        ));
+    }
+}
+
+fn row(node: &NodeStatus, status: &Status) -> Vec<String> {
+    let member = &node.member;
+    let role = match member.reachable {
+        false => format!("{} (unreachable)", member.shown_role()),
+        true if status.leader == Some(member.id) => "leader".to_owned(),
+        true => member.shown_role().to_owned(),
+    };
+    let own = [
+        member.id.to_string(),
+        role,
+        member.admin_address.clone(),
+        or_dash(member.published),
+    ];
+    [own, figure_cells(node.traffic.as_ref())].concat()
+}

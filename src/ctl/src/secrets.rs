@@ -1,0 +1,75 @@
+//! The `secrets` commands, which create and export keys. Like `recover`, they do not connect to a
+//! node.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use anyhow::{bail, ensure};
+use raftgate_base::secrets::{ClusterKeys, create_key_file};
+
+use super::arguments::{NodeArguments, SecretsCommand};
+use super::print::{note, out};
+use crate::config::NodeConfig;
+
+/// Runs a command under `secrets`.
+///
+/// # Errors
+///
+/// Returns an error if the file already exists or cannot be written, or if there is no key to
+/// export.
+pub fn run_secrets(command: &SecretsCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        SecretsCommand::NewKey { file } => {
+            let id = create_key_file(file)?;
+            out(format!(
+                "{}: created a new key, {id}; copy the file to every node and set \
+                 secrets.key_file to its path",
+                file.display()
+            ));
+        }
+        SecretsCommand::Export { node, file } => export(node, file)?,
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
+    let config = NodeConfig::load_or_standalone(node.config.as_deref(), node.overrides())?;
+    ensure!(
+        config.data_dir.is_dir(),
+        "{}: there is no such data directory; select the node with --config or --data-dir",
+        config.data_dir.display()
+    );
+    let keys = ClusterKeys::open(&config.data_dir, Arc::default())?;
+    let id = keys.export(file)?;
+    let key_file = &config.secrets.key_file;
+    let Some(id) = id else {
+        match key_file {
+            Some(key_file) => {
+                bail!(
+                    "the cluster has not generated a key because secrets.key_file is set; copy \
+                     {} instead",
+                    key_file.display()
+                )
+            }
+            None => bail!(
+                "{}: the cluster has not generated a key yet; it will do so once all members \
+                 are up",
+                config.data_dir.display()
+            ),
+        }
+    };
+    out(format!(
+        "{}: exported the key {id}; store it separately from backups, and pass it to `raftgate \
+         restore --key-file`",
+        file.display()
+    ));
+    if let Some(key_file) = key_file {
+        note(format!(
+            "secrets that were encrypted after secrets.key_file was set also require that key: \
+             {}",
+            key_file.display()
+        ));
+    }
+    Ok(())
+}
