@@ -32,18 +32,22 @@
 //! `Controller`. One runner starts it after an election, and cancels it when the node loses the
 //! term or the quorum.
 //!
-//! # Layers
+//! # Crates
 //!
-//! A module may import only from lower layers, and from `model`. A test enforces this.
+//! This package assembles a node ([`server`]), builds the program, and re-exports the public items
+//! of the crates in `src/`. A crate depends only on those in lower rows, and `proxy` never on
+//! `raft`.
 //!
-//! | layer | modules |
+//! | crates | modules |
 //! |---|---|
-//! | 5 | `main`: dispatches to `serve`, `demo`, `recover`, `restore`, `secrets`, `certs` or a client command |
-//! | 4 | [`server`]: assembles a node; [`ctl`]: the command line, a client of the admin API |
-//! | 3 | [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher; [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates |
-//! | 2 | [`raft`]: proposals, linearizable reads, peers; [`upstream`]: endpoints, load balancing, connections; [`policy`]: access control |
-//! | 1 | [`store`]: the data directory; [`table`]: the state compiled for matching; [`limits`]: rate limit buckets; `controller`: the runner for work that only the leader does, and leases |
-//! | 0 | [`model`]: resources, commands, State; `api`: the admin API's requests and responses; `documents`: resources in JSON and YAML; [`wire`]: HTTP framing; `dns`: host names; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
+//! | `ctl`, `admin`, `proxy` | [`ctl`]: the command line, a client of the admin API; [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher |
+//! | `controllers` | [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates |
+//! | `raft` | [`raft`]: proposals, linearizable reads, peers; [`store`]: the data directory; `controller`: the runner for work that only the leader does, and leases |
+//! | `upstream` | [`upstream`]: endpoints, load balancing, connections; [`wire`]: HTTP framing; `dns`: host names |
+//! | `table` | [`table`]: the state compiled for matching; [`policy`]: access control |
+//! | `api` | `api`: the admin API's requests and responses; `documents`: resources in JSON and YAML |
+//! | `base` | [`limits`]: rate limit buckets; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |
+//! | `model` | [`model`]: resources, commands, State |
 //!
 //! `CONTRIBUTING.md` lists where to start for each kind of change.
 //!
@@ -53,22 +57,12 @@
 //! nodes with a simulated network, clock and disk, through [`raft::Transport`], [`store::LogFile`]
 //! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 
+mod public;
 pub mod server;
 #[cfg(test)]
 mod tests;
 
-pub use raftgate_admin as admin;
-pub use raftgate_base::{config, descriptors, limits, observe, pb, secrets, tls};
-use raftgate_controllers::acme;
-pub use raftgate_controllers::{discovery, jwks};
-pub use raftgate_ctl as ctl;
-pub use raftgate_model as model;
-pub use raftgate_proxy as proxy;
-use raftgate_raft::controller;
-pub use raftgate_raft::{raft, store};
-pub use raftgate_table::{policy, table};
-pub use raftgate_upstream::{upstream, wire};
-
 /// The former name of [`jwks`].
 #[doc(hidden)]
 pub use self::jwks as issuers;
+pub use self::public::*;

@@ -7,12 +7,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
+use raftgate_base::config::{ListenerConfig, NodeConfig};
+use raftgate_proxy::{self as proxy, BindError, BoundListener, ListenerOptions, Tls};
 use serde::Serialize;
 use tokio::net::TcpListener;
 
 use super::{ServerError, system};
-use crate::config::{ListenerConfig, NodeConfig};
-use crate::proxy::{self, BindError, BoundListener, ListenerOptions, Tls};
 
 /// All bound sockets of a node.
 #[derive(Debug)]

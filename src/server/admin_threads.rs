@@ -8,13 +8,12 @@
 
 use std::io;
 
+use raftgate_admin::{self as admin, AdminState, BLOCKING_THREADS_MAX, RouterOptions, Secured};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing::error;
-
-use crate::admin::{self, AdminState, BLOCKING_THREADS_MAX, RouterOptions, Secured};
 
 /// The number of admin threads. Having two keeps one slow response from delaying the quick ones.
 const ADMIN_THREADS: usize = 2;

@@ -4,11 +4,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use raftgate_base::config::{ClusterConfig, NodeConfig};
+use raftgate_base::observe::LogThrottle;
 use tokio::net::{UdpSocket, lookup_host};
 
 use super::addresses::Addresses;
-use crate::config::{ClusterConfig, NodeConfig};
-use crate::observe::LogThrottle;
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 

@@ -10,15 +10,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use raftgate_base::config::{AdminTlsConfig, NodeConfig, PeerTlsConfig};
+use raftgate_base::observe::{Gauge, Metrics};
+use raftgate_base::tls::{
+    ANY_EPHEMERAL, AdminFiles, AdminTls, FileError, PeerFiles, PeerTls, Validity,
+};
+use raftgate_model::NodeId;
 use tokio::task;
 use tokio::time::{Instant, sleep};
 use tracing::{error, info, warn};
 
 use super::{ServerError, system};
-use crate::config::{AdminTlsConfig, NodeConfig, PeerTlsConfig};
-use crate::model::NodeId;
-use crate::observe::{Gauge, Metrics};
-use crate::tls::{ANY_EPHEMERAL, AdminFiles, AdminTls, FileError, PeerFiles, PeerTls, Validity};
 
 /// The interval between checks for changed files.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

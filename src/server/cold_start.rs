@@ -11,12 +11,11 @@
 
 use std::time::Duration;
 
+use raftgate_model::NodeId;
+use raftgate_raft::raft::Node;
+use raftgate_raft::store::AppliedState;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::{info, warn};
-
-use crate::model::NodeId;
-use crate::raft::Node;
-use crate::store::AppliedState;
 
 /// The pause before a failed read is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -83,8 +82,9 @@ fn has_member(applied: &AppliedState, id: NodeId) -> bool {
 mod tests {
     use std::collections::BTreeMap;
 
+    use raftgate_raft::store::{Member, Membership, StoredMembership};
+
     use super::*;
-    use crate::store::{Member, Membership, StoredMembership};
 
     #[test]
     fn a_state_from_before_the_node_joined_is_not_served() {

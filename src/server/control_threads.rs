@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use raftgate_base::config::NodeConfig;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{ServerError, system};
-use crate::config::NodeConfig;
 
 /// The number of control threads. Raft needs little CPU, but a second thread keeps one slow peer
 /// call from delaying heartbeats.

@@ -3,14 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 
+use raftgate_base::observe::TracesError;
+use raftgate_base::secrets::KeyFileError;
+use raftgate_base::tls::FileError;
+use raftgate_model::NodeId;
+use raftgate_proxy as proxy;
+use raftgate_raft::raft;
+use raftgate_raft::store::OpenError;
 use thiserror::Error;
-
-use crate::model::NodeId;
-use crate::observe::TracesError;
-use crate::secrets::KeyFileError;
-use crate::store::OpenError;
-use crate::tls::FileError;
-use crate::{proxy, raft};
 
 /// The reason that a node failed to start or stopped on its own.
 #[derive(Debug, Error)]
@@ -103,7 +103,7 @@ pub enum ServerError {
     AuditLog(#[source] io::Error),
     /// The settings of the OpenID provider are invalid.
     #[error(transparent)]
-    Oidc(#[from] crate::admin::OidcError),
+    Oidc(#[from] raftgate_admin::OidcError),
     /// The trace exporter cannot be created.
     #[error("configuration key `tracing.otlp_endpoint`: {0}")]
     Traces(#[source] TracesError),

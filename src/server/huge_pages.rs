@@ -6,11 +6,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use raftgate_model::State;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tokio::sync::watch;
 use tracing::debug;
-
-use crate::model::State;
 
 /// The resource count at which a state is considered large. At that size, the table uses about 30
 /// MiB.

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use raftgate_admin::Callers;
+use raftgate_base::config::NodeConfig;
+use raftgate_base::observe::Metrics;
+use raftgate_raft::store::IdentityFile;
+
 use super::addresses::Group;
 use super::certificates::Certificates;
 use super::{ServerError, keyring};
-use crate::admin::Callers;
-use crate::config::NodeConfig;
-use crate::observe::Metrics;
-use crate::store::IdentityFile;
 
 /// Loads the certificates and keys specified in `config`, as startup would.
 ///

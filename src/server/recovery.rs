@@ -7,20 +7,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use thiserror::Error;
-
-use crate::config::NodeConfig;
-use crate::model::access::{LIFETIME_DEFAULT, Token, parse_lifetime, sha256};
-use crate::model::schema::Protection;
-use crate::model::schema::walk::sealed_secrets;
-use crate::model::secret_text::masked;
-use crate::model::{Kind, Name, Resource, Revision, Timestamp};
-use crate::secrets::{ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation, new_token};
-use crate::store::{
+use raftgate_base::config::NodeConfig;
+use raftgate_base::secrets::{
+    ClusterKeys, ImportedKey, KeyFileError, Keyring, SecretLocation, new_token,
+};
+use raftgate_model::access::{LIFETIME_DEFAULT, Token, parse_lifetime, sha256};
+use raftgate_model::schema::Protection;
+use raftgate_model::schema::walk::sealed_secrets;
+use raftgate_model::secret_text::masked;
+use raftgate_model::{Kind, Name, Resource, Revision, Timestamp};
+use raftgate_raft::store::{
     self, Backup, BackupError, ClusterId, LogId, Member, Recovered, RecoveryError, Survivor,
     SurvivorReport,
 };
-use crate::table::Snapshot;
+use raftgate_table::table::Snapshot;
+use thiserror::Error;
 
 /// The outcome of a recovery.
 #[derive(Debug, Clone)]
@@ -350,9 +351,10 @@ fn describe(report: &SurvivorReport) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
+    use raftgate_model::Revision;
+    use raftgate_raft::store::{Identity, Incarnation, LeaderId};
+
     use super::*;
-    use crate::model::Revision;
-    use crate::store::{Identity, Incarnation, LeaderId};
 
     #[test]
     fn the_description_says_what_is_at_stake() {

@@ -12,15 +12,15 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use raftgate_base::config::{ConfigError, NodeConfig};
+use raftgate_model::Timestamp;
+use raftgate_proxy::BoundListener;
 use thiserror::Error;
 use tokio::task;
 use tracing::{error, info, warn};
 
 use super::addresses::{Group, Site, by_name};
 use super::{Reread, Server, ServerError, explain, listen};
-use crate::config::{ConfigError, NodeConfig};
-use crate::model::Timestamp;
-use crate::proxy::BoundListener;
 
 /// The reason that a reloaded configuration is rejected.
 #[derive(Debug, Error)]

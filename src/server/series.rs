@@ -4,12 +4,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use raftgate_admin::Cluster;
+use raftgate_base::observe::{Metrics, Range};
+use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp};
+use raftgate_table::table::{Live, Snapshot};
 use tokio::{task, time};
-
-use crate::admin::Cluster;
-use crate::model::{Kind, Name, ResourceKey, State, Timestamp};
-use crate::observe::{Metrics, Range};
-use crate::table::{Live, Snapshot};
 
 /// Runs until the task is dropped.
 pub(super) async fn maintain(cluster: impl Cluster, live: Arc<Live>, metrics: Metrics) {

@@ -6,17 +6,17 @@ use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use raftgate_base::config::NodeConfig;
+use raftgate_base::observe::{
+    AccessLog, AuditLog, Counter, LineLog, LogEntry, Metrics, RequestSinks, TraceOptions, Traces,
+};
+use raftgate_model::NodeId;
 use tokio::task;
 use tokio::time::{sleep, timeout};
 use tracing::{error, warn};
 
 use super::ServerError;
 use super::signals::Rotations;
-use crate::config::NodeConfig;
-use crate::model::NodeId;
-use crate::observe::{
-    AccessLog, AuditLog, Counter, LineLog, LogEntry, Metrics, RequestSinks, TraceOptions, Traces,
-};
 
 /// The maximum time that shutdown waits for the trace collector.
 const EXPORT_DEADLINE: Duration = Duration::from_secs(2);

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use futures_util::FutureExt as _;
+use raftgate_base::config::NodeConfig;
+use raftgate_base::observe::Metrics;
+use raftgate_base::tls::PeerTls;
+use raftgate_model::NodeId;
+use raftgate_model::limits::FEATURE_LEVEL_MAX;
+use raftgate_raft::raft::{Ephemeral, Replacement, Transport};
+use raftgate_raft::store::{self, DirectoryLock, IdentityFile, OpenError, Opened, StoreOptions};
 use tokio::net::TcpListener;
 use tokio::task;
 
 use super::{ServerError, system};
-use crate::config::NodeConfig;
-use crate::model::NodeId;
-use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::observe::Metrics;
-use crate::raft::{Ephemeral, Replacement, Transport};
-use crate::store::{self, DirectoryLock, IdentityFile, OpenError, Opened, StoreOptions};
-use crate::tls::PeerTls;
 
 /// The location of a node's log and keys.
 #[derive(Debug)]

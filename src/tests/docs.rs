@@ -6,12 +6,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::CommandFactory as _;
+use raftgate_ctl::Arguments;
+use raftgate_model::Kind;
+use raftgate_model::schema::walk::secrets;
 use raftgate_testing::in_repository;
 use serde_json::Value;
-
-use crate::ctl::Arguments;
-use crate::model::Kind;
-use crate::model::schema::walk::secrets;
 
 fn read(path: &str) -> String {
     fs::read_to_string(in_repository(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
@@ -226,10 +225,10 @@ fn every_command_and_option_is_explained() {
 #[test]
 fn every_call_of_the_admin_api_has_its_line() {
     let page = read("docs/admin-api.md");
-    let calls = crate::admin::descriptions();
+    let calls = raftgate_admin::descriptions();
     assert!(calls.len() > 15, "{calls:?}");
     for call in calls.iter().filter(|call| call.path != "/v1/note") {
-        let path = match crate::model::Kind::from_plural(call.tag) {
+        let path = match raftgate_model::Kind::from_plural(call.tag) {
             Some(kind) => call.path.replace(kind.plural(), "{kind}"),
             None => call.path.clone(),
         };

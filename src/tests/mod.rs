@@ -2,3 +2,4 @@
 
 mod crash_points;
 mod docs;
+mod layers;

@@ -1,0 +1,142 @@
+//! Tests that the manifests follow the layers in the crate's documentation. Cargo enforces the rest.
+
+use std::fs;
+
+use raftgate_testing::in_repository;
+use toml::{Table, Value};
+
+/// Each crate, with the crates that it may depend on.
+const LAYERS: [(&str, &[&str]); 11] = [
+    ("testing", &[]),
+    ("model", &[]),
+    ("base", &["model"]),
+    ("api", &["model"]),
+    ("table", &["model", "base"]),
+    ("upstream", &["model", "base", "table"]),
+    ("proxy", &["model", "base", "table", "upstream"]),
+    ("raft", &["model", "base"]),
+    (
+        "controllers",
+        &["model", "base", "table", "upstream", "raft"],
+    ),
+    (
+        "admin",
+        &["model", "base", "api", "table", "upstream", "raft"],
+    ),
+    ("ctl", &["model", "base", "api"]),
+];
+
+/// Libraries, each with the only crates that may use it outside tests.
+const OWNED: [(&str, &[&str]); 19] = [
+    ("openraft", &["raft"]),
+    ("sled", &["raft"]),
+    ("bincode", &["raft"]),
+    ("axum", &["admin"]),
+    ("arc-swap", &["table"]),
+    ("imbl", &["model", "table"]),
+    ("aws-lc-rs", &["base", "table"]),
+    ("jsonwebtoken", &["table"]),
+    ("bcrypt", &["table", "admin"]),
+    ("hickory-resolver", &["upstream"]),
+    ("prometheus", &["base"]),
+    ("tracing-subscriber", &["base"]),
+    ("toml", &["base"]),
+    ("clap", &["ctl"]),
+    ("reqwest", &["ctl"]),
+    ("instant-acme", &["controllers"]),
+    ("rcgen", &["base"]),
+    ("httparse", &["upstream"]),
+    ("h2", &["upstream", "proxy"]),
+];
+
+fn manifest(folder: &str) -> Table {
+    let text = fs::read_to_string(in_repository(folder).join("Cargo.toml"));
+    text.unwrap().parse().unwrap()
+}
+
+/// Returns the packages that a crate depends on outside tests, on any platform.
+fn dependencies(manifest: &Table) -> Vec<&str> {
+    let platforms = manifest.get("target").and_then(Value::as_table);
+    let platforms = platforms.into_iter().flat_map(Table::values);
+    let tables = platforms.filter_map(Value::as_table).chain([manifest]);
+    let entries = tables.filter_map(|table| table.get("dependencies")?.as_table());
+    let mut packages: Vec<&str> = entries
+        .flatten()
+        .map(|(name, entry)| entry.get("package").and_then(Value::as_str).unwrap_or(name))
+        .collect();
+    packages.sort_unstable();
+    packages
+}
+
+#[test]
+fn imports_point_down() {
+    for (name, below) in LAYERS {
+        for package in dependencies(&manifest(&format!("src/{name}"))) {
+            let is_allowed = match package.strip_prefix("raftgate") {
+                Some(other) => below.contains(&other.trim_start_matches('-')),
+                None => OWNED.iter().all(|(library, owners)| {
+                    *library != package || owners.contains(&name) || name == "testing"
+                }),
+            };
+            assert!(is_allowed, "{name} must not depend on {package}");
+        }
+    }
+}
+
+#[test]
+fn every_form_of_import_is_seen() {
+    let text = r#"
+        dependencies.plain = "1"
+        dependencies.renamed = { package = "original", optional = true }
+        target.'cfg(unix)'.dependencies.unix.workspace = true
+        dev-dependencies.test = "1"
+    "#;
+    let manifest = text.parse().unwrap();
+    assert_eq!(dependencies(&manifest), ["original", "plain", "unix"]);
+}
+
+/// A crate that is missing from one of these lists is skipped or built slowly, without an error.
+#[test]
+fn every_crate_is_in_every_list() {
+    let root = manifest("");
+    let default_members = root["workspace"]["default-members"].as_array().unwrap();
+    let overrides = |profile: &str| root["profile"][profile]["package"].as_table().unwrap();
+    for entry in fs::read_dir(in_repository("src")).unwrap() {
+        let name = entry.unwrap().file_name().into_string().unwrap();
+        let folder = format!("src/{name}");
+        if !in_repository(&folder).join("Cargo.toml").exists() {
+            continue;
+        }
+        let package = format!("raftgate-{name}");
+        assert!(LAYERS.iter().any(|(layer, _)| *layer == name), "{name}");
+        assert!(overrides("dev").contains_key(&package), "{name}");
+        let is_default = default_members.contains(&folder.into());
+        assert!(is_default || name == "testing", "{name}");
+    }
+    for (package, settings) in overrides("release") {
+        let quick = overrides("quick").get(package).unwrap_or(settings);
+        assert_eq!(quick["opt-level"].as_integer(), Some(0), "{package}");
+    }
+}
+
+#[test]
+fn the_tests_of_one_crate_select_all_features() {
+    let root = manifest("");
+    let testing = manifest("src/testing");
+    let unified = dependencies(&testing);
+    // No other library depends on these, or they are part of the build script's graph.
+    let exceptions = [
+        "fail",
+        "mad-turmoil",
+        "mimalloc",
+        "protox",
+        "tonic-prost-build",
+    ];
+    for name in root["workspace"]["dependencies"].as_table().unwrap().keys() {
+        let is_exempt = name.starts_with("raftgate-") || exceptions.contains(&name.as_str());
+        assert!(
+            is_exempt || unified.contains(&name.as_str()),
+            "add {name} to src/testing/Cargo.toml"
+        );
+    }
+}
