@@ -39,9 +39,8 @@ fn sweep(state: &State, table: &Snapshot, metrics: &Metrics) {
     let exists = |kind, name: &str| {
         Name::new(name).is_ok_and(|name| state.get(&ResourceKey::new(kind, name)).is_some())
     };
-    let is_route = |name: &str| {
-        generated.contains(name) || exists(Kind::Route, name) || exists(Kind::GrpcRoute, name)
-    };
+    let is_route =
+        |name: &str| generated.contains(name) || Kind::routes().any(|kind| exists(kind, name));
     metrics.free_routes(Instant::now(), is_route);
     metrics.free_consumers(|name| exists(Kind::Consumer, name));
 }

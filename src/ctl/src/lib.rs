@@ -72,6 +72,7 @@ pub use secrets::run_secrets;
 use crate::api::ExplainRequest;
 use crate::model::Kind;
 use crate::model::Revision;
+use crate::model::schema::Protection;
 use crate::model::secret_text::HIDDEN;
 use crate::observe::within_patience;
 
@@ -96,22 +97,23 @@ pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
 /// Returns the arguments that must not appear in an error message: the token, and any consumer
 /// names that are long enough to be API keys.
 fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<String> {
+    let has_credentials = |kind: &Kind| kind.info().has_secrets(Protection::Hashed);
     let names = match command {
         ClientCommand::Get {
-            kind: Kinds::One(Kind::Consumer),
+            kind: Kinds::One(kind),
             name,
             ..
-        } => name.as_slice(),
+        } if has_credentials(kind) => name.as_slice(),
         ClientCommand::DeleteResources(DeleteArguments {
-            kind: Some(Kind::Consumer),
+            kind: Some(kind),
             names,
             ..
         })
-        | ClientCommand::Delete {
-            kind: Kind::Consumer,
-            names,
-            ..
-        } => names.as_slice(),
+        | ClientCommand::Delete { kind, names, .. }
+            if has_credentials(kind) =>
+        {
+            names.as_slice()
+        }
         _ => &[],
     };
     // Replacing a very short token would garble ordinary words.

@@ -107,9 +107,9 @@ async fn service_health(client: &Client) -> anyhow::Result<HashMap<String, Strin
 pub(super) async fn get_all(client: &Client, local: bool, output: Output) -> anyhow::Result<()> {
     let mut pages = Pages::new(output, &[]);
     let mut last = None;
-    // Both kinds of routes come first.
+    // Routes come first.
     let mut kinds = Kind::SERVED;
-    kinds.sort_by_key(|kind| !matches!(kind, Kind::Route | Kind::GrpcRoute));
+    kinds.sort_by_key(|kind| !kind.is_route());
     let printed = async {
         for kind in kinds {
             let print = |items: &[Value]| {

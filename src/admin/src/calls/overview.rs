@@ -91,7 +91,7 @@ pub(super) fn entries() -> Vec<Entry> {
         tag: "overview",
         right: Right::Read,
     };
-    vec![
+    let mut calls = vec![
         group
             .call(
                 Method::GET,
@@ -165,9 +165,9 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&SELECTION)
             .accepts(&[LIMIT, CONTINUE, CONSISTENCY])
             .returns::<api::Page<api::SearchHit>>(200, "The hits of up to 200 ms of searching."),
-        path_of(Kind::Route),
-        path_of(Kind::GrpcRoute),
-    ]
+    ];
+    calls.extend(Kind::routes().map(path_of));
+    calls
 }
 
 fn path_of(kind: Kind) -> Entry {

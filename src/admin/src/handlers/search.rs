@@ -43,6 +43,8 @@ pub(crate) async fn kinds(Shares(shared): Shares<Arc<Shared>>) -> Response {
             description: info.doc.to_owned(),
             columns: columns.map(|column| column.heading.to_owned()).collect(),
             delegable: info.is_delegable,
+            route: kind.is_route(),
+            traffic: kind.has_traffic(),
         }
     };
     let items = Kind::SERVED.map(describe).into();

@@ -23,7 +23,7 @@ use crate::model::schema::walk::{FoundReference, references, secrets};
 use crate::model::spec::{
     self, ALL_LISTENERS, AcmeIssuerSpec, FieldError, Protocol, RouteSpec, canonical, check_bundle,
     parse_acme_issuer, parse_certificate_resource, parse_consumer, parse_discovery, parse_policy,
-    parse_service, read_grpc_route, read_route,
+    parse_service,
 };
 use crate::model::{Kind, ResourceKey};
 use crate::table::{Credential, credentials};
@@ -89,11 +89,8 @@ fn admit(
     // The stored form, if the kind protects its secrets itself.
     let mut protected = None;
     document.warnings = match key.kind {
-        Kind::Route | Kind::GrpcRoute => {
-            let parsed = match key.kind == Kind::GrpcRoute {
-                true => read_grpc_route(&borrowed)?,
-                false => read_route(&borrowed)?,
-            };
+        kind if let Some(read) = kind.route_reader() => {
+            let parsed = read(&borrowed)?;
             document.limit_captures.add_route(key, &parsed.spec);
             document.missing_backends.add_route(key, &parsed.spec);
             document.listeners.clone_from(&parsed.spec.listeners);
@@ -158,7 +155,7 @@ fn admit(
             protected = Some(hashed);
             warnings
         }
-        Kind::Unknown(_) => (key.kind.info().validate)(spec)?,
+        kind => (kind.info().validate)(spec)?,
     };
     let secrets = secrets(key.kind, spec);
     // A password's `hash` is the only secret field whose text is not the secret itself.

@@ -15,7 +15,7 @@ use super::write_warnings::unreached;
 use crate::cluster::Listener;
 use crate::model::limits::TRANSACTION_BYTES_MAX;
 use crate::model::spec::RouteSpec;
-use crate::model::{Kind, Name, ResourceKey, State};
+use crate::model::{Name, ResourceKey, State};
 use crate::protocol::problem::Problem;
 use crate::table::{Credential, RouteOutline, Snapshot};
 
@@ -112,7 +112,7 @@ impl Findings {
 
     fn outline(&mut self, outline: RouteOutline) {
         self.route_count += 1;
-        self.has_grpc |= outline.key.kind == Kind::GrpcRoute;
+        self.has_grpc |= outline.key.kind.is_grpc();
         self.outlines.push(outline);
     }
 

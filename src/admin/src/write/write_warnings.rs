@@ -233,7 +233,7 @@ impl Findings {
 
 fn conflict_warning(key: &ResourceKey, reason: &str) -> String {
     // A conflict with a catch-all route is probably unintended.
-    let advice = match key.kind == Kind::GrpcRoute && reason.contains("hostname \"*\"") {
+    let advice = match key.kind.is_grpc() && reason.contains("hostname \"*\"") {
         true => {
             "; give the two routes different `hostnames` or `listeners`, or write this route as \
              a Route with the path prefix /PACKAGE.SERVICE"

@@ -27,6 +27,10 @@ pub struct KindDescription {
     pub columns: Vec<String>,
     /// Whether an account with a scope may write the kind.
     pub delegable: bool,
+    /// Whether resources of the kind match requests.
+    pub route: bool,
+    /// Whether `/v1/traffic` counts the requests of each resource, as a `route` or as a `service`.
+    pub traffic: bool,
 }
 
 /// A resource that a search found.

@@ -15,6 +15,7 @@ use crate::api::Table;
 use crate::client::{CallError, Client};
 use crate::documents::Files;
 use crate::kubernetes::{Conflict, Created};
+use crate::model::Kind;
 use crate::print::{check_strict, warning};
 use crate::reading::lock;
 use crate::stored::find;
@@ -111,11 +112,7 @@ async fn compare_winners(
     Conflict { first, second }: &Conflict,
 ) -> Result<Verdict, CallError> {
     let is_stored = async |route: &Created| {
-        let plural = if route.kind == "GRPCRoute" {
-            "grpcroutes"
-        } else {
-            "routes"
-        };
+        let plural = route.kind.parse().unwrap_or(Kind::Route).plural();
         Ok::<_, CallError>(find(client, plural, &route.name).await?.is_some())
     };
     if is_stored(first).await? {

@@ -15,10 +15,8 @@ use super::spec::error;
 use crate::kinds::policy::networks::parse_network;
 use crate::path::{self, EscapedSlashes};
 use crate::schema::walk::{Visit, walk};
-use crate::schema::{Field, Reach, Type};
-use crate::spec::{
-    Document, FieldError, PathMatchType, hostname_or_wildcard, read_grpc_route, read_route,
-};
+use crate::schema::{Reach, Type};
+use crate::spec::{Document, FieldError, PathMatchType, hostname_or_wildcard};
 use crate::{Kind, Name, ResourceKey, check_prefix, hostname};
 
 const ENTRIES_MAX: usize = 64;
@@ -257,12 +255,9 @@ impl Scope {
 
     /// Checks the hosts and paths that a route matches. Other kinds match no requests.
     fn check_matches(&self, kind: Kind, spec: &Document<'_>) -> Checked {
-        let matches_hosts = |field: &Field| field.reach == Some(Reach::MatchedHost);
-        if !kind.info().spec().fields().any(matches_hosts) {
+        let Some(read) = kind.route_reader() else {
             return Ok(());
-        }
-        let is_grpc = kind == Kind::GrpcRoute;
-        let read = if is_grpc { read_grpc_route } else { read_route };
+        };
         let route = read(spec).map_err(|_| unreadable())?.spec;
         let hostnames = &self.hostnames;
         require(!route.hostnames.is_empty(), || {
@@ -274,7 +269,7 @@ impl Scope {
                 format!("/hostnames: {host:?} is not in `scope.hostnames` {hostnames:?}")
             })?;
             // A GRPCRoute deactivates the younger Routes of its hosts, whatever their paths are.
-            require(!is_grpc, || {
+            require(!kind.is_grpc(), || {
                 format!(
                     "/hostnames: a GRPCRoute needs all of {host:?} in `scope.hostnames`; use a \
                      Route with the path prefix /PACKAGE.SERVICE"

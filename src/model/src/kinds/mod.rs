@@ -1,9 +1,10 @@
 //! The kinds of resources. Each kind has a folder with its declaration (`mod.rs` and `fields.rs`),
 //! its typed spec and its parser. [`crate::spec`] exports the specs and parsers.
 //!
-//! To add a kind, write its folder and list it here. The compiler then points to the `match`es in
-//! `table` and `admin`. The admin API, the command line, feature levels, references, encryption,
-//! redaction and the schemas all follow from the declaration.
+//! To add a kind, write its folder and list it here. The admin API, the command line, feature
+//! levels, references, encryption, redaction and the schemas all follow from the declaration, and
+//! so does the code for routes. A kind that is not a route also needs an arm in the table's
+//! `compile` and `remove`, and in the admin API's `admit`.
 
 pub(super) mod acme_issuer;
 pub(super) mod certificate;
@@ -25,6 +26,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::columns::Column;
+use self::route::spec::RouteSpec;
+use super::schema::document::Document;
+use super::schema::report::Parsed;
 use super::schema::walk::Summary;
 use super::schema::{Protection, Type};
 use super::spec::FieldError;
@@ -78,7 +82,22 @@ pub struct KindInfo {
     pub columns: &'static [Column],
     /// Checks a spec without keys or a clock, and returns its warnings.
     pub validate: fn(&Value) -> Result<Vec<String>, Vec<FieldError>>,
+    role: Role,
     declaration: Declaration,
+}
+
+/// The parser of a kind of route. All of them produce the same typed spec.
+pub type RouteReader = fn(&Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>>;
+
+/// The part that a kind plays in a request.
+#[derive(Debug)]
+enum Role {
+    /// Matches requests.
+    Route { read: RouteReader, is_grpc: bool },
+    /// Receives requests.
+    Backend,
+    /// Only configures how requests are handled.
+    Setting,
 }
 
 /// The type of a kind's spec, which is built on first use.
@@ -121,6 +140,7 @@ static UNKNOWN: KindInfo = KindInfo {
             message: "this kind is not supported yet".to_owned(),
         }])
     },
+    role: Role::Setting,
     declaration: Declaration::new(|| Type::Json),
 };
 
@@ -171,6 +191,39 @@ impl Kind {
             Kind::AcmeIssuer => &acme_issuer::KIND,
             Kind::Unknown(_) => &UNKNOWN,
         }
+    }
+
+    /// Returns the kinds that match requests.
+    #[doc(hidden)]
+    pub fn routes() -> impl Iterator<Item = Kind> {
+        Kind::SERVED.into_iter().filter(|kind| kind.is_route())
+    }
+
+    /// Returns true if resources of this kind match requests.
+    #[doc(hidden)]
+    pub fn is_route(self) -> bool {
+        self.route_reader().is_some()
+    }
+
+    /// Returns the parser of the spec, if the kind is a route.
+    #[doc(hidden)]
+    pub fn route_reader(self) -> Option<RouteReader> {
+        match self.info().role {
+            Role::Route { read, .. } => Some(read),
+            Role::Backend | Role::Setting => None,
+        }
+    }
+
+    /// Returns true for a route that matches only gRPC calls. It cannot share a host with others.
+    #[doc(hidden)]
+    pub fn is_grpc(self) -> bool {
+        matches!(self.info().role, Role::Route { is_grpc: true, .. })
+    }
+
+    /// Returns true if requests are counted for each resource of this kind.
+    #[doc(hidden)]
+    pub fn has_traffic(self) -> bool {
+        !matches!(self.info().role, Role::Setting)
     }
 
     /// Returns the name used in documents, such as `Route` or `Service`.

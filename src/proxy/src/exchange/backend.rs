@@ -10,7 +10,6 @@ use super::session::Session;
 use super::variables::Variables;
 use crate::connection::ClientConnection;
 use crate::message::error::ProxyError;
-use crate::model::Kind;
 use crate::model::spec::{BackendRef, Filter};
 use crate::table::{Certificate, Matched, Service};
 use crate::upstream::balance::{choose, stable_hash};
@@ -96,7 +95,7 @@ pub(super) fn choose_backend<'a>(
         .cloned()
         .ok_or_else(|| ProxyError::missing_service(name))?;
     record.note_service(&service);
-    if matched.rule.kind() == Kind::GrpcRoute && !service.spec.protocol.carries_grpc() {
+    if matched.rule.is_grpc() && !service.spec.protocol.carries_grpc() {
         return Err(ProxyError::no_grpc(name));
     }
     let certificate = matched

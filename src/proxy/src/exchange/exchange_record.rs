@@ -17,7 +17,7 @@ use super::trace::{self, TraceParent};
 use crate::connection::ClientConnection;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
-use crate::model::{Kind, Name, Revision, client_info};
+use crate::model::{Name, Revision, client_info};
 use crate::observe::{AccessEntry, Completed, LogThrottle, Span, Trace};
 use crate::policy::{Caller, Refusal, Section, client_address};
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
@@ -470,7 +470,7 @@ fn logged_captures(matched: &Matched) -> BTreeMap<String, String> {
     let captures = matched
         .captures()
         .iter()
-        .filter(|_| matched.rule.kind() == Kind::Route);
+        .filter(|_| !matched.rule.is_grpc());
     captures
         .map(|(name, value)| (name.to_owned(), cut(value)))
         .collect()

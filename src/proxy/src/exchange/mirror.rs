@@ -21,8 +21,8 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use tokio::task::JoinSet;
 
+use crate::model::Name;
 use crate::model::spec::{Filter, RequestMirror, Timeouts};
-use crate::model::{Kind, Name};
 use crate::table::{Matched, Service};
 use crate::upstream::{Endpoint, RequestBody, Reuse, UpstreamBody, Upstreams};
 use crate::worker::Worker;
@@ -136,8 +136,7 @@ fn begin(
         .snapshot
         .service(&mirror.service)
         .ok_or("no_service")?;
-    let is_call = matched.rule.kind() == Kind::GrpcRoute;
-    if is_call && !service.spec.protocol.carries_grpc() {
+    if matched.rule.is_grpc() && !service.spec.protocol.carries_grpc() {
         return Err("no_grpc");
     }
     let certificate = matched

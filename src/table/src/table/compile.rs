@@ -24,10 +24,11 @@ use super::generated::set_backends;
 use super::index::key::ANY_HOST;
 use super::index::rule::{CompiledRoute, CompiledRule, Scope, Service, ServiceId, UsualCounter};
 use super::policies::Policy;
+use crate::model::kinds::RouteReader;
 use crate::model::spec::{
-    Document, FieldError, Filter, MostlyOne, Parsed, PathMatch, PathMatchType, PolicyRef,
-    RouteMatch, RouteSpec, Rule, parse_acme_issuer, parse_consumer, parse_discovery, parse_policy,
-    parse_route, parse_service, read_grpc_route, read_route,
+    Document, FieldError, Filter, MostlyOne, PathMatch, PathMatchType, PolicyRef, RouteMatch,
+    RouteSpec, Rule, parse_acme_issuer, parse_consumer, parse_discovery, parse_policy, parse_route,
+    parse_service,
 };
 use crate::model::{Kind, Name, Resource};
 use crate::secrets::Keyring;
@@ -107,8 +108,8 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             Some(format!("kind {code} is not known to this version").into()),
         );
     }
-    if let Kind::Route | Kind::GrpcRoute = resource.key.kind {
-        return compile_any_route(resource);
+    if let Some(read) = resource.key.kind.route_reader() {
+        return compile_any_route(resource, read);
     }
     let document: Value = match serde_json::from_slice(&resource.spec) {
         Ok(document) => document,
@@ -177,7 +178,10 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
-        Kind::Route | Kind::GrpcRoute | Kind::Unknown(_) => (Compiled::Nothing, None),
+        kind => (
+            Compiled::Nothing,
+            Some(format!("this version cannot compile a {kind}").into()),
+        ),
     }
 }
 
@@ -188,12 +192,12 @@ fn not_json(error: &serde_json::Error) -> Compilation {
     )
 }
 
-fn compile_any_route(resource: &Resource) -> Compilation {
+fn compile_any_route(resource: &Resource, read: RouteReader) -> Compilation {
     let document: Document<'_> = match serde_json::from_slice(&resource.spec) {
         Ok(document) => document,
         Err(error) => return not_json(&error),
     };
-    match reader(resource)(&document) {
+    match read(&document) {
         Ok(mut parsed) => {
             set_backends(resource, &mut parsed.spec);
             (
@@ -202,15 +206,6 @@ fn compile_any_route(resource: &Resource) -> Compilation {
             )
         }
         Err(errors) => unreadable_route(resource, reason(&errors)),
-    }
-}
-
-/// Returns the parser for the route's kind.
-fn reader(route: &Resource) -> fn(&Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
-    if route.key.kind == Kind::GrpcRoute {
-        read_grpc_route
-    } else {
-        read_route
     }
 }
 
@@ -298,7 +293,8 @@ fn unreadable_route(resource: &Resource, reason: String) -> Compilation {
 
 fn readable_matches(route: &Resource, rule: &Value) -> Option<MostlyOne<RouteMatch>> {
     let matches = rule.get("matches").cloned().unwrap_or_else(|| json!([]));
-    let parsed = reader(route)(&(&json!({ "rules": [{ "matches": matches }] })).into()).ok()?;
+    let read = route.key.kind.route_reader()?;
+    let parsed = read(&(&json!({ "rules": [{ "matches": matches }] })).into()).ok()?;
     parsed
         .spec
         .rules
@@ -359,7 +355,7 @@ fn compiled_rule(
         guessed,
         is_unservable: scope.unservable.is_some(),
         has_policies,
-        is_grpc: resource.key.kind == Kind::GrpcRoute,
+        is_grpc: resource.key.kind.is_grpc(),
         scope: Arc::clone(scope),
         usual_counter: UsualCounter::default(),
     })

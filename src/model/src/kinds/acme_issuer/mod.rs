@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use self::spec::AcmeIssuerSpec;
 use super::columns::{Column, names, or_dash};
-use super::{Declaration, KindInfo};
+use super::{Declaration, KindInfo, Role};
 use crate::limits::ACME_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
@@ -33,6 +33,7 @@ pub(super) static KIND: KindInfo = KindInfo {
         }),
     ],
     validate: |spec| parse_acme_issuer(spec).map(|parsed| parsed.warnings),
+    role: Role::Setting,
     declaration: Declaration::new(fields::spec),
 };
 

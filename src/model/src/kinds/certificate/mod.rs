@@ -12,7 +12,7 @@ use serde_json::Value;
 use self::chain::Chain;
 use self::spec::{AcmeRequest, CertificateResource, CertificateSpec};
 use super::columns::{Column, joined, names};
-use super::{Declaration, KindInfo};
+use super::{Declaration, KindInfo, Role};
 use crate::limits::TLS_LEVEL;
 use crate::schema::cursor::{Cursor, Object, parse};
 use crate::schema::host::hostname_or_wildcard;
@@ -37,6 +37,7 @@ pub(super) static KIND: KindInfo = KindInfo {
         Column::new("EXPIRES", expiry),
     ],
     validate: |spec| parse_certificate_resource(spec).map(|parsed| parsed.warnings),
+    role: Role::Setting,
     declaration: Declaration::new(fields::spec),
 };
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use self::spec::ConsumerSpec;
 use super::columns::{Column, elements, names, off, or_dash};
-use super::{Declaration, KindInfo};
+use super::{Declaration, KindInfo, Role};
 use crate::limits::POLICY_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
@@ -27,6 +27,7 @@ pub(super) static KIND: KindInfo = KindInfo {
         Column::new("CREDENTIALS", credentials),
     ],
     validate: |spec| parse_consumer(spec).map(|parsed| parsed.warnings),
+    role: Role::Setting,
     declaration: Declaration::new(fields::spec),
 };
 

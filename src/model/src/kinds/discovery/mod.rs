@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use self::spec::DiscoverySpec;
 use super::columns::{Column, names, or_dash};
-use super::{Declaration, KindInfo};
+use super::{Declaration, KindInfo, Role};
 use crate::limits::DISCOVERY_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
@@ -34,6 +34,7 @@ pub(super) static KIND: KindInfo = KindInfo {
         }),
     ],
     validate: |spec| parse_discovery(spec).map(|parsed| parsed.warnings),
+    role: Role::Setting,
     declaration: Declaration::new(fields::spec),
 };
 

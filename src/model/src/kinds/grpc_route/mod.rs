@@ -6,7 +6,7 @@ mod parse;
 use serde_json::Value;
 
 use super::route::spec::RouteSpec;
-use super::{Declaration, KindInfo, route};
+use super::{Declaration, KindInfo, Role, route};
 use crate::limits::GRPC_LEVEL;
 use crate::schema::cursor;
 use crate::schema::document::Document;
@@ -23,6 +23,10 @@ pub(super) static KIND: KindInfo = KindInfo {
     is_delegable: true,
     columns: route::COLUMNS,
     validate: |spec| parse_grpc_route(spec).map(|parsed| parsed.warnings),
+    role: Role::Route {
+        read: read_grpc_route,
+        is_grpc: true,
+    },
     declaration: Declaration::new(fields::spec),
 };
 

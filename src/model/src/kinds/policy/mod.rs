@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 
 use self::spec::PolicySpec;
 use super::columns::{Column, joined, names, off, or_dash};
-use super::{Declaration, KindInfo};
+use super::{Declaration, KindInfo, Role};
 use crate::limits::POLICY_LEVEL;
 use crate::schema::cursor;
 use crate::schema::report::{FieldError, Parsed};
@@ -34,6 +34,7 @@ pub(super) static KIND: KindInfo = KindInfo {
         Column::new("LISTENERS", |spec| or_dash(names(&spec["listeners"], ""))),
     ],
     validate: |spec| parse_policy(spec).map(|parsed| parsed.warnings),
+    role: Role::Setting,
     declaration: Declaration::new(fields::spec),
 };
 

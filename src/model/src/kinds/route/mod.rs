@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use self::spec::RouteSpec;
 use super::columns::{Column, elements, joined, names, or_dash};
-use super::{Declaration, KindInfo};
+use super::{Declaration, KindInfo, Role};
 use crate::schema::cursor;
 use crate::schema::document::Document;
 use crate::schema::report::{FieldError, Parsed};
@@ -31,6 +31,10 @@ pub(super) static KIND: KindInfo = KindInfo {
     is_delegable: true,
     columns: COLUMNS,
     validate: |spec| parse_route(spec).map(|parsed| parsed.warnings),
+    role: Role::Route {
+        read: read_route,
+        is_grpc: false,
+    },
     declaration: Declaration::new(fields::spec),
 };
 

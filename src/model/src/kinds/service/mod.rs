@@ -18,7 +18,7 @@ use serde_json::Value;
 use self::registration::Registration;
 use self::spec::{Protocol, ServiceSpec};
 use super::columns::{Column, names, or_dash};
-use super::{Declaration, KindInfo};
+use super::{Declaration, KindInfo, Role};
 use crate::schema::report::{FieldError, Parsed};
 use crate::schema::respell::respelled;
 use crate::schema::{Type, cursor};
@@ -40,6 +40,7 @@ pub(super) static KIND: KindInfo = KindInfo {
         Column::new("ENDPOINTS", endpoints),
     ],
     validate: |spec| parse_service(spec).map(|parsed| parsed.warnings),
+    role: Role::Backend,
     declaration: Declaration::new(fields::spec),
 };
 

@@ -113,7 +113,7 @@ impl RouteConflicts {
         let rule = route
             .rules
             .first()
-            .filter(|rule| self.is_open || rule.kind() == Kind::GrpcRoute);
+            .filter(|rule| self.is_open || rule.is_grpc());
         let Some(rule) = rule else {
             return vec![Verdict::Serves(Arc::clone(route))];
         };

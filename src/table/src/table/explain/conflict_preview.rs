@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::model::spec::{RouteSpec, Rule, read_grpc_route, read_route};
-use crate::model::{Kind, Resource, ResourceKey, Timestamp};
+use crate::model::spec::{RouteSpec, Rule};
+use crate::model::{Resource, ResourceKey, Timestamp};
 use crate::table::compile::compile_route;
 use crate::table::conflicts::RouteConflicts;
 use crate::table::index::rule::CompiledRoute;
@@ -32,12 +32,7 @@ impl RouteOutline {
     /// Returns the outline of a stored document, or `None` if it is not a valid route.
     pub fn of_document(key: &ResourceKey, document: &[u8]) -> Option<RouteOutline> {
         let document = serde_json::from_slice(document).ok()?;
-        let parsed = match key.kind {
-            Kind::Route => read_route(&document),
-            Kind::GrpcRoute => read_grpc_route(&document),
-            _ => return None,
-        };
-        let spec = parsed.ok()?.spec;
+        let spec = key.kind.route_reader()?(&document).ok()?.spec;
         Some(RouteOutline {
             key: key.clone(),
             hostnames: spec.hostnames,
@@ -59,10 +54,7 @@ impl Snapshot {
     /// Returns true if `written` contains the table's first gRPC route, in which case
     /// [`Snapshot::waiting_after`] must scan every route.
     pub fn opens_contest(&self, written: &[RouteOutline]) -> bool {
-        !self.conflicts.is_open()
-            && written
-                .iter()
-                .any(|outline| outline.key.kind == Kind::GrpcRoute)
+        !self.conflicts.is_open() && written.iter().any(|outline| outline.key.kind.is_grpc())
     }
 
     /// Returns the routes that would be inactive after `written` is applied, each with the reason.

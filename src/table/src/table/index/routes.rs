@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::key::text_hash;
 use super::rule::CompiledRoute;
 use super::trie::HashTrie;
-use crate::model::{Kind, ResourceKey};
+use crate::model::ResourceKey;
 
 /// Routes by their unique key. Cloning takes O(1) time, and a change takes O(log n).
 #[derive(Debug, Clone, Default)]
@@ -51,12 +51,8 @@ impl Routes {
     }
 }
 
-/// Hashes a route's name and kind, because a `Route` and a `GRPCRoute` may share a name.
+/// Hashes a route's name and kind, because routes of different kinds may share a name.
 fn hash(key: &ResourceKey) -> u64 {
-    let hash = text_hash(key.name.as_str());
-    if key.kind == Kind::GrpcRoute {
-        !hash
-    } else {
-        hash
-    }
+    let kind = u64::from(u16::from(key.kind)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    text_hash(key.name.as_str()) ^ kind
 }

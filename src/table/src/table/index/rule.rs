@@ -84,6 +84,12 @@ impl CompiledRule {
         }
     }
 
+    /// Returns true if the rule matches only gRPC calls.
+    #[doc(hidden)]
+    pub fn is_grpc(&self) -> bool {
+        self.is_grpc
+    }
+
     /// Returns the host patterns of the rule's route. There are none if it matches every host.
     #[doc(hidden)]
     pub fn hostnames(&self) -> impl Iterator<Item = &str> {

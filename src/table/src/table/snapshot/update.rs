@@ -139,7 +139,7 @@ impl Snapshot {
     /// Adds all routes to a snapshot that has none. This is faster than adding them one by one.
     pub(in crate::table) fn fill(&mut self, routes: Vec<Arc<CompiledRoute>>) {
         // Conflicts are possible only if there is a gRPC route.
-        if routes.iter().any(|route| route.key.kind == Kind::GrpcRoute) {
+        if routes.iter().any(|route| route.key.kind.is_grpc()) {
             for (entered, route) in routes.iter().enumerate() {
                 // The verdicts are ignored, because they are not final until all routes are added.
                 self.conflicts.enter(route, routes[..entered].iter());
@@ -203,7 +203,7 @@ impl Snapshot {
     pub(in crate::table) fn remove(&mut self, key: &ResourceKey) {
         self.not_compiled.remove(key);
         match key.kind {
-            Kind::Route | Kind::GrpcRoute => {
+            kind if kind.is_route() => {
                 if let Some(route) = self.routes.remove(key) {
                     self.pattern_count -= route.pattern_count();
                     let verdicts = self.conflicts.leave(&route);
@@ -228,7 +228,7 @@ impl Snapshot {
             }
             Kind::Policy => self.policies.remove(&key.name),
             Kind::Consumer => self.consumers.remove(&key.name),
-            Kind::Unknown(_) => {}
+            _ => {}
         }
     }
 

@@ -34,14 +34,17 @@ export const titleOf = (kind) => (kind === 'GRPCRoute' ? looks(kind).many : capi
 export const rankOf = (kind) => (LOOKS.has(kind) ? [...LOOKS.keys()].indexOf(kind) : LOOKS.size);
 
 /** @param {string} kind */
-export const isRoute = (kind) => kind === 'Route' || kind === 'GRPCRoute';
+export const isRoute = (kind) => kindNamed(kind)?.route ?? false;
+
+/** @param {string} kind */
+export const hasTraffic = (kind) => kindNamed(kind)?.traffic ?? false;
 
 /**
  * Returns the parameters that select the requests of a resource, or null if its kind has none.
  * @param {string} kind
  * @param {string} name
  */
-export const requestFilter = (kind, name) => (isRoute(kind) ? { route: name } : kind === 'Service' ? { service: name } : null);
+export const requestFilter = (kind, name) => (isRoute(kind) ? { route: name } : hasTraffic(kind) ? { service: name } : null);
 
 /**
  * @param {string} kind

@@ -9,7 +9,7 @@ import { query } from '../core/store.js';
 import { FAILING_SHARE, button, field, pageHeader, parameterSelect } from '../parts/basics.js';
 import { sparkline } from '../parts/chart.js';
 import { difference } from '../parts/difference.js';
-import { isRoute, requestFilter, titleOf } from '../parts/kinds.js';
+import { hasTraffic, isRoute, requestFilter, titleOf } from '../parts/kinds.js';
 import { revisionItem, revisionTitle } from '../parts/revisions.js';
 import { empty, loaded } from '../parts/states.js';
 import { goBack } from './go-back.js';
@@ -96,7 +96,7 @@ function detail(number) {
  * @param {Api['RevisionWithChanges']} revision
  */
 function effect({ at, changes }) {
-  const changed = changes?.find(({ kind }) => isRoute(kind)) ?? changes?.find(({ kind }) => kind === 'Service');
+  const changed = changes?.find(({ kind }) => isRoute(kind)) ?? changes?.find(({ kind }) => hasTraffic(kind));
   const minutes = (Date.now() - Date.parse(at)) / 60_000;
   if (!changed || minutes > 1380) return null;
   const { data } = traffic({ ...requestFilter(changed.kind, changed.name), range: minutes < 4 ? '5m' : minutes < 55 ? '1h' : '24h' });

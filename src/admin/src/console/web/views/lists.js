@@ -8,7 +8,7 @@ import { href, place, setParameters } from '../core/place.js';
 import { query } from '../core/store.js';
 import { button, card, errorShare, pageHeader, table } from '../parts/basics.js';
 import { icon, mark } from '../parts/icons.js';
-import { isRoute, looks, resourceLink, titleOf } from '../parts/kinds.js';
+import { hasTraffic, isRoute, looks, resourceLink, titleOf } from '../parts/kinds.js';
 import { problemsOf } from '../parts/problems.js';
 import { empty, failure, loading } from '../parts/states.js';
 import { explainUrl } from './explain.js';
@@ -69,7 +69,7 @@ function healthCell({ health }) {
  * @returns {Column<Hit>[]}
  */
 function trafficColumns(kind) {
-  if (!isRoute(kind) && kind !== 'Service') return [];
+  if (!hasTraffic(kind)) return [];
   const { data } = traffic({ top: 1000 });
   const entries = isRoute(kind) ? data?.routes.filter((route) => route.kind === kind) : data?.services;
   const figures = new Map(entries?.map((entry) => [entry.name, entry.recent]));
@@ -92,7 +92,7 @@ function trafficColumns(kind) {
 function columns(kind) {
   const declared = kind.columns.map((heading, index) => ({
     heading: capitalized(heading.toLowerCase()),
-    class: `code muted clipped ${index > 0 || isRoute(kind.name) || kind.name === 'Service' ? 'wide' : ''}`,
+    class: `code muted clipped ${index > 0 || hasTraffic(kind.name) ? 'wide' : ''}`,
     cell: (/** @type {Hit} */ hit) => h('span', { title: hit.cells[index] }, hit.cells[index]?.replaceAll(',', ', ')),
   }));
   return [
