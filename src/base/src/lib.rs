@@ -1,5 +1,6 @@
 //! The parts of a node that several crates need. Nothing belongs here that only one of them uses.
 
+pub mod backoff;
 pub mod config;
 pub mod descriptors;
 pub mod limits;

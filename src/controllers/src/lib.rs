@@ -6,7 +6,7 @@ pub mod discovery;
 pub mod jwks;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{observe, pb, secrets, tls};
+use raftgate_base::{backoff, observe, pb, secrets, tls};
 use raftgate_model as model;
 use raftgate_raft::{controller, raft};
 use raftgate_table::{policy, table};

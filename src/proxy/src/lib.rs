@@ -34,7 +34,7 @@ mod tests;
 // Other crates appear as modules, so that all paths start with `crate::`.
 #[cfg(test)]
 use raftgate_base::secrets;
-use raftgate_base::{config, descriptors, limits, observe};
+use raftgate_base::{backoff, config, descriptors, limits, observe};
 use raftgate_model as model;
 use raftgate_table::{policy, table};
 use raftgate_upstream::{upstream, wire};

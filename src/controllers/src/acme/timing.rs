@@ -1,12 +1,16 @@
 //! Computes back-offs and renewal times. All durations are in milliseconds.
 
+use std::time::Duration;
+
 use super::failure::Failure;
+use crate::backoff::Backoff;
 use crate::model::Timestamp;
 use crate::model::acme::{HOUR, Schedule};
 
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * HOUR;
 
+const AFTER_INTERRUPTION: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(600));
 /// The minutes to wait after each refusal. Let's Encrypt allows five failed validations an hour.
 const REFUSAL_MINUTES: [u64; 7] = [2, 10, 30, 60, 120, 240, 360];
 
@@ -30,7 +34,8 @@ pub(super) fn begin(
 }
 
 fn interruption_delay(schedule: &Schedule) -> u64 {
-    (5_000 << schedule.interruptions.clamp(1, 7)).min(10 * MINUTE)
+    let delay = AFTER_INTERRUPTION.delay(schedule.interruptions.saturating_sub(1));
+    delay.as_secs() * 1000
 }
 
 pub(super) fn fail(

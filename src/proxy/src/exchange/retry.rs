@@ -30,6 +30,7 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 
+use crate::backoff::{Backoff, jittered};
 use crate::model::spec::Retry;
 use crate::upstream::{Admission, Delivery, Keep, RequestBody};
 
@@ -319,11 +320,9 @@ impl<'a> Retries<'a> {
 /// `least` and an upper bound that doubles with each retry, so that clients that failed at the same
 /// time do not retry at the same time.
 fn wait(least: Duration, made: u32, random: u64) -> Duration {
-    let factor = 2_u32
-        .checked_pow(made.saturating_add(1))
-        .map_or(GROWTH_MAX, |factor| factor.min(GROWTH_MAX));
-    let most = least.saturating_mul(factor).min(WAIT_MAX).max(least);
-    least + (most - least).mul_f64(random as f64 / u64::MAX as f64)
+    let longest = least.saturating_mul(GROWTH_MAX).min(WAIT_MAX);
+    let most = Backoff::new(least, longest).delay(made.saturating_add(1));
+    jittered(least, most, random as f64 / u64::MAX as f64)
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ use tonic::{Code, Request, Status};
 
 use super::message::Encoder;
 use super::{Span, TraceOptions, TracesError, environment};
+use crate::backoff::Backoff;
 use crate::observe::{CounterVec, LogThrottle, Metrics};
 
 /// The maximum number of spans per message.
@@ -30,12 +31,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(200);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size at which a batch is sent early. Collectors accept 4 MiB by default.
 const BATCH_BYTES: usize = 1024 * 1024;
-/// The delays before each retry of a message.
-const BACKOFFS: [Duration; 3] = [
-    Duration::from_millis(100),
-    Duration::from_millis(300),
-    Duration::from_millis(900),
-];
+/// The delays before the retries of a message.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), EXPORT_TIMEOUT).growing_by(3);
+const RETRIES: usize = 3;
 /// The status codes that OTLP defines as retryable.
 const RETRYABLE: [Code; 6] = [
     Code::Cancelled,
@@ -123,7 +121,7 @@ impl ExportTask {
         &mut self,
         message: ExportTraceServiceRequest,
     ) -> Result<ExportTracePartialSuccess, Status> {
-        let mut backoffs = BACKOFFS.into_iter();
+        let mut backoffs = BACKOFF.delays().take(RETRIES);
         loop {
             let mut request = Request::new(message.clone());
             *request.metadata_mut() = self.headers.clone();

@@ -22,6 +22,7 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
+use crate::backoff::{Backoff, jittered};
 use crate::model::spec::{Instance, Registry, RegistryServers, Secret, ServerAddress};
 use crate::model::{Kind, Name, Revision};
 use crate::secrets::SecretLocation;
@@ -216,10 +217,8 @@ impl Retry {
         let limit = RETRY_PER_SERVICE
             .saturating_mul(services)
             .clamp(RETRY_LONGEST_MIN, RETRY_LONGEST_MAX);
-        let longest = RETRY_FIRST
-            .saturating_mul(1 << self.failures.min(10))
-            .min(limit);
-        self.failures += 1;
-        tokio::time::sleep(longest.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
+        let longest = Backoff::new(RETRY_FIRST, limit).delay(self.failures);
+        self.failures = self.failures.saturating_add(1);
+        tokio::time::sleep(jittered(longest / 2, longest, fastrand::f64())).await;
     }
 }

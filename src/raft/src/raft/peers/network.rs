@@ -15,7 +15,7 @@ use openraft::errors::{
     ErrorSource, NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
 use openraft::network::stream_append_sequential;
-use openraft::network::{Backoff, RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::StreamAppendResult;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
@@ -30,6 +30,7 @@ use super::identity::{Identity, PROTOCOL};
 use super::learner_link::LearnerLink;
 use super::wire::{self, WireError};
 use super::{CallError, Peer, Peers, call};
+use crate::backoff::Backoff;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::snapshot_request::Part;
@@ -309,13 +310,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
         Ok(Ok(()))
     }
 
-    fn backoff(&self) -> Option<Backoff> {
+    fn backoff(&self) -> Option<openraft::network::Backoff> {
         let longest = match self.is_learner() {
             true => LEARNER_RETRY_DELAY_MAX,
             false => VOTER_RETRY_DELAY_MAX,
         };
-        let next = move |delay: &Duration| Some(longest.min(*delay * 2));
-        Some(Backoff::new(std::iter::successors(Some(RETRY_DELAY), next)))
+        let delays = Backoff::new(RETRY_DELAY, longest).delays();
+        Some(openraft::network::Backoff::new(delays))
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Semaphore, watch};
 
 use super::host_name::{HostName, HostNames, Resolution};
+use crate::backoff::Backoff;
 use crate::dns::{self, Answer, LookupError, Resolver};
 
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -20,8 +21,8 @@ const TTL_MAX: Duration = Duration::from_secs(60);
 /// The TTL used for records with a TTL of zero. Such records forbid caching, but a lookup per
 /// request would be too expensive.
 const ZERO_TTL_FALLBACK: Duration = Duration::from_secs(5);
-/// The maximum delay after a failed lookup. The delay starts at one second.
-const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The delay after a failed lookup.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 /// How long the last addresses stay in use after a server reports that there are none.
 const HOLD: Duration = Duration::from_secs(60);
 /// The minimum interval between operating system lookups of the same name.
@@ -172,9 +173,7 @@ impl Progress {
             }
             Err(error) => error,
         };
-        let wait = Duration::from_secs(1)
-            .saturating_mul(2_u32.saturating_pow(self.failures))
-            .min(RETRY_MAX);
+        let wait = RETRY.delay(self.failures);
         self.failures = self.failures.saturating_add(1);
         let is_held = match error {
             LookupError::NotFound => {

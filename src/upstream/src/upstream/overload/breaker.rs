@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use crate::backoff::Backoff;
 use crate::model::spec::BreakerPolicy;
 
 /// The maximum time that the breaker stays open.
@@ -174,10 +175,7 @@ impl Breaker {
     }
 
     fn open(&mut self, policy: &BreakerPolicy, now: Instant) {
-        let time = policy
-            .open_for
-            .saturating_mul(2_u32.saturating_pow(self.openings))
-            .min(OPEN_MAX);
+        let time = Backoff::new(policy.open_for, OPEN_MAX).delay(self.openings);
         self.openings = self.openings.saturating_add(1);
         self.state = State::Open(now + time);
     }

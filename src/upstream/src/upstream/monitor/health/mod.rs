@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+use crate::backoff::Backoff;
 use crate::model::spec::{ActiveCheck, PassiveCheck};
 use crate::table::ServiceId;
 use crate::upstream::addresses::EndpointId;
@@ -353,9 +354,8 @@ impl EndpointHealth {
                 // Schedule the next probe now, so that it happens even if this worker never reports
                 // a result.
                 unreachable.failed_probes = unreachable.failed_probes.saturating_add(1);
-                let interval =
-                    PROBE_INTERVAL.saturating_mul(2_u32.saturating_pow(unreachable.failed_probes));
-                unreachable.probe_due = now + interval.min(PROBE_INTERVAL_MAX);
+                let backoff = Backoff::new(PROBE_INTERVAL, PROBE_INTERVAL_MAX);
+                unreachable.probe_due = now + backoff.delay(unreachable.failed_probes);
                 true
             }
             _ => false,
