@@ -23,12 +23,12 @@ use crate::protocol::document::Format;
 use crate::protocol::problem::{ERRORS_MAX, Problem};
 use crate::protocol::yaml::LIMITS;
 use crate::table::Live;
+use crate::write::admission::sealing::Sealer;
 use crate::write::content::{Draft, Fields, at, is_referred_to, type_of};
-use crate::write::findings::Findings;
-use crate::write::risks::{self, Present};
 use crate::write::scoped::check_replaced;
-use crate::write::sealing::Sealer;
 use crate::write::warnings::Warnings;
+use crate::write::warnings::findings::Findings;
+use crate::write::warnings::risks::{self, Present};
 
 /// How often, in resources read, to discard findings that can no longer produce a warning.
 const SETTLE_INTERVAL: usize = 1024;

@@ -43,9 +43,9 @@ use crate::protocol::call::Call;
 use crate::protocol::document::Format;
 use crate::protocol::headers::{body_format, state_condition};
 use crate::protocol::problem::Problem;
-use crate::write::risks::Present;
+use crate::write::warnings::risks::Present;
+use crate::write::warnings::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::write::write_result::{WriteResult, deleted};
-use crate::write::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::write::{
     Shape, WriteOptions, attempt_key, await_live, dry_run, propose, refused, result_of,
 };

@@ -21,9 +21,9 @@ use crate::protocol::headers::{
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{resource_text, text_at};
 use crate::protocol::yaml::{resource_yaml, spec_as_json};
+use crate::write::admission::sealing::{Sealer, SecretUse};
 use crate::write::content::{Draft, check_limits};
-use crate::write::sealing::{Sealer, SecretUse};
-use crate::write::write_warnings::check_against_table;
+use crate::write::warnings::write_warnings::check_against_table;
 use crate::write::{Shape, WriteOptions, perform};
 
 /// `GET /v1/{kind-plural}/{name}`

@@ -22,8 +22,8 @@ use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::headers::state_condition;
 use crate::protocol::problem::Problem;
-use crate::write::risks::Present;
 use crate::write::warnings::Warnings;
+use crate::write::warnings::risks::Present;
 use crate::write::write_result::WriteResult;
 use crate::write::{Shape, WriteOptions, dry_run};
 

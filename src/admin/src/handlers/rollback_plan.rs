@@ -24,9 +24,9 @@ use crate::model::{Change, Operation, ResourceKey, Revision, State, Version};
 use crate::protocol::problem::Problem;
 use crate::table::RouteOutline;
 use crate::write::content::{Fields, at, gone, kind_at, name_at};
-use crate::write::risks::Present;
 use crate::write::scoped::{check_displaced, check_replaced};
 use crate::write::warnings::Warnings;
+use crate::write::warnings::risks::Present;
 
 /// The maximum number of resources named in a message.
 const NAMES_MAX: usize = 5;

@@ -20,9 +20,9 @@ use crate::protocol::call::Call;
 use crate::protocol::document::read_json;
 use crate::protocol::headers::no_conditions;
 use crate::protocol::problem::Problem;
+use crate::write::admission::sealing::{Sealer, SecretUse, secret_use};
 use crate::write::content::{Content, Draft, Fields, at, check_limits, type_of};
-use crate::write::sealing::{Sealer, SecretUse, secret_use};
-use crate::write::write_warnings::check_against_table;
+use crate::write::warnings::write_warnings::check_against_table;
 use crate::write::{Shape, WriteOptions, perform};
 
 /// `POST /v1/transactions`

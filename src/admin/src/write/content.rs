@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::admission::document;
-use super::findings::Findings;
-use super::sealing::Sealer;
+use super::admission::sealing::Sealer;
+use super::warnings::findings::Findings;
 use crate::model::access::{Scope, ScopeError};
 use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::schema::escaped;
@@ -317,7 +317,7 @@ mod tests {
     use bytes::Bytes;
     use serde_json::json;
 
-    use super::super::findings::PATTERNS_MAX;
+    use super::super::warnings::findings::PATTERNS_MAX;
     use super::*;
     use crate::model::{Command, CommandBody, State, Timestamp, Transaction};
 

@@ -17,8 +17,8 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::admission::document;
-use super::findings::Findings;
-use super::sealing::Sealer;
+use super::admission::sealing::Sealer;
+use super::warnings::findings::Findings;
 use crate::model::schema::json::spec_schema;
 use crate::model::spec::feature_level;
 use crate::model::{Kind, Name, ResourceKey, State};

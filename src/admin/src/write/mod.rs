@@ -1,35 +1,29 @@
 //! The write path: proposes a transaction (or previews it, for `dryRun`), waits until it is live,
 //! and reports the outcome.
 //!
+//! | step | module |
+//! |---|---|
+//! | turn a request's documents into operations | `content`; `offline` without a cluster |
+//! | validate each spec, and protect its secrets | `admission`, and the checks below it |
+//! | check a scoped write against the current configuration | `scoped` |
+//! | warn about effects across resources | `warnings`, with one module for each subject |
+//! | propose, and wait | this module; `first_reports` waits for registries |
+//! | respond | `write_result` |
+//!
 //! Only this module decides how a failed write is reported. A rejection is deterministic and final,
 //! `notApplied` means that nothing was proposed, and `unknown` means that the outcome cannot be
 //! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries
 //! whenever it is safe to do so.
 
-mod acme;
-mod admission;
-pub(super) mod certificates;
-mod consumers;
+pub(super) mod admission;
 pub(super) mod content;
 #[cfg(test)]
 mod corpus;
-mod discoveries;
-pub(super) mod findings;
 mod first_reports;
-mod https;
-mod issuer_keys;
-mod limit_captures;
-mod missing_backends;
-mod missing_ports;
 pub(super) mod offline;
-mod placeholders;
-mod references;
-pub(super) mod risks;
 pub(super) mod scoped;
-pub(super) mod sealing;
 pub(super) mod warnings;
 pub(super) mod write_result;
-pub(super) mod write_warnings;
 
 use std::sync::Arc;
 

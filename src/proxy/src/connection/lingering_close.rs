@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use super::super::framing::{FramingError, HEAD_LATE, Refusal};
 use super::framing_guard::FramingGuard;
 use super::{ClientConnection, Phase};
-use crate::exchange::counters::Labels;
+use crate::exchange::exchange_record::counters::Labels;
 use crate::message::error::ProxyError;
 use crate::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
 use crate::observe::{AccessEntry, Completed};

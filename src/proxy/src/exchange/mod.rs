@@ -1,44 +1,25 @@
 //! Handles one proxied request up to its response headers. Start reading at [`run`].
 //!
-//! | phase | action | code |
+//! | phase | action | modules below it |
 //! |---|---|---|
-//! | admit | reject ambiguous requests, find the listener, normalise the path | `admit` |
-//! | wait | wait for the revision in `Raftgate-Min-Revision` | `min_revision` |
-//! | before routes | respond to ACME challenges, redirect to HTTPS | `before_routes` |
-//! | match | load the table once: revision, rule and service all come from this load | `find_rule` |
-//! | respond directly | handle CORS preflights and redirects without a backend | `respond_directly` |
-//! | enforce policies | authenticate and authorize the client, send policy responses | `policies` |
-//! | prepare | choose the backend, apply filters, start mirrored requests | `backend`, `session`, `variables`, `prepare`, `mirror` |
-//! | forward | choose an endpoint, send, retry if that is safe | `forward`, `retry`, `outcome`; `overload` for services with limits |
-//! | respond | apply response filters, show an error page | `respond` |
+//! | `admit` | reject ambiguous requests, find the listener, normalise the path | `min_revision` waits for a revision; `before_routes` responds to ACME challenges and redirects to HTTPS |
+//! | `find_rule` | load the table once, for revision, rule and service; respond to preflights and redirect | |
+//! | `policies` | authenticate and authorize the client | `external_auth`; `credentials` and `identity` change the headers |
+//! | `prepare` | choose the backend, apply filters | `backend`, `session`, `first_report`, `variables`, `mirror` |
+//! | `forward` | choose an endpoint, send | `retry`, `outcome`; `overload` for services with limits |
+//! | `respond` | apply response filters, show an error page | `body`, `compressed_body` |
+//! | `exchange_record` | count, log and trace the exchange | `counters`, `trace` |
 //!
 //! Bodies are streamed in both directions independently of these phases. The exchange ends, and is
 //! counted, logged and traced, when its [`ResponseBody`] is dropped.
 
-mod admit;
-mod backend;
-mod before_routes;
-pub(super) mod body;
-mod compressed_body;
-pub(super) mod counters;
-mod credentials;
+pub(super) mod admit;
 pub(super) mod exchange_record;
-mod external_auth;
 mod find_rule;
-mod first_report;
 pub(super) mod forward;
-mod identity;
-pub(super) mod min_revision;
-pub(super) mod mirror;
-mod outcome;
-mod overload;
 mod policies;
-mod prepare;
-mod respond;
-pub(super) mod retry;
-mod session;
-pub(super) mod trace;
-mod variables;
+pub(super) mod prepare;
+pub(super) mod respond;
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -48,17 +29,17 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Body as _;
 
 use self::admit::{admit, set_client_headers};
-use self::backend::choose_backend;
-use self::body::ResponseBody;
 use self::exchange_record::ExchangeRecord;
 use self::find_rule::{find_rule, redirected, respond_directly};
-use self::first_report::await_first_report;
 use self::forward::forward;
-use self::overload::forward_limited;
+use self::forward::overload::forward_limited;
 use self::policies::{Enforced, ResponseHeaders, enforce, note_response_headers};
+use self::prepare::backend::choose_backend;
+use self::prepare::first_report::await_first_report;
 use self::prepare::prepare;
+use self::prepare::variables::Variables;
+use self::respond::body::ResponseBody;
 use self::respond::{Content, Reply, error_response, respond, show_error_page, trailers_after};
-use self::variables::Variables;
 use super::connection::tunnel::Tunnel;
 use super::connection::{ClientConnection, Protocol};
 use super::listener::ListenerOptions;

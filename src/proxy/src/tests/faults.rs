@@ -8,7 +8,7 @@ use serde_json::json;
 use super::frames::{DATA, Outcome, Wire, frame, get, head};
 use super::gateway::{Backend, Gateway, OK, field, refusing, route_to, service, status, wait_for};
 use crate::ListenerOptions;
-use crate::exchange::min_revision::PARKED_MAX;
+use crate::exchange::admit::min_revision::PARKED_MAX;
 use crate::model::Kind::{Route, Service};
 
 #[test]

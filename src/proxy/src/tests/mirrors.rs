@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::gateway::{Backend, Gateway, OK, field, service, status, wait_for};
 use crate::ListenerOptions;
-use crate::exchange::mirror::MIRRORS_OF_SERVICE_MAX;
+use crate::exchange::prepare::mirror::MIRRORS_OF_SERVICE_MAX;
 use crate::model::Kind::{Route, Service};
 
 const POST: &str = "POST /a/x HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhello";

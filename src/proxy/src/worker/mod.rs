@@ -18,9 +18,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::connection::{ClientConnection, Protocol};
-use super::exchange::counters::Counters;
-use super::exchange::min_revision::RevisionWaiters;
-use super::exchange::mirror::Mirrors;
+use super::exchange::admit::min_revision::RevisionWaiters;
+use super::exchange::exchange_record::counters::Counters;
+use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
 use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
 use crate::observe::{Metrics, RequestSinks};

@@ -22,7 +22,7 @@ use super::super::super::worker::TICK;
 use super::super::{ClientConnection, Phase};
 use super::blocks::Findings;
 use super::tunnel_stream::TunnelStream;
-use crate::exchange::body::{BodyError, ResponseBody};
+use crate::exchange::respond::body::{BodyError, ResponseBody};
 use crate::upstream::{ClientBody, GoAhead, Remainder, StreamBody};
 use crate::wire::{RateThreshold, Sending, keep_out_of_tables, remove_of_connections};
 

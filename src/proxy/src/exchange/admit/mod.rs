@@ -1,0 +1,154 @@
+//! The first phase of an exchange, which rejects ambiguous requests, finds the listener and
+//! normalises the path.
+
+pub(crate) mod before_routes;
+pub(crate) mod min_revision;
+
+use std::borrow::Cow;
+
+use http::{Version, request};
+
+use super::prepare::NormalPath;
+use crate::connection::ClientConnection;
+use crate::framing::{self, FramingError};
+use crate::listener::ListenerOptions;
+use crate::message::authority::{Authority, authority};
+use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
+use crate::message::headers;
+use crate::model::MethodRefusal;
+use crate::model::client_info::{self, ClientInfo};
+use crate::model::path::{self, PathError};
+
+/// The listener, host and path of a request that passed validation.
+pub(super) struct Admitted<'c> {
+    /// The options of the listener that accepts the request.
+    pub(super) options: &'c ListenerOptions,
+    pub(super) authority: Authority,
+    pub(super) path: NormalPath,
+}
+
+pub(super) fn admit<'c>(
+    connection: &'c ClientConnection,
+    head: &request::Parts,
+    present: HeaderSet,
+) -> Result<Admitted<'c>, ProxyError> {
+    if let Some(refusal) = MethodRefusal::of(&head.method) {
+        return Err(ProxyError::method(refusal));
+    }
+    if head.version == Version::HTTP_2 {
+        framing::check_head(head, connection.listener().options.header_bytes_max)
+            .map_err(|error| refused(connection, &error))?;
+    }
+    headers::check_framing(&head.headers, present)?;
+    headers::check_expectation(&head.headers, present)?;
+    let uri = &head.uri;
+    if !is_target(head, connection.secured().is_some()) {
+        return Err(ProxyError::bad_request("the request target is not a path"));
+    }
+    let authority = authority(head)?;
+    let options = connection
+        .listener()
+        .of_host(authority.host())
+        .ok_or_else(ProxyError::no_listener)?;
+    if connection
+        .secured()
+        .is_some_and(|secured| secured.listener.as_ref() != Some(&options.name))
+    {
+        return Err(ProxyError::misdirected());
+    }
+    let path = match uri.path() {
+        "*" => None,
+        path => match path::normalize(path, options.escaped_slashes) {
+            Ok(Cow::Borrowed(_)) => None,
+            Ok(Cow::Owned(normal)) => Some(normal),
+            // Over HTTP/1.1, the framing guard has already escaped these bytes.
+            Err(PathError::Byte(0x80..)) => {
+                path::normalize(&path::escaped_for_clients(path), options.escaped_slashes)
+                    .ok()
+                    .map(Cow::into_owned)
+            }
+            Err(_) => {
+                return Err(ProxyError::bad_request(
+                    "the path is not valid, or contains an escaped slash",
+                ));
+            }
+        },
+    };
+    Ok(Admitted {
+        options,
+        authority,
+        path: NormalPath(path),
+    })
+}
+
+/// Counts a framing error in an HTTP/2 request and converts it to a [`ProxyError`]. Over HTTP/1.1,
+/// the framing guard rejects such requests earlier.
+fn refused(connection: &ClientConnection, error: &FramingError) -> ProxyError {
+    connection.count_refusal(error.reason);
+    ProxyError::refused(error)
+}
+
+/// Returns true if the target is in origin form, in absolute form with the connection's scheme, or
+/// `*` with OPTIONS (RFC 9112 §3.2).
+///
+/// hyper parses `GET foo` as an authority. HTTP/2 sends the parts of the target separately (RFC
+/// 9113 8.3.1).
+fn is_target(head: &request::Parts, is_secured: bool) -> bool {
+    let uri = &head.uri;
+    // `Uri::path` returns `/` for a target with only a query, but only the absolute form may omit
+    // the path (RFC 9112 §3.2.2).
+    let is_path = match uri.scheme() {
+        Some(_) if head.version != Version::HTTP_2 => uri.path().starts_with('/'),
+        _ => uri
+            .path_and_query()
+            .is_some_and(|target| target.as_str().starts_with('/')),
+    };
+    let is_server = path::is_whole_server(&head.method, uri.path());
+    match uri.scheme_str() {
+        // Like Envoy, accept both schemes over any HTTP/2 connection, because the client's scheme
+        // differs from the connection's if an intermediary adds or removes TLS. Nothing depends on
+        // the client's scheme.
+        scheme if head.version == Version::HTTP_2 => {
+            let is_http = |scheme: &str| {
+                ["http", "https"]
+                    .iter()
+                    .any(|http| scheme.eq_ignore_ascii_case(http))
+            };
+            scheme.is_none_or(is_http) && (is_path || is_server)
+        }
+        None => uri.authority().is_none() && (is_path || is_server),
+        Some(scheme) => scheme == client_info::scheme(is_secured) && is_path,
+    }
+}
+
+/// Sets the headers that describe the client. This runs before routing, so that rules match the
+/// real values rather than values supplied by the client.
+pub(super) fn set_client_headers(
+    connection: &ClientConnection,
+    head: &mut request::Parts,
+    authority: &Authority,
+    present: HeaderSet,
+) {
+    let is_trusted = connection.is_trusted();
+    let secured = connection.secured();
+    let client = secured
+        .and_then(|secured| secured.client.as_ref())
+        .map(|client| &client.element);
+    if client.is_some() || present.has(HeaderSet::CLIENT_CERTIFICATE) {
+        client_info::set_client_certificate(&mut head.headers, client, is_trusted);
+    }
+    let client = ClientInfo {
+        address: connection.forwarded_for(),
+        is_trusted,
+        is_secured: secured.is_some(),
+        makes_claims: present.has(HeaderSet::FORWARDING),
+        version: head.version,
+    };
+    client_info::set_forwarded(
+        &mut head.headers,
+        &authority.field,
+        authority.is_host,
+        client,
+    );
+}

@@ -1,0 +1,519 @@
+//! Collects data about one exchange for metrics, the access log, tails and traces. The data is
+//! written when the record is dropped, regardless of how the exchange ends.
+
+pub(crate) mod counters;
+pub(crate) mod trace;
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+use std::time::{Instant, SystemTime};
+
+use http::header::{REFERER, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
+
+use self::counters::{Counters, Labels, method_label};
+use self::trace::{self, TraceParent};
+use super::forward::outcome::{Outcome, is_unavailable, note_call};
+use super::forward::overload::note_outcome;
+use crate::connection::ClientConnection;
+use crate::message::header_set::HeaderSet;
+use crate::message::headers::RequestId;
+use crate::model::{Name, Revision, client_info};
+use crate::observe::{AccessEntry, Completed, LogThrottle, Span, Trace};
+use crate::policy::{Caller, Refusal, Section, client_address};
+use crate::table::{CompiledRule, Matched, Service, UsualCounter};
+use crate::upstream::{Admission, ClientBody, InFlight};
+
+/// The maximum size of a captured value or a header in the access log and in traces. Longer values are
+/// truncated and end in `…`. The logged path contains the full value.
+const CAPTURE_BYTES_MAX: usize = 256;
+
+/// The data collected about one exchange.
+#[derive(Debug)]
+pub(crate) struct ExchangeRecord {
+    connection: Rc<ClientConnection>,
+    started: Instant,
+    method: &'static str,
+    /// The response status. The initial value is 499, nginx's code for a client that disconnects
+    /// before the response is sent.
+    status: StatusCode,
+    rule: Option<Arc<CompiledRule>>,
+    service: Option<Arc<Service>>,
+    /// The revision of the routing table, or `None` before routing.
+    revision: Option<Revision>,
+    bytes: u64,
+    attempts: u32,
+    upstream_seconds: Option<f64>,
+    error: Option<&'static str>,
+    request_id: RequestId,
+    trace: Option<Trace>,
+    log: Option<Box<LogFields>>,
+    /// The guard that counts the request against the service's limits while it is in progress.
+    admission: Option<Box<Admission>>,
+    /// The outcome of the last attempt, or a failure if the service had no endpoint.
+    pub(super) outcome: Outcome,
+    /// The guard that counts the last attempt against its endpoint, until the body or tunnel ends.
+    pub(super) in_flight: Option<InFlight>,
+}
+
+/// The fields that only the access log, tails and traces need.
+#[derive(Debug, Default)]
+struct LogFields {
+    trace_id: Option<String>,
+    trace_state: String,
+    /// The client address reported by a trusted proxy.
+    client: Option<IpAddr>,
+    method: Method,
+    error_detail: Option<String>,
+    host: String,
+    path: String,
+    user_agent: Option<String>,
+    referer: Option<String>,
+    version: Version,
+    pattern: Option<String>,
+    captures: BTreeMap<String, String>,
+    endpoint: String,
+    consumer: Option<String>,
+    credential: Option<String>,
+    policy: Option<String>,
+    refusal: Option<String>,
+}
+
+impl ExchangeRecord {
+    /// Starts the record for a new request. It is boxed because it travels with the response body,
+    /// which the HTTP library moves several times.
+    pub(crate) fn begin(
+        connection: &Rc<ClientConnection>,
+        request: &Request<ClientBody>,
+        present: HeaderSet,
+    ) -> Box<ExchangeRecord> {
+        connection.begin_exchange();
+        connection.worker().metrics.requests_active.inc();
+        let worker = connection.worker();
+        let logs = worker.sinks.access_log.is_some();
+        let traces = worker.sinks.traces.as_ref();
+        let is_tailed = worker.metrics.tails.needs_details();
+        let parent = if logs || is_tailed || traces.is_some() {
+            TraceParent::of(request.headers())
+        } else {
+            None
+        };
+        let trace = traces.map(|traces| trace::begin(traces, parent, worker));
+        let is_sampled = trace.is_some_and(|trace| trace.is_sampled);
+        let log = (logs || is_tailed || is_sampled).then(|| {
+            let logged = |name| logs.then(|| request.headers().get(name)).flatten();
+            let trace_id = trace
+                .map(|trace| trace.trace_id)
+                .or(parent.map(|parent| parent.trace_id));
+            let trusted_proxies = &connection.listener().options.trusted_proxies;
+            Box::new(LogFields {
+                trace_state: trace
+                    .map(|trace| trace::state(trace, request.headers()))
+                    .unwrap_or_default(),
+                client: connection
+                    .is_trusted()
+                    .then(|| client_address(request.headers(), trusted_proxies))
+                    .flatten(),
+                method: request.method().clone(),
+                trace_id: trace_id.map(|id| id.to_string()),
+                path: request.uri().path().to_owned(),
+                user_agent: logged(USER_AGENT).map(|it| header_text(it.as_bytes())),
+                referer: logged(REFERER).map(|it| header_text(without_query(it.as_bytes()))),
+                version: request.version(),
+                ..LogFields::default()
+            })
+        });
+        Box::new(ExchangeRecord {
+            started: Instant::now(),
+            method: method_label(request.method()),
+            status: StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
+            rule: None,
+            service: None,
+            revision: None,
+            bytes: 0,
+            attempts: 0,
+            upstream_seconds: None,
+            error: None,
+            request_id: RequestId::of(request.headers(), present, || {
+                connection.worker().random_id()
+            }),
+            trace,
+            log,
+            admission: None,
+            outcome: Outcome::Failure,
+            in_flight: None,
+            connection: Rc::clone(connection),
+        })
+    }
+
+    /// Returns the time at which the request headers were fully received.
+    pub(crate) fn started(&self) -> Instant {
+        self.started
+    }
+
+    /// Records the requested host.
+    pub(crate) fn note_host(&mut self, host: &str) {
+        if let Some(log) = &mut self.log {
+            log.host = host.to_owned();
+        }
+    }
+
+    /// Records the revision of the routing table and the matched rule.
+    pub(crate) fn note_rule(&mut self, revision: Revision, matched: Option<&Matched>) {
+        self.revision = Some(revision);
+        self.rule = matched.map(|matched| Arc::clone(&matched.rule));
+        if let (Some(log), Some(matched)) = (&mut self.log, matched) {
+            log.captures = logged_captures(matched);
+            let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
+            log.pattern = is_sampled.then(|| matched.route_match().path.value.to_string());
+        }
+    }
+
+    /// Adds the trace context to the backend request if tracing is enabled.
+    pub(crate) fn pass_trace_on(&self, headers: &mut HeaderMap) {
+        if let Some(trace) = self.trace {
+            trace::pass_on(trace, headers);
+        }
+    }
+
+    /// Returns the request ID, which was either sent by the client or generated by the gateway.
+    pub(crate) fn request_id(&self) -> HeaderValue {
+        self.request_id.value()
+    }
+
+    /// Records the service that the request is routed to.
+    pub(crate) fn note_service(&mut self, service: &Arc<Service>) {
+        self.service = Some(Arc::clone(service));
+    }
+
+    /// Records the authenticated caller.
+    pub(crate) fn note_caller(&mut self, caller: &Caller) {
+        if let Some(log) = &mut self.log {
+            log.consumer = caller
+                .consumer
+                .as_ref()
+                .map(|consumer| consumer.name.to_string());
+            log.credential = Some(caller.credential.to_string());
+        }
+    }
+
+    /// Records that a policy rejected the request.
+    pub(crate) fn note_refusal(&mut self, refusal: &Refusal) {
+        let section = refusal.section.map_or("missing", Section::as_str);
+        let consumer = refusal
+            .caller
+            .as_ref()
+            .and_then(|caller| caller.consumer.as_ref())
+            .map_or("", |consumer| consumer.name.as_str());
+        let metrics = &self.connection.worker().metrics;
+        let consumer = if consumer.is_empty() {
+            consumer
+        } else {
+            metrics.counted_consumers.label(consumer)
+        };
+        metrics
+            .policy_refusals
+            .with_label_values(&[refusal.policy.as_str(), section, consumer])
+            .inc();
+        if let Some(caller) = &refusal.caller {
+            self.note_caller(caller);
+        }
+        if let Some(log) = &mut self.log {
+            log.policy = Some(refusal.policy.to_string());
+            log.refusal = Some(refusal.reason.detail().into_owned());
+        }
+    }
+
+    /// Keeps the request counted against the service's limits until the exchange ends.
+    pub(crate) fn keep_admission(&mut self, admission: Admission) {
+        self.admission = Some(Box::new(admission));
+    }
+
+    /// Counts a gRPC call by the status in the backend's trailers.
+    pub(crate) fn note_trailers(&mut self, trailers: &HeaderMap) {
+        self.end_call(is_unavailable(trailers));
+    }
+
+    fn end_call(&mut self, is_unavailable: bool) {
+        let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else {
+            return;
+        };
+        note_call(
+            &self.connection.worker().upstreams,
+            service,
+            endpoint,
+            is_unavailable,
+        );
+        if let Some(admission) = &mut self.admission {
+            note_outcome(admission, service, is_unavailable);
+        }
+        self.outcome = if is_unavailable {
+            Outcome::Failure
+        } else {
+            Outcome::Success
+        };
+    }
+
+    /// Records an attempt to send the request to the endpoint at `address`.
+    pub(crate) fn note_try(&mut self, address: &str) {
+        self.attempts += 1;
+        if let Some(log) = &mut self.log {
+            log.endpoint = address.to_owned();
+        }
+    }
+
+    /// Records the time from `sent_at` until the backend's response headers arrived.
+    pub(crate) fn note_upstream(&mut self, sent_at: Instant) {
+        let seconds = sent_at.elapsed().as_secs_f64();
+        self.connection
+            .worker()
+            .metrics
+            .upstream_duration
+            .observe(seconds);
+        self.upstream_seconds = Some(seconds);
+    }
+
+    /// Records the response status.
+    pub(crate) fn note_status(&mut self, status: StatusCode) {
+        self.status = status;
+    }
+
+    /// Records the RFC 9209 type of an error that the gateway generated.
+    pub(crate) fn note_error(&mut self, error: &'static str) {
+        self.error = Some(error);
+        self.connection
+            .worker()
+            .metrics
+            .proxy_errors
+            .with_label_values(&[error])
+            .inc();
+    }
+
+    /// Returns true if the gateway has generated an error.
+    pub(crate) fn has_error(&self) -> bool {
+        self.error.is_some()
+    }
+
+    /// Records a human-readable cause for the gateway's error.
+    pub(crate) fn note_error_detail(&mut self, detail: &str) {
+        if let Some(log) = &mut self.log {
+            log.error_detail = Some(detail.to_owned());
+        }
+    }
+
+    /// Logs that a backend's response was rejected, at most once a minute per service.
+    #[cold]
+    pub(crate) fn log_bad_response(&self, cause: &str) {
+        static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
+        let Some(service) = self.service.as_ref().map(|service| &service.id.name) else {
+            return;
+        };
+        if let Some(times) = LOGGED.note(service.clone(), Instant::now()) {
+            tracing::warn!(%service, cause, times, "a backend's response was refused");
+        }
+    }
+
+    /// Returns the revision used for routing, or the live revision if the request was not routed.
+    pub(crate) fn revision(&mut self) -> Revision {
+        *self
+            .revision
+            .get_or_insert_with(|| self.connection.worker().live.load().revision)
+    }
+
+    pub(crate) fn add_bytes(&mut self, bytes: usize) {
+        self.bytes += bytes as u64;
+        self.connection.note_response_bytes(bytes);
+    }
+
+    /// Records that the client has read all available data and the gateway is waiting for the
+    /// backend.
+    pub(crate) fn note_awaiting(&self) {
+        self.connection.note_awaiting_backend();
+    }
+
+    /// Returns the kind of the matched route, or an empty string if no route matched.
+    fn kind(&self) -> &'static str {
+        self.rule.as_ref().map_or("", |rule| rule.kind().as_str())
+    }
+
+    fn completed<'a>(&'a self, host: &'a str, seconds: f64) -> Completed<'a> {
+        Completed {
+            route: self.rule.as_ref().map_or("", |rule| rule.route.as_str()),
+            service: self.service.as_ref().map_or("", |it| it.id.name.as_str()),
+            host,
+            status: self.status.as_u16(),
+            seconds,
+        }
+    }
+
+    /// Writes the request to the access log, to the tails that want it and, if it is sampled, to its
+    /// trace.
+    fn write_entry(&mut self, mut fields: Box<LogFields>, duration: f64) {
+        let worker = self.connection.worker();
+        let completed = self.completed(&fields.host, duration);
+        let tails = worker.metrics.tails.reserve(&completed);
+        let is_sampled = self.trace.is_some_and(|trace| trace.is_sampled);
+        if tails.is_empty() && !is_sampled && worker.sinks.access_log.is_none() {
+            return;
+        }
+        let pattern = fields.pattern.take();
+        let method = std::mem::take(&mut fields.method);
+        let state = std::mem::take(&mut fields.trace_state);
+        let entry = self.entry(*fields, duration);
+        tails.iter().for_each(|tail| tail.push(&entry));
+        let sinks = &self.connection.worker().sinks;
+        if let (Some(traces), Some(trace)) =
+            (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
+        {
+            let scheme = client_info::scheme(self.connection.secured().is_some());
+            let ended = SystemTime::now();
+            let version = entry.protocol.trim_start_matches("HTTP/");
+            traces.record(Span {
+                trace,
+                state,
+                method,
+                ended,
+                scheme,
+                version,
+                pattern,
+                entry: entry.clone(),
+            });
+        }
+        if let Some(log) = &sinks.access_log {
+            log.record(entry);
+        }
+    }
+
+    fn count(&self, counters: &Counters, duration: f64) {
+        let usual = self
+            .rule
+            .as_ref()
+            .filter(|rule| self.is_usual(rule))
+            .map(|rule| &rule.usual_counter);
+        if let Some(counter) = usual.and_then(UsualCounter::get) {
+            return counter.record(duration);
+        }
+        let counter = counters.handle(Labels {
+            kind: self.kind(),
+            route: self.rule.as_ref().map(|rule| &rule.route),
+            service: self.service.as_ref().map(|service| &service.id.name),
+            method: self.method,
+            status: self.status,
+        });
+        counter.record(duration);
+        if let Some(usual) = usual {
+            usual.keep(counter);
+        }
+    }
+
+    /// Returns true if the request has the most common labels for `rule`, namely a GET with status
+    /// 200 from the rule's only service.
+    fn is_usual(&self, rule: &CompiledRule) -> bool {
+        self.status == StatusCode::OK
+            && self.method == "GET"
+            && self.service.is_some()
+            && rule.rule.backend_refs.len() == 1
+    }
+
+    fn entry(&mut self, log: LogFields, duration: f64) -> AccessEntry {
+        let name_of = |service: &Arc<Service>| service.id.name.as_str().to_owned();
+        AccessEntry {
+            time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            node: (self.connection.worker().metrics.node_id.get()).cast_unsigned(),
+            request_id: String::from_utf8_lossy(self.request_id().as_bytes()).into_owned(),
+            trace_id: log.trace_id,
+            client: log.client.unwrap_or(self.connection.peer()).to_string(),
+            peer: self.connection.peer().to_string(),
+            protocol: match log.version {
+                Version::HTTP_2 => "HTTP/2",
+                Version::HTTP_10 => "HTTP/1.0",
+                _ => "HTTP/1.1",
+            },
+            method: self.method,
+            host: log.host,
+            path: log.path,
+            user_agent: log.user_agent,
+            referer: log.referer,
+            kind: self.kind(),
+            route: self
+                .rule
+                .as_ref()
+                .map(|rule| rule.route.as_str().to_owned())
+                .unwrap_or_default(),
+            rule: self.rule.as_ref().map(|rule| {
+                rule.rule.name.as_deref().map_or_else(
+                    || rule.rule_index.to_string(),
+                    |name| name.as_str().to_owned(),
+                )
+            }),
+            captures: log.captures,
+            revision: self.revision().0,
+            service: self.service.as_ref().map(name_of).unwrap_or_default(),
+            endpoint: log.endpoint,
+            status: self.status.as_u16(),
+            bytes: self.bytes,
+            duration,
+            upstream_duration: self.upstream_seconds,
+            attempts: self.attempts,
+            error: self.error.map(str::to_owned),
+            error_detail: log.error_detail,
+            consumer: log.consumer,
+            credential: log.credential,
+            policy: log.policy,
+            refusal: log.refusal,
+        }
+    }
+}
+
+/// Returns the values captured by a route's path template. Captures are omitted for a `GRPCRoute`,
+/// because its templates are generated by the gateway.
+fn logged_captures(matched: &Matched) -> BTreeMap<String, String> {
+    let captures = matched
+        .captures()
+        .iter()
+        .filter(|_| !matched.rule.is_grpc());
+    captures
+        .map(|(name, value)| (name.to_owned(), cut(value)))
+        .collect()
+}
+
+/// Removes the query and the fragment from a URL, because they often contain secrets.
+fn without_query(url: &[u8]) -> &[u8] {
+    let mut parts = url.split(|byte| matches!(byte, b'?' | b'#'));
+    parts.next().unwrap_or_default()
+}
+
+fn header_text(value: &[u8]) -> String {
+    cut(&String::from_utf8_lossy(value))
+}
+
+fn cut(value: &str) -> String {
+    match value.len() <= CAPTURE_BYTES_MAX {
+        true => value.to_owned(),
+        false => format!(
+            "{}…",
+            &value[..value.floor_char_boundary(CAPTURE_BYTES_MAX)]
+        ),
+    }
+}
+
+impl Drop for ExchangeRecord {
+    fn drop(&mut self) {
+        // A call that ends without trailers is classified by its headers, like any other response.
+        self.end_call(false);
+        let connection = Rc::clone(&self.connection);
+        let worker = connection.worker();
+        let duration = self.started.elapsed().as_secs_f64();
+        worker.metrics.requests_active.dec();
+        worker.metrics.request_duration.observe(duration);
+        self.count(&worker.counters, duration);
+        if let Some(fields) = self.log.take() {
+            self.write_entry(fields, duration);
+        } else if worker.metrics.tails.is_active() {
+            worker.metrics.tails.skip(&self.completed("", duration));
+        }
+        connection.end_exchange();
+    }
+}

@@ -1,0 +1,171 @@
+//! Decides whether an attempt counts against a service in passive health checks and the circuit
+//! breaker.
+//!
+//! Both mechanisms protect all clients, so a single client must not be able to trip them. A failure
+//! that the client caused or chose is [`Outcome::Excused`], which is neither a success nor an
+//! error.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use http::{HeaderMap, Response, StatusCode};
+use http_body::Body as _;
+
+use crate::message::grpc::GRPC_STATUS;
+use crate::table::Service;
+use crate::upstream::{BodyProgress, BodyState, Endpoint, SendFailure, UpstreamBody, Upstreams};
+use crate::wire::Trailers;
+
+/// An error response that comes sooner than this cannot be a reaction to a slow upload.
+const UPLOAD_GRACE: Duration = Duration::from_millis(100);
+/// A backend's timer for `grpc-timeout` may fire this much earlier than the gateway's.
+const TIMER_SLACK: Duration = Duration::from_millis(5);
+
+/// The result of a request, as the breaker counts it.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Success,
+    Failure,
+    /// A failure caused by the client or by one of the gateway's limits.
+    Excused,
+    /// A gRPC call to this endpoint. The call's status will arrive in the trailers.
+    Pending(Rc<Endpoint>),
+}
+
+/// The ways in which the client can affect one attempt.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClientInfluence<'a> {
+    /// The upload, if the request has a body.
+    pub(crate) progress: Option<&'a BodyProgress>,
+    /// The deadline from `grpc-timeout`, if it is earlier than the route's.
+    pub(crate) deadline: Option<Instant>,
+    /// The start of the attempt.
+    pub(crate) started: Instant,
+}
+
+impl ClientInfluence<'_> {
+    fn upload(&self) -> BodyState {
+        self.progress
+            .map_or(BodyState::Complete, BodyProgress::state)
+    }
+
+    fn is_past_deadline(&self) -> bool {
+        self.deadline
+            .is_some_and(|deadline| Instant::now() + TIMER_SLACK >= deadline)
+    }
+
+    /// Returns true if an error response may be the backend's reaction to the client.
+    fn explains_response(&self) -> bool {
+        let is_of_upload = match self.upload() {
+            BodyState::Broken | BodyState::TooLarge => true,
+            BodyState::Started | BodyState::Awaited => self.started.elapsed() >= UPLOAD_GRACE,
+            BodyState::Unstarted | BodyState::Complete | BodyState::Lagged => false,
+        };
+        is_of_upload || self.is_past_deadline()
+    }
+
+    /// Returns true if the client may have caused `failure`. Servers close the connection if an
+    /// upload is too slow or too large.
+    pub(crate) fn explains_failure(&self, failure: &SendFailure) -> bool {
+        let is_of_upload = match self.upload() {
+            BodyState::Broken | BodyState::TooLarge => true,
+            BodyState::Started | BodyState::Awaited => {
+                matches!(failure, SendFailure::Terminated { .. })
+            }
+            BodyState::Unstarted | BodyState::Complete | BodyState::Lagged => false,
+        };
+        is_of_upload || failure.is_of_request() || self.is_past_deadline()
+    }
+
+    /// Returns the time at which the backend received the whole request, or `None` if the upload is
+    /// incomplete.
+    pub(crate) fn complete_since(&self, sent: Instant) -> Option<Instant> {
+        self.progress.map_or(Some(sent), |progress| {
+            Some(progress.completed_at()?.max(sent))
+        })
+    }
+}
+
+/// Returns true if the service had at least half of the time since `started` to respond. Otherwise
+/// a timeout is more likely due to the upload, queueing or earlier attempts.
+pub(crate) fn had_enough_time(since: Instant, started: Instant) -> bool {
+    2 * since.elapsed() >= started.elapsed()
+}
+
+/// Returns true for server errors that any client can provoke through its choice of method or HTTP
+/// version.
+pub(crate) fn is_provoked(status: StatusCode) -> bool {
+    matches!(
+        status,
+        StatusCode::NOT_IMPLEMENTED | StatusCode::HTTP_VERSION_NOT_SUPPORTED
+    )
+}
+
+/// Classifies a response by its headers, and updates the endpoint's health.
+pub(crate) fn judge_response(
+    upstreams: &Upstreams,
+    service: &Service,
+    endpoint: &Rc<Endpoint>,
+    response: &Response<UpstreamBody>,
+    client: ClientInfluence<'_>,
+) -> Outcome {
+    let status = response.status();
+    if service.spec.protocol.carries_grpc()
+        && matches!(Trailers::of(response.headers()), Trailers::OfGrpc)
+    {
+        if is_unavailable(response.headers()) {
+            if client.is_past_deadline() {
+                return Outcome::Excused;
+            }
+            note_call(upstreams, service, endpoint, true);
+            return Outcome::Failure;
+        }
+        if status == StatusCode::OK && !response.body().is_end_stream() {
+            return Outcome::Pending(Rc::clone(endpoint));
+        }
+    }
+    if status.as_u16() >= 400 && client.explains_response() {
+        return Outcome::Excused;
+    }
+    note_status(upstreams, service, endpoint, status);
+    match status.is_server_error() {
+        false => Outcome::Success,
+        true if is_provoked(status) => Outcome::Excused,
+        true => Outcome::Failure,
+    }
+}
+
+/// Updates the endpoint's health with the HTTP status of a response.
+pub(crate) fn note_status(
+    upstreams: &Upstreams,
+    service: &Service,
+    endpoint: &Rc<Endpoint>,
+    status: StatusCode,
+) {
+    match &service.spec.health_check {
+        Some(check) if check.passive.is_error(status.as_u16()) => {
+            upstreams.note_error(service, endpoint, &format!("status {}", status.as_u16()));
+        }
+        _ => endpoint.note_answer(),
+    }
+}
+
+/// Updates the endpoint's health with the result of a gRPC call.
+pub(crate) fn note_call(
+    upstreams: &Upstreams,
+    service: &Service,
+    endpoint: &Rc<Endpoint>,
+    is_unavailable: bool,
+) {
+    match is_unavailable {
+        true => upstreams.note_error(service, endpoint, &"gRPC status UNAVAILABLE"),
+        false => endpoint.note_answer(),
+    }
+}
+
+/// Returns true for the gRPC status UNAVAILABLE. Clients can provoke all other codes.
+pub(crate) fn is_unavailable(headers: &HeaderMap) -> bool {
+    headers
+        .get(GRPC_STATUS)
+        .is_some_and(|status| status == "14")
+}

@@ -1,0 +1,89 @@
+//! The forwarding phase for a service with limits or a circuit breaker: admits the request and
+//! records its outcome.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use http::Request;
+
+use super::outcome::Outcome;
+use super::{Forwarded, SendOptions, forward};
+use crate::connection::ClientConnection;
+use crate::exchange::exchange_record::ExchangeRecord;
+use crate::exchange::prepare::backend::Backend;
+use crate::message::error::ProxyError;
+use crate::model::spec::{OverloadPolicy, Rule};
+use crate::table::Service;
+use crate::upstream::{Admission, Refused, RequestBody};
+use crate::worker::Worker;
+
+/// Calls [`forward`] if the service's limits and breaker admit the request.
+pub(crate) async fn forward_limited(
+    connection: &Rc<ClientConnection>,
+    policy: &Arc<OverloadPolicy>,
+    rule: &Rule,
+    backend: &Backend<'_>,
+    request: Box<Request<RequestBody>>,
+    options: &SendOptions,
+    record: &mut ExchangeRecord,
+) -> Result<Forwarded, ProxyError> {
+    let service = &backend.service;
+    let worker = connection.worker();
+    let admission = admit(worker, service, policy)
+        .await
+        .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;
+    let forwarded = forward(
+        connection,
+        rule,
+        backend,
+        request,
+        options,
+        admission.as_ref(),
+        record,
+    )
+    .await;
+    let Some(mut admission) = admission else {
+        return forwarded;
+    };
+    match record.outcome {
+        Outcome::Success => note_outcome(&mut admission, service, false),
+        Outcome::Failure => note_outcome(&mut admission, service, true),
+        Outcome::Excused => admission.excuse(),
+        Outcome::Pending(_) => admission.note_headers(),
+    }
+    // The request counts against the limits until its response ends.
+    record.keep_admission(admission);
+    forwarded
+}
+
+/// Waits until `service` can accept another request, and counts rejections.
+pub(crate) async fn admit(
+    worker: &Worker,
+    service: &Service,
+    policy: &Arc<OverloadPolicy>,
+) -> Result<Option<Admission>, Refused> {
+    let Some(load) = worker.upstreams.load(service) else {
+        return Ok(None);
+    };
+    load.admit(policy, service.spec.connect_timeout)
+        .await
+        .map(Some)
+        .inspect_err(|refused| {
+            let limit = match refused {
+                Refused::Requests => "requests",
+                Refused::Breaker(_) => "breaker",
+            };
+            worker
+                .metrics
+                .limit_exceeded
+                .with_label_values(&[service.id.name.as_str(), limit])
+                .inc();
+        })
+}
+
+pub(crate) fn note_outcome(admission: &mut Admission, service: &Service, is_failure: bool) {
+    if let Some(time) = admission.note_outcome(is_failure) {
+        tracing::warn!(service = %service.id.name, ?time, "too many requests failed: the breaker is open, and requests to the service are \
+             rejected");
+    }
+}

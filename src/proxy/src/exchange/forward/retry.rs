@@ -1,0 +1,566 @@
+//! Decides whether and when a request is retried. Apart from buffering bodies this module is pure:
+//! time and randomness are arguments.
+//!
+//! Without a `retry` policy, a request is retried immediately in these cases:
+//!
+//! | failure | methods | retries |
+//! |---|---|---|
+//! | no byte of the request was sent | all | 1 |
+//! | the connection closed before the response began | idempotent (RFC 9110 §9.2.2) | 1 |
+//! | the backend rejected the request without processing it (RFC 9113 §8.7) | all | 3 |
+//! | the backend closed the connection gracefully without processing the request | all | 16 |
+//!
+//! With a policy (Gateway API `HTTPRouteRetry`):
+//!
+//! - A response with one of its `codes` is discarded and the request is retried, for all methods.
+//! - A failure after bytes were sent is retried for idempotent methods, and any other failure for
+//!   all methods.
+//! - `backoff` is the minimum wait before each retry. If the wait would end after the request's
+//!   deadline, there is no further attempt and the response is a timeout (Gateway API,
+//!   `timeouts.request`).
+//!
+//! Failed connection attempts do not count as retries. Nothing was sent, so every other endpoint is
+//! tried once first (`forward`).
+//!
+//! A retry sends the body again from its first byte, so the part already sent must still be
+//! buffered.
+
+use std::mem;
+use std::time::{Duration, Instant};
+
+use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
+
+use crate::backoff::{Backoff, jittered};
+use crate::model::spec::Retry;
+use crate::upstream::{Admission, Delivery, Keep, RequestBody};
+
+/// The number of retries without a retry policy.
+const RETRIES_DEFAULT: u32 = 1;
+/// The number of retries for requests that a backend rejected. The limit is low because the backend
+/// may be overloaded.
+const RETRIES_REFUSED: u32 = 3;
+/// The number of retries for requests left unprocessed by a graceful connection shutdown.
+///
+/// The limit is high because, under load, a backend that closes each connection after 50 requests
+/// can turn the same requests away repeatedly. Each retry costs the backend at most one connection.
+const RETRIES_NOT_PROCESSED: u32 = 16;
+/// The maximum factor by which the backoff can grow.
+const GROWTH_MAX: u32 = 10;
+/// The maximum backoff, unless the policy's minimum is longer.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// The request from a failed attempt, if it is still available for a retry.
+#[derive(Debug)]
+pub(crate) enum FailedRequest {
+    /// The original request. None of it was sent.
+    Unsent(Box<Request<RequestBody>>),
+    /// The original request, which may have been sent.
+    Sent(Box<Request<RequestBody>>),
+    /// A copy, if one was made, of a request that may have been sent.
+    Exposed(Option<RequestCopy>),
+}
+
+impl FailedRequest {
+    fn is_exposed(&self) -> bool {
+        matches!(self, FailedRequest::Exposed(_) | FailedRequest::Sent(_))
+    }
+
+    fn method(&self) -> Option<&Method> {
+        match self {
+            FailedRequest::Unsent(request) | FailedRequest::Sent(request) => Some(request.method()),
+            FailedRequest::Exposed(copy) => copy.as_ref().map(|copy| &copy.method),
+        }
+    }
+
+    fn into_request(self) -> Option<Box<Request<RequestBody>>> {
+        match self {
+            FailedRequest::Unsent(request) | FailedRequest::Sent(request) => Some(request),
+            FailedRequest::Exposed(copy) => copy.map(RequestCopy::into_request),
+        }
+    }
+}
+
+/// A copy of a request, used for a retry if a failed attempt does not return the original.
+///
+/// Most copies are never used, so the headers are stored in a list, which is cheaper to clone and
+/// drop than an indexed map.
+#[derive(Debug)]
+pub(crate) struct RequestCopy {
+    method: Method,
+    uri: Uri,
+    fields: Vec<(HeaderName, HeaderValue)>,
+    body: RequestBody,
+}
+
+impl RequestCopy {
+    fn of(request: &Request<RequestBody>) -> Option<RequestCopy> {
+        let body = request.body().again()?;
+        let fields = request.headers().iter();
+        Some(RequestCopy {
+            method: request.method().clone(),
+            uri: request.uri().clone(),
+            fields: fields
+                .map(|(name, value)| (name.clone(), value.clone()))
+                .collect(),
+            body,
+        })
+    }
+
+    fn into_request(self) -> Box<Request<RequestBody>> {
+        let mut request = Box::new(Request::new(self.body));
+        *request.method_mut() = self.method;
+        *request.uri_mut() = self.uri;
+        for (name, value) in self.fields {
+            request.headers_mut().append(name, value);
+        }
+        request
+    }
+}
+
+/// The next attempt.
+#[derive(Debug)]
+pub(crate) struct Next {
+    /// The request to send.
+    pub(crate) request: Box<Request<RequestBody>>,
+    /// The delay before the attempt.
+    pub(crate) wait: Duration,
+    /// Whether a pooled connection may be used. False if the last failure suggests that pooled
+    /// connections are stale.
+    pub(crate) may_reuse: bool,
+}
+
+/// The decision whether to retry after an attempt.
+#[derive(Debug)]
+pub(crate) enum Decision {
+    /// Retry the request.
+    Again(Next),
+    /// Do not retry: the result of the last attempt is final.
+    NoRetry,
+    /// Do not retry, because the backoff would end after the request's deadline.
+    OutOfTime,
+}
+
+/// The retry state of one request.
+#[derive(Debug)]
+pub(crate) struct Retries<'a> {
+    policy: Option<&'a Retry>,
+    made: u32,
+    deadline: Option<Instant>,
+    /// Whether the backend can report that it did not process a request, which requires HTTP/2.
+    reports_unprocessed: bool,
+    /// The request's admission to a service that may have a retry budget.
+    admission: Option<&'a Admission>,
+    /// Whether the client caused the last failure. Such a retry is not charged to the retry budget.
+    pub(crate) is_excused: bool,
+}
+
+impl<'a> Retries<'a> {
+    /// Creates the state for a request with the rule's retry `policy` and the request's `deadline`.
+    pub(crate) fn new(
+        policy: Option<&'a Retry>,
+        deadline: Option<Instant>,
+        is_http2: bool,
+    ) -> Retries<'a> {
+        Retries {
+            policy,
+            made: 0,
+            deadline,
+            reports_unprocessed: is_http2,
+            admission: None,
+            is_excused: false,
+        }
+    }
+
+    /// Applies the service's retry budget.
+    pub(crate) fn within(self, admission: Option<&'a Admission>) -> Retries<'a> {
+        Retries { admission, ..self }
+    }
+
+    /// Makes the request's body replayable if the request may be retried.
+    pub(crate) fn keep(&self, mut request: Box<Request<RequestBody>>) -> Box<Request<RequestBody>> {
+        if self.policy.is_some() || self.reports_unprocessed || request.method().is_idempotent() {
+            let body = mem::replace(request.body_mut(), RequestBody::Empty);
+            *request.body_mut() = body.keep(match self.policy {
+                _ if self.reports_unprocessed => Keep::Beginning,
+                Some(_) => Keep::Short,
+                None => Keep::Long,
+            });
+        }
+        request
+    }
+
+    /// Copies the request before it is sent, if a retry may need the copy. Without a policy, no
+    /// copy is needed if a failed attempt returns the original (`comes_back`).
+    pub(crate) fn copy(
+        &self,
+        request: &Request<RequestBody>,
+        comes_back: bool,
+    ) -> Option<RequestCopy> {
+        let may_fail_safely = self.reports_unprocessed || request.method().is_idempotent();
+        let is_useful = match self.policy {
+            Some(policy) => {
+                self.made < policy.attempts && (may_fail_safely || !policy.codes.is_empty())
+            }
+            None => self.made < RETRIES_NOT_PROCESSED && may_fail_safely && !comes_back,
+        };
+        if is_useful {
+            RequestCopy::of(request)
+        } else {
+            None
+        }
+    }
+
+    /// Decides whether to retry after a response with `status`.
+    pub(crate) fn after_response(
+        &mut self,
+        status: StatusCode,
+        failed_request: FailedRequest,
+        now: impl FnOnce() -> Instant,
+        random: impl FnOnce() -> u64,
+    ) -> Decision {
+        if !self
+            .policy
+            .is_some_and(|policy| policy.codes.contains(&status))
+        {
+            return Decision::NoRetry;
+        }
+        failed_request
+            .into_request()
+            .map_or(Decision::NoRetry, |request| {
+                self.next(request, None, true, now(), random)
+            })
+    }
+
+    /// Decides whether to retry after connecting to all eligible endpoints has failed.
+    pub(crate) fn after_no_connection(
+        &mut self,
+        delivery: Delivery,
+        request: Box<Request<RequestBody>>,
+        now: Instant,
+        random: impl FnOnce() -> u64,
+    ) -> Decision {
+        match delivery {
+            // All endpoints have been tried.
+            Delivery::Unknown if self.policy.is_none() => Decision::NoRetry,
+            delivery => self.after_failure(delivery, FailedRequest::Unsent(request), now, random),
+        }
+    }
+
+    /// Decides whether to retry after a failed attempt.
+    pub(crate) fn after_failure(
+        &mut self,
+        delivery: Delivery,
+        failed_request: FailedRequest,
+        now: Instant,
+        random: impl FnOnce() -> u64,
+    ) -> Decision {
+        let is_idempotent = failed_request.method().is_some_and(Method::is_idempotent);
+        let is_safe = match delivery {
+            Delivery::NotProcessed | Delivery::Rejected => true,
+            Delivery::Closed => is_idempotent,
+            Delivery::Unknown => is_idempotent && self.policy.is_some(),
+        };
+        match failed_request.is_exposed() && !is_safe {
+            true => Decision::NoRetry,
+            false => {
+                // Only requests that a backend may have processed are charged to the retry budget.
+                let uses_budget = failed_request.is_exposed()
+                    && !matches!(delivery, Delivery::NotProcessed | Delivery::Rejected);
+                failed_request
+                    .into_request()
+                    .map_or(Decision::NoRetry, |request| {
+                        self.next(request, Some(delivery), uses_budget, now, random)
+                    })
+            }
+        }
+    }
+
+    fn next(
+        &mut self,
+        request: Box<Request<RequestBody>>,
+        failed: Option<Delivery>,
+        uses_budget: bool,
+        now: Instant,
+        random: impl FnOnce() -> u64,
+    ) -> Decision {
+        let (allowed_always, may_reuse) = match failed {
+            Some(Delivery::NotProcessed) => (RETRIES_NOT_PROCESSED, true),
+            Some(Delivery::Rejected) => (RETRIES_REFUSED, true),
+            Some(Delivery::Closed | Delivery::Unknown) => (RETRIES_DEFAULT, false),
+            None => (RETRIES_DEFAULT, true),
+        };
+        let allowed = self.policy.map_or(allowed_always, |policy| policy.attempts);
+        if self.made >= allowed || !request.body().is_whole() {
+            return Decision::NoRetry;
+        }
+        let wait = self.policy.map_or(Duration::ZERO, |policy| {
+            wait(policy.backoff, self.made, random())
+        });
+        if self.deadline.is_some_and(|deadline| now + wait >= deadline) {
+            return Decision::OutOfTime;
+        }
+        if uses_budget
+            && !self.is_excused
+            && self
+                .admission
+                .is_some_and(|admission| !admission.may_retry())
+        {
+            return Decision::NoRetry;
+        }
+        self.made += 1;
+        Decision::Again(Next {
+            request,
+            wait,
+            may_reuse,
+        })
+    }
+}
+
+/// Returns the backoff after `made` earlier retries. The backoff is uniformly distributed between
+/// `least` and an upper bound that doubles with each retry, so that clients that failed at the same
+/// time do not retry at the same time.
+fn wait(least: Duration, made: u32, random: u64) -> Duration {
+    let longest = least.saturating_mul(GROWTH_MAX).min(WAIT_MAX);
+    let most = Backoff::new(least, longest).delay(made.saturating_add(1));
+    jittered(least, most, random as f64 / u64::MAX as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn policy(codes: &[u16], attempts: u32) -> Retry {
+        let codes = codes
+            .iter()
+            .map(|code| StatusCode::from_u16(*code).unwrap())
+            .collect();
+        Retry {
+            codes,
+            attempts,
+            backoff: Duration::from_millis(10),
+        }
+    }
+
+    fn request(method: Method) -> Box<Request<RequestBody>> {
+        let mut request = Box::new(Request::new(RequestBody::Empty));
+        *request.method_mut() = method;
+        request
+    }
+
+    impl Decision {
+        fn again(self) -> Option<Next> {
+            if let Decision::Again(next) = self {
+                Some(next)
+            } else {
+                None
+            }
+        }
+    }
+
+    /// Returns the state of a failed attempt whose request was already sent.
+    fn exposed(retries: &Retries<'_>, method: Method) -> FailedRequest {
+        FailedRequest::Exposed(retries.copy(&request(method), false))
+    }
+
+    fn unsent(method: Method) -> FailedRequest {
+        FailedRequest::Unsent(request(method))
+    }
+
+    #[test]
+    fn backoff_grows_from_the_minimum_up_to_a_cap() {
+        let ms = Duration::from_millis;
+        for (least, made, shortest, longest) in [
+            (ms(50), 0, ms(50), ms(100)),
+            (ms(50), 1, ms(50), ms(200)),
+            (ms(50), 2, ms(50), ms(400)),
+            (ms(50), 3, ms(50), ms(500)),
+            (ms(50), u32::MAX, ms(50), ms(500)),
+            (
+                Duration::from_secs(20),
+                5,
+                Duration::from_secs(20),
+                Duration::from_secs(60),
+            ),
+            (
+                Duration::from_secs(60),
+                5,
+                Duration::from_secs(60),
+                Duration::from_secs(60),
+            ),
+            (Duration::ZERO, 7, Duration::ZERO, Duration::ZERO),
+        ] {
+            assert_eq!(
+                (wait(least, made, 0), wait(least, made, u64::MAX)),
+                (shortest, longest),
+                "{least:?} {made}"
+            );
+            let middle = wait(least, made, u64::MAX / 2);
+            assert!((shortest..=longest).contains(&middle), "{middle:?}");
+        }
+    }
+
+    #[test]
+    fn without_a_policy_only_safe_failures_are_retried() {
+        let now = Instant::now();
+        for (method, delivery, expected) in [
+            (Method::GET, Delivery::Closed, true),
+            (Method::PUT, Delivery::Closed, true),
+            (Method::GET, Delivery::Unknown, false),
+            (Method::POST, Delivery::Closed, false),
+            (Method::PATCH, Delivery::Closed, false),
+            (Method::POST, Delivery::Rejected, true),
+            (Method::POST, Delivery::NotProcessed, true),
+        ] {
+            let mut retries = Retries::new(None, None, true);
+            let failed_request = exposed(&retries, method.clone());
+            let next = retries
+                .after_failure(delivery, failed_request, now, || 0)
+                .again();
+            assert_eq!(next.is_some(), expected, "{method} {delivery:?}");
+            let again = |retries: &mut Retries<'_>| {
+                let failed_request = exposed(retries, method.clone());
+                retries
+                    .after_failure(delivery, failed_request, now, || 0)
+                    .again()
+                    .is_some()
+            };
+            let more = match delivery {
+                Delivery::NotProcessed => 15,
+                Delivery::Rejected => 2,
+                Delivery::Closed | Delivery::Unknown => 0,
+            };
+            assert_eq!(
+                (0..99).take_while(|_| again(&mut retries)).count(),
+                more,
+                "{method} {delivery:?}"
+            );
+        }
+        let mut retries = Retries::new(None, None, false);
+        let next = retries
+            .after_failure(Delivery::Unknown, unsent(Method::POST), now, || 0)
+            .again()
+            .unwrap();
+        assert_eq!(
+            (next.request.method(), next.wait),
+            (&Method::POST, Duration::ZERO)
+        );
+        assert!(
+            retries
+                .after_failure(Delivery::Unknown, unsent(Method::POST), now, || 0)
+                .again()
+                .is_none(),
+            "a second re-try"
+        );
+        let mut retries = Retries::new(None, None, false);
+        assert!(
+            retries
+                .after_response(StatusCode::BAD_GATEWAY, unsent(Method::GET), || now, || 0)
+                .again()
+                .is_none()
+        );
+    }
+
+    #[test]
+    fn a_copy_equals_the_original() {
+        let mut original = request(Method::GET);
+        *original.uri_mut() = Uri::from_static("/a?b");
+        for (name, value) in [("a", "1"), ("b", "2"), ("a", "3")] {
+            original
+                .headers_mut()
+                .append(name, HeaderValue::from_static(value));
+        }
+        let copy = RequestCopy::of(&original).unwrap().into_request();
+        assert_eq!(
+            (copy.method(), copy.uri(), copy.headers()),
+            (original.method(), original.uri(), original.headers())
+        );
+    }
+
+    #[test]
+    fn codes_count_for_every_method_and_failures_for_idempotent_ones() {
+        let policy = policy(&[503], 2);
+        let now = Instant::now();
+        for (method, status, expected) in [
+            (Method::GET, 503, true),
+            (Method::POST, 503, true),
+            (Method::GET, 502, false),
+        ] {
+            let mut retries = Retries::new(Some(&policy), None, false);
+            let failed_request = exposed(&retries, method.clone());
+            let next = retries
+                .after_response(
+                    StatusCode::from_u16(status).unwrap(),
+                    failed_request,
+                    || now,
+                    || 0,
+                )
+                .again();
+            assert_eq!(
+                next.map(|next| next.wait),
+                expected.then_some(policy.backoff),
+                "{method} {status}"
+            );
+        }
+        for (method, expected) in [
+            (Method::GET, true),
+            (Method::DELETE, true),
+            (Method::POST, false),
+            (Method::PATCH, false),
+        ] {
+            let mut retries = Retries::new(Some(&policy), None, false);
+            let failed_request = exposed(&retries, method.clone());
+            assert_eq!(
+                retries
+                    .after_failure(Delivery::Unknown, failed_request, now, || 0)
+                    .again()
+                    .is_some(),
+                expected,
+                "{method}"
+            );
+            assert!(
+                retries
+                    .after_failure(Delivery::Unknown, unsent(method), now, || 0)
+                    .again()
+                    .is_some(),
+                "no byte went out"
+            );
+        }
+    }
+
+    #[test]
+    fn attempts_and_the_deadline_limit_retries() {
+        let policy = policy(&[503], 2);
+        let now = Instant::now();
+        let mut retries = Retries::new(Some(&policy), None, false);
+        for expected in [true, true, false] {
+            let failed_request = exposed(&retries, Method::GET);
+            assert_eq!(
+                retries
+                    .after_response(
+                        StatusCode::SERVICE_UNAVAILABLE,
+                        failed_request,
+                        || now,
+                        || 0
+                    )
+                    .again()
+                    .is_some(),
+                expected
+            );
+        }
+        for (left, expected) in [(9, false), (10, false), (11, true)] {
+            let mut retries = Retries::new(
+                Some(&policy),
+                Some(now + Duration::from_millis(left)),
+                false,
+            );
+            assert_eq!(
+                retries
+                    .after_failure(Delivery::Closed, unsent(Method::GET), now, || 0)
+                    .again()
+                    .is_some(),
+                expected,
+                "{left} ms left"
+            );
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! The policy phase of an exchange: evaluates policies, and adds their headers to requests and
+//! responses.
+
+mod credentials;
+mod external_auth;
+pub(crate) mod identity;
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, RETRY_AFTER, SET_COOKIE};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
+
+use self::credentials::hide;
+use self::external_auth::AuthServices;
+use self::identity::CallerHeaders;
+use super::admit::Admitted;
+use super::exchange_record::ExchangeRecord;
+use super::prepare::variables::Variables;
+use super::respond::{Content, Reply};
+use crate::connection::ClientConnection;
+use crate::message::compression::{CompressionOffer, offer_strong_tags};
+use crate::message::cors::Sharing;
+use crate::message::error::ProxyError;
+use crate::message::overrides::{overrides_method, remove_where};
+use crate::message::rate_limit;
+use crate::message::security_headers::SecurityAdvice;
+use crate::model::client_info::X_FORWARDED_PROTO;
+use crate::model::spec::{ContentCoding, ErrorPage, FixedResponse, PolicySpec};
+use crate::policy::{LimitState, Passed, Question, Reason, client_address, decide};
+use crate::table::{AttachedPolicy, Matched, Service, is_grpc};
+
+/// The headers that a rule and its policies add to every response, including the gateway's own.
+#[derive(Debug, Default)]
+pub(super) struct ResponseHeaders {
+    sharing: Option<Box<Sharing>>,
+    is_shared_by_rule: bool,
+    security: Option<Box<SecurityAdvice>>,
+    compression: Option<Box<CompressionOffer>>,
+    /// The cookies set by authorization services.
+    cookies: Vec<HeaderValue>,
+    limits: Vec<LimitState>,
+    /// The error pages, or `None` if no policies were looked up.
+    pub(super) error_pages: Option<Vec<Arc<ErrorPage>>>,
+}
+
+impl ResponseHeaders {
+    /// Adds the headers to a response. Error responses need them too, because a web page can read
+    /// an error only if CORS allows it.
+    pub(super) fn write(self, headers: &mut HeaderMap) {
+        if let Some(sharing) = self.sharing {
+            sharing.write(headers);
+        }
+        for cookie in self.cookies {
+            headers.append(SET_COOKIE, cookie);
+        }
+        rate_limit::write(&self.limits, headers);
+        if let Some(security) = self.security {
+            security.write(headers);
+        }
+    }
+
+    /// Returns the content coding to use if a backend response of `length` bytes should be
+    /// compressed, and updates the response headers to match.
+    pub(super) fn compression(
+        &self,
+        head: &mut Response<()>,
+        length: Option<u64>,
+    ) -> Option<ContentCoding> {
+        self.compression.as_ref()?.apply(head, length)
+    }
+
+    /// Returns the response if the request is a CORS preflight that the gateway handles.
+    pub(super) fn preflight(&self) -> Option<Reply> {
+        let is_preflight = self
+            .sharing
+            .as_ref()
+            .is_some_and(|sharing| sharing.is_preflight());
+        is_preflight.then(|| Reply::without_body(StatusCode::NO_CONTENT))
+    }
+
+    /// Applies the rule's `CORS` filter, which takes precedence over all policies.
+    pub(super) fn share_by_rule(&mut self, sharing: Sharing) {
+        self.sharing = Some(Box::new(sharing));
+        self.is_shared_by_rule = true;
+    }
+
+    /// Applies the policies in `chain`, replacing the settings that were chosen before the service
+    /// was known.
+    fn take(&mut self, chain: &[AttachedPolicy], head: &request::Parts) {
+        let mut specs = chain.iter().filter_map(AttachedPolicy::spec);
+        if !self.is_shared_by_rule {
+            let cors = specs.clone().find_map(|spec| spec.cors.as_ref());
+            self.sharing = cors.map(|cors| Box::new(Sharing::of(cors, head)));
+        }
+        let settings = specs.clone().find_map(|spec| spec.compression.as_ref());
+        self.compression = settings.map(|settings| Box::new(CompressionOffer::of(settings, head)));
+        let pages = specs.clone().flat_map(|spec| &spec.error_pages);
+        self.error_pages = Some(pages.cloned().collect());
+        let advice = specs.find_map(|spec| spec.security_headers);
+        // A trusted proxy may report that its client uses HTTPS.
+        let is_secured = || {
+            head.headers
+                .get(X_FORWARDED_PROTO)
+                .is_some_and(|scheme| scheme == "https")
+        };
+        self.security = advice.map(|advice| Box::new(SecurityAdvice::of(&advice, is_secured())));
+    }
+}
+
+/// Collects the response headers from the policies of the rule, route and listener. These headers
+/// also apply to redirects, which policies do not otherwise affect.
+pub(super) fn note_response_headers(
+    matched: &Matched,
+    admitted: &Admitted<'_>,
+    head: &request::Parts,
+    response_headers: &mut ResponseHeaders,
+) {
+    response_headers.take(&matched.policies(&admitted.options.name, None), head);
+}
+
+/// The result of enforcing the policies.
+pub(super) enum Enforced {
+    /// The request is allowed.
+    Passes(Box<CallerHeaders>),
+    /// The gateway handles the request itself.
+    Responds(Reply),
+}
+
+/// Evaluates all policies that apply to the request, and removes its credentials.
+pub(super) async fn enforce(
+    connection: &Rc<ClientConnection>,
+    head: &mut request::Parts,
+    admitted: &Admitted<'_>,
+    matched: &Matched,
+    service: Option<&Service>,
+    response_headers: &mut ResponseHeaders,
+    record: &mut ExchangeRecord,
+) -> Result<Enforced, ProxyError> {
+    let chain = matched.policies(&admitted.options.name, service);
+    response_headers.take(&chain, head);
+    if response_headers.compression.is_some() {
+        offer_strong_tags(&mut head.headers);
+    }
+    if let Some(reply) = response_headers.preflight() {
+        return Ok(Enforced::Responds(reply));
+    }
+    let mut caller_headers = CallerHeaders::new(&chain, matched, service, &mut head.headers);
+    if chain
+        .iter()
+        .filter_map(AttachedPolicy::spec)
+        .any(judges_method)
+    {
+        remove_where(&mut head.headers, overrides_method);
+    }
+    let client = match connection.is_trusted() {
+        true => client_address(&head.headers, &admitted.options.trusted_proxies),
+        false => Some(connection.peer()),
+    };
+    let question = Question {
+        method: &head.method,
+        headers: &head.headers,
+        query: head.uri.query(),
+        host: admitted.authority.host(),
+        matched,
+        client,
+        certificate: connection
+            .secured()
+            .and_then(|secured| secured.client.as_ref())
+            .map(|client| &client.certificate),
+        consumers: matched.snapshot.consumers(),
+    };
+    let services = AuthServices {
+        connection,
+        head,
+        admitted,
+        matched,
+        removed: caller_headers.removed(),
+    };
+    let decided = decide(&chain, &question, &connection.worker().checks, &services).await;
+    let Passed {
+        callers,
+        hidden,
+        claim_headers,
+        cookies,
+        limits,
+    } = match decided {
+        Ok(passed) => passed,
+        Err(mut refusal) => {
+            record.note_refusal(&refusal);
+            response_headers.limits = std::mem::take(&mut refusal.limits);
+            return match refusal.reason {
+                // gRPC calls get a gRPC status instead of the policy's response.
+                reason if is_grpc(&head.method, &head.headers) => {
+                    Err(ProxyError::refused_by_policy(&refusal.policy, &reason))
+                }
+                Reason::Denied(response) => Ok(Enforced::Responds(denied(*response))),
+                Reason::Responds(response) => {
+                    let request = Variables {
+                        connection,
+                        head,
+                        admitted,
+                        matched,
+                        record,
+                        caller: None,
+                    };
+                    Ok(Enforced::Responds(fixed(&response, &request)))
+                }
+                reason => Err(ProxyError::refused_by_policy(&refusal.policy, &reason)),
+            };
+        }
+    };
+    response_headers.cookies = cookies;
+    response_headers.limits = limits;
+    if let Some(caller) = callers.first() {
+        record.note_caller(caller);
+    }
+    hide(&hidden, &mut head.headers, &mut head.uri);
+    caller_headers.accept(callers, claim_headers, &mut head.headers);
+    Ok(Enforced::Passes(Box::new(caller_headers)))
+}
+
+/// Returns true if the policy may allow one method and refuse another.
+fn judges_method(spec: &PolicySpec) -> bool {
+    spec.external_auth.is_some()
+        || spec
+            .access
+            .iter()
+            .flatten()
+            .any(|rule| !rule.methods.is_empty())
+}
+
+fn denied(response: Response<Bytes>) -> Reply {
+    let (head, content) = response.into_parts();
+    Reply {
+        head: Response::from_parts(head, ()),
+        content: Content::Whole(content),
+    }
+}
+
+fn fixed(response: &FixedResponse, request: &Variables<'_>) -> Reply {
+    let mut reply = Reply::without_body(response.status_code);
+    let headers = reply.head.headers_mut();
+    if !response.body.is_empty() {
+        headers.insert(CONTENT_TYPE, response.content_type.clone());
+        reply.content = Content::Whole(response.body.clone());
+    }
+    if let Some(wait) = response.retry_after {
+        headers.insert(RETRY_AFTER, HeaderValue::from(wait.as_secs()));
+    }
+    request.modify_response(&request.matched.rule.rule.filters, headers);
+    reply
+}

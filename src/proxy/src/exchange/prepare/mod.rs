@@ -1,0 +1,315 @@
+//! The preparation phase of an exchange: builds the requests for the backend and the mirrors from
+//! the client's request.
+
+pub(crate) mod backend;
+pub(crate) mod first_report;
+pub(crate) mod mirror;
+mod session;
+pub(crate) mod variables;
+
+use std::borrow::Cow;
+use std::rc::Rc;
+
+use http::header::{CONNECTION, EXPECT, TE, TRAILER};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version, request};
+use hyper::body::Body;
+use percent_encoding::percent_decode_str;
+
+use self::backend::Backend;
+use super::admit::Admitted;
+use super::exchange_record::ExchangeRecord;
+use super::find_rule::body_bytes_max;
+use super::forward::SendOptions;
+use super::policies::identity::CallerHeaders;
+use crate::connection::ClientConnection;
+use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
+use crate::message::upgrade::Upgrade;
+use crate::message::{filter, grpc, headers};
+use crate::model::client_info::is_consumer_claim;
+use crate::model::spec::Filter;
+use crate::table::rewrite;
+use crate::table::{Matched, is_grpc};
+use crate::upstream::{ClientBody, RequestBody};
+use crate::wire::Trailers;
+
+/// A request that is ready to be forwarded.
+pub(super) struct Prepared {
+    /// The request, boxed because it is moved several times on its way to the backend connection.
+    pub(super) request: Box<Request<RequestBody>>,
+    pub(super) options: SendOptions,
+    /// Whether the client accepts trailers.
+    pub(super) takes_trailers: bool,
+}
+
+/// Applies the filters of the rule and of the backend, and sends the mirrored requests.
+#[expect(
+    clippy::too_many_arguments,
+    reason = "needs the results of all earlier phases"
+)]
+pub(super) fn prepare(
+    connection: &Rc<ClientConnection>,
+    (mut head, body): (request::Parts, ClientBody),
+    present: HeaderSet,
+    upgrade: Option<Upgrade>,
+    admitted: &Admitted<'_>,
+    matched: &Matched,
+    backend: &Backend<'_>,
+    caller: Option<Box<CallerHeaders>>,
+    record: &ExchangeRecord,
+) -> Result<Prepared, ProxyError> {
+    head.headers
+        .insert(headers::X_REQUEST_ID, record.request_id());
+    record.pass_trace_on(&mut head.headers);
+    let takes_trailers = headers::takes_trailers(&head, present);
+    let is_http10 = head.version == Version::HTTP_10;
+    let expects_continue = !is_http10 && present.has(HeaderSet::EXPECT);
+    let upgrade = forwarded_upgrade(backend, upgrade)?;
+    remove_for_gateway(&mut head, present);
+    if let Some(caller) = &caller {
+        caller.write(&mut head.headers);
+    }
+    // Trailers are possible only with chunked encoding or HTTP/2.
+    let may_end_in_trailers =
+        head.version == Version::HTTP_2 || present.has(HeaderSet::TRANSFER_ENCODING);
+    if present.has(HeaderSet::TRAILER) && (body.is_end_stream() || !may_end_in_trailers) {
+        head.headers.remove(TRAILER);
+    }
+    let (target, body) = {
+        let filters = &*backend.rule_filters;
+        let untouched = mirror::is_before_others(filters).then(|| head.clone());
+        let target = apply_rule_filters(filters, &mut head, &admitted.path, matched)?;
+        let is_ours = |name: &HeaderName| {
+            caller.as_ref().is_some_and(|caller| caller.are_about(name))
+                || (matched.snapshot.has_authentication() && is_consumer_claim(name.as_str()))
+                || backend
+                    .all_filters()
+                    .into_iter()
+                    .any(|list| filter::names_request_field(list, name))
+        };
+        let mut body = RequestBody::new(
+            body,
+            || Trailers::of_request(&head.headers, is_ours),
+            body_bytes_max(matched, admitted),
+        );
+        connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
+        // A request with an optional upgrade is still mirrored, without the upgrade.
+        if !upgrade.as_ref().is_some_and(Upgrade::is_needed) {
+            let before = |place| {
+                filtered_copy(
+                    filters.get(..place)?,
+                    untouched.clone()?,
+                    &admitted.path,
+                    matched,
+                )
+            };
+            mirror::send_copies(connection.worker(), matched, &head, before, &mut body);
+        }
+        (target, body)
+    };
+    apply_backend_filters(backend, &mut head, &admitted.path, matched, &target)?;
+    // `grpc-timeout` may come from the client or from a filter.
+    let may_have_timeout = present.has(HeaderSet::GRPC_TIMEOUT)
+        || !backend.rule_filters.is_empty()
+        || !backend.filters.is_empty();
+    // HTTP/2 always supports trailers. Over HTTP/1.1, request them only if the client did. gRPC
+    // backends reject calls without `TE: trailers` (gRPC over HTTP/2, "Requests").
+    let asks_for_trailers = match backend.speaks_http2() {
+        true => takes_trailers || is_grpc(&head.method, &head.headers),
+        false => takes_trailers && present.has(HeaderSet::TE),
+    };
+    let options = send_options(
+        backend,
+        &mut head.headers,
+        may_have_timeout,
+        upgrade,
+        asks_for_trailers,
+        is_http10,
+    );
+
+    let request = wait_for_continue(head, body, expects_continue);
+    Ok(Prepared {
+        request,
+        options,
+        takes_trailers,
+    })
+}
+
+/// The normalised path of a request, which is used for matching and forwarding.
+#[derive(Debug)]
+pub(crate) struct NormalPath(pub(crate) Option<String>);
+
+impl NormalPath {
+    /// Returns the normalised path, or the path of `uri` if that needed no change.
+    pub(crate) fn of<'a>(&'a self, uri: &'a Uri) -> &'a str {
+        self.0.as_deref().unwrap_or(uri.path())
+    }
+}
+
+/// Removes the headers that are addressed to the gateway. A client's `Connection` header cannot
+/// remove headers that the gateway has set.
+fn remove_for_gateway(head: &mut request::Parts, present: HeaderSet) {
+    headers::remove_hop_by_hop(&mut head.headers, present);
+    if present.has(HeaderSet::EXPECT) {
+        head.headers.remove(EXPECT);
+    }
+    headers::join_cookies(&mut head.headers, present);
+    if present.has(HeaderSet::CONTENT_LENGTH) {
+        headers::write_length_plainly(&mut head.headers);
+    }
+}
+
+/// Returns `head` with `filters` applied, or `None` if the result is invalid.
+fn filtered_copy(
+    filters: &[Filter],
+    mut head: request::Parts,
+    path: &NormalPath,
+    matched: &Matched,
+) -> Option<request::Parts> {
+    apply_rule_filters(filters, &mut head, path, matched).ok()?;
+    Some(head)
+}
+
+/// Rewrites the client's request for the backend, and returns the original target. The rule's
+/// filters run last, so that the operator's settings take precedence.
+fn apply_rule_filters(
+    filters: &[Filter],
+    head: &mut request::Parts,
+    path: &NormalPath,
+    matched: &Matched,
+) -> Result<Uri, ProxyError> {
+    let by_rule = apply(filters, &mut head.headers, path.of(&head.uri), matched)?;
+    let sent_on = target(&head.uri, by_rule.or(path.0.as_deref().map(Cow::Borrowed)))?;
+    head.version = Version::HTTP_11;
+    Ok(std::mem::replace(&mut head.uri, sent_on))
+}
+
+/// Returns the upgrade to forward. For an HTTP/2 backend, an optional upgrade (RFC 9110 §7.8) is
+/// dropped and a required one is an error.
+fn forwarded_upgrade(
+    backend: &Backend<'_>,
+    upgrade: Option<Upgrade>,
+) -> Result<Option<Upgrade>, ProxyError> {
+    match upgrade {
+        Some(upgrade) if backend.speaks_http2() => match upgrade.is_needed() {
+            true => Err(ProxyError::no_upgrade(&backend.service.id.name)),
+            false => Ok(None),
+        },
+        upgrade => Ok(upgrade),
+    }
+}
+
+/// Adds the `Upgrade` or `TE` headers, and returns the options for sending the request.
+fn send_options(
+    backend: &Backend<'_>,
+    headers: &mut HeaderMap,
+    may_have_timeout: bool,
+    upgrade: Option<Upgrade>,
+    asks_for_trailers: bool,
+    is_http10: bool,
+) -> SendOptions {
+    if let Some(upgrade) = &upgrade {
+        upgrade.write_request_headers(headers);
+    } else if asks_for_trailers {
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+        if !backend.speaks_http2() {
+            // `TE` applies only to this connection (RFC 9110 §10.1.4).
+            headers.insert(CONNECTION, HeaderValue::from_static("te"));
+        }
+    }
+    SendOptions {
+        upgrade,
+        timeout: if may_have_timeout {
+            grpc::timeout(headers)
+        } else {
+            None
+        },
+        is_http10,
+    }
+}
+
+/// Forwards `Expect: 100-continue` (RFC 9110 §10.1.1). The body is not read until the backend
+/// requests it, and reading it sends 100 (Continue) to the client.
+fn wait_for_continue(
+    mut head: request::Parts,
+    mut body: RequestBody,
+    is_expected: bool,
+) -> Box<Request<RequestBody>> {
+    if is_expected && body.hold() {
+        head.headers
+            .insert(EXPECT, HeaderValue::from_static("100-continue"));
+    }
+    Box::new(Request::from_parts(head, body))
+}
+
+/// Applies the backend's own filters, after the rule's. `client_target` is the original target.
+fn apply_backend_filters(
+    backend: &Backend<'_>,
+    head: &mut request::Parts,
+    path: &NormalPath,
+    matched: &Matched,
+    client_target: &Uri,
+) -> Result<(), ProxyError> {
+    if let Some(new) = apply(
+        &backend.filters,
+        &mut head.headers,
+        path.of(client_target),
+        matched,
+    )? {
+        head.uri = target(client_target, Some(new))?;
+    }
+    Ok(())
+}
+
+/// Applies filters to the request headers, and returns the new path if they rewrite it.
+fn apply<'a>(
+    filters: &'a [Filter],
+    headers: &mut HeaderMap,
+    path: &str,
+    matched: &Matched,
+) -> Result<Option<Cow<'a, str>>, ProxyError> {
+    if filters.is_empty() {
+        return Ok(None);
+    }
+    filter::modify_request(filters, headers)
+        .map_err(|_| ProxyError::configuration("the rewritten host is not valid"))?;
+    let modifier = filter::url_rewrite(filters).and_then(|rewrite| rewrite.path.as_ref());
+    let rewritten = modifier.map(|modifier| {
+        rewrite::modified_path(
+            modifier,
+            path,
+            &matched.route_match().path.value,
+            matched.captures(),
+        )
+    });
+    // A group can capture a part of an element, as in `/files../secret` for `/files(.*)`.
+    let is_of_groups = matched.route_match().path.pattern.is_some();
+    match rewritten {
+        Some(path) if is_of_groups && has_dot_segment(&path) => Err(ProxyError::ambiguous_path()),
+        rewritten => Ok(rewritten),
+    }
+}
+
+/// Returns true if a backend could read a part of `path` as `.` or `..`.
+fn has_dot_segment(path: &str) -> bool {
+    let decoded = percent_decode_str(path).decode_utf8_lossy();
+    let mut segments = decoded.split(['/', '\\']);
+    segments.any(|segment| matches!(segment.split(';').next(), Some("." | "..")))
+}
+
+/// Returns the origin-form target for the backend. The query is unchanged.
+fn target(uri: &Uri, new_path: Option<Cow<'_, str>>) -> Result<Uri, ProxyError> {
+    let invalid = |_| ProxyError::configuration("the rewritten path is not valid");
+    let path_and_query = match (new_path, uri.query()) {
+        (None, _) => uri
+            .path_and_query()
+            .cloned()
+            .unwrap_or_else(|| PathAndQuery::from_static("/")),
+        (Some(path), None) => PathAndQuery::try_from(path.into_owned()).map_err(invalid)?,
+        (Some(path), Some(query)) => {
+            PathAndQuery::try_from(format!("{path}?{query}")).map_err(invalid)?
+        }
+    };
+    Ok(Uri::from(path_and_query))
+}

@@ -1,0 +1,218 @@
+//! Keeps a client on one endpoint, for a rule with `sessionPersistence`.
+//!
+//! No node stores sessions. The client's token has three numbers: the time at which it was issued,
+//! the masked hash of the endpoint's address, and a tag. The tag authenticates the other two, the
+//! service and the name of the cookie or header. The mask is derived from the tag, so a token shows
+//! neither the address nor whether two clients share an endpoint. Both use SipHash-2-4 with the
+//! cluster's secret. Nodes of all versions must accept each other's tokens.
+
+use std::cell::Cell;
+use std::hash::Hasher as _;
+use std::rc::Rc;
+use std::time::SystemTime;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use http::header::SET_COOKIE;
+use http::{HeaderMap, HeaderValue};
+use siphasher::sip::SipHasher24;
+
+use crate::connection::ClientConnection;
+use crate::model::client_info::X_FORWARDED_PROTO;
+use crate::model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
+use crate::model::{Name, Timestamp};
+use crate::policy::cookie_values;
+use crate::table::Matched;
+use crate::upstream::Endpoint;
+
+/// The number of cookies with the session's name that are tried. Several paths can each have one.
+const COOKIES_MAX: usize = 4;
+
+/// The session of one request.
+pub(crate) struct Session<'a> {
+    signer: Signer<'a>,
+    is_https: bool,
+    pin: Option<Pin>,
+    /// The hash of the endpoint that responded.
+    responder: Cell<Option<u64>>,
+}
+
+/// The destination of a valid token.
+struct Pin {
+    /// The index in the rule's `backendRefs`.
+    backend: usize,
+    endpoint: Rc<Endpoint>,
+    issued_at: u64,
+}
+
+impl<'a> Session<'a> {
+    /// Reads the request's session. Returns `None` until the leader has created the secret.
+    pub(crate) fn of(
+        connection: &ClientConnection,
+        headers: &HeaderMap,
+        matched: &Matched,
+        settings: &'a SessionPersistence,
+    ) -> Option<Box<Session<'a>>> {
+        let key = matched.snapshot.status().get(SESSION_KEY)?;
+        let signer = Signer {
+            hasher: SipHasher24::new_with_key(key.first_chunk()?),
+            settings,
+        };
+        let pin = |token: &[u8]| {
+            let token = signer.open(token)?;
+            let mut backends = matched.rule.rule.backend_refs.iter().enumerate();
+            let (backend, reference) = backends.find(|(_, it)| signer.is_for(&token, &it.name))?;
+            let service = matched.snapshot.service(&reference.name)?;
+            let certificate = matched.snapshot.client_certificate(service).ok()?;
+            let upstreams = &connection.worker().upstreams;
+            Some(Pin {
+                backend,
+                endpoint: upstreams.pinned(service, certificate, token.endpoint)?,
+                issued_at: token.issued_at,
+            })
+        };
+        let pin = match &settings.carrier {
+            SessionCarrier::Cookie { name, .. } => {
+                cookie_values(headers, name).take(COOKIES_MAX).find_map(pin)
+            }
+            SessionCarrier::Header(name) => headers.get(name).and_then(|it| pin(it.as_bytes())),
+        };
+        Some(Box::new(Session {
+            signer,
+            is_https: (headers.get(X_FORWARDED_PROTO)).is_some_and(|scheme| scheme == "https"),
+            pin,
+            responder: Cell::new(None),
+        }))
+    }
+
+    /// Returns the index of the session's backend.
+    pub(crate) fn backend(&self) -> Option<usize> {
+        self.pin.as_ref().map(|pin| pin.backend)
+    }
+
+    pub(crate) fn endpoint(&self) -> Option<Rc<Endpoint>> {
+        self.pin.as_ref().map(|pin| Rc::clone(&pin.endpoint))
+    }
+
+    pub(crate) fn note_responder(&self, endpoint: &Endpoint) {
+        self.responder.set(Some(endpoint.hash()));
+    }
+
+    /// Adds the token to a response of `service`. A cookie is set only if it changes.
+    pub(crate) fn write(&self, service: &Name, headers: &mut HeaderMap) {
+        let Some(endpoint) = self.responder.get() else {
+            return;
+        };
+        let kept = self
+            .pin
+            .as_ref()
+            .filter(|it| it.endpoint.hash() == endpoint);
+        let token = || {
+            let issued_at = kept.map_or_else(unix_seconds, |pin| pin.issued_at);
+            self.signer.seal(service, endpoint, issued_at)
+        };
+        match &self.signer.settings.carrier {
+            SessionCarrier::Cookie { .. } if kept.is_some() => {}
+            SessionCarrier::Cookie { name, attributes } => {
+                let secure = if self.is_https { "; Secure" } else { "" };
+                let cookie =
+                    HeaderValue::try_from(format!("{name}={}{attributes}{secure}", token()));
+                if let Ok(cookie) = cookie {
+                    headers.append(SET_COOKIE, cookie);
+                }
+            }
+            SessionCarrier::Header(name) => {
+                if let Ok(token) = HeaderValue::try_from(token()) {
+                    headers.insert(name, token);
+                }
+            }
+        }
+    }
+}
+
+/// A decoded token, which is not authentic until [`Signer::is_for`] says so.
+struct Token {
+    issued_at: u64,
+    endpoint: u64,
+    tag: u64,
+}
+
+struct Signer<'a> {
+    hasher: SipHasher24,
+    settings: &'a SessionPersistence,
+}
+
+impl Signer<'_> {
+    fn seal(&self, service: &Name, endpoint: u64, issued_at: u64) -> String {
+        let tag = self.tag(service, endpoint, issued_at);
+        let numbers = [issued_at, endpoint ^ self.mask(tag), tag].map(u64::to_be_bytes);
+        BASE64_URL_SAFE_NO_PAD.encode(numbers.as_flattened())
+    }
+
+    /// Decodes a token, unless it has expired.
+    fn open(&self, text: &[u8]) -> Option<Token> {
+        let mut numbers = [[0; 8]; 3];
+        let length = BASE64_URL_SAFE_NO_PAD.decode_slice(text, numbers.as_flattened_mut());
+        let [issued_at, masked, tag] = numbers.map(u64::from_be_bytes);
+        let timeout = self.settings.absolute_timeout;
+        let is_expired =
+            timeout.is_some_and(|it| unix_seconds().saturating_sub(issued_at) > it.as_secs());
+        (length == Ok(size_of_val(&numbers)) && !is_expired).then(|| Token {
+            issued_at,
+            endpoint: masked ^ self.mask(tag),
+            tag,
+        })
+    }
+
+    fn is_for(&self, token: &Token, service: &Name) -> bool {
+        token.tag == self.tag(service, token.endpoint, token.issued_at)
+    }
+
+    fn tag(&self, service: &Name, endpoint: u64, issued_at: u64) -> u64 {
+        let mut hasher = self.hasher;
+        hasher.write([issued_at, endpoint].map(u64::to_be_bytes).as_flattened());
+        for part in [service.as_str(), " ", self.settings.name()] {
+            hasher.write(part.as_bytes());
+        }
+        hasher.finish()
+    }
+
+    /// Returns the mask. Its input is shorter than that of any tag, so the two are independent.
+    fn mask(&self, tag: u64) -> u64 {
+        self.hasher.hash(&tag.to_be_bytes())
+    }
+}
+
+fn unix_seconds() -> u64 {
+    Timestamp::of(SystemTime::now()).0 / 1000
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn tokens_expire_and_are_the_same_in_every_version() {
+        let settings = SessionPersistence {
+            carrier: SessionCarrier::Header(http::HeaderName::from_static("x-session")),
+            absolute_timeout: Some(Duration::from_secs(60)),
+        };
+        let signer = Signer {
+            hasher: SipHasher24::new_with_key(&[7; 16]),
+            settings: &settings,
+        };
+        let [own, other] = ["s", "t"].map(|name| Name::new(name).unwrap());
+        assert_eq!(
+            signer.seal(&own, 42, 1_800_000_000),
+            "AAAAAGtJ0gAwlYhkDpPnLN9CLnXyJYVq"
+        );
+        let aged =
+            |seconds| signer.open(signer.seal(&own, 42, unix_seconds() - seconds).as_bytes());
+        let token = aged(0).unwrap();
+        assert_eq!(token.endpoint, 42);
+        assert!(signer.is_for(&token, &own) && !signer.is_for(&token, &other));
+        assert!(aged(61).is_none());
+    }
+}

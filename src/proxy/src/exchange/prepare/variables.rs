@@ -1,0 +1,145 @@
+//! Computes the variables of header templates and of consistent hashing.
+
+use std::borrow::Cow;
+use std::time::SystemTime;
+
+use http::header::COOKIE;
+use http::{HeaderMap, HeaderName, HeaderValue, request};
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+
+use crate::connection::ClientConnection;
+use crate::exchange::admit::Admitted;
+use crate::exchange::exchange_record::ExchangeRecord;
+use crate::exchange::policies::identity::CallerHeaders;
+use crate::message::filter;
+use crate::model::Timestamp;
+use crate::model::spec::{self, Filter, HeaderModifier, HeaderTemplate, TemplatePart, Variable};
+use crate::policy::{client_address, cookie_values, parameter_value};
+use crate::table::Matched;
+
+/// The maximum size of a computed header. A template could otherwise multiply a client's input.
+const VALUE_BYTES_MAX: usize = 16 * 1024;
+
+/// A request before any filter has changed it.
+pub(crate) struct Variables<'a> {
+    pub(crate) connection: &'a ClientConnection,
+    pub(crate) head: &'a request::Parts,
+    pub(crate) admitted: &'a Admitted<'a>,
+    pub(crate) matched: &'a Matched,
+    pub(crate) record: &'a ExchangeRecord,
+    /// The result of the policies, if they have run.
+    pub(crate) caller: Option<&'a CallerHeaders>,
+}
+
+impl<'a> Variables<'a> {
+    pub(crate) fn get(&self, variable: &Variable) -> Option<Cow<'a, [u8]>> {
+        let head = self.head;
+        let borrowed = |text: &'a str| Cow::Borrowed(text.as_bytes());
+        let owned = |text: String| Cow::Owned(text.into_bytes());
+        let mut callers = self.caller.into_iter().flat_map(CallerHeaders::callers);
+        Some(match variable {
+            Variable::Address if self.connection.is_trusted() => {
+                let proxies = &self.admitted.options.trusted_proxies;
+                owned(client_address(&head.headers, proxies)?.to_string())
+            }
+            Variable::Address => Cow::Borrowed(self.connection.forwarded_for().as_bytes()),
+            Variable::Host => borrowed(self.admitted.authority.host()),
+            Variable::Path => borrowed(self.admitted.path.of(&head.uri)),
+            Variable::RequestId => Cow::Owned(self.record.request_id().as_bytes().to_vec()),
+            Variable::UnixMillis => owned(Timestamp::of(SystemTime::now()).0.to_string()),
+            Variable::Consumer => {
+                borrowed(callers.find_map(|it| it.consumer.as_ref())?.name.as_str())
+            }
+            Variable::Header(name) => self.header(name)?,
+            Variable::Cookie(name) => Cow::Borrowed(cookie_values(&head.headers, name).next()?),
+            Variable::Query(name) => {
+                let mut parameters = head.uri.query()?.split('&');
+                percent_decode_str(parameters.find_map(|it| parameter_value(it, name))?).into()
+            }
+            Variable::Capture(name) => {
+                percent_decode_str(self.matched.captures().get(name)?).into()
+            }
+            Variable::Claim(path) => {
+                match callers.find_map(|it| path.of(&it.claims.as_ref()?.0))? {
+                    Value::String(text) => borrowed(text),
+                    other => owned(other.to_string()),
+                }
+            }
+        })
+    }
+
+    /// Returns a header. A header that a policy sets replaces the client's.
+    fn header(&self, name: &HeaderName) -> Option<Cow<'a, [u8]>> {
+        let of_policies = self.caller.and_then(|caller| {
+            let mut identity = HeaderMap::new();
+            caller.write(&mut identity);
+            joined(&identity, name).map(Cow::into_owned)
+        });
+        of_policies
+            .map(Cow::Owned)
+            .or_else(|| joined(&self.head.headers, name))
+    }
+
+    /// Replaces each template in `filters` with its value. Copies the filters only if they have one.
+    pub(crate) fn fill_templates(&self, filters: &mut Cow<'_, [Filter]>) {
+        let has_templates = |filter: &Filter| {
+            matches!(filter, Filter::RequestHeaderModifier(it) | Filter::ResponseHeaderModifier(it)
+                if !it.templates.is_empty())
+        };
+        if !filters.iter().any(has_templates) {
+            return;
+        }
+        for filter in filters.to_mut() {
+            if let Filter::RequestHeaderModifier(it) | Filter::ResponseHeaderModifier(it) = filter {
+                self.fill(it);
+            }
+        }
+    }
+
+    /// Applies the response filters to a response that the gateway builds itself.
+    pub(crate) fn modify_response(&self, filters: &[Filter], headers: &mut HeaderMap) {
+        let mut filters = Cow::Borrowed(filters);
+        self.fill_templates(&mut filters);
+        filter::modify_response(&filters, headers);
+    }
+
+    fn fill(&self, modifier: &mut HeaderModifier) {
+        for template in std::mem::take(&mut modifier.templates) {
+            let value = self.value_of(&template);
+            let name = template.name;
+            match (value, template.is_added) {
+                (Some(value), true) => modifier.add.push(spec::HeaderValue { name, value }),
+                (Some(value), false) => modifier.set.push(spec::HeaderValue { name, value }),
+                (None, true) => {}
+                // The backend trusts this header, so the client's own value must not arrive.
+                (None, false) => modifier.remove.push(name),
+            }
+        }
+    }
+
+    /// Returns `None` if a variable is missing or the result is not a valid header value.
+    fn value_of(&self, template: &HeaderTemplate) -> Option<HeaderValue> {
+        let mut bytes = Vec::with_capacity(64);
+        for part in &template.parts {
+            match part {
+                TemplatePart::Text(text) => bytes.extend_from_slice(text.as_bytes()),
+                TemplatePart::Variable(variable) => bytes.extend_from_slice(&self.get(variable)?),
+            }
+            (bytes.len() <= VALUE_BYTES_MAX).then_some(())?;
+        }
+        HeaderValue::from_bytes(bytes.trim_ascii()).ok()
+    }
+}
+
+fn joined<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<Cow<'a, [u8]>> {
+    let separator: &[u8] = if name == COOKIE { b"; " } else { b", " };
+    let mut values = headers.get_all(name).iter();
+    let mut joined = Cow::Borrowed(values.next()?.as_bytes());
+    for value in values {
+        joined
+            .to_mut()
+            .extend([separator, value.as_bytes()].concat());
+    }
+    Some(joined)
+}

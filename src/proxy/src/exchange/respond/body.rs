@@ -1,0 +1,324 @@
+//! The response body sent to a client. It is streamed, counted, and limited by the exchange's
+//! deadline.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use http_body::{Body, Frame, SizeHint};
+use thiserror::Error;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::compressed_body::CompressedBody;
+use crate::exchange::exchange_record::ExchangeRecord;
+use crate::message::grpc;
+use crate::message::header_set::HeaderSet;
+use crate::message::headers::remove_hop_by_hop;
+use crate::model::spec::ContentCoding;
+use crate::upstream::{ExchangeError, UpstreamBody};
+use crate::wire::Trailers;
+
+/// The number of response bytes after which a connection yields to the worker's other tasks.
+///
+/// Without yielding, a fast backend and a fast client could monopolise a worker while transferring
+/// megabytes, and thousands of large responses could delay other requests for seconds. A smaller
+/// value makes large responses more expensive.
+const TURN_BYTES: usize = 512 * 1024;
+
+/// The reason why a response body ended early. Over HTTP/1.1 the only way to report it is to close
+/// the client's connection.
+#[derive(Debug, Error)]
+pub(crate) enum BodyError {
+    /// The backend aborted the body.
+    #[error("the response body was truncated")]
+    Broken(#[source] ExchangeError),
+    /// Compression failed.
+    #[error("the response could not be compressed")]
+    Compression(#[source] std::io::Error),
+    /// One of the rule's timeouts expired.
+    #[error("the response did not end in time")]
+    Deadline,
+}
+
+/// A response body. Dropping it ends the exchange.
+#[derive(Debug)]
+pub(crate) struct ResponseBody {
+    source: Source,
+    trailers: Trailers,
+    deadline: Option<Pin<Box<Sleep>>>,
+    turn: Turn,
+    /// The record of the exchange, or `None` if the exchange continues as a tunnel.
+    record: Option<Box<ExchangeRecord>>,
+}
+
+#[derive(Debug)]
+enum Source {
+    Nothing,
+    Whole(Bytes),
+    Backend(UpstreamBody),
+    Compressed(Box<CompressedBody>),
+    Failed(BodyError),
+}
+
+/// The number of bytes sent since the task last yielded.
+#[derive(Debug)]
+struct Turn(usize);
+
+impl Turn {
+    /// Yields once if the byte limit for this turn has been reached.
+    fn poll(&mut self, cx: &Context<'_>) -> Poll<()> {
+        if self.0 < TURN_BYTES {
+            return Poll::Ready(());
+        }
+        self.0 = 0;
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl ResponseBody {
+    /// Creates a body that the gateway generated itself.
+    pub(crate) fn whole(bytes: Bytes, record: Box<ExchangeRecord>) -> ResponseBody {
+        let source = if bytes.is_empty() {
+            Source::Nothing
+        } else {
+            Source::Whole(bytes)
+        };
+        ResponseBody {
+            source,
+            trailers: Trailers::OfHead,
+            deadline: None,
+            turn: Turn(0),
+            record: Some(record),
+        }
+    }
+
+    /// Creates the empty body of a response that starts a tunnel.
+    pub(crate) fn none() -> ResponseBody {
+        ResponseBody {
+            source: Source::Nothing,
+            trailers: Trailers::OfHead,
+            deadline: None,
+            turn: Turn(0),
+            record: None,
+        }
+    }
+
+    /// Creates a body that streams from a backend. The backend connection is reused if the body is
+    /// read to its end, and closed otherwise.
+    pub(crate) fn backend(
+        body: UpstreamBody,
+        trailers: Trailers,
+        deadline: Option<Instant>,
+        record: Box<ExchangeRecord>,
+    ) -> ResponseBody {
+        if body.is_end_stream() {
+            return ResponseBody {
+                source: Source::Nothing,
+                trailers,
+                deadline: None,
+                turn: Turn(0),
+                record: Some(record),
+            };
+        }
+        let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
+        ResponseBody {
+            source: Source::Backend(body),
+            trailers,
+            deadline,
+            turn: Turn(0),
+            record: Some(record),
+        }
+    }
+
+    /// Compresses a backend's body with `coding`, if given.
+    pub(crate) fn compressed(mut self, coding: Option<ContentCoding>) -> ResponseBody {
+        let Some(coding) = coding else { return self };
+        self.source = match self.source {
+            Source::Backend(body) => match CompressedBody::new(body, coding) {
+                Ok(body) => Source::Compressed(Box::new(body)),
+                Err(error) => Source::Failed(BodyError::Compression(error)),
+            },
+            other => other,
+        };
+        self
+    }
+
+    fn add_bytes(&mut self, bytes: usize) {
+        if let Some(record) = &mut self.record {
+            record.add_bytes(bytes);
+        }
+    }
+
+    /// Fails the body with `error` on the next poll. The delay allows the headers and earlier data
+    /// to be sent first, because an error closes the connection or stream immediately.
+    ///
+    /// A gRPC call that times out instead ends with trailers that carry its status, if trailers can
+    /// be sent.
+    fn fail(
+        &mut self,
+        error: BodyError,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        if let Some(record) = &mut self.record {
+            record.note_error(match error {
+                BodyError::Broken(_) => "http_response_incomplete",
+                BodyError::Compression(_) => "proxy_internal_error",
+                BodyError::Deadline => "http_response_timeout",
+            });
+            if let BodyError::Broken(source) = &error {
+                let cause = source.detail();
+                record.note_error_detail(&cause);
+                if source.is_malformed() {
+                    record.log_bad_response(&cause);
+                }
+            }
+        }
+        // A body with a declared length would still be incomplete, so it cannot end with trailers.
+        let is_open = self.size_hint().exact().is_none();
+        if is_open
+            && matches!(
+                (&error, &self.trailers),
+                (BodyError::Deadline, Trailers::OfGrpc)
+            )
+        {
+            self.source = Source::Nothing;
+            return Poll::Ready(Some(Ok(Frame::trailers(grpc::late()))));
+        }
+        self.source = Source::Failed(error);
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+}
+
+impl Body for ResponseBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = &mut *self;
+        match &mut this.source {
+            Source::Backend(_) | Source::Compressed(_) => {}
+            Source::Nothing => return Poll::Ready(None),
+            Source::Whole(bytes) => {
+                let bytes = std::mem::take(bytes);
+                this.source = Source::Nothing;
+                this.add_bytes(bytes.len());
+                return Poll::Ready(Some(Ok(Frame::data(bytes))));
+            }
+            Source::Failed(_) => {
+                let Source::Failed(error) = std::mem::replace(&mut this.source, Source::Nothing)
+                else {
+                    return Poll::Ready(None);
+                };
+                return Poll::Ready(Some(Err(error)));
+            }
+        }
+        ready!(this.turn.poll(cx));
+        let polled = match &mut this.source {
+            Source::Backend(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::Broken),
+            Source::Compressed(body) => Pin::new(body).poll_frame(cx),
+            Source::Nothing | Source::Whole(_) | Source::Failed(_) => Poll::Ready(None),
+        };
+        match polled {
+            Poll::Ready(None) => {
+                this.source = Source::Nothing;
+                Poll::Ready(None)
+            }
+            Poll::Ready(Some(Err(error))) => this.fail(error, cx),
+            Poll::Ready(Some(Ok(mut frame))) => {
+                let is_last = match &this.source {
+                    Source::Backend(body) => body.is_end_stream(),
+                    Source::Compressed(body) => body.is_end_stream(),
+                    Source::Nothing | Source::Whole(_) | Source::Failed(_) => true,
+                };
+                let bytes = frame.data_ref().map_or(0, Buf::remaining);
+                this.turn.0 += bytes;
+                this.add_bytes(bytes);
+                if let Some(trailers) = frame.trailers_mut() {
+                    if let Some(record) = &mut this.record {
+                        record.note_trailers(trailers);
+                    }
+                    let present = HeaderSet::of(trailers);
+                    remove_hop_by_hop(trailers, present);
+                    this.trailers.retain(trailers);
+                    if trailers.is_empty() {
+                        // Empty trailers are equivalent to the end of the body.
+                        this.source = Source::Nothing;
+                        return Poll::Ready(None);
+                    }
+                }
+                if is_last {
+                    this.source = Source::Nothing;
+                }
+                Poll::Ready(Some(Ok(frame)))
+            }
+            Poll::Pending => {
+                this.turn = Turn(0);
+                if let Some(record) = &this.record {
+                    record.note_awaiting();
+                }
+                let is_over = this
+                    .deadline
+                    .as_mut()
+                    .is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready());
+                if is_over {
+                    this.fail(BodyError::Deadline, cx)
+                } else {
+                    Poll::Pending
+                }
+            }
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        matches!(self.source, Source::Nothing)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match &self.source {
+            Source::Nothing => SizeHint::with_exact(0),
+            Source::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Source::Backend(body) => body.size_hint(),
+            Source::Compressed(_) | Source::Failed(_) => SizeHint::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::task::{Wake, Waker};
+
+    use super::*;
+
+    #[derive(Default)]
+    struct Count(AtomicUsize);
+
+    impl Wake for Count {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn a_turn_yields_once_at_its_byte_limit() {
+        let woken = Arc::new(Count::default());
+        let waker = Waker::from(Arc::clone(&woken));
+        let cx = Context::from_waker(&waker);
+        let mut turn = Turn(0);
+        for turns in 0..3 {
+            for _ in 0..TURN_BYTES / 1024 {
+                assert_eq!(turn.poll(&cx), Poll::Ready(()));
+                turn.0 += 1024;
+            }
+            assert_eq!(woken.0.load(Ordering::Relaxed), turns);
+            assert_eq!(turn.poll(&cx), Poll::Pending);
+            assert_eq!(woken.0.load(Ordering::Relaxed), turns + 1);
+        }
+    }
+}

@@ -1,0 +1,229 @@
+//! The last phase of an exchange: builds the client's response from a backend response or a gateway
+//! error.
+
+pub(crate) mod body;
+mod compressed_body;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use http::header::{CONNECTION, CONTENT_LENGTH, LOCATION, TRAILER, UPGRADE};
+use http::{HeaderValue, Response, StatusCode, Version};
+use hyper::body::Body;
+
+use super::exchange_record::ExchangeRecord;
+use crate::connection::{ClientConnection, Protocol};
+use crate::listener::ListenerOptions;
+use crate::message::error::ProxyError;
+use crate::message::error_page::{self, Source};
+use crate::message::header_set::HeaderSet;
+use crate::message::upgrade::Upgrade;
+use crate::message::{grpc, headers};
+use crate::model::spec::{ErrorPage, Filter};
+use crate::upstream::{Switched, UpstreamBody};
+use crate::wire::Trailers;
+
+/// Adds a `Trailer` header that announces the trailers of a gRPC call. Backends omit this header,
+/// but over HTTP/1.1 only announced trailers are sent.
+fn announce_grpc(head: &mut Response<()>) {
+    if matches!(Trailers::of(head.headers()), Trailers::OfGrpc) {
+        head.headers_mut().append(TRAILER, grpc::TRAILERS);
+    }
+}
+
+/// Returns the trailers that may follow a response. Over HTTP/1.1, hyper sends only those announced
+/// in the headers.
+pub(super) fn trailers_after(protocol: Protocol, head: &Response<()>) -> Trailers {
+    match protocol {
+        Protocol::Http1 if head.headers().contains_key(TRAILER) => {
+            match Trailers::of(head.headers()) {
+                // The gateway announced these trailers itself, and may need them to report the
+                // call's status.
+                Trailers::OfGrpc => Trailers::OfGrpc,
+                _ => Trailers::OfHead,
+            }
+        }
+        Protocol::Http1 => Trailers::OfHead,
+        Protocol::Http2 => Trailers::of(head.headers()),
+    }
+}
+
+/// Builds the gateway's error response: a problem document, or a gRPC status for a gRPC request.
+pub(super) fn error_response(error: &ProxyError, is_grpc: bool) -> (Response<()>, Bytes) {
+    let (status, (headers, body)) = match is_grpc && !error.is_http_only() {
+        true => (StatusCode::OK, grpc::answer(error)),
+        false => (error.status(), error.answer()),
+    };
+    let mut response = Response::new(());
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
+    (response, body)
+}
+
+/// Replaces the body of an error response with a page, if there is one for the client. `pages` is
+/// `None` if the request did not reach a rule with policies.
+#[cold]
+pub(super) fn show_error_page(
+    connection: &ClientConnection,
+    options: &ListenerOptions,
+    reply: &mut Reply,
+    pages: Option<Vec<Arc<ErrorPage>>>,
+    accept: Option<&HeaderValue>,
+    record: &ExchangeRecord,
+) {
+    let source = match &reply.content {
+        _ if record.has_error() => Source::Gateway,
+        Content::Backend { .. } => Source::Backend,
+        Content::Whole(body) if body.is_empty() => Source::Policy,
+        Content::Whole(_) | Content::Tunnel(_) => return,
+    };
+    let pages = match pages {
+        Some(pages) => pages,
+        None if source == Source::Backend => return,
+        None => {
+            let table = connection.worker().live.load();
+            let policies = table
+                .listener_policies(&options.name)
+                .filter(|it| it.spec.enabled);
+            policies
+                .flat_map(|it| &it.spec.error_pages)
+                .cloned()
+                .collect()
+        }
+    };
+    if let Some(body) = error_page::replace(
+        &mut reply.head,
+        source,
+        &pages,
+        accept,
+        &record.request_id(),
+    ) {
+        reply.content = Content::Whole(body);
+    }
+}
+
+/// The headers of a response and the source of its body.
+pub(super) struct Reply {
+    pub(super) head: Response<()>,
+    pub(super) content: Content,
+}
+
+impl Reply {
+    pub(super) fn redirect(status: StatusCode, location: String) -> Result<Reply, ProxyError> {
+        let location = HeaderValue::try_from(location)
+            .map_err(|_| ProxyError::configuration("the redirect's location is not valid"))?;
+        let mut reply = Reply::without_body(status);
+        reply.head.headers_mut().insert(LOCATION, location);
+        Ok(reply)
+    }
+
+    pub(super) fn without_body(status: StatusCode) -> Reply {
+        let mut head = Response::new(());
+        *head.status_mut() = status;
+        Reply {
+            head,
+            content: Content::Whole(Bytes::new()),
+        }
+    }
+}
+
+pub(super) enum Content {
+    Whole(Bytes),
+    Backend {
+        body: UpstreamBody,
+        deadline: Option<Instant>,
+    },
+    Tunnel(Switched),
+}
+
+impl Content {
+    /// Returns true if an HTTP/1.1 connection must close after this response. `is_chunked` and
+    /// `is_http10` describe the request.
+    pub(super) fn is_last(
+        &self,
+        connection: &ClientConnection,
+        status: StatusCode,
+        is_chunked: bool,
+        is_http10: bool,
+    ) -> bool {
+        // The gateway does not wait for the rest of a request after sending the response (RFC 9112
+        // 9.3), and hyper drains only one chunk of an unread body.
+        let leaves_rest =
+            connection.is_request_unfinished() || is_chunked && !connection.is_body_read();
+        match self {
+            Content::Tunnel(_) => false,
+            _ if connection.is_ending() => true,
+            Content::Whole(_) => leaves_rest || is_chunked,
+            // The backend may still read the rest of the request while it sends a successful
+            // response of unknown length. Over HTTP/1.0, the end of such a response can be
+            // signalled only by closing the connection (RFC 9112 §6.3).
+            Content::Backend { body, .. } if body.size_hint().exact().is_none() => {
+                is_http10 || leaves_rest && !status.is_success()
+            }
+            Content::Backend { .. } => leaves_rest,
+        }
+    }
+}
+
+/// Converts the backend's response for the client. The headers are moved, not copied.
+pub(super) fn respond(
+    connection: &ClientConnection,
+    filters: [&[Filter]; 2],
+    response: Response<UpstreamBody>,
+    deadline: Option<Instant>,
+    takes_trailers: bool,
+    upgrade: Option<&Upgrade>,
+) -> Result<Reply, ProxyError> {
+    let (mut head, body) = response.into_parts();
+    let present = HeaderSet::of(&head.headers);
+    if head.status == StatusCode::NO_CONTENT {
+        // A 204 response must not have a `Content-Length` (RFC 9110 §8.6). Over HTTP/2, that header
+        // would make the response malformed (RFC 9113 §8.1.1).
+        head.headers.remove(CONTENT_LENGTH);
+    }
+    // Trailers require chunked encoding or HTTP/2, and a client that accepts them.
+    let may_end_in_trailers =
+        present.has(HeaderSet::TRANSFER_ENCODING) || head.version == Version::HTTP_2;
+    if present.has(HeaderSet::TRAILER)
+        && (!takes_trailers || body.is_end_stream() || !may_end_in_trailers)
+    {
+        head.headers.remove(TRAILER);
+    }
+    let demanded = headers::demanded_upgrade(head.status, &head.headers);
+    headers::prepare_response(&mut head.headers, present, head.version, filters);
+    if let Some(protocol) = demanded {
+        head.headers.insert(UPGRADE, protocol);
+        head.headers
+            .insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    }
+    head.version = Version::HTTP_11;
+    let switched = if head.status == StatusCode::SWITCHING_PROTOCOLS {
+        body.into_switched()
+    } else {
+        Err(body)
+    };
+    let content = match switched {
+        Ok(upstream) => Content::Tunnel(upstream),
+        Err(body) => Content::Backend { body, deadline },
+    };
+    let mut reply = Reply {
+        head: Response::from_parts(head, ()),
+        content,
+    };
+    if let (Some(upgrade), Content::Tunnel(_)) = (upgrade, &reply.content) {
+        if connection.has_early_bytes() {
+            return Err(ProxyError::bad_request(
+                "the client sent data before the upgrade was accepted",
+            ));
+        }
+        upgrade.write_response_headers(&mut reply.head);
+    }
+    if takes_trailers
+        && connection.protocol() == Protocol::Http1
+        && matches!(reply.content, Content::Backend { .. })
+    {
+        announce_grpc(&mut reply.head);
+    }
+    Ok(reply)
+}
