@@ -24,18 +24,20 @@ pub(super) mod respond;
 use std::convert::Infallible;
 use std::rc::Rc;
 
-use http::header::{ACCEPT, ACCESS_CONTROL_REQUEST_METHOD, CONNECTION, UPGRADE};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use http::header::{ACCEPT, CONNECTION, UPGRADE};
+use http::{HeaderValue, Request, Response, StatusCode, Version, request};
 use hyper::body::Body as _;
 
-use self::admit::{admit, set_client_headers};
+use self::admit::{
+    Admitted, admit, before_routes, remove_false_preflight, respond_as_last_hop, set_client_headers,
+};
 use self::exchange_record::ExchangeRecord;
-use self::find_rule::{find_rule, redirected, respond_directly};
+use self::find_rule::{find_rule, respond_directly};
 use self::forward::forward;
 use self::forward::overload::forward_limited;
+use self::policies::identity::CallerHeaders;
 use self::policies::{Enforced, ResponseHeaders, enforce, note_response_headers};
 use self::prepare::backend::choose_backend;
-use self::prepare::first_report::await_first_report;
 use self::prepare::prepare;
 use self::prepare::variables::Variables;
 use self::respond::body::ResponseBody;
@@ -45,10 +47,9 @@ use super::connection::{ClientConnection, Protocol};
 use super::listener::ListenerOptions;
 use super::message::error::ProxyError;
 use super::message::header_set::HeaderSet;
-use super::message::sub_path::SubPath;
+use super::message::headers;
 use super::message::upgrade::Upgrade;
-use super::message::{filter, headers};
-use crate::table::{Service, is_grpc};
+use crate::table::{Matched, is_grpc};
 use crate::upstream::ClientBody;
 
 /// Handles one request. This never fails: an error becomes a response, or closes the connection
@@ -183,139 +184,99 @@ async fn run<'c>(
     *options = admitted.options;
     record.note_host(admitted.authority.host());
     if !headers::count_down(&head.method, &mut head.headers) {
-        return match head.method {
-            Method::TRACE => Err(ProxyError::not_implemented("TRACE to the gateway itself")),
-            _ => Ok(Reply::without_body(StatusCode::NO_CONTENT)),
-        };
+        return respond_as_last_hop(&head.method);
     }
-
     if admitted.options.min_revision {
         Box::pin(connection.worker().revision_waiters.wait(&head.headers)).await?;
     }
-
-    if head.method == Method::OPTIONS && !body.is_end_stream() {
-        // A real preflight has no body, so this request must not get a preflight's exemptions.
-        head.headers.remove(ACCESS_CONTROL_REQUEST_METHOD);
-    }
+    remove_false_preflight(&mut head, &body);
     set_client_headers(connection, &mut head, &admitted.authority, present);
     if before_routes::applies(&head, &admitted)
         && let Some(reply) = before_routes::respond(connection, &head, &admitted)?
     {
         return Ok(reply);
     }
+
     let matched = find_rule(connection, &mut head, &admitted, record)?;
-    if matched.has_policies() {
-        note_response_headers(&matched, &admitted, &head, response_headers);
-    }
-    let anonymous = Variables {
+    let routed = Routed {
         connection,
-        head: &head,
         admitted: &admitted,
         matched: &matched,
-        record,
-        caller: None,
     };
+    note_response_headers(routed, &head, response_headers);
+    let anonymous = routed.variables(&head, record, None);
     if let Some(reply) = respond_directly(&anonymous, response_headers)? {
         return Ok(reply);
     }
 
     let backend = choose_backend(connection, &head.headers, &matched, record);
     let service = backend.as_ref().ok().map(|backend| &*backend.service);
-    let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
-    let is_protected = |service: &Service| {
-        !service.spec.policies.is_empty() || matched.snapshot.identifies_callers_to(service)
-    };
-    let caller = if is_claimed || matched.has_policies() || service.is_some_and(is_protected) {
-        let enforced = enforce(
-            connection,
-            &mut head,
-            &admitted,
-            &matched,
-            service,
-            response_headers,
-            record,
-        );
+    let mut caller = None;
+    if policies::apply(&matched, service, present) {
+        let enforced = enforce(routed, &mut head, service, response_headers, record);
         match Box::pin(enforced).await? {
-            Enforced::Passes(caller) => Some(caller),
+            Enforced::Passes(identified) => caller = Some(identified),
             Enforced::Responds(reply) => return Ok(reply),
         }
-    } else {
-        None
-    };
+    }
+
     let mut backend = backend?;
-    let variables = Variables {
-        connection,
-        head: &head,
-        admitted: &admitted,
-        matched: &matched,
-        record,
-        caller: caller.as_deref(),
-    };
-    if let Some(redirect) = filter::redirect(&backend.filters) {
-        // The redirect replaces this backend, so nothing is forwarded or mirrored.
-        return redirected(&variables, redirect, &backend.filters);
-    }
-    let mut sub_path = None;
-    if !backend.is_plain() {
-        backend.evaluate(&variables);
-        sub_path = SubPath::of(backend.all_filters(), &matched);
-    }
-    if let Some(sub_path) = &sub_path
-        && let Some(location) = sub_path.missing_slash(&head, admitted.path.of(&head.uri))
+    if !backend.is_plain()
+        && let Some(reply) =
+            backend.evaluate(&routed.variables(&head, record, caller.as_deref()))?
     {
-        return Reply::redirect(StatusCode::FOUND, location);
+        return Ok(reply);
     }
     if backend.service.awaits_registry {
-        let timeout = matched.rule.rule.timeouts().request;
-        backend.service = Box::pin(await_first_report(
-            connection.worker(),
-            &backend.service,
-            timeout,
-        ))
-        .await;
+        Box::pin(backend.await_first_report(routed)).await;
     }
-    let prepared = prepare(
-        connection,
-        (head, body),
-        present,
-        upgrade,
-        &admitted,
-        &matched,
-        &backend,
-        caller,
-        record,
-    )?;
-    let options = prepared.options;
-    let takes_trailers = prepared.takes_trailers;
-
-    let rule = &matched.rule.rule;
-    let mut request = prepared.request;
-    if let Some(sub_path) = &mut sub_path {
+    let request = (head, body);
+    let prepared = prepare(routed, request, present, upgrade, &backend, caller, record)?;
+    let (mut request, sending) = (prepared.request, prepared.options);
+    if let Some(sub_path) = &mut backend.sub_path {
         sub_path.send(request.headers_mut());
     }
-    let (mut response, deadline) = match &backend.service.spec.overload {
-        None => forward(connection, rule, &backend, request, &options, None, record).await?,
+
+    let rule = &matched.rule.rule;
+    let forwarded = match &backend.service.spec.overload {
+        None => forward(connection, rule, &backend, request, &sending, None, record).await?,
         Some(policy) => {
-            Box::pin(forward_limited(
-                connection, policy, rule, &backend, request, &options, record,
-            ))
-            .await?
+            let limited = forward_limited(routed, policy, &backend, request, &sending, record);
+            Box::pin(limited).await?
         }
     };
-
-    if let Some(sub_path) = &sub_path {
-        sub_path.restore(&backend.service, response.headers_mut());
-    }
-    let mut reply = respond(
+    let upgrade = sending.upgrade.as_ref();
+    respond(
         connection,
-        backend.all_filters(),
-        response,
-        deadline,
-        takes_trailers,
-        options.upgrade.as_ref(),
-    );
-    if let (Some(session), Ok(reply)) = (&backend.session, &mut reply) {
-        session.write(&backend.service.id.name, reply.head.headers_mut());
+        &backend,
+        forwarded,
+        prepared.takes_trailers,
+        upgrade,
+    )
+}
+
+/// The facts that are fixed once a request has matched a rule.
+#[derive(Clone, Copy)]
+pub(crate) struct Routed<'a> {
+    connection: &'a Rc<ClientConnection>,
+    admitted: &'a Admitted<'a>,
+    matched: &'a Matched,
+}
+
+impl<'a> Routed<'a> {
+    fn variables(
+        self,
+        head: &'a request::Parts,
+        record: &'a ExchangeRecord,
+        caller: Option<&'a CallerHeaders>,
+    ) -> Variables<'a> {
+        Variables {
+            connection: self.connection,
+            head,
+            admitted: self.admitted,
+            matched: self.matched,
+            record,
+            caller,
+        }
     }
-    reply
 }

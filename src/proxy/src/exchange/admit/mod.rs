@@ -6,9 +6,12 @@ pub(crate) mod min_revision;
 
 use std::borrow::Cow;
 
-use http::{Version, request};
+use http::header::ACCESS_CONTROL_REQUEST_METHOD;
+use http::{Method, StatusCode, Version, request};
+use hyper::body::Body as _;
 
 use super::prepare::NormalPath;
+use super::respond::Reply;
 use crate::connection::ClientConnection;
 use crate::framing::{self, FramingError};
 use crate::listener::ListenerOptions;
@@ -19,6 +22,7 @@ use crate::message::headers;
 use crate::model::MethodRefusal;
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{self, PathError};
+use crate::upstream::ClientBody;
 
 /// The listener, host and path of a request that passed validation.
 pub(super) struct Admitted<'c> {
@@ -119,6 +123,22 @@ fn is_target(head: &request::Parts, is_secured: bool) -> bool {
         }
         None => uri.authority().is_none() && (is_path || is_server),
         Some(scheme) => scheme == client_info::scheme(is_secured) && is_path,
+    }
+}
+
+/// Responds to a request whose `Max-Forwards` ends at the gateway (RFC 9110 §7.6.2).
+#[cold]
+pub(super) fn respond_as_last_hop(method: &Method) -> Result<Reply, ProxyError> {
+    match *method {
+        Method::TRACE => Err(ProxyError::not_implemented("TRACE to the gateway itself")),
+        _ => Ok(Reply::without_body(StatusCode::NO_CONTENT)),
+    }
+}
+
+/// Keeps a request with a body from getting a preflight's exemptions. A real preflight has none.
+pub(super) fn remove_false_preflight(head: &mut request::Parts, body: &ClientBody) {
+    if head.method == Method::OPTIONS && !body.is_end_stream() {
+        head.headers.remove(ACCESS_CONTROL_REQUEST_METHOD);
     }
 }
 

@@ -5,7 +5,6 @@ mod credentials;
 mod external_auth;
 pub(crate) mod identity;
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,14 +14,14 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
 use self::credentials::hide;
 use self::external_auth::AuthServices;
 use self::identity::CallerHeaders;
-use super::admit::Admitted;
+use super::Routed;
 use super::exchange_record::ExchangeRecord;
 use super::prepare::variables::Variables;
 use super::respond::{Content, Reply};
-use crate::connection::ClientConnection;
 use crate::message::compression::{CompressionOffer, offer_strong_tags};
 use crate::message::cors::Sharing;
 use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
 use crate::message::overrides::{overrides_method, remove_where};
 use crate::message::rate_limit;
 use crate::message::security_headers::SecurityAdvice;
@@ -111,13 +110,26 @@ impl ResponseHeaders {
 
 /// Collects the response headers from the policies of the rule, route and listener. These headers
 /// also apply to redirects, which policies do not otherwise affect.
+#[inline]
 pub(super) fn note_response_headers(
-    matched: &Matched,
-    admitted: &Admitted<'_>,
+    routed: Routed<'_>,
     head: &request::Parts,
     response_headers: &mut ResponseHeaders,
 ) {
-    response_headers.take(&matched.policies(&admitted.options.name, None), head);
+    if routed.matched.has_policies() {
+        let listener = &routed.admitted.options.name;
+        response_headers.take(&routed.matched.policies(listener, None), head);
+    }
+}
+
+/// Returns true if a request has policies, or could bring headers that only policies may set.
+#[inline]
+pub(super) fn apply(matched: &Matched, service: Option<&Service>, present: HeaderSet) -> bool {
+    let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
+    let is_protected = |service: &Service| {
+        !service.spec.policies.is_empty() || matched.snapshot.identifies_callers_to(service)
+    };
+    is_claimed || matched.has_policies() || service.is_some_and(is_protected)
 }
 
 /// The result of enforcing the policies.
@@ -130,14 +142,17 @@ pub(super) enum Enforced {
 
 /// Evaluates all policies that apply to the request, and removes its credentials.
 pub(super) async fn enforce(
-    connection: &Rc<ClientConnection>,
+    routed: Routed<'_>,
     head: &mut request::Parts,
-    admitted: &Admitted<'_>,
-    matched: &Matched,
     service: Option<&Service>,
     response_headers: &mut ResponseHeaders,
     record: &mut ExchangeRecord,
 ) -> Result<Enforced, ProxyError> {
+    let Routed {
+        connection,
+        admitted,
+        matched,
+    } = routed;
     let chain = matched.policies(&admitted.options.name, service);
     response_headers.take(&chain, head);
     if response_headers.compression.is_some() {
@@ -197,14 +212,7 @@ pub(super) async fn enforce(
                 }
                 Reason::Denied(response) => Ok(Enforced::Responds(denied(*response))),
                 Reason::Responds(response) => {
-                    let request = Variables {
-                        connection,
-                        head,
-                        admitted,
-                        matched,
-                        record,
-                        caller: None,
-                    };
+                    let request = routed.variables(head, record, None);
                     Ok(Enforced::Responds(fixed(&response, &request)))
                 }
                 reason => Err(ProxyError::refused_by_policy(&refusal.policy, &reason)),

@@ -3,13 +3,19 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use http::HeaderMap;
+use http::{HeaderMap, StatusCode};
 
+use super::first_report::await_first_report;
 use super::session::Session;
 use super::variables::Variables;
 use crate::connection::ClientConnection;
+use crate::exchange::Routed;
 use crate::exchange::exchange_record::ExchangeRecord;
+use crate::exchange::find_rule::redirected;
+use crate::exchange::respond::Reply;
 use crate::message::error::ProxyError;
+use crate::message::filter;
+use crate::message::sub_path::SubPath;
 use crate::model::spec::{BackendRef, Filter};
 use crate::table::{Certificate, Matched, Service};
 use crate::upstream::balance::{choose, stable_hash};
@@ -28,6 +34,8 @@ pub(crate) struct Backend<'a> {
     pub(crate) session: Option<Box<Session<'a>>>,
     /// The hash of the request's key, if the service uses consistent hashing.
     pub(crate) key: Option<u64>,
+    /// The path below which the backend is published, if a filter adapts its responses to that.
+    pub(crate) sub_path: Option<Box<SubPath>>,
 }
 
 impl Backend<'_> {
@@ -47,14 +55,36 @@ impl Backend<'_> {
             && self.service.spec.load_balancing.is_none()
     }
 
-    /// Computes the values that depend on the request and its caller.
-    pub(crate) fn evaluate(&mut self, variables: &Variables<'_>) {
+    /// Computes the values that depend on the request and its caller. Returns a redirect if one
+    /// replaces the backend, so that nothing is forwarded or mirrored.
+    pub(crate) fn evaluate(
+        &mut self,
+        variables: &Variables<'_>,
+    ) -> Result<Option<Reply>, ProxyError> {
+        if let Some(redirect) = filter::redirect(&self.filters) {
+            return redirected(variables, redirect, &self.filters).map(Some);
+        }
         variables.fill_templates(&mut self.rule_filters);
         variables.fill_templates(&mut self.filters);
         if let Some(variable) = self.service.spec.hash_on() {
             let key = variables.get(variable).filter(|key| !key.is_empty());
             self.key = key.map(|key| stable_hash(&key));
         }
+        self.sub_path = SubPath::of(self.all_filters(), variables.matched);
+        let head = variables.head;
+        self.sub_path
+            .as_ref()
+            .and_then(|sub_path| {
+                sub_path.missing_slash(head, variables.admitted.path.of(&head.uri))
+            })
+            .map(|location| Reply::redirect(StatusCode::FOUND, location))
+            .transpose()
+    }
+
+    /// Waits for the first endpoints of a service that follows a registry.
+    pub(crate) async fn await_first_report(&mut self, routed: Routed<'_>) {
+        let timeout = routed.matched.rule.rule.timeouts().request;
+        self.service = await_first_report(routed.connection.worker(), &self.service, timeout).await;
     }
 }
 
@@ -109,5 +139,6 @@ pub(crate) fn choose_backend<'a>(
         filters: Cow::Borrowed(filters),
         session,
         key: None,
+        sub_path: None,
     })
 }

@@ -8,7 +8,6 @@ mod session;
 pub(crate) mod variables;
 
 use std::borrow::Cow;
-use std::rc::Rc;
 
 use http::header::{CONNECTION, EXPECT, TE, TRAILER};
 use http::uri::PathAndQuery;
@@ -17,12 +16,11 @@ use hyper::body::Body;
 use percent_encoding::percent_decode_str;
 
 use self::backend::Backend;
-use super::admit::Admitted;
+use super::Routed;
 use super::exchange_record::ExchangeRecord;
 use super::find_rule::body_bytes_max;
 use super::forward::SendOptions;
 use super::policies::identity::CallerHeaders;
-use crate::connection::ClientConnection;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
@@ -44,21 +42,20 @@ pub(super) struct Prepared {
 }
 
 /// Applies the filters of the rule and of the backend, and sends the mirrored requests.
-#[expect(
-    clippy::too_many_arguments,
-    reason = "needs the results of all earlier phases"
-)]
 pub(super) fn prepare(
-    connection: &Rc<ClientConnection>,
+    routed: Routed<'_>,
     (mut head, body): (request::Parts, ClientBody),
     present: HeaderSet,
     upgrade: Option<Upgrade>,
-    admitted: &Admitted<'_>,
-    matched: &Matched,
     backend: &Backend<'_>,
     caller: Option<Box<CallerHeaders>>,
     record: &ExchangeRecord,
 ) -> Result<Prepared, ProxyError> {
+    let Routed {
+        connection,
+        admitted,
+        matched,
+    } = routed;
     head.headers
         .insert(headers::X_REQUEST_ID, record.request_id());
     record.pass_trace_on(&mut head.headers);

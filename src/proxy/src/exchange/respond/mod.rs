@@ -13,6 +13,8 @@ use http::{HeaderValue, Response, StatusCode, Version};
 use hyper::body::Body;
 
 use super::exchange_record::ExchangeRecord;
+use super::forward::Forwarded;
+use super::prepare::backend::Backend;
 use crate::connection::{ClientConnection, Protocol};
 use crate::listener::ListenerOptions;
 use crate::message::error::ProxyError;
@@ -166,8 +168,35 @@ impl Content {
     }
 }
 
-/// Converts the backend's response for the client. The headers are moved, not copied.
+/// Builds the client's response from the backend's.
+#[inline]
 pub(super) fn respond(
+    connection: &ClientConnection,
+    backend: &Backend<'_>,
+    (mut response, deadline): Forwarded,
+    takes_trailers: bool,
+    upgrade: Option<&Upgrade>,
+) -> Result<Reply, ProxyError> {
+    if let Some(sub_path) = &backend.sub_path {
+        sub_path.restore(&backend.service, response.headers_mut());
+    }
+    let filters = backend.all_filters();
+    let mut reply = convert(
+        connection,
+        filters,
+        response,
+        deadline,
+        takes_trailers,
+        upgrade,
+    );
+    if let (Some(session), Ok(reply)) = (&backend.session, &mut reply) {
+        session.write(&backend.service.id.name, reply.head.headers_mut());
+    }
+    reply
+}
+
+/// Converts the backend's response for the client. The headers are moved, not copied.
+fn convert(
     connection: &ClientConnection,
     filters: [&[Filter]; 2],
     response: Response<UpstreamBody>,
