@@ -28,6 +28,9 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from ports import reserve_ports
+from waiting import pauses
+
 HOST = "127.0.0.1"
 POLICIES = ["RoundRobin", "LeastRequest", "PeakEwma"]
 PEERS = ["HAProxy", "Envoy"]
@@ -49,13 +52,6 @@ class Sample(NamedTuple):
     lag: float
     latency: float
     failed: bool
-
-
-def free_ports(count: int) -> list[int]:
-    """Returns distinct unused loopback ports."""
-    with ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)]
-        return [listener.getsockname()[1] for listener in sockets]
 
 
 def haproxy_config(port: int, backends: list[int]) -> str:
@@ -97,7 +93,7 @@ def raftgate_resources(policy: str, backends: list[int]) -> str:
 @contextmanager
 def proxy(name: str, backends: list[int], options: argparse.Namespace) -> Iterator[int]:
     """Runs a proxy with one worker, and yields its port when it is ready."""
-    port, peer, admin = free_ports(3)
+    port, peer, admin = reserve_ports(3)
     with tempfile.TemporaryDirectory() as work, open(f"{work}/log", "w") as log:
         config = Path(work, "config.yaml")
         environment = {key: value for key, value in os.environ.items() if not key.startswith("RAFTGATE_")}
@@ -117,16 +113,15 @@ def proxy(name: str, backends: list[int], options: argparse.Namespace) -> Iterat
         apply = [options.program, "--server", f"{HOST}:{admin}", "apply", "--wait", "-f", str(config)]
         process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
         try:
-            deadline = time.monotonic() + 15
-            while True:
+            for pause in pauses(15):
                 with suppress(ConnectionError, subprocess.CalledProcessError):
                     if name in POLICIES:
                         subprocess.run(apply, env=environment, stdout=log, stderr=log, check=True)
                     socket.create_connection((HOST, port)).close()
                     break
-                if process.poll() is not None or time.monotonic() > deadline:
-                    sys.exit(f"{name} did not start:\n{Path(log.name).read_text()[-2000:]}")
-                time.sleep(0.1)
+                time.sleep(pause)
+            else:
+                sys.exit(f"{name} did not start:\n{Path(log.name).read_text()[-2000:]}")
             yield port
         finally:
             process.kill()

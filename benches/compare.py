@@ -20,11 +20,11 @@ from peers.processes import (
     LOAD_CORE,
     PROXY_CORE,
     BenchmarkError,
-    free_ports,
     running,
     status,
 )
 from peers.proxies import PEERS, Proxy, Raftgate, create_certificates
+from ports import reserve_ports
 
 
 def measure(proxy: Proxy, cases: list[Case], seconds: int) -> Iterator[tuple[str, float]]:
@@ -58,7 +58,7 @@ def run_round(proxies: dict[str, type[Proxy]], options: argparse.Namespace, work
 
 def compare(proxies: dict[str, type[Proxy]], options: argparse.Namespace) -> report.Figures:
     figures: report.Figures = {}
-    [port] = free_ports(1)
+    [port] = reserve_ports(1)
     with tempfile.TemporaryDirectory() as work, running([LOAD_PROGRAM, "backend", port], LOAD_CORE, Path(work)) as backend:
         backend.await_ok(port, "/")
         create_certificates(Path(work))

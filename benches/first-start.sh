@@ -10,13 +10,12 @@ cd "$work"
 start_nginx "server { listen 127.0.0.1:18570; return 200; }"
 "$program" certs ca --dir site >/dev/null
 "$program" certs node 1 --dir site --host shop.test >/dev/null
-soon() { for _ in $(seq 600); do "$@" && return; sleep 0.05; done; return 1; }
 
 start_raftgate() {
     "$program" init --nodes 3 --tls
     for n in 1 2 3; do "$program" serve --config "node$n.toml" & pids+=($!); done
     . ./client.env
-    soon "$program" get all
+    within 30 "$program" get all
     "$program" route set app --host shop.test --to 127.0.0.1:18570
     "$program" certificate set app --cert site/node1.pem --key site/node1-key.pem
 }
@@ -51,7 +50,7 @@ CONF
 for gateway in raftgate caddy traefik; do
     began=$(date +%s%3N)
     "start_$gateway" >log 2>&1
-    for n in 1 2 3; do soon curl -fs --noproxy '*' --cacert site/ca.pem --resolve "shop.test:844$n:127.0.0.1" "https://shop.test:844$n/"; done
+    for n in 1 2 3; do within 30 curl -fs --noproxy '*' --cacert site/ca.pem --resolve "shop.test:844$n:127.0.0.1" "https://shop.test:844$n/"; done
     echo "$gateway: $(($(date +%s%3N) - began)) ms"
     kill "${pids[@]: -3}"
     wait "${pids[@]: -3}" || true

@@ -43,7 +43,7 @@ for program in "$@"; do
     callgrind_control --zero "$node" >/dev/null 2>&1
     curl -fs -H "$header" "127.0.0.1:18591/[1-$requests]" >/dev/null
     callgrind_control --dump "$node" >/dev/null 2>&1
-    worker=$(grep -l 'raftgate::proxy::exchange::serve' "$work"/counts.1-*)
+    worker=$(grep -lE 'raftgate(::|_)proxy::exchange::' "$work"/counts.1-*)
     echo "$program: $(($(sed -n 's/^totals: //p' "$worker") / requests))"
     kill "$node"
     wait "$node"

@@ -13,7 +13,7 @@ echo '{kind: Policy, name: limit, spec: {listeners: ["*"], rateLimit: {requests:
     "$program" --server 127.0.0.1:18581 apply --wait -f - >/dev/null
 floods=()
 for id in 1 2 3; do
-    wrk -t1 -c8 -d"${seconds}s" "http://127.0.0.1:1859$id/" >"$work/wrk$id" & floods+=($!)
+    wrk -t1 -c8 -d"${seconds}s" "http://127.0.0.$id:18591/" >"$work/wrk$id" & floods+=($!)
 done
 wait "${floods[@]}"
 awk '/requests in/ {sent += $1} END {printf "%d sent, ", sent}' "$work"/wrk?

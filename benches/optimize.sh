@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a profile-guided program: compiles it with instrumentation, runs three nodes under load, and
-# compiles it again with that profile. Takes about 20 minutes on two cores. The result is target/optimized/raftgate.
+# compiles it again with that profile. Takes about an hour on two cores. The result is target/optimized/raftgate.
 #
 # Needs wrk, h2load and nginx (Debian: wrk, nghttp2-client, nginx-light), curl, and an llvm-profdata that reads what this compiler writes:
 # `rustup component add llvm-tools`, or Debian's llvm-19 and later; PROFDATA names another one.
@@ -22,8 +22,8 @@ profdata=${PROFDATA:-$(find_profdata)}
 [ -n "$profdata" ] || { echo "llvm-profdata is not installed: rustup component add llvm-tools" >&2; exit 1; }
 
 build() { # KIND RUSTFLAGS
-    RUSTFLAGS=$2 cargo build --release --locked -p raftgate --target "$host" --target-dir "$target/$1" >&2
-    echo "$target/$1/$host/release/raftgate"
+    RUSTFLAGS=$2 cargo build --profile dist --locked -p raftgate --target "$host" --target-dir "$target/$1" >&2
+    echo "$target/$1/$host/dist/raftgate"
 }
 echo "== compile the program that counts" >&2
 program=$(build counting "-Cprofile-generate=$work/counts")
@@ -70,22 +70,22 @@ wrk.body = string.rep("x", 65536)
 LUA
 {
     wrk -t1 -c64 -d6s http://127.0.0.1:18591/r1/
-    wrk -t1 -c64 -d3s -s "$work/routes.lua" http://127.0.0.1:18592/
-    wrk -t1 -c64 -d3s -s "$work/post.lua" http://127.0.0.1:18593/r1/
-    wrk -t1 -c64 -d3s http://127.0.0.1:18592/two/
+    wrk -t1 -c64 -d3s -s "$work/routes.lua" http://127.0.0.2:18591/
+    wrk -t1 -c64 -d3s -s "$work/post.lua" http://127.0.0.3:18591/r1/
+    wrk -t1 -c64 -d3s http://127.0.0.2:18591/two/
     wrk -t1 -c64 -d3s https://127.0.0.1:18491/r1/
     h2load -t1 -c8 -m8 -D6 http://127.0.0.1:18591/r1/
     h2load -t1 -c8 -m8 -D3 https://127.0.0.1:18492/r1/
-    h2load -t1 -c8 -m8 -D3 http://127.0.0.1:18593/two/
+    h2load -t1 -c8 -m8 -D3 http://127.0.0.3:18591/two/
     # Few connections at a time, and one after another.
     wrk -t1 -c1 -d2s http://127.0.0.1:18591/r2/
     wrk -t1 -c8 -d2s -H "Connection: close" http://127.0.0.1:18591/r2/
     wrk -t1 -c8 -d2s http://127.0.0.1:18591/none
 } >"$work/load.log" 2>&1 || { cat "$work/load.log" >&2; exit 1; }
 for number in $(seq 100); do
-    "$program" --server "127.0.0.1:1858$((number % 3 + 1))" route set "again$number" --path "/again$number/" --to 127.0.0.1:18590
+    "$program" --server "127.0.0.$((number % 3 + 1)):18581" route set "again$number" --path "/again$number/" --to 127.0.0.1:18590
 done >"$work/changes" 2>&1 || { cat "$work/changes" >&2; exit 1; }
-for node in "${nodes[@]}"; do
+for node in "${node_pids[@]}"; do
     kill "$node"
     wait "$node" || { cat "$work"/node*.log >&2; exit 1; }
 done

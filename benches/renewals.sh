@@ -9,7 +9,7 @@ need wrk
 start_nodes "$program" 'workers = 1' true
 put() { curl -fsS --retry 10 --retry-all-errors -X PUT -H 'Content-Type: application/json' -d "$2" "$admin/v1/services/$1" >"$work/response"; }
 entries() { curl -fsS "$admin/v1/cluster" | grep -oP '"lastLogIndex": *\K\d+'; }
-cpu() { for pid in "${nodes[@]}"; do cat "/proc/$pid/stat"; done | awk -v hertz="$(getconf CLK_TCK)" '{sum += $14 + $15} END {printf "%d", sum * 1e6 / hertz}'; }
+cpu() { for pid in "${node_pids[@]}"; do cat "/proc/$pid/stat"; done | awk -v hertz="$(getconf CLK_TCK)" '{sum += $14 + $15} END {printf "%d", sum * 1e6 / hertz}'; }
 registration='{"address": "127.0.0.1:1", "ttl": "60s"}'
 put s '{"endpoints": []}'
 put 's/endpoints/[1-1000]' "$registration"

@@ -14,23 +14,18 @@ start_nginx 'server { listen 127.0.0.1:18590; location / { return 200 "ok"; } }'
 start_nodes "$program" "" :
 "$program" route set --server 127.0.0.1:18581 --to 127.0.0.1:18590 --wait all >"$work/route" 2>&1 ||
     { cat "$work/route" "$work"/node*.log >&2; exit 1; }
-for id in 1 2 3; do
-    for _ in $(seq 100); do
-        curl -fs -o "$work/answer" "127.0.0.1:1859$id/" && break
-        sleep 0.1
-    done
-done
+for id in 1 2 3; do within 10 curl -fs "127.0.0.$id:18591/"; done
 
 elections() {
     for id in 1 2 3; do
-        echo "node $id: $(curl -fs "127.0.0.1:1858$id/metrics" | grep -E '^raftgate_raft_(term|elections_total)' | tr '\n' ' ')"
+        echo "node $id: $(curl -fs "127.0.0.$id:18581/metrics" | grep -E '^raftgate_raft_(term|elections_total)' | tr '\n' ' ')"
     done
 }
 echo "before:"
 elections
 clients=()
 for id in 1 2 3; do
-    wrk -t1 -c64 -d"${seconds}s" "http://127.0.0.1:1859$id/" >"$work/wrk$id" & clients+=($!)
+    wrk -t1 -c64 -d"${seconds}s" "http://127.0.0.$id:18591/" >"$work/wrk$id" & clients+=($!)
 done
 sleep $((seconds / 2))
 echo "half of the time: load average $(cut -d' ' -f1 /proc/loadavg)"

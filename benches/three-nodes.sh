@@ -1,5 +1,6 @@
-# Three nodes on loopback before an nginx, for the scripts beside this one, which source it: peers on ports 18571-3, admin on 18581-3,
-# listeners on 18591-3. Everything ends with the script.
+# Sourced by the benchmarks that run three nodes in front of nginx. Node N listens on 127.0.0.N. All processes end with the script.
+SUBNET=127.0.0 PEER_PORT=18571 ADMIN_PORT=18581 PROXY_PORT=18591
+. "$(dirname "${BASH_SOURCE[0]}")/../tests/cluster.sh"
 work=$(mktemp -d)
 pids=()
 end() {
@@ -32,28 +33,14 @@ NGINX
 
 # start_nodes PROGRAM TOML MORE: three nodes, with this at the beginning of their configuration and what `MORE ID` prints at its end.
 start_nodes() {
-    nodes=()
+    local program id
+    program=$(realpath "$1")
+    pushd "$work" >/dev/null
     for id in 1 2 3; do
-        cat >"$work/node$id.toml" <<TOML
-node_id = $id
-data_dir = "$work/node$id"
-$2
-[cluster]
-name = "three-nodes"
-peer_address = "127.0.0.1:1857$id"
-initial_members = { 1 = "127.0.0.1:18571", 2 = "127.0.0.1:18572", 3 = "127.0.0.1:18573" }
-[admin]
-address = "127.0.0.1:1858$id"
-[[listener]]
-address = "127.0.0.1:1859$id"
-$($3 "$id")
-TOML
-        "$1" serve --config "$work/node$id.toml" >"$work/node$id.log" 2>&1 & pids+=($!) nodes+=($!)
+        TOP_KEYS=$2 LISTENER_KEYS=$($3 "$id") write_node "$id"
+        start_node "$id" "$program"
     done
-    for _ in $(seq 100); do
-        curl -fs -o "$work/answer" 127.0.0.1:18581/readyz/control && return
-        sleep 0.1
-    done
-    cat "$work"/node*.log >&2
-    exit 1
+    popd >/dev/null
+    pids+=("${node_pids[@]}")
+    await_nodes 1 2 3 || { cat "$work"/node*.log >&2; exit 1; }
 }

@@ -4,10 +4,9 @@
 use std::convert::Infallible;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::{Method, Request, Response};
@@ -15,6 +14,9 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use raftgate_testing::cluster::Testbed;
+use raftgate_testing::ports::reserve_port;
+use raftgate_testing::wait::eventually;
 use rustix::thread::{CpuSet, Pid, sched_setaffinity};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
@@ -28,7 +30,7 @@ pub(super) struct Target {
     pub(super) name: &'static str,
     pub(super) address: SocketAddr,
     process: Mutex<Child>,
-    directory: PathBuf,
+    _testbed: Testbed,
 }
 
 impl Target {
@@ -56,7 +58,6 @@ impl Drop for Target {
         let process = self.process.get_mut().unwrap();
         let _ = process.kill();
         let _ = process.wait();
-        let _ = fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -131,13 +132,6 @@ async fn backend() -> (SocketAddr, JoinHandle<()>) {
     (address, accepting)
 }
 
-fn directory(name: &str) -> PathBuf {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR"))
-        .join(format!("attacks-{name}-{}", std::process::id()));
-    fs::create_dir_all(&directory).unwrap();
-    directory
-}
-
 fn spawn(command: &mut Command, directory: &Path) -> std::io::Result<Child> {
     let log = fs::File::create(directory.join("log")).unwrap();
     command
@@ -147,37 +141,13 @@ fn spawn(command: &mut Command, directory: &Path) -> std::io::Result<Child> {
         .spawn()
 }
 
-async fn eventually<T, F: Future<Output = Option<T>>>(
-    description: &str,
-    mut condition: impl FnMut() -> F,
-) -> T {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    loop {
-        if let Some(value) = condition().await {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "not within 30 s: {description}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 async fn raftgate(backend: SocketAddr) -> Target {
-    let directory = directory("raftgate");
-    let config = directory.join("node.toml");
-    let data = directory.join("data");
-    let text = format!(
-        "node_id = 1\ndata_dir = {data:?}\nworkers = 1\nlog = \"warn\"\n[cluster]\nname = \"attacks\"\npeer_address = \"127.0.0.1:0\"\n\
-         initial_members = {{ 1 = \"127.0.0.1:0\" }}\n[admin]\naddress = \"127.0.0.1:0\"\n[[listener]]\naddress = \"127.0.0.1:0\"\n"
-    );
-    fs::write(&config, text).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftgate"));
-    let process = spawn(command.args(["serve", "--config"]).arg(&config), &directory).unwrap();
-    let addresses = eventually("the node's addresses", || async {
-        serde_json::from_slice::<Value>(&fs::read(data.join("addresses.json")).ok()?).ok()
-    })
-    .await;
-    let address = |value: &Value| value.as_str().unwrap().parse::<SocketAddr>().unwrap();
-    let admin = address(&addresses["admin"]);
+    let testbed = Testbed::new(env!("CARGO_BIN_EXE_raftgate"), env!("CARGO_TARGET_TMPDIR"));
+    let node = testbed.founder(1, 1, "attacks", "");
+    let settings = [("RAFTGATE_WORKERS", "1"), ("RAFTGATE_LOG", "warn")];
+    let process = node.command().envs(settings).spawn().unwrap();
+    let address = |port| SocketAddr::new(node.host.parse().unwrap(), port);
+    let admin = address(9081);
     let service = json!({"endpoints": [{"address": backend.to_string()}]});
     let route = json!({"rules": [{"backendRefs": [{"name": "backend"}]}]});
     for (path, spec) in [
@@ -188,9 +158,9 @@ async fn raftgate(backend: SocketAddr) -> Target {
     }
     Target {
         name: "raftgate",
-        address: address(&addresses["listeners"]["default"]),
+        address: address(8081),
         process: Mutex::new(process),
-        directory,
+        _testbed: testbed,
     }
 }
 
@@ -227,12 +197,9 @@ async fn haproxy(backend: SocketAddr) -> Option<Target> {
             .status()
             .is_ok()
     })?;
-    let directory = directory("haproxy");
-    // Find a free port by binding and releasing it.
-    let address = std::net::TcpListener::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap();
+    let testbed = Testbed::new(program, env!("CARGO_TARGET_TMPDIR"));
+    let directory = testbed.path();
+    let address = reserve_port();
     let text = format!(
         "global\n  nbthread 1\n  maxconn 9000\ndefaults\n  mode http\n  option http-keep-alive\n  http-reuse always\n  timeout connect 1s\n\
          \x20 timeout http-request 10s\n  timeout http-keep-alive 60s\n  timeout client 300s\n  timeout server 300s\n\
@@ -243,7 +210,7 @@ async fn haproxy(backend: SocketAddr) -> Option<Target> {
     fs::write(&config, text).unwrap();
     let process = spawn(
         Command::new(program).arg("-db").arg("-f").arg(&config),
-        &directory,
+        directory,
     )
     .ok()?;
     eventually("HAProxy's port", || async {
@@ -254,6 +221,6 @@ async fn haproxy(backend: SocketAddr) -> Option<Target> {
         name: "haproxy",
         address,
         process: Mutex::new(process),
-        directory,
+        _testbed: testbed,
     })
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use raftgate_testing::wait::Deadline;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
@@ -158,25 +159,22 @@ fn gap(times: &[Instant], moment: Instant) -> Duration {
 }
 
 async fn leader<T: Target>(target: &T) -> usize {
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Deadline::default();
     loop {
         if let Some(leader) = target.leader().await {
             return leader;
         }
-        assert!(Instant::now() < deadline, "there is no leader");
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        deadline.pause("there is no leader").await;
     }
 }
 
 /// Waits until a node accepts writes again.
 async fn wait_for_recovery<T: Target>(target: &T, node: usize) {
-    let deadline = Instant::now() + Duration::from_secs(30);
+    let deadline = Deadline::default();
     while !target.write(node, fastrand::u64(..)).await {
-        assert!(
-            Instant::now() < deadline,
-            "node {node} did not recover in time"
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        deadline
+            .pause(format!("node {node} did not recover in time"))
+            .await;
     }
 }
 

@@ -24,6 +24,7 @@
 //!   the configuration to a learner as a snapshot.
 //! - `-- soak 10`: a ten-minute run at 70 % of the maximum request rate while routes change.
 //! - `-- endpoints`: the effect of a failing backend on clients, compared with HAProxy.
+//! - `-- tls`: the latency of writes with and without TLS between the nodes.
 //! - `-- registry`: the time for a change in Consul to reach all nodes, compared with Traefik.
 //!
 //! | Variable | Default | Meaning |
@@ -43,6 +44,7 @@ mod changes;
 mod endpoints;
 mod failover;
 mod nodes;
+mod peer_tls;
 mod registry;
 mod scale;
 mod soak;
@@ -299,6 +301,9 @@ async fn main() {
     }
     if std::env::args().any(|argument| argument == "endpoints") {
         return endpoints::measure().await;
+    }
+    if std::env::args().any(|argument| argument == "tls") {
+        return peer_tls::measure().await;
     }
     if std::env::args().any(|argument| argument == "registry") {
         return registry::measure(setting("CHANGES", 60)).await;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request};
@@ -12,6 +12,8 @@ use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use raftgate::tls::{ClientFiles, client_config};
+use raftgate_testing::cluster::{Node, Testbed};
+use raftgate_testing::wait::Deadline;
 use reqwest::Client;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -112,64 +114,40 @@ pub(crate) fn log_file(directory: &Path, name: &str) -> fs::File {
     fs::File::create(directory.join(format!("{name}.log"))).unwrap()
 }
 
-/// Writes a node's configuration, and returns the command that starts the node.
-fn command(directory: &Path, index: usize, host: &str, node: &str, cluster: &str) -> Command {
-    let config = directory.join(format!("node{}.toml", index + 1));
-    let data = directory.join(format!("node{}", index + 1));
-    let text = format!(
-        "{node}\ndata_dir = {data:?}\n[cluster]\nname = \"bench\"\npeer_address = \"{host}:7081\"\n{cluster}\n\
-         [admin]\naddress = \"{host}:9081\"\n[[listener]]\naddress = \"{host}:8081\"\n"
-    );
-    fs::write(&config, text).unwrap();
-    let mut command =
-        Command::new(std::env::var_os("PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_raftgate").into()));
-    command
-        .args(["serve", "--config"])
-        .arg(&config)
-        .stdin(Stdio::null());
-    command
-        .stdout(Stdio::null())
-        .stderr(log_file(directory, &format!("node{index}")));
-    command
-}
-
 /// Three raftgate nodes.
 pub(crate) struct Raftgate {
-    subnet: String,
-    hosts: Vec<String>,
+    nodes: Vec<Node>,
     pub(crate) client: Client,
     /// One HTTP/2 connection per node, used for the measured calls.
     connections: Vec<Mutex<SendRequest<Full<Bytes>>>>,
     pub(crate) processes: Processes,
+    testbed: Testbed,
 }
 
 impl Raftgate {
     /// Starts three nodes with `settings` added to their environment.
     pub(crate) async fn start(settings: &[(&str, &str)]) -> Raftgate {
-        let directory = directory("raftgate");
-        let subnet = format!("127.200.{}", std::process::id() % 256);
-        let hosts: Vec<String> = (1..=3).map(|n| format!("{subnet}.{n}")).collect();
-        let members: Vec<String> = hosts
-            .iter()
-            .enumerate()
-            .map(|(i, host)| format!("{} = \"{host}:7081\"", i + 1))
-            .collect();
-        let mut commands = Vec::new();
-        for (index, host) in hosts.iter().enumerate() {
-            let cluster = format!("initial_members = {{ {} }}", members.join(", "));
-            let mut command = command(
-                &directory,
-                index,
-                host,
-                &format!("node_id = {}", index + 1),
-                &cluster,
-            );
+        Raftgate::start_with(|_, node| {
+            let mut command = node.command();
             command.envs(settings.iter().copied());
-            commands.push(command);
-        }
+            command
+        })
+        .await
+    }
+
+    /// Starts three nodes with the commands that `command` returns.
+    pub(crate) async fn start_with(command: impl Fn(&Path, &Node) -> Command) -> Raftgate {
+        let program = std::env::var_os("PROGRAM").unwrap_or(env!("CARGO_BIN_EXE_raftgate").into());
+        let testbed = Testbed::new(program, env!("CARGO_TARGET_TMPDIR"));
+        let nodes: Vec<Node> = (1..=3)
+            .map(|id| testbed.founder(id, 3, "bench", ""))
+            .collect();
+        let commands = nodes
+            .iter()
+            .map(|node| command(testbed.path(), node))
+            .collect();
         let mut raftgate = Raftgate {
-            subnet,
-            hosts,
+            nodes,
             client: client_config(&ClientFiles::default())
                 .map(|tls| {
                     Client::builder()
@@ -179,7 +157,8 @@ impl Raftgate {
                 })
                 .unwrap(),
             connections: Vec::new(),
-            processes: Processes::start(commands, directory),
+            processes: Processes::start(commands, testbed.path().into()),
+            testbed,
         };
         for index in 0..3 {
             raftgate.wait_ready(index).await;
@@ -191,22 +170,23 @@ impl Raftgate {
 
     /// Starts another node, which joins as a learner, and returns its index.
     pub(crate) fn join(&mut self) -> usize {
-        let index = self.hosts.len();
-        let host = format!("{}.{}", self.subnet, index + 1);
-        let cluster = format!("join = \"{}:7081\"", self.hosts[0]);
-        let mut command = command(&self.processes.directory, index, &host, "", &cluster);
+        let index = self.nodes.len();
+        let node = self
+            .testbed
+            .joining(index + 1, &self.nodes[0].host, "bench", "");
+        let mut command = node.command();
         self.processes
             .children
             .get_mut()
             .unwrap()
             .push(command.spawn().unwrap());
         self.processes.commands.get_mut().unwrap().push(command);
-        self.hosts.push(host);
+        self.nodes.push(node);
         index
     }
 
     async fn connect(&self, index: usize) -> SendRequest<Full<Bytes>> {
-        let stream = TcpStream::connect(format!("{}:9081", self.hosts[index]))
+        let stream = TcpStream::connect(format!("{}:9081", self.nodes[index].host))
             .await
             .unwrap();
         stream.set_nodelay(true).unwrap();
@@ -254,31 +234,16 @@ impl Raftgate {
     }
 
     pub(crate) async fn wait_ready(&self, index: usize) {
-        let url = self.admin(index, "/readyz/control");
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while !self
-            .client
-            .get(&url)
-            .send()
-            .await
-            .is_ok_and(|response| response.status().is_success())
-        {
-            assert!(
-                Instant::now() < deadline,
-                "node {index} is not ready, see {:?}",
-                self.processes.directory
-            );
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        self.nodes[index].wait_ready(&self.client).await;
     }
 
     pub(crate) fn admin(&self, index: usize, path: &str) -> String {
-        format!("http://{}:9081{path}", self.hosts[index])
+        self.nodes[index].admin(path)
     }
 
     /// Returns the address of a node's proxy listener.
     pub(crate) fn proxy(&self, index: usize) -> String {
-        format!("{}:8081", self.hosts[index])
+        format!("{}:8081", self.nodes[index].host)
     }
 
     /// Writes a route, and returns the raw response body.
@@ -417,10 +382,9 @@ impl Etcd {
             channels,
             processes,
         };
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Deadline::default();
         while etcd.put(0, "ready").await.is_err() {
-            assert!(Instant::now() < deadline, "etcd did not start in time");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            deadline.pause("etcd did not start in time").await;
         }
         Some(etcd)
     }

@@ -15,6 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
 
+from waiting import pauses
+
 from .client import Client, RequestError, serve_backend
 
 VOTERS = 3
@@ -27,6 +29,7 @@ SHUTDOWN_DELAY = 2
 POLL_INTERVAL = 0.1
 START_TIMEOUT = 120
 MIB = 1024 * 1024
+HARNESS = Path(__file__).resolve().parents[2] / "tests" / "cluster.sh"
 
 
 class ClusterError(Exception):
@@ -35,12 +38,11 @@ class ClusterError(Exception):
 
 async def until(condition: Callable[[], Awaitable[bool]], timeout: float) -> bool:
     """Returns true as soon as the condition holds, or false after `timeout` seconds."""
-    deadline = time.monotonic() + timeout
-    while time.monotonic() < deadline:
+    for pause in pauses(timeout):
         with suppress(RequestError):
             if await condition():
                 return True
-        await asyncio.sleep(POLL_INTERVAL)
+        await asyncio.sleep(pause)
     return False
 
 
@@ -151,17 +153,17 @@ class Cluster:
                 socket.create_server((host, port)).close()
             except OSError as error:
                 raise ClusterError(f"cannot listen on {host}:{port}: {error}") from error
-        data = self.work / "data" / str(number)
+        data = self.work / f"data{number}"
         config = self.work / f"node{number}.toml"
-        config.write_text(self._config(number, data))
+        self._write_config(number)
         environment = {key: value for key, value in os.environ.items() if not key.startswith("RAFTGATE_")}
         environment["RAFTGATE_WORKERS"] = os.environ.get("RAFTGATE_WORKERS", "1")
         if "RAFTGATE_LOG" in os.environ:
             environment["RAFTGATE_LOG"] = os.environ["RAFTGATE_LOG"]
         log = config.with_suffix(".log")
         with log.open("w") as output:
-            command = [self.options.program, "serve", "--config", str(config)]
-            process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
+            command = [os.path.abspath(self.options.program), "serve", "--config", str(config)]
+            process = subprocess.Popen(command, cwd=self.work, env=environment, stdout=output, stderr=output)
         self.nodes.append(Node(host, process, data, log))
         return self.nodes[-1]
 
@@ -209,7 +211,7 @@ class Cluster:
 
     def _host(self, number: int) -> str:
         # The process ID separates benchmarks that run at the same time.
-        return f"127.{1 + os.getpid() % 250}.{number // 250}.{1 + number % 250}"
+        return f"127.{1 + os.getpid() % 250}.{number // 250}.{number % 250}"
 
     def _create_certificate(self, *arguments: str) -> None:
         command = [self.options.program, "certs", *arguments, "--dir", str(self.work / "certs")]
@@ -217,30 +219,29 @@ class Cluster:
         if result.returncode:
             raise ClusterError(f"{' '.join(command)}: {result.stderr}")
 
-    def _config(self, number: int, data: Path) -> str:
+    def _write_config(self, number: int) -> None:
         host = self._host(number)
-        peers = {voter: f"{self._host(voter)}:{PEER_PORT}" for voter in range(1, self.voter_count + 1)}
-        is_ephemeral = number not in peers and not self.options.numbered
-        lines = [
-            f'data_dir = "{data}"',
-            f'shutdown_delay = "{SHUTDOWN_DELAY}s"',
-            f'listener = [{{ address = "{host}:{PROXY_PORT}" }}]',
-            f'admin.address = "{host}:{ADMIN_PORT}"',
-            f'cluster.peer_address = "{host}:{PEER_PORT}"',
-        ]
-        if number in peers:
-            lines += [f"node_id = {number}"]
-            lines += [f'cluster.initial_members.{voter} = "{peer}"' for voter, peer in peers.items()]
-            if self.options.ephemeral_timeout:
-                lines += [f'cluster.ephemeral_timeout = "{self.options.ephemeral_timeout}s"']
-        elif is_ephemeral:
-            lines += [f'cluster.join = "{",".join(peers.values())}"', "cluster.ephemeral = true"]
-        else:
-            lines += [f"node_id = {number}", f'cluster.join = "{peers[1]}"']
+        is_voter = number <= self.voter_count
+        is_ephemeral = not is_voter and not self.options.numbered
+        keys = []
+        if is_voter and self.options.ephemeral_timeout:
+            keys.append(f'ephemeral_timeout = "{self.options.ephemeral_timeout}s"')
         if self.options.tls:
             if not is_ephemeral:
                 self._create_certificate("node", str(number), "--host", host)
-            certs = self.work / "certs"
-            stem = certs / ("proxy" if is_ephemeral else f"node{number}")
-            lines += [f'cluster.tls = {{ ca = "{certs}/ca.pem", cert = "{stem}.pem", key = "{stem}-key.pem" }}']
-        return "\n".join(lines) + "\n"
+            stem = "proxy" if is_ephemeral else f"node{number}"
+            keys.append(f'tls = {{ ca = "certs/ca.pem", cert = "certs/{stem}.pem", key = "certs/{stem}-key.pem" }}')
+        settings = {
+            "SUBNET": self._host(1).rpartition(".")[0],
+            "NODE_HOST": host,
+            "PEER_PORT": PEER_PORT,
+            "ADMIN_PORT": ADMIN_PORT,
+            "PROXY_PORT": PROXY_PORT,
+            "FOUNDERS": self.voter_count,
+            "EPHEMERAL": "1" if is_ephemeral else "",
+            "TOP_KEYS": f'shutdown_delay = "{SHUTDOWN_DELAY}s"',
+            "CLUSTER_KEYS": "\n".join(keys),
+        }
+        environment = os.environ | {name: str(value) for name, value in settings.items()}
+        command = ["bash", "-c", '. "$0" && write_node "$1"', str(HARNESS), str(number)]
+        subprocess.run(command, cwd=self.work, env=environment, check=True)

@@ -2,12 +2,13 @@
 
 import http.client
 import os
-import socket
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
+
+from waiting import pauses
 
 PROXY_CORE = 0
 LOAD_CORE = 1
@@ -18,11 +19,6 @@ Command = list[str | int | Path]
 
 class BenchmarkError(Exception):
     """A proxy that does not start, or a request that fails."""
-
-
-def free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 def output(command: Command) -> str:
@@ -49,11 +45,13 @@ class Process:
         self.log = log
 
     def await_true(self, description: str, condition: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + START_TIMEOUT
-        while not condition():
-            if self.process.poll() is not None or time.monotonic() > deadline:
-                raise BenchmarkError(f"{self.process.args}: still waiting for {description}:\n{self.log.read_text()[-1000:]}")
-            time.sleep(0.02)
+        for pause in pauses(START_TIMEOUT):
+            if condition():
+                return
+            if self.process.poll() is not None:
+                break
+            time.sleep(pause)
+        raise BenchmarkError(f"{self.process.args}: still waiting for {description}:\n{self.log.read_text()[-1000:]}")
 
     def await_ok(self, port: int, path: str) -> None:
         self.await_true(path, lambda: status(port, path) == 200)

@@ -7,7 +7,9 @@ to other paths, and uses its fastest way to match prefixes. HAProxy and nginx se
 import json
 from pathlib import Path
 
-from .processes import Command, Process, free_ports, output
+from ports import reserve_ports
+
+from .processes import Command, Process, output
 
 KEYS = {"ecdsa": ["ec", "-pkeyopt", "ec_paramgen_curve:P-256"], "rsa": ["rsa:2048"]}
 
@@ -34,7 +36,7 @@ class Proxy:
         self.directory = directory
         self.backend = backend
         self.prefixes = [prefix(number) for number in range(1, routes + 1)]
-        self.port, self.other_port, self.tls_port, self.admin_port = free_ports(4)
+        self.port, self.other_port, self.tls_port, self.admin_port = reserve_ports(4)
         self.http2_port = self.port
 
     def configure(self) -> Command:

@@ -6,7 +6,8 @@ use raftgate_testing::in_repository;
 use toml::{Table, Value};
 
 /// Each crate, with the crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 11] = [
+const LAYERS: [(&str, &[&str]); 12] = [
+    ("features", &[]),
     ("testing", &[]),
     ("model", &[]),
     ("base", &["model"]),
@@ -25,6 +26,9 @@ const LAYERS: [(&str, &[&str]); 11] = [
     ),
     ("ctl", &["model", "base", "api"]),
 ];
+
+/// The crates that are not part of the program.
+const FOR_TESTS: [&str; 2] = ["features", "testing"];
 
 /// Libraries, each with the only crates that may use it outside tests.
 const OWNED: [(&str, &[&str]); 19] = [
@@ -75,7 +79,7 @@ fn imports_point_down() {
             let is_allowed = match package.strip_prefix("raftgate") {
                 Some(other) => below.contains(&other.trim_start_matches('-')),
                 None => OWNED.iter().all(|(library, owners)| {
-                    *library != package || owners.contains(&name) || name == "testing"
+                    *library != package || owners.contains(&name) || FOR_TESTS.contains(&name)
                 }),
             };
             assert!(is_allowed, "{name} must not depend on {package}");
@@ -111,7 +115,7 @@ fn every_crate_is_in_every_list() {
         assert!(LAYERS.iter().any(|(layer, _)| *layer == name), "{name}");
         assert!(overrides("dev").contains_key(&package), "{name}");
         let is_default = default_members.contains(&folder.into());
-        assert!(is_default || name == "testing", "{name}");
+        assert!(is_default || FOR_TESTS.contains(&&*name), "{name}");
     }
     for (package, settings) in overrides("release") {
         let quick = overrides("quick").get(package).unwrap_or(settings);
@@ -122,8 +126,8 @@ fn every_crate_is_in_every_list() {
 #[test]
 fn the_tests_of_one_crate_select_all_features() {
     let root = manifest("");
-    let testing = manifest("src/testing");
-    let unified = dependencies(&testing);
+    let features = manifest("src/features");
+    let unified = dependencies(&features);
     // No other library depends on these, or they are part of the build script's graph.
     let exceptions = [
         "fail",
@@ -136,7 +140,7 @@ fn the_tests_of_one_crate_select_all_features() {
         let is_exempt = name.starts_with("raftgate-") || exceptions.contains(&name.as_str());
         assert!(
             is_exempt || unified.contains(&name.as_str()),
-            "add {name} to src/testing/Cargo.toml"
+            "add {name} to src/features/Cargo.toml"
         );
     }
 }

@@ -7,16 +7,7 @@ CA=https://127.0.0.1:14000/dir
 # The same CA behind front.py.
 FRONT=https://127.0.0.1:14001/dir
 KEY=c2VjcmV0IG9mIHRoZSB6b25lIGZvciB0aGUgdGVzdHM=
-declare -a pids
-
-# Usage: within SECONDS COMMAND...
-within() {
-    local end=$((SECONDS + $1))
-    until "${@:2}" > /dev/null 2>&1; do
-        ((SECONDS < end)) || { echo "not within $1 s: ${*:2}"; "${@:2}"; return; }
-        sleep 0.1
-    done
-}
+. "$HERE/../cluster.sh"
 
 # Usage: prints TEXT COMMAND...
 prints() {
@@ -60,40 +51,24 @@ start_front() {
     within 20 curl -fs http://127.0.0.1:9001/
 }
 
-start_node() {
-    raftgate serve --config "node$1.toml" 2>> "node$1.log" &
-    pids[$1]=$!
-}
-
 # Starts three nodes. The argument has further settings of the HTTPS listener.
 start_cluster() {
     for n in 1 2 3; do
-        cat > node$n.toml <<EOF
-node_id = $n
-data_dir = "data$n"
-[cluster]
-peer_address = "127.0.1.$n:7081"
-initial_members = { 1 = "127.0.1.1:7081", 2 = "127.0.1.2:7081", 3 = "127.0.1.3:7081" }
-[admin]
-address = "127.0.1.$n:9081"
+        PROXY_PORT=80 LISTENER_KEYS="redirect_to_https = true
 [[listener]]
-address = "127.0.1.$n:80"
-redirect_to_https = true
-[[listener]]
-name = "https"
-address = "127.0.1.$n:443"
-${1:-tls = true}
-EOF
+name = 'https'
+address = '127.0.1.$n:443'
+${1:-tls = true}" write_node $n
         start_node $n
     done
-    for n in 1 2 3; do within 30 curl -fs http://127.0.1.$n:9081/readyz/control; done
+    await_nodes 1 2 3
     within 30 test -s data1/cluster-keys.json -a -s data2/cluster-keys.json -a -s data3/cluster-keys.json
 }
 
 # Stops all nodes, runs the commands in the argument, and starts the nodes again.
 restart() {
-    kill "${pids[@]}"
-    wait "${pids[@]}"
+    kill "${node_pids[@]}"
+    wait "${node_pids[@]}"
     eval "$1"
     for n in 1 2 3; do start_node $n; done
 }

@@ -1,7 +1,7 @@
 // Starts nodes, backends and the demo for the scenarios. Node N listens on 127.0.1.N.
 import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { openSync, writeFileSync } from 'node:fs';
+import { openSync } from 'node:fs';
 import http from 'node:http';
 import { createInterface } from 'node:readline';
 import { setTimeout } from 'node:timers/promises';
@@ -38,6 +38,12 @@ export async function api(server, call, body, headers = {}) {
   return response.json();
 }
 
+// Writes a node's configuration. tests/cluster.sh describes the settings.
+export function writeNode(id, settings) {
+  const env = { ...process.env, CLUSTER_KEYS: 'name = "test"', ...settings };
+  execFileSync('bash', ['-c', '. "$0" && write_node "$1"', inProject('tests/cluster.sh'), String(id)], { env });
+}
+
 export function startNode(id) {
   const stdio = ['ignore', 'ignore', openSync(`node${id}.log`, 'a')];
   return spawn(process.env.PROGRAM, ['serve', '--config', `node${id}.toml`], { stdio, gid: groupOf(id) });
@@ -45,14 +51,9 @@ export function startNode(id) {
 
 export async function startCluster({ count = 3, adminKeys = () => '' } = {}) {
   const ids = Array.from({ length: count }, (_, index) => index + 1);
-  const members = ids.map((id) => `${id} = "127.0.1.${id}:7081"`).join(', ');
   const nodes = new Map();
   for (const id of ids) {
-    writeFileSync(
-      `node${id}.toml`,
-      `node_id = ${id}\ndata_dir = "data${id}"\n[cluster]\nname = "test"\npeer_address = "127.0.1.${id}:7081"\ninitial_members = { ${members} }\n` +
-        `[admin]\naddress = "127.0.1.${id}:9081"\n${adminKeys(id)}\n[[listener]]\nname = "public"\naddress = "127.0.1.${id}:8081"\n`,
-    );
+    writeNode(id, { FOUNDERS: count, ADMIN_KEYS: adminKeys(id), LISTENER_KEYS: 'name = "public"' });
     nodes.set(id, startNode(id));
   }
   for (const id of ids) await until(`node ${id} is ready`, async () => (await fetch(`${admin(id)}/readyz/control`)).ok);

@@ -28,7 +28,7 @@ trap end EXIT
 trap 'echo "failed in line $LINENO" >&2; tail "$work/console1"; on 1 journalctl -u raftgate -n 20' ERR
 outside() { ip netns exec "$net-switch" "$@"; }
 on() { nsenter --all --target "$(pgrep -P "${machines[$1]}" -x systemd)" "${@:2}"; }
-soon() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.2; done; "$@"; }
+. "$top/tests/cluster.sh"
 cd "$work"
 
 . /etc/os-release
@@ -53,7 +53,7 @@ for id in 1 2 3; do
     cp -a bare "machine$id"
     in_own_cgroup "$id" systemd-nspawn --boot --directory "machine$id" --register=no --keep-unit --network-namespace-path "/run/netns/$net-$id" \
         </dev/null >"console$id" 2>&1 & pids+=($!) machines[id]=$!
-    soon on "$id" systemctl is-active multi-user.target
+    within 60 on "$id" systemctl is-active multi-user.target
 done
 
 SECONDS=0
@@ -65,7 +65,7 @@ for id in 1 2 3; do
     cp -r "node$id" "machine$id/root"
     on "$id" sh -ec "cd /root; dpkg -i old.deb; install -g raftgate -m 640 node$id/* /etc/raftgate; systemctl enable --now raftgate" >/dev/null
 done
-soon outside "$new" route set app --to 10.79.0.254:9001 --wait
+within 60 outside "$new" route set app --to 10.79.0.254:9001 --wait
 echo "formed in $SECONDS s"
 
 # As a load balancer: to the next node if one accepts no connection.
@@ -82,7 +82,7 @@ traffic() {
 traffic >statuses & sending=$!
 for id in 1 2 3; do
     on "$id" dpkg -i /root/new.deb >/dev/null
-    soon outside curl -fs --noproxy '*' --cacert certs/ca.pem "https://10.79.0.$id:9081/readyz/control"
+    within 60 outside curl -fs --noproxy '*' --cacert certs/ca.pem "https://10.79.0.$id:9081/readyz/control"
     on "$id" sh -ec 'cmp /proc/$(systemctl show -P MainPID raftgate)/exe /usr/bin/raftgate; systemctl reload raftgate'
     outside "$new" route set "after-$id" --path "/after-$id" --to app --wait >/dev/null
 done
@@ -91,10 +91,10 @@ wait "$sending"
 echo "upgraded; responses: $(sort statuses | uniq -c)"
 [ "$(sort -u statuses)" = "200 0" ]
 [ -z "$(on 1 systemd-analyze verify raftgate.service 2>&1)" ]
-soon outside "$new" cluster raise-feature-level 11
+within 60 outside "$new" cluster raise-feature-level 11
 "$new" certs ca --dir site >/dev/null
 "$new" certs node 1 --dir site --host shop.test >/dev/null
-soon outside "$new" certificate set shop --cert site/node1.pem --key site/node1-key.pem --wait
+within 60 outside "$new" certificate set shop --cert site/node1.pem --key site/node1-key.pem --wait
 outside curl -fsS --noproxy '*' -o /dev/null --cacert site/ca.pem --resolve shop.test:443:10.79.0.3 https://shop.test/
 
 for id in 1 2 3; do

@@ -1,7 +1,6 @@
 //! Starts other programs for a test. `.ci/run` and `.ci/long` install them.
 
 use std::io::{BufRead as _, BufReader};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -27,15 +26,6 @@ impl Drop for Running {
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
-}
-
-/// Returns a free port in the cluster's own subnet, for a program that cannot bind port 0.
-pub(crate) fn free_address(cluster: &Cluster) -> String {
-    TcpListener::bind((cluster.host(200), 0))
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .to_string()
 }
 
 /// Returns the folder in which npm installs the tests' packages.

@@ -10,7 +10,8 @@ use serde_json::json;
 
 use crate::certificates::{builder, certs};
 use crate::harness::{
-    Backend, Cluster, Node, Traffic, eventually, expect_body, route, wait_for_responses,
+    Backend, Cluster, Node, Traffic, eventually, expect_body, route, start_and_fail,
+    wait_for_responses,
 };
 use crate::rate_limits::wait_for_verdict;
 use crate::secrets::new_certificate;
@@ -185,7 +186,7 @@ async fn all_ephemeral_nodes_share_a_certificate_that_is_no_admin_credential() {
 
     let numbered = cluster.prepare_joining(0);
     configure(&cluster.nodes[numbered], &tls);
-    let (_, text) = Node::start_and_fail(&cluster.nodes[numbered].config_file());
+    let (_, text) = start_and_fail(&cluster.nodes[numbered].config_file());
     assert!(
         text.contains("the certificate is for ephemeral nodes"),
         "{text}"
@@ -199,7 +200,7 @@ async fn an_ephemeral_node_refuses_the_data_directory_of_a_numbered_one() {
     let node = &cluster.nodes[proxy];
     fs::create_dir(node.data_dir()).unwrap();
     fs::write(node.data_dir().join("identity"), "kept").unwrap();
-    let (code, text) = Node::start_and_fail(&node.config_file());
+    let (code, text) = start_and_fail(&node.config_file());
     assert!(
         code == Some(1) && text.contains("the data of a numbered node"),
         "{text}"

@@ -4,9 +4,10 @@ use std::process::Stdio;
 
 use axum::Router;
 use http::HeaderMap;
+use raftgate_testing::ports::reserve_port;
 use serde_json::{Value, json};
 
-use crate::counterparts::{Running, free_address, node_script, provider};
+use crate::counterparts::{Running, node_script, provider};
 use crate::harness::{Backend, Cluster, bare, eventually};
 use crate::policies::blocks;
 
@@ -29,7 +30,7 @@ impl Site {
         let site = site.trim_end_matches('/');
         let callback = format!("{site}/oauth2/callback");
         let (provider, issuer) = provider(&cluster.path().join("keys.json"), 0, Some(&callback));
-        let address = free_address(&cluster);
+        let address = reserve_port().to_string();
         let command = blocks(PAGE, "sh")[0]
             .trim()
             .replace("127.0.0.1:4180", &address);

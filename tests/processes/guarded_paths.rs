@@ -4,11 +4,12 @@
 use std::process::Stdio;
 
 use itertools::iproduct;
+use raftgate_testing::ports::reserve_port;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::counterparts::{Running, free_address, node_packages};
+use crate::counterparts::{Running, node_packages};
 use crate::harness::{Cluster, bare, eventually};
 
 /// Sends a path exactly as written. A regular HTTP client would normalize it.
@@ -115,7 +116,7 @@ async fn check(cluster: &Cluster, server: &str, known: &str) {
 #[ignore = "needs nginx"]
 async fn nginx_serves_no_guarded_page() {
     let cluster = cluster_with_pages().await;
-    let address = free_address(&cluster);
+    let address = reserve_port().to_string();
     let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|name| format!("{name}_temp_path {name};"))
         .concat();
@@ -136,7 +137,7 @@ async fn nginx_serves_no_guarded_page() {
 #[ignore = "needs tomcat10"]
 async fn tomcat_serves_no_guarded_page() {
     let cluster = cluster_with_pages().await;
-    let address = free_address(&cluster);
+    let address = reserve_port().to_string();
     let (host, port) = address.split_once(':').unwrap();
     let engine = r#"<Engine name="Catalina" defaultHost="localhost"><Host name="localhost" appBase="site"/></Engine>"#;
     let service = format!(
@@ -164,7 +165,7 @@ async fn tomcat_serves_no_guarded_page() {
 #[ignore = "needs express"]
 async fn express_serves_no_guarded_page() {
     let cluster = cluster_with_pages().await;
-    let address = free_address(&cluster);
+    let address = reserve_port().to_string();
     let (host, port) = address.split_once(':').unwrap();
     let program = "const app = require('express')();
         app.get('/admin/x.txt', (_, response) => response.send('protected page'));

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsConnector;
 
-use crate::harness::{Backend, Cluster, Node, eventually, route};
+use crate::harness::{Backend, Cluster, Node, eventually, route, start_and_fail};
 use crate::listeners::{configure, wait_for_log, wait_for_reloads};
 use crate::secrets::new_key;
 
@@ -337,7 +337,7 @@ fn the_startup_error_names_invalid_tls_settings() {
     ] {
         let path = cluster.path().join("wrong.toml");
         fs::write(&path, format!("{config}[listener.tls]\n{settings}\n")).unwrap();
-        let (code, text) = Node::start_and_fail(&path);
+        let (code, text) = start_and_fail(&path);
         assert_eq!(code, Some(1), "{text}");
         assert!(words.iter().all(|word| text.contains(word)), "{text}");
     }

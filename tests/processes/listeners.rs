@@ -14,7 +14,8 @@ use tokio::task::JoinHandle;
 
 use crate::frames::{self, Wire};
 use crate::harness::{
-    Backend, Cluster, Node, Traffic, eventually, expect_body, route, wait_for_responses,
+    Backend, Cluster, Node, Traffic, eventually, expect_body, route, start_and_fail,
+    wait_for_responses,
 };
 
 /// The node under test.
@@ -349,7 +350,7 @@ async fn a_node_without_a_table_reserves_its_ports_and_refuses_connections() {
         .replace("/data\"", "/other\"")
         .replace(":8081", ":8084");
     fs::write(&other, text).unwrap();
-    let (code, message) = Node::start_and_fail(&other);
+    let (code, message) = start_and_fail(&other);
     assert!(
         code == Some(1) && message.contains("listener[1].address") && message.contains(":8082"),
         "{message}"

@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Instant;
 
-use crate::harness::{Cluster, Load, Node, Traffic, eventually, expect_body};
+use crate::harness::{Cluster, Load, Traffic, eventually, expect_body, start_and_fail};
 use crate::writer::{
     Writer, admin_bases, check_nothing_lost, wait_for_phase, wait_for_traffic, with_backend,
 };
@@ -57,7 +57,7 @@ async fn a_lost_disk_is_replaced_by_a_new_node_while_writes_continue() {
     wait_for_phase(&traffic, &writer).await;
 
     // The node must not rejoin under its old ID, and its error message explains the steps to take.
-    let (code, text) = Node::start_and_fail(&cluster.nodes[lost].config_file());
+    let (code, text) = start_and_fail(&cluster.nodes[lost].config_file());
     assert_eq!(code, Some(1), "{text}");
     assert!(
         text.contains("remove it first") && text.contains("--join"),

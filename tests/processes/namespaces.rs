@@ -12,7 +12,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use crate::certificates::{Authority, replace, settings};
-use crate::harness::{Node, bare, eventually};
+use crate::harness::{Node, PROGRAM, bare, eventually};
 
 /// The names of network namespaces, which are removed on drop.
 struct Namespaces(Vec<String>);
@@ -114,7 +114,8 @@ fn prepare(
          \"{host}:9081\"\n{admin}[[listener]]\naddress = \"{host}:8081\"\n",
         dir.join("data"),
     );
-    let mut node = Node::new(number, host, dir, "https");
+    let mut node = Node::new(PROGRAM.into(), number, host, dir);
+    node.scheme = "https";
     node.wrapper = wrapper;
     fs::write(node.config_file(), config).unwrap();
     node

@@ -10,7 +10,7 @@ use rcgen::{CertificateParams, KeyPair};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Node, eventually};
+use crate::harness::{Cluster, Node, eventually, start_and_fail};
 
 /// The number of padded certificates that make a configuration larger than one transaction.
 const PADS: usize = 75;
@@ -344,7 +344,7 @@ async fn no_byte_of_a_private_key_stays_on_any_disk() {
         format!("{config}[secrets]\nkey_file = {shared:?}\n"),
     )
     .unwrap();
-    let (code, text) = Node::start_and_fail(&with_key);
+    let (code, text) = start_and_fail(&with_key);
     assert!(
         code == Some(1) && text.contains("`secrets`: key file") && text.contains("No such file"),
         "{text}"

@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::certificates::{Authority, builder, replace, settings};
-use crate::harness::{Cluster, Node, eventually, route};
+use crate::harness::{Cluster, Node, eventually, route, start_and_fail};
 
 impl Cluster {
     fn tls_dir(&self, index: usize) -> PathBuf {
@@ -227,7 +227,7 @@ async fn invalid_tls_files_are_refused_with_the_setting_and_file_name() {
                 None => fs::remove_file(tls.join(name)).unwrap(),
             }
         }
-        let (code, message) = Node::start_and_fail(&cluster.nodes[0].config_file());
+        let (code, message) = start_and_fail(&cluster.nodes[0].config_file());
         assert_eq!(code, Some(1), "{message}");
         for word in words {
             assert!(

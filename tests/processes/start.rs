@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::harness::{Cluster, Node, eventually, large_transaction, route};
+use crate::harness::{Cluster, eventually, large_transaction, route, start_and_fail};
 
 fn rewrite(path: &Path, from: &str, to: &str) {
     let text = fs::read_to_string(path).unwrap();
@@ -13,7 +13,7 @@ fn rewrite(path: &Path, from: &str, to: &str) {
 
 /// Asserts that the node exits with code 1 and that its message contains all `words`.
 fn check_refusal(cluster: &Cluster, index: usize, words: &[&str]) {
-    let (code, message) = Node::start_and_fail(&cluster.nodes[index].config_file());
+    let (code, message) = start_and_fail(&cluster.nodes[index].config_file());
     assert_eq!(code, Some(1), "{message}");
     for word in words {
         assert!(
@@ -136,7 +136,7 @@ async fn a_second_process_on_one_data_directory_is_refused() {
         text.replace(&format!("{peer}1"), &format!("{peer}2")),
     )
     .unwrap();
-    let (code, message) = Node::start_and_fail(&second);
+    let (code, message) = start_and_fail(&second);
     assert_eq!(code, Some(1), "{message}");
     assert!(message.contains("another process"), "{message}");
 }

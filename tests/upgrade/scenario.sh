@@ -8,16 +8,8 @@ SERVERS=127.0.1.1:9081,127.0.1.2:9081,127.0.1.3:9081
 NODES=(1 2 3 4 5)
 FIRST_EPHEMERAL_ID=4294967296
 CLIENTS=(get-new get-reused post-new post-reused writes)
-declare -a pids client_pids
-
-# Usage: within SECONDS COMMAND...
-within() {
-    local end=$((SECONDS + $1))
-    until "${@:2}" > /dev/null 2>&1; do
-        ((SECONDS < end)) || { echo "not within $1 s: ${*:2}"; "${@:2}"; return; }
-        sleep 0.1
-    done
-}
+declare -a client_pids
+. "$HERE/../cluster.sh"
 
 # Usage: ctl old|new ARGUMENT...
 ctl() { RAFTGATE_SERVER=$SERVERS RAFTGATE_CA=certs/ca.pem RAFTGATE_TOKEN=full-secret "./$1" "${@:2}"; }
@@ -45,12 +37,6 @@ is_live_on() {
 
 # Usage: has_routes NODE. Checks that the node's own state has exactly the routes in the file `routes`.
 has_routes() { admin "$1" '/v1/config?consistency=local' | jq -r '.items[] | select(.kind == "Route") | .name' | sort | diff routes -; }
-
-# Usage: start_node NODE old|new
-start_node() {
-    "./$2" serve --config "node$1.toml" 2>> "node$1.log" &
-    pids[$1]=$!
-}
 
 # Checks that HAProxy sends requests to all numbered nodes.
 all_are_up() { test "$(curl -fs 'http://127.0.0.1:8404/;csv' | grep -cE '^raftgate,node.*,UP,')" = ${#NODES[@]}; }
@@ -93,9 +79,9 @@ upgrade_node() {
     local leader
     leader=$(admin "$1" /v1/cluster | jq .leader)
     echo "result: node $1 is stopped while node $leader leads"
-    kill -TERM "${pids[$1]}"
-    wait "${pids[$1]}"
-    start_node "$1" new
+    kill -TERM "${node_pids[$1]}"
+    wait "${node_pids[$1]}"
+    start_node "$1" ./new
     within 30 admin "$1" /readyz
     within 30 all_are_up
     within 30 is_live_on "${NODES[@]}"
@@ -115,34 +101,20 @@ wait $!
 ./old certs client operator --dir other-certs
 for n in "${NODES[@]}"; do
     ./old certs node $n --host 127.0.1.$n
-    members='initial_members = { 1 = "127.0.1.1:7081", 2 = "127.0.1.2:7081", 3 = "127.0.1.3:7081" }'
-    ((n <= 3)) || members='join = "127.0.1.1:7081"'
-    cat > node$n.toml <<END
-node_id = $n
-data_dir = "data$n"
-shutdown_delay = "3s"
-[cluster]
-peer_address = "127.0.1.$n:7081"
-$members
-tls = { ca = "certs/ca.pem", cert = "certs/node$n.pem", key = "certs/node$n-key.pem" }
-[admin]
-address = "127.0.1.$n:9081"
-tls = { cert = "certs/node$n.pem", key = "certs/node$n-key.pem", client_ca = "certs/ca.pem" }
+    files="cert = 'certs/node$n.pem', key = 'certs/node$n-key.pem'"
+    TOP_KEYS='shutdown_delay = "3s"' CLUSTER_KEYS="tls = { ca = 'certs/ca.pem', $files }" LISTENER_KEYS='proxy_protocol = true' \
+        ADMIN_KEYS="tls = { $files, client_ca = 'certs/ca.pem' }
 tokens = [
-    { name = "full", token = "full-secret" },
-    { name = "admin", token = "admin-secret", role = "admin" },
-    { name = "orders", token = "orders-secret", role = "endpoints", services = ["orders"] },
-]
-[[listener]]
-address = "127.0.1.$n:8081"
-proxy_protocol = true
-END
+    { name = 'full', token = 'full-secret' },
+    { name = 'admin', token = 'admin-secret', role = 'admin' },
+    { name = 'orders', token = 'orders-secret', role = 'endpoints', services = ['orders'] },
+]" write_node $n
 done
 sha256sum node?.toml certs/* > files.sha256
-for n in 1 2 3; do start_node $n old; done
+for n in 1 2 3; do start_node $n ./old; done
 for n in 1 2 3; do within 30 admin $n /readyz/control; done
 for n in 4 5; do
-    start_node $n old
+    start_node $n ./old
     within 30 admin $n /readyz/control
 done
 old_level=$(admin 1 /v1/cluster | jq -e .featureLevel)
@@ -237,27 +209,16 @@ done
 
 # An ephemeral node joins with a certificate from the old CA, serves the routes, and leaves.
 ./new certs proxy
-cat > node6.toml <<END
-data_dir = "data6"
-[cluster]
-ephemeral = true
-join = "127.0.1.1:7081,127.0.1.2:7081,127.0.1.3:7081"
-peer_address = "127.0.1.6:7081"
-tls = { ca = "certs/ca.pem", cert = "certs/proxy.pem", key = "certs/proxy-key.pem" }
-[admin]
-address = "127.0.1.6:9081"
-[[listener]]
-address = "127.0.1.6:8081"
-END
-start_node 6 new
+EPHEMERAL=1 CLUSTER_KEYS='tls = { ca = "certs/ca.pem", cert = "certs/proxy.pem", key = "certs/proxy-key.pem" }' write_node 6
+start_node 6 ./new
 within 30 curl -fs http://127.0.1.6:9081/readyz
 test "$(curl -fsS http://127.0.1.6:8081/echo/ephemeral)" = /echo/ephemeral
 within 30 is_live_on "${NODES[@]}" $FIRST_EPHEMERAL_ID
 for n in "${NODES[@]}"; do within 30 agrees $n "${NODES[@]}" $FIRST_EPHEMERAL_ID; done
 # The old command line can show the large ID.
 ctl old cluster status | grep $FIRST_EPHEMERAL_ID
-kill -TERM "${pids[6]}"
-wait "${pids[6]}"
+kill -TERM "${node_pids[6]}"
+wait "${node_pids[6]}"
 for n in "${NODES[@]}"; do within 30 agrees $n "${NODES[@]}"; done
 echo "result: learners 4 and 5 agree with the voters, and ephemeral node $FIRST_EPHEMERAL_ID joined and left"
 

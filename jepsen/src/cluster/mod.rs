@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+pub(crate) use raftgate_testing::wait::within as wait_for;
 use serde_json::Value;
 
 pub(crate) use claims::{Claim, Claims};
@@ -39,8 +40,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The deadline for other admin API calls. The client waits `CALL_MARGIN` longer for the response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_MARGIN: Duration = Duration::from_secs(10);
-/// The interval between checks of a condition.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The silence after which the leader removes an ephemeral node. This is the minimum setting.
 pub(crate) const EPHEMERAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -340,21 +339,6 @@ impl Cluster {
             }
         }
         best.map(|(_, id)| id)
-    }
-}
-
-/// Polls until the closure returns a value or the time limit expires.
-pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(
-    time_limit: Duration,
-    mut poll: impl FnMut() -> F,
-) -> Option<T> {
-    let deadline = Instant::now() + time_limit;
-    loop {
-        let found = poll().await;
-        if found.is_some() || Instant::now() > deadline {
-            return found;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -2,7 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "only for tests")]
 
+pub mod cluster;
 pub mod headers;
+pub mod ports;
+pub mod wait;
 
 use std::path::{Path, PathBuf};
 

@@ -36,7 +36,7 @@ test "$(grep -c 'no certificate covers the host.*bare.test' node1.log)" = 1
 
 # A catch-all redirect route is reported, whichever route is written last.
 sed -i /redirect_to_https/d node1.toml
-kill -HUP "${pids[1]}"
+kill -HUP "${node_pids[1]}"
 within 10 prints 'backend /a' curl -s -H 'Host: bare.test' http://127.0.1.1/a
 redirect='{kind: Route, name: all, spec: {listeners: [default], rules: [{filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]}]}}'
 prints 'Route "bare": serves plain HTTP' raftgate apply -f - <<< "$redirect"

@@ -32,15 +32,15 @@ is_resealed() { rm -f after.backup; raftgate backup after.backup && test "$(stat
 within 30 is_resealed
 if grep -rl 'PRIVATE KEY\|key_pkcs8' data? ./*.backup ./*.log; then false; fi
 
-kill "${pids[@]}"; wait "${pids[@]}"
+kill "${node_pids[@]}"; wait "${node_pids[@]}"
 sed -i /initial_members/d node1.toml
 restore() { rm -r data1; raftgate restore "$@" --config node1.toml; start_node 1; }
 restore after.backup
 within 30 is_unchanged
-kill "${pids[1]}"; wait "${pids[1]}"
+kill "${node_pids[1]}"; wait "${node_pids[1]}"
 restore before.backup
 within 30 prints 'cannot be decrypted' raftgate get certificate shop
-kill "${pids[1]}"; wait "${pids[1]}"
+kill "${node_pids[1]}"; wait "${node_pids[1]}"
 restore before.backup --key-file old.key
 within 30 is_unchanged
 # The restored leader has the account too.

@@ -7,10 +7,10 @@ for step in 'after /sign-me-up' 'before /order-plz' 'after /order-plz' 'after /a
     victim=$(leader)
     host=h$((++count)).n$(follower).test
     before=$(orders)
-    echo "$step ${pids[victim]}" > kill
+    echo "$step ${node_pids[victim]}" > kill
     RAFTGATE_SERVER=127.0.1.$(follower):9081 certificate "c$count" ca "$host"
     within 30 test ! -e kill
-    wait "${pids[victim]}" || true
+    wait "${node_pids[victim]}" || true
     start_node "$victim"
     within 60 is_served "$host"
     echo "result: $step: $(($(orders) - before)) orders"

@@ -16,7 +16,7 @@ measure() {
     echo "result: $1: $(printf '%s\n' "${times[@]}" | sort -n | xargs) ms; $(($(orders) - before)) orders for 5 hosts"
 }
 measure raftgate add_route
-kill "${pids[@]}"; wait "${pids[@]}"
+kill "${node_pids[@]}"; wait "${node_pids[@]}"
 
 configure() {
     printf '{\nadmin localhost:201%s\ndefault_bind 127.0.1.%s\nacme_ca %s\nacme_ca_root certs/ca.pem\nstorage file_system %s/shared\n}\n' "$1" "$1" "$CA" "$PWD"

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict';
 import { mkdirSync, writeFileSync } from 'node:fs';
 
 import { Console, finish } from '../browser.mjs';
-import { admin, api, inProject, raftgate, startCluster, startDemo, startNode, underPrefix, until } from '../cluster.mjs';
+import { admin, api, inProject, raftgate, startCluster, startDemo, startNode, underPrefix, until, writeNode } from '../cluster.mjs';
 
 const LOOKS = process.env.LOOKS?.split(',') ?? ['1440-light', '1280-dark', '1440-dark', '390-light', '390-dark'];
 const failures = [];
@@ -42,8 +42,7 @@ const [node] = (await startCluster({ count: 1 })).values();
 const fresh = await Console.open(await underPrefix(admin(1), '/edge'));
 await check(fresh, 'empty', '', () => fresh.shows('Add your first route'));
 const proxies = [2, 3, 4].map((id) => {
-  const addresses = `cluster.peer_address = "127.0.1.${id}:7081"\nadmin.address = "127.0.1.${id}:9081"\nlistener = [{ address = "127.0.1.${id}:8081" }]`;
-  writeFileSync(`node${id}.toml`, `data_dir = "data${id}"\ncluster.name = "test"\ncluster.join = "127.0.1.1:7081"\ncluster.ephemeral = true\n${addresses}\n`);
+  writeNode(id, { FOUNDERS: 1, EPHEMERAL: 1 });
   return startNode(id);
 });
 raftgate(admin(1), 'route', 'set', 'first', '--to', '127.0.0.1:9');

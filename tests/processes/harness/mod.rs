@@ -1,57 +1,32 @@
 //! Starts nodes as processes and talks to them as a client would.
-//!
-//! Each cluster gets its own loopback addresses (127.x.y.1-3), so it can use fixed ports. A
-//! restarted node keeps its address, and clusters of parallel tests do not collide.
 
 mod backend;
-mod node;
 mod traffic;
 mod turn;
 
-use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raftgate::tls::ClientFiles;
+use raftgate_testing::cluster::Testbed;
+pub(crate) use raftgate_testing::cluster::{Node, bare};
+pub(crate) use raftgate_testing::wait::{Deadline, TIMEOUT as WAIT_TIMEOUT, eventually};
 use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 pub(crate) use self::backend::Backend;
-pub(crate) use self::node::{Node, bare};
 pub(crate) use self::traffic::{Traffic, expect_body, wait_for_responses};
 pub(crate) use self::turn::{Load, Turn};
 use crate::certificates::builder;
 
-/// How long a test waits for a condition before failing.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_raftgate");
+const PUBLIC_LISTENER: &str = "name = \"public\"\ndebug_headers = true\n";
 
-static CLUSTERS: AtomicUsize = AtomicUsize::new(0);
-
-/// Polls `condition` until it returns a value. Panics with `description` on timeout.
-pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(
-    description: &str,
-    mut condition: impl FnMut() -> F,
-) -> T {
-    let start = Instant::now();
-    loop {
-        if let Some(value) = condition().await {
-            return value;
-        }
-        assert!(
-            start.elapsed() < WAIT_TIMEOUT,
-            "not within {WAIT_TIMEOUT:?}: {description}"
-        );
-        // Each check adds load to the nodes, so a long wait polls less often.
-        tokio::time::sleep(
-            (start.elapsed() / 20).clamp(Duration::from_millis(10), Duration::from_millis(100)),
-        )
-        .await;
-    }
+/// Runs a node that is expected to fail at startup, and returns its exit code and stderr.
+pub(crate) fn start_and_fail(config: &Path) -> (Option<i32>, String) {
+    Node::start_and_fail(Path::new(PROGRAM), config)
 }
 
 /// Three nodes in a temporary directory.
@@ -60,25 +35,8 @@ pub(crate) struct Cluster {
     pub(crate) client: Client,
     /// The environment variables for command-line calls.
     pub(crate) environment: Vec<(&'static str, PathBuf)>,
-    directory: TempDir,
+    testbed: Testbed,
     _turn: Arc<Turn>,
-    /// A listener that reserves the subnet for this cluster.
-    _claim: TcpListener,
-}
-
-/// Reserves a loopback subnet that no other cluster uses, even in another test process. The
-/// reservation lasts until the returned listener is dropped.
-fn claim_subnet() -> (String, TcpListener) {
-    for _ in 0..16_384 {
-        // Derive 127.(64-127).(0-255) from the process ID and a counter, so that collisions are
-        // rare.
-        let number = std::process::id() as usize * 16 + CLUSTERS.fetch_add(1, Ordering::Relaxed);
-        let subnet = format!("127.{}.{}", 64 + (number >> 8) % 64, number % 256);
-        if let Ok(claim) = TcpListener::bind(format!("{subnet}.254:7080")) {
-            return (subnet, claim);
-        }
-    }
-    panic!("no subnet of loopback is free");
 }
 
 impl Cluster {
@@ -88,28 +46,8 @@ impl Cluster {
         // already installed it.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let turn = Turn::take(Load::Cluster);
-        let (subnet, claim) = claim_subnet();
-        let directory = TempDir::with_prefix("raftgate-").unwrap();
-        let hosts: Vec<String> = (1..=3).map(|n| format!("{subnet}.{n}")).collect();
-        let members: Vec<String> = hosts
-            .iter()
-            .enumerate()
-            .map(|(i, host)| format!("{} = \"{host}:7081\"", i + 1))
-            .collect();
-        let nodes = hosts.iter().enumerate().map(|(index, host)| {
-            let dir = directory.path().join(format!("node{}", index + 1));
-            fs::create_dir(&dir).unwrap();
-            let node = Node::new(index + 1, host.clone(), dir, "http");
-            let config = format!(
-                "node_id = {}\ndata_dir = {:?}\n[cluster]\nname = \"test\"\npeer_address = \"{host}:7081\"\ninitial_members = {{ {} }}\n\
-                 [admin]\naddress = \"{host}:9081\"\n[[listener]]\nname = \"public\"\naddress = \"{host}:8081\"\ndebug_headers = true\n",
-                node.id,
-                node.data_dir(),
-                members.join(", "),
-            );
-            fs::write(node.config_file(), config).unwrap();
-            node
-        });
+        let testbed = Testbed::new(PROGRAM, std::env::temp_dir());
+        let nodes = (1..=3).map(|id| testbed.founder(id, 3, "test", PUBLIC_LISTENER));
         let client = builder(&ClientFiles::default())
             .timeout(Duration::from_secs(20))
             .build()
@@ -118,9 +56,8 @@ impl Cluster {
             nodes: nodes.collect(),
             client,
             environment: Vec::new(),
-            directory,
+            testbed,
             _turn: turn,
-            _claim: claim,
         }
     }
 
@@ -133,15 +70,7 @@ impl Cluster {
     /// Configures the first node as a single-node cluster called `name`. `rest` is appended to its
     /// configuration.
     pub(crate) fn prepare_single(&self, name: &str, rest: &str) {
-        let node = &self.nodes[0];
-        let config = format!(
-            "node_id = 1\ndata_dir = {:?}\n[cluster]\nname = \"{name}\"\npeer_address = \"{host}:7081\"\n\
-             initial_members = {{ 1 = \"{host}:7081\" }}\n[admin]\naddress = \"{host}:9081\"\n\
-             [[listener]]\naddress = \"{host}:8081\"\n{rest}",
-            node.data_dir(),
-            host = node.host,
-        );
-        fs::write(node.config_file(), config).unwrap();
+        self.testbed.founder(1, 1, name, rest);
     }
 
     /// Starts an empty node that has no ID, and has it join via the node at `index`. Returns the
@@ -155,18 +84,10 @@ impl Cluster {
     /// Works like `join`, but does not start the node.
     pub(crate) fn prepare_joining(&mut self, index: usize) -> usize {
         let number = self.nodes.len() + 1;
-        let host = self.host(number);
-        let dir = self.path().join(format!("node{number}"));
-        fs::create_dir(&dir).unwrap();
-        let node = Node::new(number, host, dir, "http");
-        let config = format!(
-            "data_dir = {:?}\n[cluster]\nname = \"test\"\npeer_address = \"{host}:7081\"\njoin = \"{member}:7081\"\n[admin]\naddress = \
-             \"{host}:9081\"\n[[listener]]\nname = \"public\"\naddress = \"{host}:8081\"\ndebug_headers = true\n",
-            node.data_dir(),
-            host = node.host,
-            member = self.nodes[index].host,
-        );
-        fs::write(node.config_file(), config).unwrap();
+        let member = &self.nodes[index].host;
+        let node = self
+            .testbed
+            .joining(number, member, "test", PUBLIC_LISTENER);
         self.nodes.push(node);
         number - 1
     }
@@ -174,7 +95,7 @@ impl Cluster {
     /// Runs a CLI command against a node, and returns its exit code and combined output.
     pub(crate) async fn command(&self, index: usize, arguments: &str) -> (Option<i32>, String) {
         let server = self.nodes[index].admin("");
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_raftgate"));
+        let mut command = tokio::process::Command::new(PROGRAM);
         command
             .args(["--server", &server, "--timeout", "15s"])
             .args(arguments.split_whitespace())
@@ -203,34 +124,16 @@ impl Cluster {
 
     /// Returns an address in the cluster's subnet.
     pub(crate) fn host(&self, number: usize) -> String {
-        format!(
-            "{}.{number}",
-            self.nodes[0].host.rsplit_once('.').unwrap().0
-        )
+        self.testbed.host(number)
     }
 
     pub(crate) fn path(&self) -> &Path {
-        self.directory.path()
+        self.testbed.path()
     }
 
     /// Waits until the node's control plane can serve linearizable reads.
     pub(crate) async fn wait_ready(&self, index: usize) {
-        let url = self.nodes[index].admin("/readyz/control");
-        let deadline = Instant::now() + WAIT_TIMEOUT;
-        loop {
-            let reasons = match self.client.get(&url).send().await {
-                Ok(response) if response.status() == StatusCode::OK => return,
-                Ok(response) => response.text().await.unwrap_or_default(),
-                Err(error) => error.to_string(),
-            };
-            assert!(
-                Instant::now() < deadline,
-                "node {} is not ready: {reasons}; its log:\n{}",
-                index + 1,
-                self.nodes[index].log()
-            );
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        self.nodes[index].wait_ready(&self.client).await;
     }
 
     /// Returns the index of the leader, according to the node at `index`.

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::server::{Kind, Registry};
 use crate::certificates::Authority;
-use crate::harness::{Backend, Cluster, Traffic, eventually, route, wait_for_responses};
+use crate::harness::{Backend, Cluster, Deadline, Traffic, eventually, route, wait_for_responses};
 
 /// The endpoint weights, by address.
 pub(super) type Weights = BTreeMap<String, u64>;
@@ -197,18 +197,20 @@ impl Scenario {
     /// Waits until the endpoints of all nodes satisfy `is_expected`, and returns the elapsed time.
     pub(super) async fn wait_until(&self, is_expected: impl Fn(&Weights) -> bool) -> Duration {
         let start = Instant::now();
+        let deadline = Deadline::after(CHANGE_TIMEOUT);
         for &node in &self.nodes {
             loop {
                 let weights = self.weights(node).await;
                 if weights.as_ref().is_some_and(&is_expected) {
                     break;
                 }
-                assert!(
-                    start.elapsed() < CHANGE_TIMEOUT,
-                    "node {node} has {weights:?}; {:?}",
-                    self.status().await
-                );
-                tokio::time::sleep((start.elapsed() / 20).min(Duration::from_millis(200))).await;
+                let status = match deadline.has_passed() {
+                    true => self.status().await,
+                    false => None,
+                };
+                deadline
+                    .pause(format!("node {node} has {weights:?}; {status:?}"))
+                    .await;
             }
         }
         start.elapsed()
@@ -283,14 +285,13 @@ impl Scenario {
 
     /// Waits until `raftgate get discovery` prints `text`.
     pub(super) async fn wait_for_report(&self, text: &str) {
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let deadline = Deadline::after(CHANGE_TIMEOUT);
         loop {
             let (_, output) = self.cluster.command(self.nodes[0], "get discovery").await;
             if output.contains(text) {
                 return;
             }
-            assert!(Instant::now() < deadline, "expected {text:?}: {output}");
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            deadline.pause(format!("expected {text:?}: {output}")).await;
         }
     }
 

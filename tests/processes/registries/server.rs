@@ -12,7 +12,7 @@ use reqwest::Method;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::harness::{Backend, Cluster, WAIT_TIMEOUT};
+use crate::harness::{Backend, Cluster, Deadline};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -197,15 +197,15 @@ impl Registry {
     /// Starts the members and waits until the registry accepts writes. Members that exit are
     /// restarted, because r-nacos sometimes fails at startup.
     pub(super) async fn start(&mut self) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let deadline = Deadline::default();
         self.spawn();
         while self.kind != Kind::Dns && !self.try_set("probe", "127.0.0.1:1", Some(1)).await {
-            assert!(
-                Instant::now() < deadline,
-                "{}",
-                fs::read_to_string(self.dir.join("0/log")).unwrap()
-            );
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            deadline
+                .pause(format!(
+                    "{}",
+                    fs::read_to_string(self.dir.join("0/log")).unwrap()
+                ))
+                .await;
             self.spawn();
         }
     }
@@ -231,14 +231,11 @@ impl Registry {
     /// Sets an instance's weight: 0 drains the instance, and `None` removes it. Retries while the
     /// registry elects a leader.
     pub(super) async fn set(&mut self, service: &str, address: &str, weight: Option<u32>) {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let deadline = Deadline::default();
         while !self.try_set(service, address, weight).await {
-            assert!(
-                Instant::now() < deadline,
-                "{:?} does not accept {address}",
-                self.kind
-            );
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            deadline
+                .pause(format!("{:?} does not accept {address}", self.kind))
+                .await;
         }
     }
 

@@ -14,6 +14,7 @@ use http::{HeaderMap, Request, response};
 use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use raftgate_testing::wait::Deadline;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 use tokio::sync::watch;
@@ -354,7 +355,7 @@ impl Api {
     /// Waits for an audit line that has the `expected` fields, and returns all lines so far.
     pub(super) async fn expect_audit(&self, expected: &Value) -> Vec<Value> {
         let fields = expected.as_object().expect("an object");
-        let deadline = Instant::now() + Duration::from_secs(30);
+        let deadline = Deadline::default();
         loop {
             let text = std::fs::read_to_string(self.audit_file.path()).expect("the log");
             let lines: Vec<Value> = text.lines().flat_map(serde_json::from_str).collect();
@@ -362,8 +363,9 @@ impl Api {
             if lines.iter().any(is_expected) {
                 return lines;
             }
-            assert!(Instant::now() < deadline, "no line has {expected}: {text}");
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            deadline
+                .pause(format!("no line has {expected}: {text}"))
+                .await;
         }
     }
 

@@ -7,6 +7,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 
+use raftgate_testing::wait::until;
+
 use super::api::TestResponse;
 use super::*;
 use crate::model::StateRecord;
@@ -38,14 +40,7 @@ fn staged(api: &Api) -> usize {
 }
 
 async fn until_nothing_is_staged(api: &Api) {
-    let discarded = async {
-        while staged(api) > 0 {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), discarded)
-        .await
-        .expect("the staged chunks are discarded");
+    until("the staged chunks are discarded", || staged(api) == 0).await;
 }
 
 async fn put(api: &Api, query: &str, body: impl Into<Body>) -> TestResponse {

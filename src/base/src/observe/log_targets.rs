@@ -91,7 +91,8 @@ mod tests {
         for entry in std::fs::read_dir(raftgate_testing::in_repository("src")).unwrap() {
             let folder = entry.unwrap().path();
             let name = folder.file_name().unwrap().to_str().unwrap();
-            let is_product = folder.join("Cargo.toml").exists() && name != "testing";
+            let is_product =
+                folder.join("Cargo.toml").exists() && !["features", "testing"].contains(&name);
             let is_listed = SINGLE_MODULES.contains(&name) || GROUPS.contains(&name);
             assert!(is_listed || !is_product, "{name}");
         }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::gateway::{Backend, Gateway, OK, field, service, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, service};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 use crate::observe::{AccessLog, Metrics};
@@ -25,7 +25,7 @@ fn the_access_log_describes_a_whole_request() {
         Traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01\r\n\r\n",
     );
     let read = || std::fs::read_to_string(&path).unwrap();
-    wait_for("the line", || read().ends_with('\n'));
+    block_until("the line", || read().ends_with('\n'));
     let mut line: serde_json::Value = serde_json::from_str(&read()).unwrap();
     let fields = line.as_object_mut().unwrap();
     for name in ["time", "duration", "upstreamDuration"] {
@@ -81,7 +81,7 @@ fn the_access_log_includes_template_captures() {
     ];
     for (index, (target, expected)) in cases.iter().enumerate() {
         gateway.get(target);
-        wait_for("the line", || {
+        block_until("the line", || {
             read().ends_with('\n') && read().lines().count() == index + 1
         });
         let line: serde_json::Value = serde_json::from_str(read().lines().last().unwrap()).unwrap();
@@ -118,7 +118,7 @@ fn the_gateways_own_responses_carry_the_logged_request_id() {
             "{request:?}: {response}"
         );
         let read = || std::fs::read_to_string(&path).unwrap();
-        wait_for("the line", || {
+        block_until("the line", || {
             read().ends_with('\n') && read().lines().count() == index + 1
         });
         let line: serde_json::Value = serde_json::from_str(read().lines().last().unwrap()).unwrap();

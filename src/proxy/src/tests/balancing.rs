@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, field, refusing, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, refusing, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 
@@ -127,7 +127,7 @@ fn a_request_counts_until_its_body_or_tunnel_ends_however_it_ends() {
     for path in ["/reset", "/timeout", "/retry"] {
         assert!(status(&retrying.get(path)) > 500, "{path}");
     }
-    wait_for("the end of all requests", || {
+    block_until("the end of all requests", || {
         retrying.endpoints.requests_in_flight() == 0
     });
     let gateway = gateway(&settings, service(&[backend.address]), json!({}));
@@ -143,7 +143,7 @@ fn a_request_counts_until_its_body_or_tunnel_ends_however_it_ends() {
     });
     assert_eq!(gateway.endpoints.requests_in_flight(), 2);
     drop(open);
-    wait_for("the end of all requests", || {
+    block_until("the end of all requests", || {
         gateway.endpoints.requests_in_flight() == 0
     });
 }

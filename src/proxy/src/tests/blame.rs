@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::frames::{DATA, RST_STREAM, frame, head};
-use super::gateway::{Backend, Gateway, OK, field, read_until, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, read_until, service, status};
 use super::http2::h2c;
 use super::http2_backends::{backend, trailers};
 use crate::ListenerOptions;
@@ -158,9 +158,9 @@ fn broken_uploads_and_disconnects_do_not_count() {
     let disconnect = |gateway: &Gateway| {
         let mut client = gateway.connect();
         client.send(STALLED);
-        wait_for("the request", || gateway.metrics.requests_active.get() == 1);
+        block_until("the request", || gateway.metrics.requests_active.get() == 1);
         drop(client);
-        wait_for("its end", || gateway.metrics.requests_active.get() == 0);
+        block_until("its end", || gateway.metrics.requests_active.get() == 0);
     };
     assert_eq!(counts(reacting(0, None), "9s", disconnect), [false; 2]);
 }
@@ -174,7 +174,7 @@ fn connections_that_slow_clients_hold_do_not_open_the_breaker() {
     let gateway = gateway(spec, json!({}));
     let mut slow = gateway.connect();
     slow.send(STALLED);
-    wait_for("the connection", || backend.connections() == 1);
+    block_until("the connection", || backend.connections() == 1);
     assert!(gateway.request(GET).contains("maxConnections"));
     slow.send("x");
     assert_eq!(

@@ -10,7 +10,7 @@ use serde_json::json;
 use socket2::SockRef;
 
 use super::frames::{Wire, get as get_head};
-use super::gateway::{Backend, Gateway, OK, field, read_until, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, read_until, status};
 use super::http2::next_head;
 use crate::ListenerOptions;
 use crate::model::Kind::Route;
@@ -84,7 +84,7 @@ pub(super) fn a_broken_request_body_aborts_the_upstream_request() {
         client.send(CHUNKED);
         // Wait for the connection first, because a malformed request that arrives in one piece is
         // never forwarded.
-        wait_for("the request upstream", || backend.connections() == 1);
+        block_until("the request upstream", || backend.connections() == 1);
         client.send(rest);
         client.stream.shutdown(std::net::Shutdown::Write).unwrap();
         let bytes = ended
@@ -113,7 +113,7 @@ pub(super) fn a_client_that_leaves_closes_the_upstream_connection() {
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
-    wait_for("the request upstream", || backend.connections() == 1);
+    block_until("the request upstream", || backend.connections() == 1);
     drop(client);
     ended
         .recv_timeout(std::time::Duration::from_secs(10))

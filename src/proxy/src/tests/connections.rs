@@ -5,7 +5,7 @@ use std::sync::mpsc::channel;
 use std::sync::{Barrier, Mutex};
 use std::time::{Duration, Instant};
 
-use super::gateway::{Backend, Gateway, OK, field, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, status};
 use crate::ListenerOptions;
 
 const GET: &str = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
@@ -173,7 +173,7 @@ pub(super) fn a_resting_connection_serves_further_requests() {
         ));
         assert_eq!(status(&client.response()), 200);
     }
-    wait_for("a rest", || gateway.metrics.connections_rested.get() == 1);
+    block_until("a rest", || gateway.metrics.connections_rested.get() == 1);
     for _ in 0..2 {
         resting.send(GET);
         assert_eq!(status(&resting.response()), 200);
@@ -182,13 +182,13 @@ pub(super) fn a_resting_connection_serves_further_requests() {
     assert_eq!(status(&waking.response()), 200);
     assert_eq!(gateway.metrics.downstream_connections.get(), 2);
     // Both connections are resting now, and close cleanly.
-    wait_for("their rest", || {
+    block_until("their rest", || {
         gateway.metrics.connections_rested.get() >= 3
     });
     resting.stream.shutdown(std::net::Shutdown::Write).unwrap();
     assert!(resting.is_closed());
     drop(waking);
-    wait_for("the end of both", || {
+    block_until("the end of both", || {
         gateway.metrics.downstream_connections.get() == 0
     });
 }
@@ -207,7 +207,7 @@ pub(super) fn a_client_that_reads_late_still_gets_its_whole_response() {
     slow.send(GET);
     other.send("GET /other HTTP/1.1\r\nHost: a\r\n\r\n");
     assert!(other.response().ends_with("xxxx"));
-    wait_for("a rest of the other", || {
+    block_until("a rest of the other", || {
         gateway.metrics.connections_rested.get() == 1
     });
     assert!(slow.response().ends_with("xxxx"));
@@ -230,7 +230,7 @@ pub(super) fn an_idle_connection_is_closed() {
     client.send(GET);
     assert_eq!(status(&client.response()), 200);
     assert!(client.is_closed());
-    wait_for("the gauge to fall", || {
+    block_until("the gauge to fall", || {
         gateway.metrics.downstream_connections.get() == 0
     });
 }
@@ -321,7 +321,7 @@ fn a_drain_finishes_requests_in_flight() {
     idle.send(GET);
     assert_eq!(status(&idle.response()), 200);
     busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
-    wait_for("the slow request upstream", || backend.seen().len() == 2);
+    block_until("the slow request upstream", || backend.seen().len() == 2);
     let handle = gateway.handle.take().unwrap();
     let draining = std::thread::spawn(move || {
         tokio::runtime::Builder::new_current_thread()
@@ -330,7 +330,7 @@ fn a_drain_finishes_requests_in_flight() {
             .unwrap()
             .block_on(handle.drain());
     });
-    wait_for("the listener to close", || {
+    block_until("the listener to close", || {
         std::net::TcpStream::connect(gateway.address).is_err()
     });
     // A request within the grace period is still served, with `Connection: close`.
@@ -364,7 +364,7 @@ pub(super) fn a_drain_ends_at_its_timeout() {
     let mut gateway = Gateway::with(options, &backend);
     let mut client = gateway.connect();
     client.send(GET);
-    wait_for("the request upstream", || backend.seen().len() == 1);
+    block_until("the request upstream", || backend.seen().len() == 1);
     let started = Instant::now();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -425,5 +425,5 @@ pub(super) fn connections_per_address_are_limited() {
         1
     );
     held.pop();
-    wait_for("room for another", || status(&gateway.get("/")) == 200);
+    block_until("room for another", || status(&gateway.get("/")) == 200);
 }

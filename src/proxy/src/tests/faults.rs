@@ -6,7 +6,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::frames::{DATA, Outcome, Wire, frame, get, head};
-use super::gateway::{Backend, Gateway, OK, field, refusing, route_to, service, status, wait_for};
+use super::gateway::{
+    Backend, Gateway, OK, block_until, field, refusing, route_to, service, status,
+};
 use crate::ListenerOptions;
 use crate::exchange::admit::min_revision::PARKED_MAX;
 use crate::model::Kind::{Route, Service};
@@ -314,7 +316,7 @@ fn the_number_of_requests_waiting_for_a_revision_is_limited() {
     parked
         .iter_mut()
         .for_each(|client| client.send(&ask("30s")));
-    wait_for("all places to be taken", || {
+    block_until("all places to be taken", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64
     });
     // One more request is refused immediately. If it waited, the client's read would time out.
@@ -322,12 +324,12 @@ fn the_number_of_requests_waiting_for_a_revision_is_limited() {
     assert_eq!(status(&refused), 503, "{refused}");
     // A client that disconnects frees its slot.
     drop(parked.pop());
-    wait_for("a place", || {
+    block_until("a place", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64 - 1
     });
     let mut late = gateway.connect();
     late.send(&ask("30s"));
-    wait_for("the place to be taken", || {
+    block_until("the place to be taken", || {
         gateway.metrics.requests_active.get() == PARKED_MAX as i64
     });
     gateway.put(&[(Route, "other", route_to("s"))]);

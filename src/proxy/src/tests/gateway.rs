@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+pub(super) use raftgate_testing::wait::block_until;
 use serde_json::{Value, json};
 
 use super::secure::{self, Relay};
@@ -24,15 +25,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The default response of a test backend.
 pub(super) const OK: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok";
-
-/// Waits until `condition` is true. Panics with `description` on timeout.
-pub(super) fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(Instant::now() < deadline, "{description} did not happen");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
 
 /// Writes documents to `state` in one transaction.
 pub(super) fn put(state: &mut State, documents: &[(Kind, &str, Value)]) {

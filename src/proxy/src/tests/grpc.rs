@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, field, refusing, route_to, service, status, wait_for};
+use super::gateway::{
+    Backend, Gateway, OK, block_until, field, refusing, route_to, service, status,
+};
 use crate::ListenerOptions;
 use crate::model::Kind::{GrpcRoute, Route, Service};
 use crate::observe::{AccessLog, Metrics};
@@ -168,7 +170,7 @@ fn routes_with_the_same_name_are_distinguished_by_kind() {
         );
     }
     let read = || std::fs::read_to_string(&path).unwrap();
-    wait_for("the lines", || {
+    block_until("the lines", || {
         read().lines().count() == 3 && read().ends_with('\n')
     });
     let lines = read();

@@ -12,6 +12,7 @@ use http::uri::PathAndQuery;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raftgate_testing::wait::until;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -230,17 +231,6 @@ fn through_gateway<F: Future<Output = ()>>(
         let client = client(&gateway).await;
         tokio::time::timeout(TIMEOUT, test(Rc::clone(&gateway), client, counts)).await.expect("it hangs");
     });
-}
-
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let waited = async {
-        while !condition() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(5), waited)
-        .await
-        .unwrap_or_else(|_| panic!("{what} did not happen"));
 }
 
 #[test]

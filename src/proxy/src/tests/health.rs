@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use serde_json::{Value, json};
 use tonic_health::ServingStatus;
 
-use super::gateway::{Backend, Gateway, OK, Seen, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, Seen, block_until, route_to, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 
@@ -76,7 +76,7 @@ fn an_endpoint_that_closes_connections_is_ejected_after_five_errors_and_recovers
         5
     );
     is_broken.store(false, Ordering::SeqCst);
-    wait_for("the endpoint gets requests again", || {
+    block_until("the endpoint gets requests again", || {
         brief.request(POST);
         requests(&flaky).len() > 11
     });
@@ -119,17 +119,17 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
         let after = backends.each_ref().map(|backend| requests(backend).len());
         (statuses, [after[0] - before[0], after[1] - before[1]])
     };
-    wait_for("only the healthy one gets requests", || {
+    block_until("only the healthy one gets requests", || {
         served_by(&gateway) == (vec![200; 8], [8, 0])
     });
     health[1].store(200, Ordering::SeqCst);
-    wait_for("both get requests", || {
+    block_until("both get requests", || {
         served_by(&gateway) == (vec![200; 8], [4, 4])
     });
     health
         .iter()
         .for_each(|health| health.store(503, Ordering::SeqCst));
-    wait_for("none gets requests", || {
+    block_until("none gets requests", || {
         served_by(&gateway) == (vec![503; 8], [0, 0])
     });
     assert!(
@@ -151,7 +151,7 @@ fn endpoints_that_fail_their_checks_get_no_requests() {
     // Without health checks, every endpoint is considered healthy.
     spec["healthCheck"] = json!({});
     gateway.put(&[(Service, "s", spec)]);
-    wait_for("both get requests", || {
+    block_until("both get requests", || {
         served_by(&gateway) == (vec![200; 8], [4, 4])
     });
 }
@@ -187,11 +187,11 @@ fn a_grpc_check_follows_the_serving_status() {
         ListenerOptions::default(),
         &[(Service, "s", spec), (Route, "r", route_to("s"))],
     );
-    wait_for("the server does not serve", || {
+    block_until("the server does not serve", || {
         gateway.get("/").contains("no healthy endpoint")
     });
     set(ServingStatus::Serving);
-    wait_for("the server serves", || {
+    block_until("the server serves", || {
         !gateway.get("/").contains("no healthy endpoint")
     });
 }
@@ -230,7 +230,7 @@ fn an_http_check_sends_its_headers() {
     ];
     let list = headers.map(|(name, value)| json!({"name": name, "value": value}));
     let _gateway = gateway(&[&backend], json!({"active": {"headers": list}}));
-    wait_for("a check", || !backend.seen().is_empty());
+    block_until("a check", || !backend.seen().is_empty());
     let check = &backend.seen()[0].bytes;
     for (name, value) in headers {
         assert!(

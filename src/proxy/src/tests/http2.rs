@@ -12,13 +12,14 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::SendRequest;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use raftgate_testing::ports::reserve_port;
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 
 use super::frames::{DATA, END, END_HEADERS, HEADERS, Outcome, Wire, block, frame, head};
 use super::gateway::{
-    Backend, Gateway, OK, field, read_until, route_to, service, status, wait_for,
+    Backend, Gateway, OK, block_until, field, read_until, route_to, service, status,
 };
 use super::tls_front;
 use crate::ListenerOptions;
@@ -118,7 +119,7 @@ impl Echo {
             .build()
             .unwrap();
         let listener = runtime
-            .block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))
+            .block_on(tokio::net::TcpListener::bind(reserve_port()))
             .unwrap();
         let address = listener.local_addr().unwrap();
         let (seen, connections): (Arc<Mutex<Vec<Seen>>>, Arc<Mutex<usize>>) = Default::default();
@@ -225,10 +226,10 @@ pub(super) fn many_streams_of_one_connection_are_served() {
         }
         assert_eq!(pending.join_all().await.len(), 300);
     });
-    wait_for("the end of the connection", || {
+    block_until("the end of the connection", || {
         gateway.metrics.downstream_connections.get() == 0
     });
-    wait_for("the end of all exchanges", || {
+    block_until("the end of all exchanges", || {
         gateway.metrics.requests_active.get() == 0
     });
 }
@@ -566,7 +567,7 @@ pub(super) fn a_connection_that_ended_is_replaced() {
     );
     assert_eq!(status(&gateway.get("/")), 200);
     let address = backend.address;
-    // This closes the backend's connections and frees its port.
+    // This closes the backend's connections and its listener.
     drop(backend.runtime);
     assert_eq!(status(&gateway.get("/")), 502);
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -7,7 +7,7 @@ use super::frames::{
     ACK, CONTINUATION, DATA, END, END_HEADERS, GOAWAY, HEADERS, Outcome, PING, PREFACE, PRIORITY,
     RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get, head,
 };
-use super::gateway::{Backend, Gateway, OK, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, status};
 use crate::ListenerOptions;
 
 const POST: [(&str, &str); 4] = [
@@ -50,10 +50,10 @@ fn flood(
 }
 
 fn ends(gateway: &Gateway) {
-    wait_for("the end of the connections", || {
+    block_until("the end of the connections", || {
         gateway.metrics.downstream_connections.get() == 0
     });
-    wait_for("the end of the exchanges", || {
+    block_until("the end of the exchanges", || {
         gateway.metrics.requests_active.get() == 0
     });
 }
@@ -121,7 +121,7 @@ pub(super) fn requests_refused_by_a_limit_are_counted() {
     );
     wire.send(&get_with(5, "connection", "close"));
     assert_eq!(wire.outcome(5), Outcome::Reset(1));
-    wait_for("the reset's count", || reset("protocol_error") == 1);
+    block_until("the reset's count", || reset("protocol_error") == 1);
     assert_eq!(reset("refused_stream"), 0);
     let streams: Vec<u32> = (10..140).map(stream).collect();
     wire.send(
@@ -131,7 +131,7 @@ pub(super) fn requests_refused_by_a_limit_are_counted() {
             .collect::<Vec<u8>>(),
     );
     assert_eq!(wire.outcome(stream(139)), Outcome::Reset(7));
-    wait_for("the count of both resets", || reset("refused_stream") == 2);
+    block_until("the count of both resets", || reset("refused_stream") == 2);
 }
 
 #[test]
@@ -214,7 +214,7 @@ fn cancelling_many_requests_in_flight_ends_the_connection() {
         let mut wire = Wire::open(gateway.address);
         let sent = give_up(&mut wire, Duration::from_millis(pause));
         assert!(sent < 1000, "{sent} requests");
-        wait_for("its count", || {
+        block_until("its count", || {
             gateway
                 .metrics
                 .connections_ended
@@ -353,7 +353,7 @@ pub(super) fn frames_that_carry_nothing_end_the_connection() {
                     .with_label_values(&["enhance_your_calm"])
                     .get()
             };
-            wait_for(name, || ended() == 1);
+            block_until(name, || ended() == 1);
             // The limit is 10,000 frames plus ten per request, and some additional frames are still
             // in flight.
             assert!(!is_read || sent < 2000, "{name}: {sent} times 100");
@@ -455,8 +455,8 @@ pub(super) fn streams_without_a_window_time_out_and_release_their_backends() {
     for number in 0..128 {
         wire.send(&get(stream(number), "/stalled"));
     }
-    wait_for("the requests", || backend.seen().len() == 128);
-    wait_for("the end of the exchanges", || {
+    block_until("the requests", || backend.seen().len() == 128);
+    block_until("the end of the exchanges", || {
         gateway.metrics.requests_active.get() == 0
     });
     // The connection itself still works.

@@ -5,7 +5,7 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 
@@ -226,7 +226,7 @@ fn bodies_over_the_limit_are_refused() {
             .get(),
         2
     );
-    wait_for("the upstream request to be aborted", || {
+    block_until("the upstream request to be aborted", || {
         backend.connections() == 1 || backend.seen().len() == 2
     });
     assert!(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, route_to, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 
@@ -63,7 +63,7 @@ fn requests_over_the_limit_wait_or_are_refused() {
         );
         let mut first = gateway.connect();
         first.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
-        wait_for("the backend has the first request", || {
+        block_until("the backend has the first request", || {
             backend.seen().len() == 1
         });
         let mut second = gateway.connect();
@@ -109,7 +109,7 @@ fn idle_connections_make_room_for_others_and_busy_ones_do_not() {
     }
     assert_eq!((backend.seen().len(), other.seen().len()), (2, 2));
     let mut busy = gateway.connect();
-    wait_for("the slow one has a request", || {
+    block_until("the slow one has a request", || {
         busy = gateway.connect();
         busy.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
         std::thread::sleep(Duration::from_millis(300));
@@ -154,7 +154,7 @@ fn a_breaker_opens_for_a_failing_service_and_closes_when_it_recovers() {
     );
     assert_eq!(backend.seen().len(), 10);
     code.store(200, Ordering::SeqCst);
-    wait_for("the service gets requests again", || {
+    block_until("the service gets requests again", || {
         status(&gateway.request(GET)) == 200
     });
     assert!((0..20).all(|_| status(&gateway.request(GET)) == 200));

@@ -6,8 +6,10 @@ use std::net::TcpStream;
 use std::sync::Mutex;
 use std::sync::mpsc::channel;
 
+use raftgate_testing::ports::reserve_port;
+
 use super::frames::{GOAWAY, Outcome, Wire, get};
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use crate::model::Kind::{Route, Service};
 use crate::observe::RequestSinks;
 use crate::{ListenerOptions, bind};
@@ -63,7 +65,7 @@ pub(super) fn connections_are_spread_over_the_workers() {
         assert!(most - least <= 1 + least / 8, "{counts:?}");
     }
     drop(open);
-    wait_for("the end of all", || {
+    block_until("the end of all", || {
         (0..4).all(|worker| loads.of(worker) == 0)
     });
 }
@@ -95,7 +97,7 @@ fn the_connection_limit_applies_across_all_workers() {
     // There are more waiting clients than workers. Each client is served as soon as any worker has
     // room.
     let mut waiting: Vec<_> = (0..8).map(|_| connect()).collect();
-    wait_for("one that waits", || {
+    block_until("one that waits", || {
         gateway.metrics.connections_held_back.get() > 0
     });
     assert_eq!(gateway.metrics.downstream_connections.get(), 10);
@@ -121,14 +123,14 @@ fn new_options_apply_to_new_connections_and_open_ones_close_gracefully() {
     client.send(GET);
     assert!(has_debug_header(&client.response()));
     wire.send(&get(1, "/slow"));
-    wait_for("the slow request upstream", || backend.seen().len() == 2);
+    block_until("the slow request upstream", || backend.seen().len() == 2);
     let address = gateway.address;
     gateway
         .handle
         .as_mut()
         .unwrap()
         .set(address, &ListenerOptions::default(), &[]);
-    wait_for("the new options", || !has_debug_header(&gateway.get("/")));
+    block_until("the new options", || !has_debug_header(&gateway.get("/")));
     client.send(GET);
     let response = client.response();
     assert_eq!(
@@ -175,7 +177,7 @@ fn a_tunnel_outlives_a_change_of_its_listener() {
         .unwrap()
         .set(address, &ListenerOptions::default(), &[]);
     // A new connection confirms that the change has taken effect.
-    wait_for("the new options", || {
+    block_until("the new options", || {
         let mut other = gateway.connect();
         other.send("GET / HTTP/1.1\r\nHost: a\r\nExpect: nothing\r\n\r\n");
         !has_debug_header(&other.response())
@@ -190,7 +192,7 @@ fn closing_a_listener_frees_its_port_and_leaves_the_others_running() {
     let backend = Backend::responding(OK);
     let mut gateway = Gateway::to(&backend);
     let handle = gateway.handle.as_mut().unwrap();
-    let second = bind(debug_options(), "127.0.0.1:0".parse().unwrap(), 1).unwrap();
+    let second = bind(debug_options(), reserve_port(), 1).unwrap();
     let address = second.address();
     handle.listen(second);
     let ask = || {

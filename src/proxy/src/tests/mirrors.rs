@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, field, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, service, status};
 use crate::ListenerOptions;
 use crate::exchange::prepare::mirror::MIRRORS_OF_SERVICE_MAX;
 use crate::model::Kind::{Route, Service};
@@ -63,7 +63,7 @@ fn a_copy_passes_the_rules_filters_and_its_response_is_discarded() {
                 && response.ends_with("ok"),
             "{response}"
         );
-        wait_for("the copy's answer", || {
+        block_until("the copy's answer", || {
             count(&gateway, "copies", "sent") == round
         });
     }
@@ -99,7 +99,7 @@ fn a_mirror_sees_the_result_of_the_preceding_filters() {
     let gateway = gateway(&backend, &copies, fields);
     let response = gateway.request("GET /a/%2e/x?q=1 HTTP/1.1\r\nHost: a\r\nConnection: x-drop\r\nX-Drop: 1\r\nX-Env: sent\r\n\r\n");
     assert_eq!(status(&response), 200);
-    wait_for("the copies", || count(&gateway, "copies", "sent") == 3);
+    block_until("the copies", || count(&gateway, "copies", "sent") == 3);
     let summarize = |message: &str| {
         let values = message
             .lines()
@@ -138,10 +138,10 @@ pub(super) fn a_chunked_body_is_copied_with_its_trailers() {
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n5\r\nfirst\r\n");
-    wait_for("the copy's head", || copies.connections() == 1);
+    block_until("the copy's head", || copies.connections() == 1);
     client.send("6\r\nsecond\r\n0\r\nX-Sum: 7\r\n\r\n");
     assert_eq!(status(&client.response()), 200);
-    wait_for("the copy", || count(&gateway, "copies", "sent") == 1);
+    block_until("the copy", || count(&gateway, "copies", "sent") == 1);
     let copy = &copies.seen()[0];
     assert!(
         copy.is_whole && copy.bytes.contains("first") && copy.bytes.contains("second"),
@@ -168,7 +168,7 @@ fn a_mirror_that_hangs_delays_no_request() {
         "{:?}",
         started.elapsed()
     );
-    wait_for("the copies to be given up", || {
+    block_until("the copies to be given up", || {
         count(&gateway, "copies", "late") == 10
     });
 }
@@ -203,7 +203,7 @@ fn a_copy_of_a_fast_upload_is_complete() {
         body.len()
     ));
     assert_eq!(status(&response), 200);
-    wait_for("the copy", || {
+    block_until("the copy", || {
         copies
             .seen()
             .first()
@@ -233,7 +233,7 @@ pub(super) fn a_mirror_that_lags_is_dropped_and_the_request_goes_on() {
         "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n\r\n{body}"
     ));
     assert_eq!(status(&response), 200);
-    wait_for("the copy to be dropped", || {
+    block_until("the copy to be dropped", || {
         count(&gateway, "copies", "lagged") == 1
     });
 }
@@ -281,7 +281,7 @@ fn a_retried_request_is_copied_only_once() {
         json!({"filters": [mirror_to("copies")], "retry": {"codes": [503], "backoff": "1ms"}});
     let gateway = gateway(&backend, &copies, fields);
     assert_eq!(status(&gateway.request(POST)), 200);
-    wait_for("the copy", || count(&gateway, "copies", "sent") == 1);
+    block_until("the copy", || count(&gateway, "copies", "sent") == 1);
     assert_eq!((backend.seen().len(), copies.seen().len()), (2, 1));
     assert!(copies.seen()[0].bytes.ends_with("\r\n\r\nhello"));
 }
@@ -293,9 +293,9 @@ pub(super) fn the_copy_of_an_aborted_request_is_aborted() {
     let gateway = gateway(&backend, &copies, json!({"filters": [mirror_to("copies")]}));
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 100\r\n\r\npart");
-    wait_for("the copy's head", || copies.connections() == 1);
+    block_until("the copy's head", || copies.connections() == 1);
     drop(client);
-    wait_for("the copy to be given up", || {
+    block_until("the copy to be given up", || {
         count(&gateway, "copies", "failed") == 1
     });
     assert!(

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::{oneshot, watch};
 
-use super::gateway::{Backend, Gateway, field, put, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, block_until, field, put, route_to, service, status};
 use crate::model::Kind::{Certificate, Route, Service};
 use crate::model::{Name, Revision, State};
 use crate::observe::Metrics;
@@ -31,7 +31,7 @@ fn publishes_after_the_gate_and_follows() {
         "published before the gate opened"
     );
     begin.send(()).unwrap();
-    wait_for("the first table", || live.load().revision == Revision(1));
+    block_until("the first table", || live.load().revision == Revision(1));
     let held = live.load();
     for number in 0..50 {
         put(
@@ -40,17 +40,17 @@ fn publishes_after_the_gate_and_follows() {
         );
         states.send_replace(state.clone());
     }
-    wait_for("the last table", || live.load().revision == Revision(51));
+    block_until("the last table", || live.load().revision == Revision(51));
     assert_eq!(
         (live.load().counts().routes, live.load().counts().services),
         (1, 50)
     );
     assert_eq!(live.load().digest, state.digest());
     assert_eq!(held.revision, Revision(1), "a held snapshot changed");
-    wait_for("the gauge", || {
+    block_until("the gauge", || {
         metrics.table_revision.get() == 51 && metrics.table_services.get() == 50
     });
-    wait_for("retired snapshots to be freed but for the held one", || {
+    block_until("retired snapshots to be freed but for the held one", || {
         Arc::strong_count(&held) <= 2
     });
     drop(publisher);
@@ -98,7 +98,7 @@ fn a_state_that_changes_no_more_is_still_published() {
     // gate.
     std::thread::sleep(Duration::from_millis(50));
     begin.send(()).unwrap();
-    wait_for("the first table", || live.load().revision == Revision(1));
+    block_until("the first table", || live.load().revision == Revision(1));
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn changes_before_the_gate_opens_are_in_the_first_table() {
         "published before the gate opened"
     );
     begin.send(()).unwrap();
-    wait_for("the first table", || {
+    block_until("the first table", || {
         live.load().revision == state.revision()
     });
     let table = live.load();
@@ -209,7 +209,7 @@ fn a_diverged_table_raises_the_alarm_and_is_rebuilt() {
     let metrics = Metrics::new();
     let _publisher = Publisher::start(followed, gate, Arc::clone(&live), metrics.clone()).unwrap();
     begin.send(()).unwrap();
-    wait_for("the first table", || {
+    block_until("the first table", || {
         live.load().revision == state.revision()
     });
     assert_eq!((live.divergence(), live.load().counts().routes), (None, 1));
@@ -220,11 +220,11 @@ fn a_diverged_table_raises_the_alarm_and_is_rebuilt() {
     wrong.revision = state.revision();
     wrong.digest = state.digest();
     live.store(Arc::new(wrong));
-    wait_for("the alarm", || {
+    block_until("the alarm", || {
         live.divergence()
             .is_some_and(|what| what.contains("the route is missing"))
     });
-    wait_for("the table to be rebuilt", || {
+    block_until("the table to be rebuilt", || {
         live.load().counts().routes == 1
     });
     assert_eq!(
@@ -278,7 +278,7 @@ fn the_expiry_of_each_served_certificate_is_exported() {
             .map(|line| line.split_once('{').unwrap().1.to_owned())
             .collect()
     };
-    wait_for("both", || {
+    block_until("both", || {
         expiries()
             == [
                 "certificate=\"a\"} 978307200",
@@ -294,7 +294,7 @@ fn the_expiry_of_each_served_certificate_is_exported() {
         ],
     );
     states.send_replace(state.clone());
-    wait_for("the one that is served", || {
+    block_until("the one that is served", || {
         expiries() == ["certificate=\"a\"} 1041379200"]
     });
     assert_eq!(live.load().counts().not_compiled, 1);
@@ -354,7 +354,7 @@ fn no_request_is_served_by_parts_of_two_tables() {
         let (name, new_service, new_route) = documents(revision);
         gateway.put(&[(Service, &name, new_service), (Route, "r", new_route)]);
     }
-    wait_for("some requests by the last table", || {
+    block_until("some requests by the last table", || {
         gateway.metrics.requests_active.get() >= 0 && backend.seen().len() > 300
     });
     done.store(true, Ordering::SeqCst);

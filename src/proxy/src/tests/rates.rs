@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::frames::{
     DATA, END_HEADERS, HEADERS, Outcome, PREFACE, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get,
 };
-use super::gateway::{Backend, Gateway, OK, field, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, status};
 use crate::ListenerOptions;
 
 /// Returns options that require 100 KiB/s and allow a client to fall 300 ms behind.
@@ -65,7 +65,7 @@ fn a_slow_upload_is_aborted_and_its_backend_released() {
     );
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
     assert_eq!(gateway.metrics.slow_clients.get(), 1);
-    wait_for("the end of the exchange", || {
+    block_until("the end of the exchange", || {
         gateway.metrics.requests_active.get() == 0
     });
 }
@@ -93,7 +93,7 @@ fn a_slow_stream_is_aborted_and_other_streams_continue() {
     assert_eq!(wire.outcome(1), Outcome::Status(408));
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
     wire.send(&get(3, "/"));
-    wait_for("another stream of the connection upstream", || {
+    block_until("another stream of the connection upstream", || {
         gateway.metrics.requests_active.get() == 1
     });
 }
@@ -124,7 +124,7 @@ fn a_slow_reader_is_aborted_and_its_backend_released() {
         std::thread::park_timeout(Duration::from_millis(10));
     }
     ended.recv_timeout(Duration::from_secs(10)).unwrap();
-    wait_for("the end of the exchange", || {
+    block_until("the end of the exchange", || {
         gateway.metrics.requests_active.get() == 0
     });
 }

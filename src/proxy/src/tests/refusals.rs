@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::gateway::{
-    Backend, Gateway, OK, field, read_until, route_to, service, status, wait_for,
+    Backend, Gateway, OK, block_until, field, read_until, route_to, service, status,
 };
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
@@ -43,7 +43,7 @@ pub(super) fn a_refusal_waits_for_the_responses_before_it() {
         let mut client = gateway.connect();
         for piece in pieces {
             client.send(piece);
-            wait_for("the slow request", || {
+            block_until("the slow request", || {
                 gateway.metrics.requests_active.get() == 1
             });
         }
@@ -71,7 +71,7 @@ pub(super) fn a_refusal_waits_for_the_responses_before_it() {
         );
         assert!(client.is_closed());
         drop(client);
-        wait_for("the end", || {
+        block_until("the end", || {
             gateway.metrics.downstream_connections.get() == 0
         });
     }
@@ -94,7 +94,7 @@ pub(super) fn a_refusal_arrives_although_the_client_is_still_sending() {
         client.send(begin);
         // The client has not read the response when it sends the rest of the request, so a TCP
         // reset would discard the response.
-        wait_for("the answer", || {
+        block_until("the answer", || {
             client.stream.peek(&mut [0; 64]).unwrap() == 64
         });
         for _ in 0..50 {
@@ -126,7 +126,7 @@ pub(super) fn lingering_after_a_refusal_is_bounded() {
         .take_while(|_| endless.stream.write_all(&[b'x'; 4096]).is_ok())
         .count();
     assert!(sent < 100_000, "everything was read");
-    wait_for("both to be closed", || {
+    block_until("both to be closed", || {
         gateway.metrics.downstream_connections.get() == 0
     });
 }
@@ -146,7 +146,7 @@ pub(super) fn a_framing_error_within_a_body_aborts_it() {
     let gateway = Gateway::to(&backend);
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n");
-    wait_for("the connection upstream", || {
+    block_until("the connection upstream", || {
         gateway
             .metrics
             .upstream_connects
@@ -209,7 +209,7 @@ pub(super) fn a_refusal_is_counted_and_logged() {
         json!({"type": "about:blank", "title": "Bad Request", "status": 400, "detail": detail})
     );
     let read = || std::fs::read_to_string(&path).unwrap();
-    wait_for("the line", || read().ends_with('\n'));
+    block_until("the line", || read().ends_with('\n'));
     let mut line: serde_json::Value = serde_json::from_str(&read()).unwrap();
     assert!(line.as_object_mut().unwrap().remove("time").is_some());
     let expected = json!({

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, OK, Seen, read_until, refusing, service, status, wait_for};
+use super::gateway::{
+    Backend, Gateway, OK, Seen, block_until, read_until, refusing, service, status,
+};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 use crate::observe::{AccessLog, Metrics};
@@ -377,7 +379,7 @@ fn an_unstarted_body_can_be_retried_whatever_its_length() {
     );
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 70003\r\n\r\n");
-    wait_for("the second try", || backend.connections() == 2);
+    block_until("the second try", || backend.connections() == 2);
     client.send(&format!("{}end", "x".repeat(70_000)));
     assert_eq!(status(&client.response()), 200);
 }
@@ -426,7 +428,7 @@ fn the_access_log_counts_the_tries() {
     let gateway = Gateway::logging(ListenerOptions::default(), &documents, Some(log));
     assert_eq!(status(&gateway.request(GET)), 200);
     let read = || std::fs::read_to_string(&path).unwrap();
-    wait_for("the line", || read().ends_with('\n'));
+    block_until("the line", || read().ends_with('\n'));
     let line: Value = serde_json::from_str(&read()).unwrap();
     assert_eq!(
         (&line["attempts"], &line["status"]),

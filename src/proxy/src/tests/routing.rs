@@ -5,7 +5,7 @@ use std::io::Write as _;
 use serde_json::json;
 
 use super::frames::{self, Outcome, Wire};
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 
@@ -61,7 +61,7 @@ fn each_request_is_counted_by_its_outcome() {
                 "code=\"{code}\",kind=\"Route\",method=\"{method}\",route=\"r\",service=\"{service}\""
             );
             let line = format!("raftgate_requests_total{{{labels}}} {count}\n");
-            wait_for(&line, || gateway.metrics.render().contains(&line));
+            block_until(&line, || gateway.metrics.render().contains(&line));
         }
     };
     ask(&gateway);

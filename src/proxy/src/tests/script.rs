@@ -23,7 +23,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 
-use super::gateway::{Backend, Gateway, service, status, wait_for};
+use super::gateway::{Backend, Gateway, block_until, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 
@@ -168,7 +168,7 @@ fn got(table: &Table, name: &str, before: &[usize], line: &str) -> String {
         .unwrap_or_else(|| panic!("no service {name}"));
     let seen = || table.backends[place].1.seen()[before[place]..].to_vec();
     if line != "nothing" {
-        wait_for("the request", || !seen().is_empty());
+        block_until("the request", || !seen().is_empty());
     }
     seen()
         .iter()

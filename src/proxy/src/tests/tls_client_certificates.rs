@@ -7,7 +7,7 @@ use rustls::version::{TLS12, TLS13};
 use serde_json::{Value, json};
 
 use super::authority::{Authority, document};
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::http2::Echo;
 use super::tls_front::{Front, NAME, Terms};
 use crate::ListenerOptions;
@@ -99,7 +99,7 @@ fn changing_the_certificate_drains_the_old_connections() {
     let mut gateway = Gateway::start(ListenerOptions::default(), &documents);
     let mut slow = gateway.connect();
     slow.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
-    wait_for("the slow request", || backend.seen().len() == 1);
+    block_until("the slow request", || backend.seen().len() == 1);
     assert_eq!(status(&gateway.get("/")), 200);
     assert_eq!(
         front.noted.last_client().1.as_ref(),
@@ -115,12 +115,12 @@ fn changing_the_certificate_drains_the_old_connections() {
     // Two handshakes used the first certificate, and one of them resumed a session. The handshake
     // with the new certificate did not.
     assert_eq!(front.noted.counts(), (3, 1, 0));
-    wait_for("the end of the idle connection", || {
+    block_until("the end of the idle connection", || {
         front.noted.open.load(Ordering::SeqCst) == 2
     });
     release.send(()).unwrap();
     assert!(slow.response().ends_with("ok"));
-    wait_for("the end of the busy connection", || {
+    block_until("the end of the busy connection", || {
         front.noted.open.load(Ordering::SeqCst) == 1
     });
 
@@ -159,7 +159,7 @@ fn streams_end_over_the_connection_that_they_began_on() {
     let open = || front.noted.open.load(Ordering::SeqCst);
     let mut slow = gateway.connect();
     slow.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhe");
-    wait_for("the slow request's connection", || open() == 1);
+    block_until("the slow request's connection", || open() == 1);
     assert_eq!(status(&gateway.get("/")), 200);
     assert_eq!(front.noted.counts(), (1, 0, 0), "streams share it");
 
@@ -176,7 +176,7 @@ fn streams_end_over_the_connection_that_they_began_on() {
     );
     slow.send("llo");
     assert!(slow.response().contains("hello"));
-    wait_for("the end of the first connection", || open() == 1);
+    block_until("the end of the first connection", || open() == 1);
 
     gateway.put(&[(
         Certificate,
@@ -184,7 +184,7 @@ fn streams_end_over_the_connection_that_they_began_on() {
         document("gateway", &certificates[0], false),
     )]);
     assert_eq!(status(&gateway.get("/")), 200);
-    wait_for("the end of the second connection, which is idle", || {
+    block_until("the end of the second connection, which is idle", || {
         open() == 1
     });
     assert_eq!(front.noted.counts().0, 3);

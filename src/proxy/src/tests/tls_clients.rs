@@ -7,7 +7,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use super::authority::{Authority, Issued, document};
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::secure::{self, Client, HTTP1, client_with, issue};
 use crate::ListenerOptions;
 use crate::config::{ClientAuth, ListenerTlsConfig};
@@ -93,7 +93,7 @@ fn a_required_certificate_must_be_there_and_good() {
         for bad in &bad {
             assert_eq!(ask(&gateway, Some(bad), has_tls13, ""), 0);
         }
-        wait_for("the refusals", || refused() == 3 * (turn as u64 + 1));
+        block_until("the refusals", || refused() == 3 * (turn as u64 + 1));
         assert_eq!(backend.seen().len(), turn);
         assert_eq!(ask(&gateway, Some(&good), has_tls13, FORGED), 200);
         assert_eq!(

@@ -11,7 +11,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, HandshakeKind, NamedGroup};
 
 use super::authority::{Authority, document};
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::secure::{self, Client, HTTP1, client_with, issue};
 use super::tls_clients::{asking, gateway};
 use crate::ListenerOptions;
@@ -179,7 +179,7 @@ fn a_ticket_of_one_listener_opens_no_other() {
             .with_label_values(&["client_certificate"])
             .get()
     };
-    wait_for("the refusals", || refused() == 2);
+    block_until("the refusals", || refused() == 2);
 }
 
 #[test]
@@ -213,11 +213,11 @@ fn a_ticket_expires_with_its_client_certificate() {
     }
     for (_, config) in clients {
         let before = refused();
-        wait_for("the end of the certificate", || {
+        block_until("the end of the certificate", || {
             // Pause, because seconds of back-to-back handshakes would use a whole core.
             std::thread::sleep(std::time::Duration::from_millis(50));
             ask(&gateway, &config, "a.example").1.is_empty()
         });
-        wait_for("the refusal", || refused() > before);
+        block_until("the refusal", || refused() > before);
     }
 }

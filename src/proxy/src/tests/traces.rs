@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status};
 
-use super::gateway::{Backend, Gateway, OK, field, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, service, status};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
 use crate::observe::{Metrics, RequestSinks, TraceOptions, Traces};
@@ -69,7 +69,7 @@ impl Collector {
 
     /// Waits for a span, checks that it is the only one, and returns it.
     fn span(&self) -> Span {
-        wait_for("the span", || !self.spans().is_empty());
+        block_until("the span", || !self.spans().is_empty());
         let spans = self.spans();
         assert_eq!(spans.len(), 1, "{spans:?}");
         spans.into_iter().next().unwrap()
@@ -230,7 +230,7 @@ fn a_span_describes_a_request_with_its_template_captures() {
         (of("service.name"), of("service.instance.id")),
         (Some("edge"), Some("3"))
     );
-    wait_for("the count", || {
+    block_until("the count", || {
         metrics.spans.with_label_values(&["exported"]).get() == 1
     });
 }
@@ -263,7 +263,7 @@ fn a_gateway_error_marks_the_span_as_failed() {
     assert!(span.parent_span_id.is_empty(), "{span:?}");
     // A client error does not mark the span as failed.
     assert_eq!(status(&gateway.get("/nowhere")), 404);
-    wait_for("the other span", || collector.spans().len() == 2);
+    block_until("the other span", || collector.spans().len() == 2);
     let other = &collector.spans()[1];
     assert_eq!(
         (
@@ -362,7 +362,7 @@ fn an_unresponsive_collector_loses_spans_but_no_requests() {
     let backend = Backend::responding(OK);
     let gateway = gateway(&backend, traces);
     let mut client = gateway.connect();
-    wait_for("an export that fails", || {
+    block_until("an export that fails", || {
         client.send("GET /users/1 HTTP/1.1\r\nHost: a\r\n\r\n");
         assert_eq!(status(&client.response()), 200);
         metrics.spans.with_label_values(&["failed"]).get() > 0

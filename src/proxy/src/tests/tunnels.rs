@@ -17,7 +17,7 @@ use tokio_tungstenite::{WebSocketStream, accept_async_with_config, client_async_
 
 use super::frames::{Outcome, Wire, head};
 use super::gateway::{
-    Backend, Client, Gateway, OK, field, read_until, route_to, service, status, wait_for,
+    Backend, Client, Gateway, OK, block_until, field, read_until, route_to, service, status,
 };
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
@@ -157,7 +157,7 @@ pub(super) fn a_websocket_passes_and_outlives_the_table() {
         assert_eq!(gateway.metrics.requests_active.get(), 1);
         converse(socket).await;
     });
-    wait_for("the end of the exchange", || {
+    block_until("the end of the exchange", || {
         gateway.metrics.requests_active.get() == 0
     });
     assert_eq!(status(&gateway.get("/chat")), 404);
@@ -207,7 +207,7 @@ pub(super) fn a_websocket_passes_over_a_stream_of_http2() {
         converse(WebSocketStream::from_raw_socket(upgraded, Role::Client, Some(config())).await)
             .await;
     });
-    wait_for("the end of all exchanges", || {
+    block_until("the end of all exchanges", || {
         gateway.metrics.requests_active.get() == 0
     });
 }
@@ -373,7 +373,7 @@ pub(super) fn other_protocols_pass_and_end_with_either_side() {
     assert!(client.is_closed());
     // The client may keep sending until it also closes its side.
     drop(client);
-    wait_for("the end of the exchange", || {
+    block_until("the end of the exchange", || {
         gateway.metrics.requests_active.get() == 0
     });
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use socket2::{Domain, Socket, Type};
 
-use super::gateway::{Backend, Gateway, OK, refusing, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, refusing, route_to, service, status};
 use super::retries::{GET, body_of};
 use crate::model::Kind::{Route, Service};
 use crate::observe::{AccessLog, Metrics, RequestSinks};
@@ -110,7 +110,7 @@ fn a_silent_endpoint_is_skipped_by_all_workers_until_it_recovers() {
     let attempts = |count: usize| -> Vec<u64> {
         (0..count).for_each(|_| assert_eq!(status(&gateway.request(GET)), 200));
         let read = || std::fs::read_to_string(&path).unwrap();
-        wait_for("the lines", || read().matches('\n').count() >= count);
+        block_until("the lines", || read().matches('\n').count() >= count);
         let lines: Vec<Value> = read()
             .lines()
             .map(|line| serde_json::from_str(line).unwrap())
@@ -131,7 +131,7 @@ fn a_silent_endpoint_is_skipped_by_all_workers_until_it_recovers() {
     while attempts(1) == [1] {}
     assert_eq!(attempts(30), [1; 30], "both workers know");
     let back = silent.responding();
-    wait_for("a probe finds that it is back", || {
+    block_until("a probe finds that it is back", || {
         assert_eq!(attempts(1), [1]);
         !back.seen().is_empty()
     });

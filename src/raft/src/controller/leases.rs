@@ -212,7 +212,7 @@ mod tests {
     use crate::model::{
         Command, CommandBody, EndpointChanges, Name, Operation, Revision, Timestamp, Transaction,
     };
-    use crate::raft::tests::{Cluster, SOON, eventually};
+    use crate::raft::tests::{Cluster, SOON, until};
 
     fn command(body: CommandBody) -> Command {
         Command {
@@ -267,7 +267,7 @@ mod tests {
     async fn a_raft_node_expires_leases_without_a_server() {
         let cluster = Cluster::start(1).await;
         let node = cluster.node(1);
-        eventually("the feature level allows registrations", || {
+        until("the feature level allows registrations", || {
             node.state().feature_level() == FEATURE_LEVEL_MAX
         })
         .await;
@@ -277,7 +277,7 @@ mod tests {
         let state = node.read(Instant::now() + SOON).await.unwrap();
         assert_eq!(state.endpoints().count(), 2);
         let renewed = (source(), "a".to_owned());
-        eventually("a lease expires", || {
+        until("a lease expires", || {
             node.renew_endpoint(renewed.clone());
             node.state().endpoints().count() < 2
         })

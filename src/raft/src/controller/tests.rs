@@ -12,7 +12,7 @@ use super::*;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{EndpointChange, EndpointSource, Name, NodeId, Revision};
 use crate::raft::Node;
-use crate::raft::tests::{Cluster, SOON, eventually};
+use crate::raft::tests::{Cluster, SOON, until};
 
 /// The method of a [`Probe`] that is running.
 #[derive(Clone, Default)]
@@ -94,7 +94,7 @@ impl Probed {
     /// have no report.
     async fn leader(&self) -> (NodeId, Leadership) {
         let mut found = None;
-        eventually("only the leader runs the controller", || {
+        until("only the leader runs the controller", || {
             let is_idle = |id: &NodeId| {
                 matches!(self.activity(*id), Activity::Idle) && self.report(*id).is_none()
             };
@@ -116,7 +116,7 @@ impl Probed {
     async fn depose(&self, id: NodeId, leader: &Leadership) {
         let node = self.cluster.node(id);
         node.hand_over(Instant::now() + SOON).await;
-        eventually("a later term", || node.term() > Some(leader.term())).await;
+        until("a later term", || node.term() > Some(leader.term())).await;
     }
 }
 
@@ -193,7 +193,7 @@ async fn a_controller_is_cancelled_without_a_quorum_and_restarts_with_one() {
         probed.cluster.stop_node(*follower).await;
         probed.probes.remove(follower);
     }
-    eventually("the controller runs without a leader", || {
+    until("the controller runs without a leader", || {
         matches!(probed.activity(id), Activity::Leaderless)
     })
     .await;
@@ -210,7 +210,7 @@ async fn a_write_with_an_old_term_is_refused() {
     let probed = Probed::start().await;
     let (id, old) = probed.leader().await;
     let node = probed.cluster.node(id);
-    eventually("the feature level allows endpoints", || {
+    until("the feature level allows endpoints", || {
         old.states().borrow().feature_level() == FEATURE_LEVEL_MAX
     })
     .await;

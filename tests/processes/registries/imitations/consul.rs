@@ -8,7 +8,7 @@ use http::{Response, Uri};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::super::errors::error_count;
+use super::super::errors::error_counts;
 use super::super::scenario::Scenario;
 use super::super::server::Kind;
 use super::{serve, wait_for_port};
@@ -166,14 +166,17 @@ async fn refusals_of_a_newer_consul_remove_no_endpoint() {
     for (port, (refusal, report)) in (1..).zip(refusals) {
         agent.send_replace(listing(20, &[port]).into());
         wait_for_port(&scenario, port).await;
+        let before = error_counts(&scenario).await;
         agent.send_replace(refusal);
         scenario.wait_for_report(report).await;
+        eventually(&format!("refusal {port} is counted"), || async {
+            let counts = error_counts(&scenario).await;
+            let is_new = |(now, before): (&u64, &u64)| *now > 0 && now != before;
+            counts.iter().zip(&before).any(is_new).then_some(())
+        })
+        .await;
         scenario.stays(1).await;
         wait_for_port(&scenario, port).await;
     }
-    eventually("the errors are counted", || async {
-        (error_count(&scenario).await > 0).then_some(())
-    })
-    .await;
     scenario.finish().await;
 }

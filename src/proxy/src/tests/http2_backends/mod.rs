@@ -17,7 +17,7 @@ use super::frames::{
     block, frame, get as get_head, head,
 };
 use super::gateway::{
-    Backend, Gateway, OK, field, read_until, route_to, service, status, wait_for,
+    Backend, Gateway, OK, block_until, field, read_until, route_to, service, status,
 };
 use super::http2::{block_on, connect, get, h2c, next_head};
 use crate::ListenerOptions;
@@ -119,7 +119,7 @@ fn interim_responses_are_not_mistaken_for_the_final_one() {
                 .with_label_values(&["103"])
                 .get()
         };
-        wait_for("all of them", || counted() == 3 * hints as u64);
+        block_until("all of them", || counted() == 3 * hints as u64);
     }
 }
 
@@ -162,7 +162,7 @@ fn a_request_with_an_upgrade_offer_is_mirrored_normally() {
             "GET / HTTP/1.1\r\nHost: a.example\r\nConnection: Upgrade\r\nUpgrade: TLS/1.2\r\n\r\n",
         );
         assert_eq!(status(&response), 200);
-        wait_for("the copy", || copies.seen().len() > before);
+        block_until("the copy", || copies.seen().len() > before);
         assert_eq!(field(&copies.seen()[before].bytes, "upgrade"), None);
     }
 }

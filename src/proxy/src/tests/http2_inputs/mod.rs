@@ -12,7 +12,7 @@ use super::frames::{
     PRIORITY, PUSH_PROMISE, RST_STREAM, SETTINGS, WINDOW_UPDATE, Wire, block, frame, get, head,
     string,
 };
-use super::gateway::{Backend, Gateway, OK, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until};
 use crate::ListenerOptions;
 use Outcome::{GoAway, Nothing, Reset, Status};
 
@@ -503,7 +503,7 @@ fn a_slow_header_block_times_out() {
                 .with_label_values(&["header_read_timeout"])
                 .get()
         };
-        wait_for("the end of the connection", || ended() == 1);
+        block_until("the end of the connection", || ended() == 1);
         assert_eq!(wire.outcome(STREAM), Nothing);
     }
 }

@@ -46,7 +46,7 @@ fn input_that_is_not_tls_gets_an_error_or_is_closed() {
             rest.is_empty() || rest[0] == 21,
             "{reason}: an alert or nothing: {rest:?}"
         );
-        wait_for(&format!("{reason} for {:?}", &bytes[..5]), || {
+        block_until(&format!("{reason} for {:?}", &bytes[..5]), || {
             failures(&gateway, reason) == before + 1
         });
     }
@@ -77,7 +77,7 @@ fn a_slow_handshake_is_closed_and_holds_its_place_until_then() {
     );
     let mut slow: Vec<_> = (0..2).map(|_| bounded.connect()).collect();
     slow[1].stream.write_all(&[22, 3, 1, 0, 100]).unwrap();
-    wait_for("both handshakes", || {
+    block_until("both handshakes", || {
         bounded.metrics.downstream_connections.get() == 2
     });
     let mut client = open(&bounded, client(&[]), "a.example").unwrap();
@@ -97,7 +97,7 @@ fn a_slow_handshake_is_closed_and_holds_its_place_until_then() {
         &backend,
     );
     let _slow = apart.connect();
-    wait_for("the handshake", || {
+    block_until("the handshake", || {
         apart.metrics.downstream_connections.get() == 1
     });
     assert!(apart.connect().is_closed());
@@ -116,7 +116,7 @@ fn a_drain_lets_a_handshake_end() {
     let backend = Backend::responding(OK);
     let mut gateway = gateway(defaults(), &backend);
     let stream = gateway.connect().stream;
-    wait_for("the handshake", || {
+    block_until("the handshake", || {
         gateway.metrics.downstream_connections.get() == 1
     });
     let handle = gateway.handle.take().unwrap();
@@ -127,7 +127,7 @@ fn a_drain_lets_a_handshake_end() {
             .unwrap()
             .block_on(handle.drain());
     });
-    wait_for("the listener to close", || {
+    block_until("the listener to close", || {
         TcpStream::connect(gateway.address).is_err()
     });
     let mut client = Client::open(stream, &Arc::new(client(&[])), "a.example").unwrap();

@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio_rustls::TlsConnector;
 
 use super::authority::{document, document_with};
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::secure::{
     self, Client, HTTP1, HTTP2, client, client_with, credulous_client, issue, issue_for,
 };
@@ -145,7 +145,7 @@ fn alpn_chooses_the_protocol() {
     );
     // The client and the gateway have no protocol in common.
     assert!(open(&gateway, client(&[b"smtp"]), "a.example").is_err());
-    wait_for("the failure", || failures(&gateway, "incompatible") == 1);
+    block_until("the failure", || failures(&gateway, "incompatible") == 1);
     let off = ListenerOptions {
         tls: Some(Tls::new(&ListenerTlsConfig::default(), false).unwrap()),
         http2: false,
@@ -236,7 +236,7 @@ fn the_name_chooses_the_certificate() {
     ] {
         assert_eq!(shown(&gateway, name), expected, "{name}");
     }
-    wait_for("the refused", || failures(&gateway, "no_certificate") == 3);
+    block_until("the refused", || failures(&gateway, "no_certificate") == 3);
     gateway.put(&[(
         Certificate,
         "default",
@@ -437,7 +437,7 @@ fn the_configured_versions_and_suites_are_used() {
         .unwrap()
         .to_string();
     assert!(error.contains("ProtocolVersion"), "{error}");
-    wait_for("the failure", || failures(&strict, "incompatible") == 1);
+    block_until("the failure", || failures(&strict, "incompatible") == 1);
     assert_eq!(
         status(
             &open(&strict, client(&[HTTP1]), "a.example")

@@ -17,7 +17,7 @@ use rustls::version::{TLS12, TLS13};
 use serde_json::{Value, json};
 
 use super::authority::{Authority, Issued};
-use super::gateway::{Backend, Gateway, OK, field, route_to, service, status, wait_for};
+use super::gateway::{Backend, Gateway, OK, block_until, field, route_to, service, status};
 use super::tls_front::{Front, NAME, Terms};
 use crate::ListenerOptions;
 use crate::model::Kind::{Route, Service};
@@ -89,7 +89,7 @@ fn sessions_are_resumed() {
         let gateway = gateway(front.service("https", &authority));
         for _ in 0..3 {
             assert_eq!(status(&gateway.get("/")), 200);
-            wait_for("the end of the connection", || {
+            block_until("the end of the connection", || {
                 front.noted.open.load(Ordering::SeqCst) == 0
             });
         }
@@ -171,7 +171,7 @@ fn a_truncated_response_does_not_look_complete() {
         );
         let gateway = gateway(front.service("https", &authority));
         let response = gateway.get("/");
-        wait_for("the end of the exchange", || {
+        block_until("the end of the exchange", || {
             gateway.metrics.requests_active.get() == 0
         });
         response
@@ -207,7 +207,7 @@ fn changing_the_ca_drains_the_old_connections() {
     let mut gateway = gateway(front.service("https", &old));
     let mut slow = gateway.connect();
     slow.send("GET /slow HTTP/1.1\r\nHost: a\r\n\r\n");
-    wait_for("the slow request", || backend.seen().len() == 1);
+    block_until("the slow request", || backend.seen().len() == 1);
     // One connection is busy and one is idle.
     assert_eq!(status(&gateway.get("/")), 200);
     assert_eq!(
@@ -233,19 +233,19 @@ fn changing_the_ca_drains_the_old_connections() {
         (3, 1, 0),
         "neither a connection nor a session of before is used"
     );
-    wait_for("the end of the idle connection", || {
+    block_until("the end of the idle connection", || {
         front.noted.open.load(Ordering::SeqCst) == 2
     });
     release.send(()).unwrap();
     assert!(slow.response().ends_with("ok"));
-    wait_for("the end of the busy connection", || {
+    block_until("the end of the busy connection", || {
         front.noted.open.load(Ordering::SeqCst) == 1
     });
 
     // If the only trusted CA did not sign the certificate, old connections must not be reused.
     gateway.put(&[(Service, "s", front.service("https", &new))]);
     assert_eq!(error(&gateway.get("/")).0, "tls_certificate_error");
-    wait_for("the end of all connections", || {
+    block_until("the end of all connections", || {
         front.noted.open.load(Ordering::SeqCst) == 0
     });
     assert_eq!(
@@ -315,7 +315,7 @@ fn no_request_fails_while_settings_change() {
         };
         let seen = backend.seen().len();
         gateway.put(&[(Service, "s", spec)]);
-        wait_for("requests", || backend.seen().len() > seen + 5);
+        block_until("requests", || backend.seen().len() > seen + 5);
     }
     stop.send(()).unwrap();
     assert!(client.join().unwrap() > 100);
@@ -332,11 +332,11 @@ fn an_aborted_request_does_not_look_complete() {
     let gateway = gateway(front.service("https", &authority));
     let mut client = gateway.connect();
     client.send("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nhe");
-    wait_for("the connection", || {
+    block_until("the connection", || {
         front.noted.open.load(Ordering::SeqCst) == 1
     });
     drop(client);
-    wait_for("the end of the connection", || {
+    block_until("the end of the connection", || {
         front.noted.open.load(Ordering::SeqCst) == 0
     });
     assert_eq!(front.noted.cut_off.load(Ordering::SeqCst), 1);
@@ -367,7 +367,7 @@ fn copies_go_over_tls_too() {
         status(&gateway.request("POST /x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi")),
         200
     );
-    wait_for("the copy", || {
+    block_until("the copy", || {
         gateway
             .metrics
             .mirrors

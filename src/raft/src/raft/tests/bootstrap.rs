@@ -33,7 +33,7 @@ async fn a_wiped_node_cannot_rejoin_under_its_id() {
     std::fs::remove_dir_all(cluster.data_dir(3)).unwrap();
     cluster.start_node(3).await;
     let node = cluster.node(3);
-    eventually("the wiped node refuses", || {
+    until("the wiped node refuses", || {
         node.status().bootstrap_failed.is_some()
     })
     .await;
@@ -48,7 +48,7 @@ async fn a_wiped_node_cannot_rejoin_under_its_id() {
     cluster.members.extend([(1, two), (2, one)]);
     cluster.start_node(3).await;
     let node = cluster.node(3);
-    eventually("the wiped node refuses", || {
+    until("the wiped node refuses", || {
         node.status().bootstrap_failed.is_some()
     })
     .await;
@@ -78,7 +78,7 @@ async fn a_wiped_node_cannot_rejoin_while_the_others_start() {
         cluster.start_node(2).await;
         cluster.start_node(1).await;
         let node = cluster.node(2);
-        eventually("the wiped node refuses", || {
+        until("the wiped node refuses", || {
             node.status().bootstrap_failed.is_some()
         })
         .await;
@@ -163,7 +163,7 @@ async fn an_interrupted_bootstrap_resumes() {
     cluster.start_node(2).await;
     cluster.start_node(3).await;
     let first = cluster.node(1);
-    eventually("node 1 has its identity", || first.cluster_id().is_some()).await;
+    until("node 1 has its identity", || first.cluster_id().is_some()).await;
     cluster.stop_node(1).await;
     cluster.stop_node(3).await;
     cluster.start_node(3).await;

@@ -53,7 +53,7 @@ impl WriteStream {
     /// Waits for `count` more writes.
     async fn more(&self, count: u64) {
         let before = self.written.load(Ordering::Relaxed);
-        eventually("writes go on", || {
+        until("writes go on", || {
             self.written.load(Ordering::Relaxed) >= before + count
         })
         .await;
@@ -68,7 +68,7 @@ impl WriteStream {
 /// Waits up to [`FOUND_WITHIN`] for every running node to learn that `victim` has diverged.
 async fn found_everywhere(cluster: &Cluster, victim: NodeId) {
     let started = Instant::now();
-    eventually("every node has found it", || {
+    until("every node has found it", || {
         cluster.running.values().all(|running| {
             let status = running.node.status();
             let of_victim = status
@@ -85,13 +85,13 @@ async fn found_everywhere(cluster: &Cluster, victim: NodeId) {
 /// Checks that the victim has isolated itself and that the other nodes still serve.
 async fn check_sides(cluster: &Cluster, victim: NodeId) {
     let own = cluster.node(victim);
-    eventually("another node leads", || {
+    until("another node leads", || {
         let status = own.status();
         status.leader.is_some_and(|leader| leader != victim) && status.quorum
     })
     .await;
     // One peer is enough to detect a difference, but two are needed to know which node is wrong.
-    eventually("the metric shows", || {
+    until("the metric shows", || {
         cluster.running[&victim].metrics.raft_stands_aside.get() == 1
     })
     .await;
@@ -103,7 +103,7 @@ async fn check_sides(cluster: &Cluster, victim: NodeId) {
         running.node.read(Instant::now() + SOON).await.unwrap();
         // Until the third node reports its digest, it is unknown which of the two differing nodes
         // is wrong.
-        eventually(&format!("node {id} knows which node diverged"), || {
+        until(&format!("node {id} knows which node diverged"), || {
             let status = running.node.status();
             let diverged = status
                 .members
@@ -136,7 +136,7 @@ async fn a_diverged_learner_is_found_through_its_voter() {
         .tamper
         .store(true, Ordering::Relaxed);
     let started = Instant::now();
-    eventually("every node knows", || {
+    until("every node knows", || {
         let is_known = |running: &Running| running.node.status().members[3].diverged.is_some();
         cluster.running.values().all(is_known)
             && cluster.running[&victim].metrics.raft_stands_aside.get() == 1
@@ -180,7 +180,7 @@ async fn a_diverged_follower_is_detected_and_starts_no_election() {
                 .values()
                 .map(|running| running.node.status().last_log_index)
         };
-        eventually("all hold the same log", || last().min() == last().max()).await;
+        until("all hold the same log", || last().min() == last().max()).await;
         cluster.stop_node(leader).await;
         let next = cluster.leader().await;
         assert_ne!(next, victim);
@@ -205,7 +205,7 @@ async fn a_diverged_follower_is_detected_and_starts_no_election() {
             .values()
             .map(|running| running.node.status().last_log_index)
     };
-    eventually("the victim has the entry", || last().min() == last().max()).await;
+    until("the victim has the entry", || last().min() == last().max()).await;
     cluster.stop_node(leader).await;
     cluster.start_node(third).await;
     sleep(RaftSettings::default().election_timeout_max * 6).await;
@@ -381,7 +381,7 @@ async fn thousands_of_writes_a_restart_and_a_snapshot_raise_no_alarm() {
             member.reachable && member.revision == Some(revision) && member.lag_entries == 0
         })
     };
-    eventually("all have heard of all", || {
+    until("all have heard of all", || {
         cluster.running.values().all(compared)
     })
     .await;

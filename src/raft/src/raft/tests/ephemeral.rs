@@ -45,7 +45,7 @@ async fn ephemeral_ids_come_from_a_counter_and_leave_no_record() {
     for round in 0..3 {
         assert_eq!(cluster.add_ephemeral(10 + round).await, FIRST + round);
         cluster.stop_node(10 + round).await;
-        eventually("it has left", || member_ids(&voter) == [1]).await;
+        until("it has left", || member_ids(&voter) == [1]).await;
         sizes.insert(voter.state().records().count());
     }
     assert_eq!(
@@ -89,7 +89,7 @@ async fn a_silent_node_blocks_nothing_and_a_new_leader_restarts_its_timer() {
     cluster.kill(10).await;
     let old = cluster.leader().await;
     let node = cluster.node(old);
-    eventually("it is silent", || node.shared().is_silent(FIRST)).await;
+    until("it is silent", || node.shared().is_silent(FIRST)).await;
     let members = node.wait_live(Revision(0), soon()).await;
     assert!(
         !members[3].live && members.iter().all(MemberLive::is_settled),
@@ -107,7 +107,7 @@ async fn a_silent_node_blocks_nothing_and_a_new_leader_restarts_its_timer() {
         .unwrap();
     // Another election must not leave the default in charge.
     (1..=3).for_each(|id| cluster.node(id).set_ephemeral_timeout(TIMEOUT));
-    eventually("it is removed", || member_ids(&node) == [1, 2, 3]).await;
+    until("it is removed", || member_ids(&node) == [1, 2, 3]).await;
     assert!(started.elapsed() >= TIMEOUT);
     cluster.stop().await;
 }
@@ -131,7 +131,7 @@ async fn a_node_that_never_received_a_membership_learns_of_its_removal() {
         .identity
         .join(voter.shared().identity.cluster_id().unwrap(), FIRST);
     drop(held);
-    eventually("it knows", || shared.removed.borrow().is_some()).await;
+    until("it knows", || shared.removed.borrow().is_some()).await;
     assert!(shared.tiers.voters().is_empty());
     cluster.stop().await;
 }
@@ -238,7 +238,7 @@ async fn a_removed_node_keeps_its_state_and_does_not_join_another_cluster() {
     let successor = start::start(options, start::Kind::Rejoining(&removed.shared()))
         .await
         .unwrap();
-    eventually("it has joined", || successor.node_id() != 0).await;
+    until("it has joined", || successor.node_id() != 0).await;
     assert_eq!(successor.identity.cluster_text(), removed.cluster_id());
     assert_eq!(member_ids(&other.node(1)), [1, FIRST]);
     successor.shutdown().await;

@@ -8,7 +8,7 @@ async fn a_node_whose_disk_fails_leaves_raft_and_the_others_continue() {
     let revision = put_at(&cluster.node(1), "orders", "before").await;
     cluster.all_at(revision).await;
     // Wait for the cluster's own first command, so that this command does not hit the broken disk.
-    eventually("the first feature level", || {
+    until("the first feature level", || {
         cluster.node(1).state().feature_level() > 0
     })
     .await;
@@ -33,7 +33,7 @@ async fn a_node_whose_disk_fails_leaves_raft_and_the_others_continue() {
         ),
         "{lost:?}"
     );
-    eventually("the failure shows", || {
+    until("the failure shows", || {
         node.status().storage_failed.is_some()
     })
     .await;
@@ -97,7 +97,7 @@ async fn an_unexpected_exit_of_the_core_is_reported() {
     put_at(&node, "orders", "before").await;
     // Simulate a panic in the core: it exits although the node was not asked to stop.
     node.end_core().await;
-    eventually("the end shows", || node.status().storage_failed.is_some()).await;
+    until("the end shows", || node.status().storage_failed.is_some()).await;
     assert!(!node.status().quorum);
     let refused = node
         .propose(

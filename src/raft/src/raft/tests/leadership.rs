@@ -78,7 +78,7 @@ async fn leadership_is_handed_over_under_writes() {
     }
     for _ in 0..5 {
         let before = written.load(Ordering::Relaxed);
-        eventually("writes go on", || {
+        until("writes go on", || {
             written.load(Ordering::Relaxed) >= before + 16
         })
         .await;
@@ -105,7 +105,7 @@ async fn without_a_quorum_nothing_is_applied_and_nothing_is_read() {
         cluster.stop_node(id).await;
     }
     let node = cluster.node(leader);
-    eventually("the quorum is missed", || !node.status().quorum).await;
+    until("the quorum is missed", || !node.status().quorum).await;
     assert_eq!(
         node.status().leader,
         None,
@@ -137,7 +137,7 @@ async fn without_a_quorum_nothing_is_applied_and_nothing_is_read() {
     cluster.stop_node(leader).await;
     cluster.start_node(follower).await;
     let node = cluster.node(follower);
-    eventually("the members are known", || node.status().members.len() == 3).await;
+    until("the members are known", || node.status().members.len() == 3).await;
     let status = node.status();
     assert!(status.leader.is_none() && !status.quorum, "{status:?}");
     for member in status.members.iter().filter(|member| member.id != follower) {
@@ -166,7 +166,7 @@ async fn a_node_that_no_leader_reaches_knows_that_it_is_behind() {
         .start_as(moved, Some(moved), BTreeMap::new(), None, listener)
         .await;
     let node = cluster.node(moved);
-    eventually("it knows", || {
+    until("it knows", || {
         let status = node.status();
         let own = status.members.iter().find(|member| member.id == moved);
         status.committed_index >= status.applied_index + 20

@@ -15,7 +15,7 @@ impl Cluster {
 
     pub(super) async fn start_learner(&mut self, label: u64, listener: TcpListener) {
         let is_raised = |running: &Running| running.node.state().feature_level() >= SCALE_LEVEL;
-        eventually("the level is raised", || {
+        until("the level is raised", || {
             self.running.values().any(is_raised)
         })
         .await;
@@ -31,7 +31,7 @@ impl Cluster {
 
     pub(super) async fn joined(&self, label: u64) -> NodeId {
         let node = self.node(label);
-        eventually("the learner has a voter and a leader", || {
+        until("the learner has a voter and a leader", || {
             node.has_leader() && node.shared().member_reports.voter().is_some()
         })
         .await;
@@ -51,7 +51,7 @@ async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
         let voters = cluster.running.iter().filter(|(_, it)| has_learner(it));
         voters.map(|(id, _)| *id).collect::<Vec<_>>()
     };
-    eventually("one voter has the learner", || {
+    until("one voter has the learner", || {
         attached_to(&cluster).len() == 1
     })
     .await;
@@ -62,7 +62,7 @@ async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
                 .iter()
                 .all(|it| it.reachable && it.revision == Some(revision))
     };
-    eventually("every voter knows every member", || {
+    until("every voter knows every member", || {
         (1..=3).all(|id| shows_all(cluster.node(id)))
     })
     .await;
@@ -80,7 +80,7 @@ async fn a_learner_talks_to_one_voter_and_switches_if_that_one_fails() {
     let first = attached_to(&cluster)[0];
     cluster.stop_node(first).await;
     cluster.stop_node(5).await;
-    eventually("the learner knows which members are gone", || {
+    until("the learner knows which members are gone", || {
         let status = learner.status();
         let silent = status.members.iter().filter(|it| !it.reachable);
         status.quorum && silent.map(|it| it.id).eq([first, 5])
@@ -136,7 +136,7 @@ async fn a_slow_learner_does_not_keep_the_log_from_being_purged() {
         assert!(revision.0 < 300, "not purged: {:?}", leader.status());
         revision = put_at(&leader, "large", &format!("{}{large}", revision.0)).await;
     }
-    eventually("the learner gets a snapshot", || {
+    until("the learner gets a snapshot", || {
         cluster.running[&2].metrics.raft_snapshots_installed.get() > 0
     })
     .await;
@@ -176,13 +176,13 @@ async fn snapshots_go_to_four_learners_at_a_time() {
         (2..8).filter(has_more).count()
     };
     // A transfer ends once the rest of its 18 MB or more is in buffers, which hold less than half.
-    eventually("one learner has half of the snapshot", || {
+    until("one learner has half of the snapshot", || {
         let (begun, has_half) = (beyond(0), beyond(9_000_000) > 0);
         assert!(has_half || begun <= 4, "{begun} transfers");
         has_half
     })
     .await;
-    eventually("a fifth learner gets its turn", || beyond(0) > 4).await;
+    until("a fifth learner gets its turn", || beyond(0) > 4).await;
     links.abort_all();
     cluster.stop().await;
 }

@@ -89,12 +89,12 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     cluster.join(4, None, Some(follower)).await;
-    eventually("the new node has everything", || {
+    until("the new node has everything", || {
         cluster.node(4).state().revision() == Revision(1)
     })
     .await;
     // The core updates its metrics slightly later than the state machine.
-    eventually("it knows the members", || {
+    until("it knows the members", || {
         cluster.roles(4) == (vec![1, 2, 3], vec![4])
     })
     .await;
@@ -123,7 +123,7 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
         cluster.change(follower, MemberChange::Remove(4)).await,
         Ok(())
     );
-    eventually("the removed node knows", || {
+    until("the removed node knows", || {
         cluster.node(4).status().removed.is_some()
     })
     .await;
@@ -173,7 +173,7 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
     cluster
         .start_as(4, None, BTreeMap::new(), None, listener)
         .await;
-    eventually("the removed node hears it again", || {
+    until("the removed node hears it again", || {
         cluster.node(4).status().removed.is_some()
     })
     .await;
@@ -193,7 +193,7 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
     cluster.join(5, Some(4), Some(1)).await;
     assert!(cluster.refuses(5).await.contains("IDs are never reused"));
     cluster.join(6, None, Some(1)).await;
-    eventually("another node joins", || cluster.node(6).node_id() == 5).await;
+    until("another node joins", || cluster.node(6).node_id() == 5).await;
     cluster.stop().await;
 }
 
@@ -207,7 +207,7 @@ async fn a_node_that_waits_is_added_by_any_member() {
         .add_member(&address, Some(7), Instant::now() + SOON)
         .await;
     assert_eq!(id, Ok(7));
-    eventually("it knows its id and its cluster", || {
+    until("it knows its id and its cluster", || {
         cluster.node(4).node_id() == 7 && cluster.roles(4).1 == [7]
     })
     .await;
@@ -242,7 +242,7 @@ async fn a_learner_that_never_catches_up_can_be_removed() {
     let node = cluster.node(leader);
     // A learner that has not been polled yet also counts as unreachable, but a response in flight
     // could still make it reachable.
-    eventually("the learner is a member that answers", || {
+    until("the learner is a member that answers", || {
         node.status()
             .members
             .get(3)
@@ -250,7 +250,7 @@ async fn a_learner_that_never_catches_up_can_be_removed() {
     })
     .await;
     cluster.stop_node(4).await;
-    eventually("the learner is known to be away", || {
+    until("the learner is known to be away", || {
         !node.status().members[3].reachable
     })
     .await;
@@ -289,7 +289,7 @@ async fn a_node_with_a_lost_disk_is_refused_and_replaced_as_its_error_advises() 
         Ok(())
     );
     cluster.join(4, None, Some(other)).await;
-    eventually("the new node is in", || cluster.node(4).node_id() == 4).await;
+    until("the new node is in", || cluster.node(4).node_id() == 4).await;
     assert_eq!(cluster.change(4, MemberChange::Promote(4)).await, Ok(()));
     let voters: Vec<NodeId> = (1..=4).filter(|id| *id != lost).collect();
     assert_eq!(cluster.roles(4), (voters, vec![]));
@@ -331,7 +331,7 @@ async fn a_change_that_would_leave_no_majority_is_refused() {
         Ok(())
     );
     assert_eq!(cluster.leader().await, other);
-    eventually("the old leader knows", || {
+    until("the old leader knows", || {
         cluster.node(leader).status().removed.is_some()
     })
     .await;
@@ -348,7 +348,7 @@ async fn a_change_that_would_leave_no_majority_is_refused() {
 async fn leadership_moves_to_the_requested_voter() {
     let mut cluster = Cluster::start(3).await;
     cluster.join(4, None, Some(1)).await;
-    eventually("the learner is in", || cluster.node(4).node_id() == 4).await;
+    until("the learner is in", || cluster.node(4).node_id() == 4).await;
     for round in 0..6 {
         let target = cluster.leader().await % 3 + 1;
         let mut tries = Vec::new();
@@ -391,7 +391,7 @@ async fn an_abandoned_joint_configuration_is_finished() {
     core.append_membership(joint, Payload::Blank, [])
         .await
         .unwrap();
-    eventually("the change is finished", || {
+    until("the change is finished", || {
         cluster.roles(leader) == (rest.iter().copied().collect(), vec![gone])
     })
     .await;
@@ -493,7 +493,7 @@ async fn a_change_returns_only_once_the_called_node_reflects_it() {
         cluster.start_node(id).await;
         cluster.running[&id].brake.send_replace(id == 3);
     }
-    eventually("the new cluster has its level", || {
+    until("the new cluster has its level", || {
         cluster.node(1).state().feature_level() == FEATURE_LEVEL_MAX
     })
     .await;
@@ -510,7 +510,7 @@ async fn a_change_returns_only_once_the_called_node_reflects_it() {
             (raised, late.state().feature_level())
         })
     };
-    eventually("the majority has applied it", || {
+    until("the majority has applied it", || {
         index() > before || raise.is_finished()
     })
     .await;
@@ -541,7 +541,7 @@ async fn a_change_returns_only_once_the_called_node_reflects_it() {
             )
         })
     };
-    eventually("the others have changed", || {
+    until("the others have changed", || {
         cluster.roles(1) == (vec![1, 2], vec![3])
     })
     .await;

@@ -18,6 +18,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftgate_testing::ports::reserve_port;
+use raftgate_testing::wait::eventually;
+pub(crate) use raftgate_testing::wait::until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -104,17 +107,11 @@ impl Cluster {
     }
 
     async fn prepare(size: u64) -> Cluster {
-        let mut listeners = Vec::new();
-        let mut members = BTreeMap::new();
-        for id in 1..=size {
-            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            members.insert(id, listener.local_addr().unwrap().to_string());
-            listeners.push(listener);
-        }
+        let members = (1..=size).map(|id| (id, reserve_port().to_string()));
         Cluster {
             directory: tempfile::tempdir().unwrap(),
             name: "test",
-            members,
+            members: members.collect(),
             running: BTreeMap::new(),
             identities: BTreeMap::new(),
             settings: RaftSettings::default(),
@@ -225,7 +222,7 @@ impl Cluster {
                 .find(leads)
                 .map(|running| running.node.node_id())
         };
-        eventually("a leader", || found().is_some()).await;
+        until("a leader", || found().is_some()).await;
         found().unwrap()
     }
 
@@ -238,7 +235,7 @@ impl Cluster {
         };
         // Some entries, such as a feature-level change, modify the state without creating a revision.
         // A node publishes such a state shortly before its index, so both have to settle.
-        eventually("all nodes have one digest at one index", || {
+        until("all nodes have one digest at one index", || {
             let states: Vec<_> = self
                 .running
                 .values()
@@ -259,24 +256,9 @@ impl Cluster {
     }
 }
 
-/// Binds an address that a node has just released, retrying until it is free.
+/// Listens on a reserved port, once the node that used it before has closed its socket.
 async fn bind(address: &str) -> TcpListener {
-    let deadline = Instant::now() + SOON;
-    loop {
-        match TcpListener::bind(address).await {
-            Ok(listener) => return listener,
-            Err(error) => assert!(Instant::now() < deadline, "{address}: {error}"),
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
-pub(crate) async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {description}");
-        sleep(Duration::from_millis(10)).await;
-    }
+    eventually(address, || async { TcpListener::bind(address).await.ok() }).await
 }
 
 fn key(name: &str) -> ResourceKey {
@@ -367,7 +349,7 @@ async fn three_nodes_form_a_cluster_and_write_and_read_anywhere() {
         }
     }
     cluster.all_at(Revision(3)).await;
-    eventually("every node sees every member", || {
+    until("every node sees every member", || {
         cluster.running.values().all(|running| {
             let status = running.node.status();
             let member_fine = |member: &MemberStatus| {
@@ -534,7 +516,7 @@ async fn waiting_for_live_reports_late_and_unresponsive_members() {
 
     cluster.stop_node(2).await;
     let node = cluster.node(1);
-    eventually("node 2 is known to be silent", || {
+    until("node 2 is known to be silent", || {
         !node.status().members[1].reachable
     })
     .await;

@@ -64,7 +64,7 @@ async fn election_commit_failover_and_join_work_over_tls() {
     cluster
         .start_as(4, Some(4), BTreeMap::new(), join, listener)
         .await;
-    eventually("the new node has everything", || {
+    until("the new node has everything", || {
         cluster.node(4).state().revision() == Revision(4)
     })
     .await;
@@ -146,7 +146,7 @@ async fn tls_and_ca_mismatches_are_detected_and_counted() {
     ];
     for (id, place, reason) in expected {
         let counted = || tls_failures(&cluster.running[&id], place, reason) > 0;
-        eventually(&format!("node {id} counts {place} {reason}"), counted).await;
+        until(&format!("node {id} counts {place} {reason}"), counted).await;
     }
     assert!(
         cluster
@@ -180,39 +180,4 @@ async fn idle_connections_do_not_lock_a_peer_out() {
     assert!(tls_failures(&cluster.running[&1], "peer_in", "crowded") > 0);
     drop(silent);
     cluster.stop().await;
-}
-
-/// Checks that commits succeed with both transports, and prints their latency.
-#[expect(clippy::print_stdout, reason = "a measurement is for reading")]
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commit_latency_with_and_without_tls() {
-    let pki = Pki::new();
-    let mut notes = Vec::new();
-    for is_secured in [false, true] {
-        let mut cluster = Cluster::prepare(3).await;
-        for id in 1..=3 {
-            if is_secured {
-                cluster.identities.insert(id, identity(&pki, id));
-            }
-            cluster.start_node(id).await;
-        }
-        let leader = cluster.leader().await;
-        let mut times = Vec::new();
-        for number in 0..100 {
-            let started = Instant::now();
-            put_at(&cluster.node(leader), "orders", &number.to_string()).await;
-            times.push(started.elapsed());
-        }
-        times.sort();
-        notes.push(format!(
-            "TLS {is_secured}: median {:?}, 90 % {:?}",
-            times[50], times[90]
-        ));
-        cluster.all_at(Revision(100)).await;
-        cluster.stop().await;
-    }
-    println!(
-        "100 commits one after the other at the leader of three: {}",
-        notes.join("; ")
-    );
 }

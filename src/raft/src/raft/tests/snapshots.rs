@@ -142,7 +142,7 @@ impl Receiving {
 
     /// Checks that the node still works with its previous state and has no temporary files.
     async fn check(&self) {
-        eventually("no temporary file is left", || self.temporary_files() == 0).await;
+        until("no temporary file is left", || self.temporary_files() == 0).await;
         let node = self.cluster.node(1);
         let state = node.read(Instant::now() + SOON).await.unwrap();
         assert_eq!(
@@ -243,7 +243,7 @@ async fn a_snapshot_whose_sender_dies_gives_way_to_the_next_one() {
                 .await
                 .unwrap();
         }
-        eventually("it arrives", || receiving.temporary_files() == 1).await;
+        until("it arrives", || receiving.temporary_files() == 1).await;
         // Only one snapshot is received at a time, which bounds the disk space in use.
         let error = receiving
             .send(receiving.head.clone(), &receiving.bytes)
@@ -271,7 +271,7 @@ async fn a_snapshot_whose_sender_dies_gives_way_to_the_next_one() {
 async fn a_snapshot_of_committed_entries_is_acknowledged_only_once_they_are_durable() {
     let receiving = Receiving::start().await;
     let running = &receiving.cluster.running[&1];
-    eventually("the last entry of the bootstrap", || {
+    until("the last entry of the bootstrap", || {
         running.node.applied().borrow().state.feature_level() == FEATURE_LEVEL_MAX
     })
     .await;
@@ -307,7 +307,7 @@ async fn a_snapshot_of_committed_entries_is_acknowledged_only_once_they_are_dura
         Some(last),
     );
     let appended = tokio::spawn(async move { core.append_entries(request).await });
-    eventually("the entries are applied", || {
+    until("the entries are applied", || {
         running.node.status().applied_index == last.index
     })
     .await;
