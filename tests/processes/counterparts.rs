@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, bare};
+use crate::harness::bare;
 
 /// A process that is killed when the test ends.
 pub(crate) struct Running(Child);

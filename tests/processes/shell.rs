@@ -7,12 +7,15 @@ use crate::harness::{Cluster, bare};
 
 /// Shell helpers for every script. `on_terminal COMMAND` runs a command in a pseudo-terminal, and
 /// `soon COMMAND` retries it until it succeeds. Background jobs are killed when the script ends.
-const PRELUDE: &str = concat!(include_str!("../cluster.sh"), r#"
+const PRELUDE: &str = concat!(
+    include_str!("../cluster.sh"),
+    r#"
 exec 2>&1
 trap 'kill $(jobs -p) 2>/dev/null; wait' EXIT
 on_terminal() { script -qec "$*" /dev/null; }
 soon() { within 45 "$@" || exit 99; }
-"#);
+"#
+);
 
 /// Runs `script` under `wrapper` in the cluster's directory, with the first node as its server.
 /// Returns the exit code and output.

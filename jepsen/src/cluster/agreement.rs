@@ -1,11 +1,12 @@
 //! Waits until the members agree on a leader and a table.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftgate_testing::wait::Deadline;
 
-use super::{Cluster, POLL_INTERVAL};
+use super::Cluster;
 
 /// The revision and digest of a served table.
 type Table = (u64, String);
@@ -38,17 +39,16 @@ impl Cluster {
         time_limit: Duration,
         mut agree: impl FnMut(&Tables) -> bool,
     ) -> Result<(), String> {
-        let deadline = Instant::now() + time_limit;
+        let deadline = Deadline::after(time_limit);
         loop {
             let result = match self.tables().await {
                 Ok(tables) if agree(&tables) => self.check_ready().await,
                 Ok(tables) => Err(format!("nodes serve different tables: {tables:?}")),
                 Err(missing) => Err(missing),
             };
-            if result.is_ok() || Instant::now() > deadline {
+            if result.is_ok() || !deadline.wait().await {
                 return result;
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

@@ -48,6 +48,15 @@ impl Deadline {
             .unwrap_or_else(|| panic!("not within {:?}: {failure}", self.limit))
     }
 
+    /// Sleeps until the next attempt. Returns false after the deadline.
+    pub async fn wait(&self) -> bool {
+        let Some(interval) = self.interval() else {
+            return false;
+        };
+        tokio::time::sleep(interval).await;
+        true
+    }
+
     /// Sleeps until the next attempt. Panics with `failure` after the deadline.
     pub fn pause(&self, failure: impl Display) -> tokio::time::Sleep {
         tokio::time::sleep(self.interval_or_panic(failure))
@@ -69,7 +78,9 @@ pub async fn within<T, F: Future<Output = Option<T>>>(
         if let Some(value) = poll().await {
             return Some(value);
         }
-        tokio::time::sleep(deadline.interval()?).await;
+        if !deadline.wait().await {
+            return None;
+        }
     }
 }
 

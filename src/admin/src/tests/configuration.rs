@@ -1,7 +1,6 @@
 //! Tests configurations that are too large for one transaction.
 
 use std::io;
-use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;

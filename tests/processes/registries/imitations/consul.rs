@@ -8,7 +8,7 @@ use http::{Response, Uri};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-use super::super::errors::error_counts;
+use super::super::errors::{error_count, error_counts};
 use super::super::scenario::Scenario;
 use super::super::server::Kind;
 use super::{serve, wait_for_port};

@@ -25,7 +25,7 @@ use crate::model::path::{self, PathError};
 use crate::upstream::ClientBody;
 
 /// The listener, host and path of a request that passed validation.
-pub(super) struct Admitted<'c> {
+pub(crate) struct Admitted<'c> {
     /// The options of the listener that accepts the request.
     pub(super) options: &'c ListenerOptions,
     pub(super) authority: Authority,

@@ -14,7 +14,7 @@ use http::header::{REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 
 use self::counters::{Counters, Labels, method_label};
-use self::trace::{self, TraceParent};
+use self::trace::TraceParent;
 use super::forward::outcome::{Outcome, is_unavailable, note_call};
 use super::forward::overload::note_outcome;
 use crate::connection::ClientConnection;

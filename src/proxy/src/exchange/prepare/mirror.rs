@@ -152,7 +152,7 @@ fn begin(
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = head.uri.clone();
     *request.headers_mut() = head.headers.clone();
-    if is_call {
+    if matched.rule.is_grpc() {
         request
             .headers_mut()
             .insert(TE, HeaderValue::from_static("trailers"));

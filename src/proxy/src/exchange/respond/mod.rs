@@ -106,7 +106,7 @@ pub(super) fn show_error_page(
 }
 
 /// The headers of a response and the source of its body.
-pub(super) struct Reply {
+pub(crate) struct Reply {
     pub(super) head: Response<()>,
     pub(super) content: Content,
 }
