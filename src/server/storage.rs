@@ -10,7 +10,7 @@ use raftgate_base::observe::Metrics;
 use raftgate_base::tls::PeerTls;
 use raftgate_model::NodeId;
 use raftgate_model::limits::FEATURE_LEVEL_MAX;
-use raftgate_raft::raft::{Ephemeral, Replacement, Transport};
+use raftgate_raft::raft::{Ephemeral, Replacement, ReplacementError, Transport};
 use raftgate_raft::store::{self, DirectoryLock, IdentityFile, OpenError, Opened, StoreOptions};
 use tokio::net::TcpListener;
 use tokio::task;
@@ -114,10 +114,10 @@ async fn replacement(
     listener: io::Result<TcpListener>,
     identity: Option<Arc<PeerTls>>,
 ) -> Replacement {
-    let listener = listener.map_err(|error| format!("the peer socket: {error}"))?;
-    let opened = storage.ok_or("this node is stopping")?.open(None).await;
+    let listener = listener.map_err(ReplacementError::Socket)?;
+    let opened = storage.ok_or(ReplacementError::Stopping)?.open(None).await;
     Ok((
-        opened.map_err(|error| error.to_string())?,
+        opened.map_err(|error| ReplacementError::Store(error.into()))?,
         transport(listener, identity),
     ))
 }

@@ -22,7 +22,7 @@ pub use super::kinds::discovery::spec::*;
 pub use super::kinds::grpc_route::{parse_grpc_route, read_grpc_route};
 pub use super::kinds::policy::compression::{Compression, ContentCoding};
 pub use super::kinds::policy::error_pages::ErrorPage;
-pub use super::kinds::policy::jwk::{Jwk, KeyMaterial};
+pub use super::kinds::policy::jwk::{Jwk, JwkError, KeyMaterial};
 pub use super::kinds::policy::jwt::*;
 pub use super::kinds::policy::networks::{Networks, canonical_network, client_network};
 pub use super::kinds::policy::parse_policy;

@@ -49,7 +49,7 @@ mod timers;
 
 pub use self::membership::MemberChange;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};
-pub use ephemeral::{Ephemeral, Replacement};
+pub use ephemeral::{Ephemeral, Replacement, ReplacementError};
 pub use error::{MemberError, NotAppliedKind, ProposeError, ReadError, StartError};
 pub use inspection::Inspector;
 pub use node::Node;

@@ -8,6 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use hickory_proto::op::{Message, MessageType, ResponseCode};
 use hickory_proto::rr::rdata::tsig::TsigError;
 use hickory_proto::rr::{TSigVerifier, TSigner};
+use hickory_proto::serialize::binary::DecodeError;
+use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::model::Timestamp;
@@ -52,59 +54,73 @@ pub async fn exchange(
     exchanged.await.unwrap_or_else(timed_out)
 }
 
+/// The reason why a response cannot be used.
+#[derive(Debug, Error)]
+pub enum ResponseError {
+    /// It is not a DNS message.
+    #[error("the response is malformed: {0}")]
+    Malformed(DecodeError),
+    /// The request was signed, but the response is not.
+    #[error("the response is not signed: the server may not support keys (TSIG)")]
+    Unsigned,
+    /// Its signature does not match.
+    #[error("the response has an invalid signature: {0}")]
+    Forged(Box<dyn std::error::Error + Send + Sync>),
+    /// The server responded with BADKEY.
+    #[error("the server does not know the key: check `keyName` and `keyAlgorithm`")]
+    UnknownKey,
+    /// The server responded with BADTIME.
+    #[error("the server's clock differs by more than {CLOCK_SKEW_MAX}s")]
+    Clock,
+    /// The server reported another error about the request's signature.
+    #[error("the server rejected the signature; check `keySecret`")]
+    WrongSecret,
+    /// The server reported a failure other than a missing name.
+    #[error("the DNS server responded with {0}")]
+    Code(ResponseCode),
+    /// Its ID or question differs from the request's.
+    #[error("the response is for another query")]
+    OtherQuery,
+    /// The server omitted records.
+    #[error("the response is truncated")]
+    Truncated,
+}
+
 /// Parses the response to `request`, and checks that it is authentic, complete and not an error.
 pub fn read_response(
     request: &Message,
     bytes: &[u8],
     verifier: Option<TSigVerifier>,
-) -> Result<Message, String> {
-    let response =
-        Message::from_vec(bytes).map_err(|error| format!("the response is malformed: {error}"))?;
+) -> Result<Message, ResponseError> {
+    let response = Message::from_vec(bytes).map_err(ResponseError::Malformed)?;
     if let Some(mut verifier) = verifier {
-        match response
-            .signature()
-            .ok_or("the response is not signed: the server may not support keys (TSIG)")?
-            .data
-            .error
-        {
-            None => drop(
-                verifier
-                    .verify(bytes)
-                    .map_err(|error| format!("the response has an invalid signature: {error}"))?,
-            ),
-            Some(TsigError::BadKey) => {
-                return Err(
-                    "the server does not know the key: check `keyName` and `keyAlgorithm`".into(),
-                );
-            }
-            Some(TsigError::BadTime) => {
-                return Err(format!(
-                    "the server's clock differs by more than {CLOCK_SKEW_MAX}s"
-                ));
-            }
-            Some(_) => return Err("the server rejected the signature; check `keySecret`".into()),
+        let signature = response.signature().ok_or(ResponseError::Unsigned)?;
+        match signature.data.error {
+            None => {}
+            Some(TsigError::BadKey) => return Err(ResponseError::UnknownKey),
+            Some(TsigError::BadTime) => return Err(ResponseError::Clock),
+            Some(_) => return Err(ResponseError::WrongSecret),
         }
+        verifier
+            .verify(bytes)
+            .map_err(|error| ResponseError::Forged(error.into()))?;
     }
     if !matches!(
         response.response_code,
         ResponseCode::NoError | ResponseCode::NXDomain
     ) {
-        return Err(format!(
-            "the DNS server responded with {}",
-            response.response_code
-        ));
+        return Err(ResponseError::Code(response.response_code));
     }
     if response.message_type != MessageType::Response
         || response.id != request.id
         || response.queries != request.queries
     {
-        return Err("the response is for another query".into());
+        return Err(ResponseError::OtherQuery);
     }
     if response.truncation {
-        Err("the response is truncated".into())
-    } else {
-        Ok(response)
+        return Err(ResponseError::Truncated);
     }
+    Ok(response)
 }
 
 #[cfg(test)]
@@ -148,6 +164,7 @@ mod tests {
             response.set_signature(context.sign(&response.to_vec().unwrap()).unwrap());
         }
         read_response(&request, &response.to_vec().unwrap(), verifier)
+            .map_err(|error| error.to_string())
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
+use thiserror::Error;
 
 use crate::spec::SignatureAlgorithm::{
     self, ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512,
@@ -38,12 +39,38 @@ pub enum KeyMaterial {
     Ed25519(Vec<u8>),
 }
 
+/// The reason why a key cannot verify tokens.
+#[derive(Debug, Error)]
+pub enum JwkError {
+    /// The key is not for signatures.
+    #[error("`use` must be \"sig\"")]
+    Use,
+    /// An Ed25519 key is malformed.
+    #[error("`x` must be 32 bytes in base64url")]
+    Edwards,
+    /// The type or curve is not supported.
+    #[error("`kty` must be RSA, EC with `crv` P-256 or P-384, or OKP with `crv` Ed25519")]
+    Type,
+    /// The algorithm does not match the type.
+    #[error("`alg` must be a signature algorithm for this type of key")]
+    Algorithm,
+    /// An RSA modulus is malformed, too short or too long.
+    #[error("`n` must be a modulus of 2048 to 8192 bits in base64url")]
+    Modulus,
+    /// An RSA exponent is malformed.
+    #[error("`e` must be an exponent in base64url")]
+    Exponent,
+    /// A point on a curve is malformed.
+    #[error("`x` and `y` must be base64url-encoded coordinates on the curve")]
+    Point,
+}
+
 impl Jwk {
-    /// Reads one JWKS entry, or returns the reason why the entry cannot be used to verify tokens.
-    pub fn read(key: &Value) -> Result<Jwk, &'static str> {
+    /// Reads one JWKS entry.
+    pub fn read(key: &Value) -> Result<Jwk, JwkError> {
         let text = |name| key.get(name).and_then(Value::as_str);
         if text("use").is_some_and(|purpose| purpose != "sig") {
-            return Err("`use` must be \"sig\"");
+            return Err(JwkError::Use);
         }
         let (material, mut algorithms) = match (text("kty"), text("crv")) {
             (Some("RSA"), _) => (rsa(key)?, vec![RS256, RS384, RS512, PS256, PS384, PS512]),
@@ -52,13 +79,11 @@ impl Jwk {
             (Some("OKP"), Some("Ed25519")) => {
                 let point = bytes(key, "x")
                     .filter(|point| point.len() == 32)
-                    .ok_or("`x` must be 32 bytes in base64url")?;
+                    .ok_or(JwkError::Edwards)?;
                 (KeyMaterial::Ed25519(point), vec![EdDSA])
             }
             _ => {
-                return Err(
-                    "`kty` must be RSA, EC with `crv` P-256 or P-384, or OKP with `crv` Ed25519",
-                );
+                return Err(JwkError::Type);
             }
         };
         if let Some(named) = text("alg") {
@@ -68,7 +93,7 @@ impl Jwk {
             algorithms.retain(|algorithm| named.is_some_and(|(_, named)| named == algorithm));
         }
         if algorithms.is_empty() {
-            return Err("`alg` must be a signature algorithm for this type of key");
+            return Err(JwkError::Algorithm);
         }
         Ok(Jwk {
             id: text("kid").map(str::to_owned),
@@ -78,22 +103,21 @@ impl Jwk {
     }
 }
 
-fn rsa(key: &Value) -> Result<KeyMaterial, &'static str> {
+fn rsa(key: &Value) -> Result<KeyMaterial, JwkError> {
     let modulus = number(key, "n").filter(|modulus| (256..=1024).contains(&modulus.len()));
     let exponent = number(key, "e").filter(|exponent| !exponent.is_empty());
     Ok(KeyMaterial::Rsa {
-        modulus: modulus.ok_or("`n` must be a modulus of 2048 to 8192 bits in base64url")?,
-        exponent: exponent.ok_or("`e` must be an exponent in base64url")?,
+        modulus: modulus.ok_or(JwkError::Modulus)?,
+        exponent: exponent.ok_or(JwkError::Exponent)?,
     })
 }
 
-fn point(key: &Value, width: usize) -> Result<KeyMaterial, &'static str> {
+fn point(key: &Value, width: usize) -> Result<KeyMaterial, JwkError> {
     let mut point = vec![4];
     for name in ["x", "y"] {
         let coordinate =
             number(key, name).filter(|coordinate| (1..=width).contains(&coordinate.len()));
-        let coordinate =
-            coordinate.ok_or("`x` and `y` must be base64url-encoded coordinates on the curve")?;
+        let coordinate = coordinate.ok_or(JwkError::Point)?;
         point.resize(point.len() + width - coordinate.len(), 0);
         point.extend(coordinate);
     }

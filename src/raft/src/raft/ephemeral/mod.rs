@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +31,21 @@ use crate::store::{AppliedState, LogId, Opened};
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// An empty store and a new transport, or the reason why there are none.
-pub type Replacement = Result<(Opened, Transport), String>;
+pub type Replacement = Result<(Opened, Transport), ReplacementError>;
+
+/// The reason why a node cannot begin a new membership.
+#[derive(Debug, Error)]
+pub enum ReplacementError {
+    /// The peer socket cannot be duplicated.
+    #[error("the peer socket: {0}")]
+    Socket(std::io::Error),
+    /// The process is shutting down.
+    #[error("this node is stopping")]
+    Stopping,
+    /// An empty store cannot be opened.
+    #[error(transparent)]
+    Store(Box<dyn std::error::Error + Send + Sync>),
+}
 
 /// The parts of an ephemeral node that outlive its memberships.
 pub struct Ephemeral {
@@ -156,7 +171,7 @@ impl Ephemeral {
         let voters = voters.map(|voter| voter.peer_address.as_str());
         let join = voters.chain([join]).collect::<Vec<_>>().join(",");
         old.shutdown().await;
-        let (opened, transport) = (self.replace)().await?;
+        let (opened, transport) = (self.replace)().await.map_err(|error| error.to_string())?;
         Ok(NodeOptions {
             node_id: None,
             cluster_name: old.cluster_name.to_string(),

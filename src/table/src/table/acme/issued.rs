@@ -4,12 +4,13 @@ use std::cmp::Reverse;
 use std::sync::{Arc, LazyLock};
 
 use imbl::OrdMap;
+use thiserror::Error;
 use zeroize::Zeroizing;
 
 use crate::model::acme::{Challenge, Issued, Order, SealedCopies, Stored as _};
 use crate::model::spec::Chain;
 use crate::model::{Kind, Name, Revision, Status, Timestamp};
-use crate::secrets::{Keyring, SecretLocation};
+use crate::secrets::{Keyring, OpenError, SecretLocation};
 use crate::table::Certificate;
 
 #[derive(Debug)]
@@ -135,15 +136,28 @@ pub fn secret_location(key: &str) -> SecretLocation<'_> {
     }
 }
 
-/// Decrypts the secret of the status document `key`, or returns the error of its newest copy.
+/// The reason why the secret of a status document cannot be decrypted.
+#[derive(Debug, Error)]
+pub enum CopiesError {
+    /// There is no copy.
+    #[error("it is missing")]
+    Missing,
+    /// No copy can be decrypted. This is the error of the newest.
+    #[error(transparent)]
+    Sealed(#[from] OpenError),
+}
+
+/// Decrypts the secret of the status document `key`.
 pub fn open_copies(
     keyring: &Keyring,
     key: &str,
     copies: &SealedCopies,
-) -> Result<Zeroizing<Vec<u8>>, String> {
+) -> Result<Zeroizing<Vec<u8>>, CopiesError> {
     let opened = copies
         .iter()
         .map(|copy| keyring.open(secret_location(key), copy));
-    let best = opened.min_by_key(Result::is_err).ok_or("it is missing")?;
-    best.map_err(|error| error.to_string())
+    let best = opened
+        .min_by_key(Result::is_err)
+        .ok_or(CopiesError::Missing)?;
+    Ok(best?)
 }

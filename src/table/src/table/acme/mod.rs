@@ -12,7 +12,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use self::issued::IssuedCertificates;
-pub use self::issued::{open_copies, secret_location};
+pub use self::issued::{CopiesError, open_copies, secret_location};
 pub use self::wanted::Wanted;
 use super::certificate::Certificate;
 use super::snapshot::Snapshot;

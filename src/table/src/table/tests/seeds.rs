@@ -1,7 +1,7 @@
 //! Seeds for the randomized table tests.
 //!
-//! To reproduce a failure, run its seed with `RAFTGATE_TABLE_SEEDS=17..18 cargo test --lib
-//! table::tests`. `.ci/long` runs hundreds of seeds.
+//! To reproduce a failure, run its seed with
+//! `RAFTGATE_TABLE_SEEDS=17..18 cargo test -p raftgate-table`. `.ci/long` runs hundreds of seeds.
 
 use std::ops::Range;
 

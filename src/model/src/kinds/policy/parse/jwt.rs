@@ -255,11 +255,11 @@ fn warn_of_unusable_keys(
         {
             None
         }
-        Ok(_) => Some("`algorithms` must include an algorithm for this type of key"),
-        Err(problem) => Some(problem),
+        Ok(_) => Some("`algorithms` must include an algorithm for this type of key".to_owned()),
+        Err(problem) => Some(problem.to_string()),
     };
     let document: Value = serde_json::from_str(jwks).unwrap_or_default();
-    let problems: Option<Vec<&str>> = document["keys"]
+    let problems: Option<Vec<String>> = document["keys"]
         .as_array()
         .into_iter()
         .flatten()

@@ -2,8 +2,8 @@
 //! client, which it replaced. However, this client may reject responses that hyper accepts.
 //!
 //! `cargo test` runs the target with random input for one second. For a longer run, use
-//! `RAFTGATE_FUZZ_SECONDS=600 cargo test --lib http1::tests::fuzz`. For libFuzzer, use `cargo
-//! bolero test upstream::http1::tests::fuzz::answers`.
+//! `RAFTGATE_FUZZ_SECONDS=600 cargo test -p raftgate-upstream http1::tests::fuzz`. For libFuzzer,
+//! use `cargo bolero test -p raftgate-upstream upstream::http1::tests::fuzz::answers`.
 
 use std::time::Duration;
 
