@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a profile-guided program: compiles it with instrumentation, runs three nodes under load, and
-# compiles it again with that profile. Takes about an hour on two cores. The result is target/optimized/raftgate.
+# compiles it again with that profile. The result is target/optimized/raftgate.
 #
 # Needs wrk, h2load and nginx (Debian: wrk, nghttp2-client, nginx-light), curl, and an llvm-profdata that reads what this compiler writes:
 # `rustup component add llvm-tools`, or Debian's llvm-19 and later; PROFDATA names another one.

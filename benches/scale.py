@@ -61,7 +61,8 @@ async def run_group(names: list[str], options: argparse.Namespace) -> bool:
     except* (ClusterError, RequestError) as errors:
         report.failure(str(errors.exceptions[0]))
     finally:
-        shutil.rmtree(work / "data" if report.has_missed else work, ignore_errors=True)
+        for folder in list(work.glob("data*")) if report.has_missed else [work]:
+            shutil.rmtree(folder, ignore_errors=True)
     if report.has_missed:
         print(f"  The logs are in {work}.")
     return not report.has_missed

@@ -7,7 +7,7 @@ WORKDIR /source
 COPY . .
 # What --version shows: --build-arg BUILD_COMMIT=$(git rev-parse --short=8 HEAD)
 ARG BUILD_COMMIT
-RUN cargo build --locked --release && install --strip target/release/raftgate /raftgate
+RUN cargo build --locked --profile dist && install --strip target/dist/raftgate /raftgate
 
 FROM ${BASE_IMAGE}
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/

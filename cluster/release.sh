@@ -16,8 +16,8 @@ version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$top/Cargo.toml")
 [ "${TAG:-v$version}" = "v$version" ] || fail "the tag is $TAG, but Cargo.toml has version $version; change one of them"
 grep -qx "## $version" "$top/CHANGELOG.md" || fail "CHANGELOG.md needs a section \"## $version\""
 if [ -z "${PROGRAM:-}" ]; then
-    cargo build --manifest-path "$top/Cargo.toml" --target-dir "$target" --locked --release
-    PROGRAM=$target/release/raftgate
+    cargo build --manifest-path "$top/Cargo.toml" --target-dir "$target" --locked --profile dist
+    PROGRAM=$target/dist/raftgate
 fi
 built=$("$PROGRAM" --version | cut -d' ' -f2)
 [ "$built" = "$version" ] || fail "$PROGRAM has version $built, but Cargo.toml has $version; build it again"

@@ -26,7 +26,6 @@ ADMIN_PORT = 18702
 PROXY_PORT = 18703
 # These times are in seconds.
 SHUTDOWN_DELAY = 2
-POLL_INTERVAL = 0.1
 START_TIMEOUT = 120
 MIB = 1024 * 1024
 HARNESS = Path(__file__).resolve().parents[2] / "tests" / "cluster.sh"

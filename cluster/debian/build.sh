@@ -7,12 +7,12 @@ here=$(cd "$(dirname "$0")" && pwd)
 top=${here%/cluster/debian}
 target=${CARGO_TARGET_DIR:-$top/target}
 output=${1:-$target/debian}
-[ -n "${PROGRAM:-}" ] || cargo build --manifest-path "$top/Cargo.toml" --locked --release
+[ -n "${PROGRAM:-}" ] || cargo build --manifest-path "$top/Cargo.toml" --locked --profile dist
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 root=$work/debian/raftgate program=$work/debian/raftgate/usr/bin/raftgate
 
-install -D --strip "${PROGRAM:-$target/release/raftgate}" "$program"
+install -D --strip "${PROGRAM:-$target/dist/raftgate}" "$program"
 install -D -m 644 -t "$root/lib/systemd/system" "$here/raftgate.service"
 install -D -m 644 -t "$root/etc/raftgate" "$here/node.toml"
 install -D -m 644 "$here/logrotate" "$root/etc/logrotate.d/raftgate"
