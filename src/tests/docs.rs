@@ -18,7 +18,7 @@ fn read(path: &str) -> String {
 
 /// Returns the paths of the repository's Markdown pages.
 fn pages() -> Vec<PathBuf> {
-    let folders = ["", "docs", "benches", "jepsen"].map(|folder| in_repository(folder));
+    let folders = ["", "docs", "benches", "jepsen"].map(in_repository);
     let files = folders
         .iter()
         .flat_map(|folder| fs::read_dir(folder).unwrap())

@@ -199,12 +199,8 @@ impl Registry {
         let deadline = Deadline::default();
         self.spawn();
         while self.kind != Kind::Dns && !self.try_set("probe", "127.0.0.1:1", Some(1)).await {
-            deadline
-                .pause(format!(
-                    "{}",
-                    fs::read_to_string(self.dir.join("0/log")).unwrap()
-                ))
-                .await;
+            let log = fs::read_to_string(self.dir.join("0/log")).unwrap();
+            deadline.pause(log).await;
             self.spawn();
         }
     }
