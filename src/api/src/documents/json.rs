@@ -1,7 +1,7 @@
 //! A streaming reader for JSON documents.
 
 use std::cell::Cell;
-use std::io::{self, BufReader, Cursor, Read};
+use std::io::{self, BufRead as _, BufReader, Cursor, Read};
 
 use serde_json::Deserializer;
 
@@ -78,17 +78,32 @@ struct Metered<'a, R> {
 }
 
 impl<R: Read> Read for Metered<'_, R> {
-    // Inlined because serde_json reads one byte at a time.
-    #[inline]
+    // serde_json reads one byte at a time, and a build for size would not inline this.
+    #[inline(always)]
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let left = self.budget.bytes.get();
-        if left == 0 {
+        let next = match self.reader.buffer().first() {
+            Some(byte) if left > 0 => Some(*byte),
+            _ => self.refill()?,
+        };
+        self.last_byte.set(next);
+        let Some((byte, place)) = next.zip(buffer.first_mut()) else {
+            return Ok(0);
+        };
+        *place = byte;
+        self.reader.consume(1);
+        self.budget.bytes.set(left - 1);
+        Ok(1)
+    }
+}
+
+impl<R: Read> Metered<'_, R> {
+    /// Fills the buffer, and returns its first byte.
+    #[cold]
+    fn refill(&mut self) -> io::Result<Option<u8>> {
+        if self.budget.bytes.get() == 0 {
             return Err(io::Error::other("over the limit"));
         }
-        let length = buffer.len().min(left);
-        let count = self.reader.read(&mut buffer[..length])?;
-        self.budget.bytes.set(left - count);
-        self.last_byte.set(buffer[..count].last().copied());
-        Ok(count)
+        Ok(self.reader.fill_buf()?.first().copied())
     }
 }
