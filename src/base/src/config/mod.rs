@@ -35,9 +35,7 @@ use ipnet::IpNet;
 use thiserror::Error;
 
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
-pub use source::Overrides;
-#[cfg(any(test, feature = "testing"))]
-pub use source::gives_key;
+pub use source::{Overrides, gives_key};
 
 pub use crate::model::path::EscapedSlashes;
 use crate::model::redirect::HttpsRedirect;
