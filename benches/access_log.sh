@@ -38,12 +38,7 @@ $3
 CONF
     "$program" serve --config "$work/$1.toml" &
     pids+=($!)
-    for _ in $(seq 200); do
-        RAFTGATE_SERVER="127.0.0.1:$((18410 + $2))" "$program" route set all --path / --to 127.0.0.1:18480 >/dev/null 2>&1 && return
-        sleep 0.05
-    done
-    echo "node $1 does not answer" >&2
-    exit 1
+    within 10 "$program" --server "127.0.0.1:$((18410 + $2))" route set all --path / --to 127.0.0.1:18480 >/dev/null
 }
 # measure PID PORT: CPU microseconds a request.
 measure() {

@@ -35,10 +35,7 @@ measure() {
     rm -rf "$work/node"
     nginx -c "$work/nginx.conf" 2>/dev/null & pids+=($!)
     "start_$1"
-    for _ in $(seq 200); do
-        curl -fs -o /dev/null "127.0.0.1:$port/svc-00001/x" && break
-        sleep 0.05
-    done
+    within 10 curl -fs -o /dev/null "127.0.0.1:$port/svc-00001/x"
     wrk -t1 -c"$2" -d"${seconds}s" --latency "http://127.0.0.1:$port/svc-00001/x" | awk '
         function ms(time) { return time ~ /us$/ ? time / 1000 : time ~ /ms$/ ? time + 0 : time * 1000 }
         $1 == "50%" { p50 = ms($2) } $1 == "99%" { p99 = ms($2) } /^Requests.sec/ { rate = $2 } /Non-2xx/ { failed += $NF }

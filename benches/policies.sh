@@ -77,11 +77,9 @@ address = "127.0.0.1:0"
 address = "127.0.0.1:$port"
 CONF
     taskset -c 0 "$program" serve --config "$work/node/node.toml" >/dev/null 2>&1 & pids+=($!)
-    local admin=
-    for _ in $(seq 200); do
-        admin=$(sed -n 's/.*"admin": "\(.*\)".*/\1/p' "$work/node/data/addresses.json" 2>/dev/null) && [ -n "$admin" ] && break
-        sleep 0.05
-    done
+    local admin
+    within 10 grep -q '"admin"' "$work/node/data/addresses.json"
+    admin=$(sed -n 's/.*"admin": "\(.*\)".*/\1/p' "$work/node/data/addresses.json")
     documents "$1" | "$program" --server "$admin" --timeout 30s apply -f - >/dev/null
 }
 start_haproxy() {
@@ -164,10 +162,7 @@ measure() {
     proxy=${pids[-1]}
     read -ra words <<< "$(request "$2")"
     words=("${words[@]//%20/ }")
-    for _ in $(seq 200); do
-        curl -fs -o /dev/null "${words[@]}" && break
-        sleep 0.05
-    done
+    within 10 curl -fs -o /dev/null "${words[@]}"
     taskset -c 1 wrk -t1 -c32 -d1s "${words[@]}" >/dev/null
     before=$(ticks "$proxy")
     requests=$(taskset -c 1 wrk -t1 -c32 -d"${seconds}s" "${words[@]}" | tee "$work/wrk" | awk '/requests in/ {print $1}')

@@ -1,4 +1,5 @@
 # Sourced by the scripts next to this one that start proxies in turn: a folder for their files, and the end of their processes.
+. "$(dirname "${BASH_SOURCE[0]}")/../tests/cluster.sh"
 work=$(mktemp -d)
 chmod 755 "$work"
 pids=()

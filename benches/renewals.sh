@@ -23,5 +23,6 @@ echo "$((renewals / 10)) renewals per second, $((($(cpu) - used) / renewals)) us
 put short '{"endpoints": []}'
 put short/endpoints/a "${registration/60s/5s}"
 began=$(date +%s%3N)
-while [[ $(curl -fsS "$admin/v1/services/short/endpoints") = *127.0.0.1:1* ]]; do sleep 0.02; done
+has_ended() { [[ $(curl -fsS "$admin/v1/services/short/endpoints") != *127.0.0.1:1* ]]; }
+within 30 has_ended
 echo "a lease of 5 s ended after $(($(date +%s%3N) - began)) ms"

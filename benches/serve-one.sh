@@ -4,6 +4,7 @@
 # Usage: benches/serve-one.sh ROUTES PORT BACKEND_PORT DIR
 set -euo pipefail
 [ $# -eq 4 ] || { sed -n '2,4s/^# //p' "$0" >&2; exit 2; }
+. "$(dirname "$0")/../tests/cluster.sh"
 routes=$1 port=$2 backend=$3 dir=$4
 program=${PROGRAM:-$(cd "$(dirname "$0")/.." && pwd)/target/release/raftgate}
 mkdir -p "$dir"
@@ -32,11 +33,9 @@ documents() {
 }
 # Apply the routes as soon as the node responds.
 configure() {
-    local admin=
-    for _ in $(seq 200); do
-        admin=$(sed -n 's/.*"admin": "\(.*\)".*/\1/p' "$dir/data/addresses.json" 2>/dev/null) && [ -n "$admin" ] && break
-        sleep 0.05
-    done
+    local admin
+    within 10 grep -q '"admin"' "$dir/data/addresses.json"
+    admin=$(sed -n 's/.*"admin": "\(.*\)".*/\1/p' "$dir/data/addresses.json")
     documents | "$program" --server "$admin" apply -f - > "$dir/apply.log" 2>&1 || cat "$dir/apply.log" >&2
 }
 configure &

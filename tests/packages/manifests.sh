@@ -34,7 +34,7 @@ kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --a
 kubectl() {
     command kubectl --kubeconfig /dev/null --cache-dir cache --server https://127.0.0.1:6443 --certificate-authority certs/ca.pem --token test "$@"
 }
-for _ in $(seq 120); do kubectl get namespace default >/dev/null 2>&1 && break; sleep 0.5; done
+within 60 kubectl get namespace default
 kubectl label namespace default pod-security.kubernetes.io/warn=restricted
 kubectl create secret generic raftgate-certs --from-file=certs/{ca,node{1,2,3}{,-key}}.pem
 kubectl apply --validate=strict --warnings-as-errors -f "$top/cluster/kubernetes.yaml"

@@ -4,11 +4,9 @@
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use crate::harness::{
-    Cluster, Load, Traffic, WAIT_TIMEOUT, eventually, expect_body, large_transaction,
-};
+use crate::harness::{Cluster, Load, Traffic, eventually, expect_body, large_transaction};
 use crate::writer::{wait_for_traffic, with_backend};
 
 /// Returns the names of a node's snapshot files with this suffix: `tmp` while a snapshot is being
@@ -57,11 +55,11 @@ async fn kill_during_transfer(cluster: &mut Cluster, leader: usize, lagging: usi
         let revision = write_past(cluster, leader, last_index).await;
         let complete = snapshot_files(cluster, lagging, "snapshot");
         cluster.nodes[lagging].start();
-        let start = Instant::now();
+        let deadline = raftgate_testing::wait::Deadline::default();
         while snapshot_files(cluster, lagging, "tmp").is_empty()
             && snapshot_files(cluster, lagging, "snapshot") == complete
         {
-            assert!(start.elapsed() < WAIT_TIMEOUT, "no snapshot arrives");
+            assert!(!deadline.has_passed(), "no snapshot arrives");
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         cluster.nodes[lagging].kill();

@@ -13,7 +13,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::*;
 use crate::arguments::{Connection, GatewayArgument};
@@ -157,11 +157,11 @@ fn file(count: usize, pad: usize, end: &'static str) -> (Reading, Arc<AtomicUsiz
 
 /// Waits until reading stops, and returns the number of bytes read.
 async fn wait_until_idle(bytes_read: &AtomicUsize) -> usize {
-    let end = Instant::now() + DEADLINE;
+    let deadline = raftgate_testing::wait::Deadline::after(DEADLINE);
     let mut before = 0;
     let mut polls = 0;
     while polls < 50 {
-        assert!(Instant::now() < end, "reading never stopped");
+        assert!(!deadline.has_passed(), "reading never stopped");
         sleep(Duration::from_millis(10)).await;
         let now = bytes_read.load(Ordering::Relaxed);
         polls = if now == before && now > 0 {

@@ -1,13 +1,13 @@
 // The first page: problems, traffic, nodes and recent changes.
 
-import { mayWrite, revisions, status, traffic } from '../core/calls.js';
+import { kinds, mayWrite, revisions, status, traffic } from '../core/calls.js';
 import { h } from '../core/dom.js';
 import { command, counted, duration, moment, rate } from '../core/format.js';
 import { href, place, setParameters } from '../core/place.js';
 import { badge, button, card, copyButton, errorShare, pageHeader, parameterSelect, range, rangeSwitch, table } from '../parts/basics.js';
 import { sparkline, trafficChart } from '../parts/chart.js';
 import { mark } from '../parts/icons.js';
-import { resourceLink } from '../parts/kinds.js';
+import { isRoute, resourceLink } from '../parts/kinds.js';
 import { problemList } from '../parts/problems.js';
 import { revisionItem } from '../parts/revisions.js';
 import { empty, failure, loaded } from '../parts/states.js';
@@ -23,7 +23,8 @@ export function overviewView() {
   if (!data && error) return [pageHeader('Overview'), h('div.card', failure(error))];
   const requests = traffic({ range: range(), node: place().parameters.node, top: 5 });
   const changes = revisions({ limit: 100 });
-  const isEmpty = data && !data.counts.Route && !data.counts.GRPCRoute && !data.counts.Discovery;
+  const hasRoutes = Object.entries(data?.counts ?? {}).some(([kind, count]) => count > 0 && isRoute(kind));
+  const isEmpty = data && kinds().data && !hasRoutes && !data.counts.Discovery;
   const nodes = (data?.nodes ?? []).map(({ id }) => /** @type {[string, string]} */ ([String(id), `Node ${id}`]));
   const chartOptions = { revisions: changes.data?.items ?? [], problems: data?.problems ?? [], hasDurations: false };
   return [
