@@ -1,7 +1,7 @@
 // Opens every view of the demo under a path prefix, wide and narrow, light and dark. Checks it with axe-core and the
 // keyboard, and writes its picture to target/console. VIEWS can be a pattern for the names of the views.
 import assert from 'node:assert/strict';
-import { mkdirSync, writeFileSync } from 'node:fs';
+import { mkdirSync } from 'node:fs';
 
 import { Console, finish } from '../browser.mjs';
 import { admin, api, inProject, raftgate, startCluster, startDemo, startNode, underPrefix, until, writeNode } from '../cluster.mjs';
