@@ -76,17 +76,11 @@ pub fn is_claim(name: &str) -> bool {
 /// Returns true if a backend might confuse the two header names. CGI-style backends treat all
 /// non-alphanumeric characters as equivalent (RFC 3875 §4.1.18).
 pub fn is_spelled_like(name: &HeaderName, other: &HeaderName) -> bool {
-    let plain = |name: &HeaderName| {
-        let bytes = name.as_str().as_bytes().to_vec();
-        bytes.into_iter().map(|byte| {
-            if byte.is_ascii_alphanumeric() {
-                byte
-            } else {
-                b'-'
-            }
-        })
+    let [name, other] = [name, other].map(|it| it.as_str().as_bytes());
+    let is_alike = |(one, other): (&u8, &u8)| {
+        one == other || !(one.is_ascii_alphanumeric() || other.is_ascii_alphanumeric())
     };
-    name.as_str().len() == other.as_str().len() && plain(name).eq(plain(other))
+    name.len() == other.len() && name.iter().zip(other).all(is_alike)
 }
 
 /// Returns true if a lower-case header name identifies the consumer (`X-Consumer*`), in any

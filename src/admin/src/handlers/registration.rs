@@ -28,6 +28,7 @@ use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
 use crate::raft::ReadError;
 use crate::write::propose;
+use crate::write::scoped::check_replaced;
 use crate::write::write_result::Served;
 
 /// `PUT /v1/services/{service}/endpoints/{id}`: registers an endpoint, or renews its registration.
@@ -54,7 +55,10 @@ pub(crate) async fn put(
     let document =
         canonical(&registration.document()).map_err(|error| Problem::invalid(vec![error]))?;
     let (mut state, source) = source_of(&shared, &call, &service).await?;
-    if waits {
+    let key = (source.clone(), id.clone());
+    let is_scoped_change =
+        call.principal.scope.is_some() && state.endpoints().get(&key) != Some(&document);
+    if waits || is_scoped_change {
         // The local state may not yet reflect a recent change or removal made through another node.
         state = shared
             .admin
@@ -63,9 +67,8 @@ pub(crate) async fn put(
             .await
             .map_err(not_read)?;
     }
-    let key = (source.clone(), id.clone());
     let present = state.endpoints().get(&key);
-    check_replaced(&call, present)?;
+    check_scope(&call, &state, &service, present)?;
     let mut status = StatusCode::OK;
     let mut change = Change::none(&state);
     if present != Some(&document) {
@@ -118,7 +121,7 @@ pub(crate) async fn delete(
         .await
         .map_err(not_read)?;
     let present = state.endpoints().get(&(source.clone(), id.clone()));
-    check_replaced(&call, present)?;
+    check_scope(&call, &state, &service, present)?;
     let change = if present.is_some() {
         write(&shared, &call, source, Vec::new(), vec![id]).await?
     } else {
@@ -128,9 +131,19 @@ pub(crate) async fn delete(
     Ok(respond(&shared, &call, change, waits, StatusCode::OK, body).await)
 }
 
-/// Rejects a change to a `stored` registration that the client's scope could not have made.
-fn check_replaced(call: &Call, stored: Option<&Bytes>) -> Result<(), Problem> {
-    let Some((scope, stored)) = call.principal.scope.as_ref().zip(stored) else {
+/// Rejects a call if the client's scope does not cover both the service and the `stored`
+/// registration. An admin may have written either.
+fn check_scope(
+    call: &Call,
+    state: &Resources,
+    service: &str,
+    stored: Option<&Bytes>,
+) -> Result<(), Problem> {
+    let (Some(scope), Ok(name)) = (&call.principal.scope, Name::new(service)) else {
+        return Ok(());
+    };
+    check_replaced(scope, state, &ResourceKey::new(Kind::Service, name))?;
+    let Some(stored) = stored else {
         return Ok(());
     };
     let stored: Value = serde_json::from_slice(stored).unwrap_or_default();

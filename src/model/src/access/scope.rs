@@ -1,9 +1,8 @@
 //! The part of the configuration that an account may read and change.
 //!
 //! A name prefix alone protects nothing, because a document can take over another team's host,
-//! send requests to its service, or connect to any address. Each field that could do so declares a
-//! [`Reach`], and [`Scope::check_document`] applies those rules. A field that names a host or an
-//! address without a rule fails closed.
+//! send requests to its service, or connect to any address. Every field therefore declares a
+//! [`Reach`], and [`Scope::check_document`] applies those rules. A field without one fails closed.
 
 use std::net::SocketAddr;
 
@@ -183,7 +182,7 @@ impl Scope {
         }
         let text_of = |name| visit.child(name).and_then(Document::as_str);
         match field.and_then(|field| field.reach) {
-            None if field.is_some_and(|field| field.has_hosts()) => Err(unreadable()),
+            None if field.is_some() => Err(unreadable()),
             None | Some(Reach::Harmless | Reach::MatchedHost | Reach::PastGuards) => Ok(()),
             Some(Reach::Endpoint) => self.check_address(text),
             Some(Reach::Cluster(effect)) => Err(ScopeError(format!(

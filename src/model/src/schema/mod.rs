@@ -110,7 +110,8 @@ pub struct Field {
     since_if: Option<(ValueTest, u32)>,
     /// Whether the field's text contains a host name, as a URL does.
     contains_host: bool,
-    /// The rule for accounts with a scope. A reference needs none, because its type is the rule.
+    /// The rule for accounts with a scope, which cannot write a field that has none. A reference
+    /// needs none, because its type is the rule.
     pub reach: Option<Reach>,
     /// Whether the value often contains a credential, although it is stored as plain text.
     is_confidential: bool,
@@ -121,7 +122,7 @@ pub struct Field {
 /// The effect of a field beyond its own resource, which [`Scope`](super::access::Scope) limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// The field names a host or a listener, but neither takes requests nor connects anywhere.
+    /// The field affects only the team's own requests, or the proxy contains its effect on others.
     Harmless,
     /// The route takes the requests for this host.
     MatchedHost,
@@ -415,6 +416,11 @@ impl Field {
             reach: Some(reach),
             ..self
         }
+    }
+
+    /// Declares that a team cannot harm others with the field. A test lists all such fields.
+    pub(super) fn harmless(self) -> Field {
+        self.reach(Reach::Harmless)
     }
 
     /// Declares that viewers must not see the field's value.

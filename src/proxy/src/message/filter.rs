@@ -1,8 +1,10 @@
 //! Applies and looks up the filters of a rule and of its backends.
 
-use http::header::{HOST, InvalidHeaderValue};
+use http::header::{CONTENT_LENGTH, HOST, InvalidHeaderValue, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
+use super::overrides::remove_where;
+use crate::model::client_info::{is_spelled_like, is_told_of_senders};
 use crate::model::spec::{Cors, Filter, HeaderModifier, RequestRedirect, UrlRewrite};
 
 /// Applies every `RequestHeaderModifier`, and the hostname of a `URLRewrite`, in list order. Fails
@@ -26,19 +28,41 @@ pub(crate) fn modify_request(
     Ok(())
 }
 
-/// Returns true if a `RequestHeaderModifier` sets, adds or removes this header.
-pub(crate) fn names_request_field(filters: &[Filter], name: &HeaderName) -> bool {
-    filters.iter().any(|filter| match filter {
-        Filter::RequestHeaderModifier(modifier) => {
-            modifier
-                .set
-                .iter()
-                .chain(&modifier.add)
-                .any(|field| field.name == name)
-                || modifier.remove.contains(name)
-        }
-        _ => false,
+fn request_modifiers(filters: &[Filter]) -> impl Iterator<Item = &HeaderModifier> {
+    filters.iter().filter_map(|filter| match filter {
+        Filter::RequestHeaderModifier(modifier) => Some(modifier),
+        _ => None,
     })
+}
+
+/// Returns true if a `RequestHeaderModifier` sets, adds or removes this header in any spelling.
+pub(crate) fn names_request_field(filters: &[Filter], name: &HeaderName) -> bool {
+    request_modifiers(filters).any(|modifier| {
+        let written = modifier.set.iter().chain(&modifier.add).map(|it| &it.name);
+        let mut names = written.chain(&modifier.remove);
+        names.any(|own| is_spelled_like(own, name))
+    })
+}
+
+/// Removes the client's other spellings of the headers that `filters` set or remove, because a CGI
+/// backend reads `X_User` as `X-User`. Call this before any filter, which may set such a spelling.
+pub(crate) fn remove_other_spellings(filters: &[Filter], headers: &mut HeaderMap) {
+    for modifier in request_modifiers(filters) {
+        remove_where(headers, |name| {
+            let is_other = |own: &HeaderName| own != name && is_spelled_like(own, name);
+            let is_gateways = || {
+                is_told_of_senders(name.as_str())
+                    || [CONTENT_LENGTH, TRANSFER_ENCODING].contains(name)
+            };
+            // A filter that removes `X_User` is meant to keep `X-User`.
+            let is_unusual = || {
+                let mut bytes = name.as_str().bytes();
+                bytes.any(|byte| !byte.is_ascii_alphanumeric() && byte != b'-')
+            };
+            (modifier.set.iter().any(|it| is_other(&it.name)) && !is_gateways())
+                || (modifier.remove.iter().any(is_other) && is_unusual())
+        });
+    }
 }
 
 /// Applies every `ResponseHeaderModifier`, in list order.

@@ -24,6 +24,7 @@ mod http2_floods;
 mod http2_inputs;
 mod http2_lifecycle;
 mod http2_uploads;
+mod identity_headers;
 mod inputs;
 mod limits;
 mod listeners;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
+use super::identity_templates::IdentityTemplates;
 use super::index::hosts::Hosts;
 use super::index::key::{TextMap, text_map};
 use super::index::rule::{Candidate, CompiledRoute, CompiledRule, Service};
@@ -37,6 +38,7 @@ pub(super) struct Guards {
     pub(super) folded_rules: Index,
     /// The number of rules that name each (service, policy) pair.
     policies_of_services: TextMap<(Name, Name), usize>,
+    pub(super) identity_templates: IdentityTemplates,
 }
 
 impl Guards {
@@ -54,6 +56,7 @@ impl Guards {
             hosts: Hosts::default(),
             folded_rules: Index::default(),
             policies_of_services: text_map(),
+            identity_templates: IdentityTemplates::default(),
         }
     }
 
@@ -86,6 +89,7 @@ impl Guards {
 
     /// Adds a route that has become active.
     pub(super) fn insert(&mut self, route: &CompiledRoute) {
+        self.identity_templates.insert(route);
         for candidate in self.guarded(route) {
             let position = IndexPosition::of(&candidate);
             self.hosts
@@ -101,6 +105,7 @@ impl Guards {
 
     /// Removes a previously inserted route.
     pub(super) fn remove(&mut self, route: &CompiledRoute) {
+        self.identity_templates.remove(route);
         for candidate in self.guarded(route) {
             let position = IndexPosition::of(&candidate);
             self.hosts

@@ -58,6 +58,7 @@ mod endpoints;
 mod explain;
 mod generated;
 mod guards;
+mod identity_templates;
 mod index;
 mod live;
 mod monitored;

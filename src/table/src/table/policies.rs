@@ -226,9 +226,21 @@ impl Snapshot {
         self.policies.authenticating > 0
     }
 
-    /// Returns true if any rule for `service` names a policy with identity headers.
+    /// Returns true if any rule for `service` has a policy or a template with identity headers.
+    #[inline]
     pub fn identifies_callers_to(&self, service: &Service) -> bool {
-        !self.policies.identifying.is_empty() && self.identity_policies(service).next().is_some()
+        (!self.policies.identifying.is_empty() && self.identity_policies(service).next().is_some())
+            || (!self.guards.identity_templates.is_empty()
+                && self.identity_templates(service).next().is_some())
+    }
+
+    /// Returns the headers that any rule for `service` makes from the caller's name or claims.
+    #[doc(hidden)]
+    pub fn identity_templates<'a>(
+        &'a self,
+        service: &'a Service,
+    ) -> impl Iterator<Item = &'a HeaderName> {
+        self.guards.identity_templates.of(&service.id.name)
     }
 
     /// Returns the policies that have identity headers and are named by any rule for `service`.

@@ -489,3 +489,21 @@ async fn a_stored_document_is_checked_again_after_a_concurrent_write() {
         json!(["Service/intruder-1"])
     );
 }
+
+#[tokio::test]
+async fn a_team_cannot_register_with_a_service_that_exceeds_its_scope() {
+    let teams = Teams::new().await;
+    let token = teams.shop("editor").await;
+    teams.put("services/shop-locked", &shop_service(1)).await;
+    let path = |id| format!("/v1/services/shop-locked/endpoints/{id}");
+    let body = json!({"address": "10.4.2.9:80", "weight": 1_000_000});
+    teams.ok(&token, &format!("PUT {}", path("a")), &body).await;
+    let outside = json!({"endpoints": ["10.9.9.9:80"]});
+    teams.put("services/shop-locked", &outside).await;
+    for (method, id) in [("PUT", "b"), ("PUT", "a"), ("DELETE", "a")] {
+        let response = teams
+            .call(&token, &format!("{method} {}", path(id)), &body)
+            .await;
+        assert_problem(&response, 403, "exceeds the scope");
+    }
+}

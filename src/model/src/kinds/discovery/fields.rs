@@ -255,17 +255,20 @@ pub(crate) fn selector() -> Type {
             "service",
             TEXT,
             "The service's name in the registry. Defaults to the name of the `Service`.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "tags",
             TEXT.list(SELECTORS_MAX),
             "Only instances that have all of these tags are selected.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "metadata",
             TEXT_OR_EMPTY.map(SELECTORS_MAX),
             "Only instances that have all of these metadata entries are selected.",
         )
+        .harmless()
         .or(json!({})),
         Field::new(
             "port",
@@ -273,7 +276,8 @@ pub(crate) fn selector() -> Type {
             "A port that replaces the instances' ports. It is required for instances that have no \
              port, and for DNS names without SRV records. Omitting it for such a name produces a \
              warning.",
-        ),
+        )
+        .harmless(),
     ])
     .shorthand("source")
 }

@@ -26,7 +26,8 @@ pub(super) fn spec() -> Type {
         "method",
         method(),
         "The calls to match. Defaults to all calls.",
-    );
+    )
+    .harmless();
     let parts = RuleParts {
         route_match: Type::object([method, headers()]),
         filters: FILTERS.to_vec(),
@@ -40,17 +41,18 @@ pub(super) fn spec() -> Type {
             "no call is mirrored to it",
         ),
     };
-    route(Field::required("rules", parts.rules([]), RULES))
+    route(Field::required("rules", parts.rules([]), RULES).harmless())
 }
 
 fn method() -> Type {
-    let name = |name, doc| Field::new(name, Type::text(1024), doc);
+    let name = |name, doc| Field::new(name, Type::text(1024), doc).harmless();
     Type::object([
         Field::new(
             "type",
             Type::choice(&VALUE_TYPES),
             "The way in which the names are compared.",
         )
+        .harmless()
         .or("Exact"),
         name(
             "service",

@@ -30,26 +30,30 @@ pub(super) fn field() -> Field {
             "statusCodes",
             Type::Status.list(50),
             "The statuses, from 400 to 599.",
-        ),
+        )
+        .harmless(),
         Field::new("contentType", Type::text(256), "The media type.")
+            .harmless()
             .or("text/html; charset=utf-8"),
         Field::required(
             "body",
             Type::text(64 * 1024),
             "The body, up to 64 KiB. `{status}`, `{reason}` and `{requestId}` are replaced.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "fromBackend",
             Type::Bool,
             "If `true`, the page also replaces the error responses of backends.",
         )
+        .harmless()
         .or(false),
     ]);
     Field::new(
         "errorPages",
         page.list(16),
         "The bodies of error responses. Of the pages for a status, the client gets the first one with the type that it prefers.",
-    )
+    ).harmless()
     .since(EDGE_LEVEL)
 }
 

@@ -26,6 +26,7 @@ pub(super) fn spec() -> Type {
             Type::Bool,
             "If `false`, the policy is disabled everywhere.",
         )
+        .harmless()
         .or(true),
         Field::new(
             "listeners",
@@ -39,51 +40,58 @@ pub(super) fn spec() -> Type {
             "addresses",
             addresses(),
             "The client addresses that are allowed.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "respond",
             respond(),
             "A fixed response, such as a maintenance page.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "rateLimit",
             rate_limit(),
             "A limit on requests that all nodes share.",
         )
+        .harmless()
         .since(RATE_LIMIT_LEVEL),
         Field::new(
             "authentication",
             authentication(),
             "The accepted kinds of credentials. A request needs one of them.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "externalAuth",
             external_auth(),
             "A service that decides whether to allow each request.",
         )
         .reach(Reach::PastGuards),
-        Field::new("access", access(), "The callers that are allowed."),
+        Field::new("access", access(), "The callers that are allowed.").harmless(),
         Field::new(
             "cors",
             cors(),
             "The cross-origin requests that browsers may send.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "securityHeaders",
             security_headers(),
             "Response headers that protect browsers.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "compression",
             compression(),
             "Settings for compressing responses.",
-        ),
+        )
+        .harmless(),
         error_pages::field(),
     ])
 }
 
 fn networks(name: &'static str, doc: &'static str) -> Field {
-    Field::new(name, TEXT.list(10_000), doc)
+    Field::new(name, TEXT.list(10_000), doc).harmless()
 }
 
 fn addresses() -> Type {
@@ -101,14 +109,21 @@ fn addresses() -> Type {
 
 fn respond() -> Type {
     Type::object([
-        Field::new("statusCode", Type::Integer(200..=599), "The status.").or(503),
-        Field::new("contentType", TEXT, "The media type.").or("text/plain; charset=utf-8"),
-        Field::new("body", Type::Text(0..=64 * 1024), "The body, up to 64 KiB.").or(""),
+        Field::new("statusCode", Type::Integer(200..=599), "The status.")
+            .harmless()
+            .or(503),
+        Field::new("contentType", TEXT, "The media type.")
+            .harmless()
+            .or("text/plain; charset=utf-8"),
+        Field::new("body", Type::Text(0..=64 * 1024), "The body, up to 64 KiB.")
+            .harmless()
+            .or(""),
         Field::new(
             "retryAfter",
             Type::duration("1s", "8760h"),
             "The value of `Retry-After`.",
-        ),
+        )
+        .harmless(),
         networks(
             "exemptAddresses",
             "The networks that bypass this section, such as your office.",
@@ -121,20 +136,23 @@ fn rate_limit() -> Type {
         "requests",
         REQUESTS,
         "The number of requests allowed per interval.",
-    );
+    )
+    .harmless();
     let burst = Field::new(
         "burst",
         REQUESTS,
         "The number of requests that are allowed together after an idle period. Defaults to \
          `requests`.",
-    );
+    )
+    .harmless();
     Type::object([
         requests.clone(),
         Field::required(
             "per",
             Type::duration("1s", "24h"),
             "The length of the interval, in whole seconds.",
-        ),
+        )
+        .harmless(),
         burst.clone(),
         Field::new(
             "by",
@@ -143,20 +161,22 @@ fn rate_limit() -> Type {
              `capture:NAME` or `claim:NAME`. Each combination of values has its own bucket. With \
              `[]`, all requests share one bucket.",
         )
+        .harmless()
         .or(["address"]),
         Field::new(
             "groups",
             Type::object([requests, burst]).map(ENTRIES_MAX),
             "Separate limits for groups of consumers or tokens, by name. A caller in several \
              groups gets the highest of their limits.",
-        ),
+        )
+        .harmless(),
     ])
 }
 
 fn authentication() -> Type {
     Type::object([
-        Field::new("apiKey", api_key(), "Accepts the API keys of consumers."),
-        Field::new("basic", basic(), "Accepts the passwords of consumers."),
+        Field::new("apiKey", api_key(), "Accepts the API keys of consumers.").harmless(),
+        Field::new("basic", basic(), "Accepts the passwords of consumers.").harmless(),
         Field::new(
             "jwt",
             issuer().list(16),
@@ -170,12 +190,14 @@ fn authentication() -> Type {
             "certificate",
             Type::object([]),
             "Accepts the client certificates of consumers. Write `{}`.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "anonymous",
             Type::Bool,
             "Whether requests without credentials are allowed.",
         )
+        .harmless()
         .or(false),
         networks(
             "exemptAddresses",
@@ -187,6 +209,7 @@ fn authentication() -> Type {
             "Whether CORS preflights need no credentials, for backends that handle CORS \
              themselves.",
         )
+        .harmless()
         .or(false)
         .since(LOGIN_OPTIONS_LEVEL),
     ])
@@ -199,29 +222,35 @@ fn api_key() -> Type {
             TEXT,
             "The header that carries the key. In `Authorization`, the key must follow `Bearer`.",
         )
+        .harmless()
         .or("X-API-Key"),
         Field::new(
             "queryParam",
             TEXT,
             "A query parameter that may carry the key instead.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "forward",
             Type::Bool,
             "Whether the key is forwarded to the backend.",
         )
+        .harmless()
         .or(false),
     ])
 }
 
 fn basic() -> Type {
     Type::object([
-        Field::new("realm", TEXT, "The realm in `WWW-Authenticate`.").or("raftgate"),
+        Field::new("realm", TEXT, "The realm in `WWW-Authenticate`.")
+            .harmless()
+            .or("raftgate"),
         Field::new(
             "forward",
             Type::Bool,
             "Whether the password is forwarded to the backend.",
         )
+        .harmless()
         .or(false),
     ])
 }
@@ -334,24 +363,28 @@ fn external_auth() -> Type {
             "path",
             Type::Text(0..=256),
             "A prefix to add to the client's path.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "pathOverride",
             Type::Text(0..=256),
             "A fixed path, which the gateway requests with GET exactly as written. Without it, the \
              client's method and path are used.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "allowedHeaders",
             TEXT.list(ENTRIES_MAX),
             "The headers to send in addition to `Host`, `Authorization`, `Cookie` and \
              `X-Forwarded-*`. Defaults to all.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "allowedResponseHeaders",
             TEXT.list(ENTRIES_MAX),
             "The headers to copy from the service's response into the backend request.",
-        ),
+        )
+        .harmless(),
     ]);
     Type::object([
         Field::new(
@@ -359,14 +392,18 @@ fn external_auth() -> Type {
             Type::choice(&[("HTTP", ())]).planned(&["GRPC"]),
             "The protocol of the authorization service.",
         )
+        .harmless()
         .or("HTTP"),
-        Field::required("backendRef", backend(service), "The authorization service."),
-        Field::new("http", http, "The form of the authorization request.").or(json!({})),
+        Field::required("backendRef", backend(service), "The authorization service.").harmless(),
+        Field::new("http", http, "The form of the authorization request.")
+            .harmless()
+            .or(json!({})),
         Field::new(
             "timeout",
             Type::duration("10ms", "1m"),
             "The time limit for the service's response.",
         )
+        .harmless()
         .or("1s"),
     ])
     .planned(&["grpc", "forwardBody"])
@@ -379,7 +416,8 @@ fn access() -> Type {
             "groups",
             TEXT.list(ENTRIES_MAX),
             "The caller must be in one of these groups.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "consumers",
             Type::reference(Kind::Consumer, if_missing).list(ENTRIES_MAX),
@@ -389,19 +427,22 @@ fn access() -> Type {
             "methods",
             method().list(METHODS.len()),
             "The request must have one of these methods.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "claims",
             TEXT.list(ENTRIES_MAX).map(ENTRIES_MAX),
             "Each of these claims must have one of the listed values, as in `{scope: \
              [\"orders:write\"]}`.",
-        ),
+        )
+        .harmless(),
     ]);
     Type::object([Field::required(
         "allow",
         rule.list(ENTRIES_MAX),
         "A request must meet all the conditions of at least one entry.",
-    )])
+    )
+    .harmless()])
 }
 
 fn security_headers() -> Type {
@@ -412,12 +453,14 @@ fn security_headers() -> Type {
             "The `max-age` of `Strict-Transport-Security`, which is sent only over HTTPS; `0s` \
              omits the header.",
         )
+        .harmless()
         .or("8760h"),
         Field::new(
             "includeSubDomains",
             Type::Bool,
             "Whether that header also covers subdomains.",
         )
+        .harmless()
         .or(false),
     ])
 }
@@ -429,19 +472,22 @@ fn compression() -> Type {
             Type::choice(&CODINGS).planned(&["br"]).list(CODINGS.len()),
             "The encodings, in order of preference.",
         )
+        .harmless()
         .or(CODINGS.map(|(name, _)| name)),
         Field::new(
             "minSize",
             Type::Size,
             "The minimum size of a response that is compressed.",
         )
+        .harmless()
         .or("1KiB"),
         Field::new(
             "contentTypes",
             TEXT.list(ENTRIES_MAX),
             "The media types to compress, such as `text/*`. Defaults to text, JSON, XML, \
              JavaScript, SVG and WebAssembly.",
-        ),
+        )
+        .harmless(),
     ])
 }
 
@@ -466,6 +512,7 @@ pub(crate) fn filter() -> Type {
             Type::Bool,
             "If `false`, the policy is switched off for this rule, wherever it is attached.",
         )
+        .harmless()
         .or(true),
     ])
     .shorthand("name")

@@ -50,13 +50,14 @@ pub(super) fn spec() -> Type {
         ),
         mirror: Type::reference(Kind::Service, "nothing is mirrored to it until it does"),
     };
+    // At a shared service, a team's timeouts are not failures, and its retries have their own budget.
     let own_fields = [
-        Field::new("timeouts", timeouts(), "The time limits of a request."),
-        Field::new("retry", retry(), "Settings for repeating a failed request."),
-        Field::new("limits", limits(), "The limits on the size of a request."),
+        Field::new("timeouts", timeouts(), "The time limits of a request.").harmless(),
+        Field::new("retry", retry(), "Settings for repeating a failed request.").harmless(),
+        Field::new("limits", limits(), "The limits on the size of a request.").harmless(),
     ];
     let rules = parts.rules(own_fields);
-    let rules = Field::new("rules", rules, RULES).or([json!({})]);
+    let rules = Field::new("rules", rules, RULES).harmless().or([json!({})]);
     route(rules.since_if((inserts_groups, "replaceFullPath"), EDGE_LEVEL))
 }
 
@@ -79,7 +80,7 @@ pub(crate) fn route(rules: Field) -> Type {
             Type::Name.list(32),
             "The listeners that serve the route. Defaults to all listeners.",
         )
-        .reach(Reach::Harmless),
+        .harmless(),
         policy::fields::policies("The policies that apply to all rules of the route."),
         rules,
     ])
@@ -95,12 +96,14 @@ impl RuleParts {
                 WEIGHT,
                 "The service's relative share of the requests.",
             )
+            .harmless()
             .or(1),
             Field::new(
                 "filters",
                 self.filters(true),
                 "The filters that apply only to requests to this service.",
-            ),
+            )
+            .harmless(),
         ])
         .shorthand("name");
         let shared_fields = [
@@ -108,24 +111,28 @@ impl RuleParts {
                 "name",
                 Type::Name,
                 "A name that is unique within the route. It appears in the access log.",
-            ),
+            )
+            .harmless(),
             Field::new(
                 "matches",
                 self.route_match.clone().list(64),
                 "The rule applies if a request satisfies any of the matches. Defaults to every \
                  request.",
-            ),
+            )
+            .harmless(),
             Field::new(
                 "filters",
                 self.filters(false),
                 "The filters, which run in order.",
-            ),
+            )
+            .harmless(),
             Field::new(
                 "backendRefs",
                 backend.list(ENTRIES_MAX),
                 "The services that receive the requests. Without a service, a redirect or a fixed \
                  response, the rule responds with 500, or with UNAVAILABLE to gRPC calls.",
-            ),
+            )
+            .harmless(),
             session::field(),
         ];
         Type::object(shared_fields.into_iter().chain(own_fields)).list(ENTRIES_MAX)
@@ -145,7 +152,8 @@ impl RuleParts {
             "type",
             Type::choice_since(names).planned(self.planned_filters),
             "The filter's type. Its settings are in the field with the corresponding name.",
-        );
+        )
+        .harmless();
         let settings = TYPES.map(|(_, filter, field)| {
             let (ty, doc) = self.settings(filter);
             let field = Field::new(field, ty, doc);
@@ -153,7 +161,10 @@ impl RuleParts {
                 FilterType::RequestHeaderModifier
                 | FilterType::UrlRewrite
                 | FilterType::RequestMirror => field.reach(Reach::PastGuards),
-                _ => field,
+                FilterType::ResponseHeaderModifier
+                | FilterType::RequestRedirect
+                | FilterType::Cors
+                | FilterType::Policy => field.harmless(),
             }
         });
         let is_allowed = |name: &str| allowed.clone().any(|(_, _, field)| *field == name);
@@ -199,12 +210,14 @@ fn route_match() -> Type {
             Type::choice(&PATH_TYPES).aliases(&[("Prefix", "PathPrefix"), REGEX]),
             "The way in which the path is compared.",
         )
+        .harmless()
         .or("PathPrefix"),
         Field::new(
             "value",
             Type::text(PATH_BYTES_MAX),
             "The path, prefix, template or expression. Defaults to `/`, except for an expression.",
-        ),
+        )
+        .harmless(),
     ])
     .shorthand("value");
     Type::object([
@@ -212,18 +225,21 @@ fn route_match() -> Type {
             "path",
             path,
             "The condition on the path. Defaults to every path.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "method",
             method(),
             "The request's method. Defaults to all methods.",
-        ),
+        )
+        .harmless(),
         headers(),
         Field::new(
             "queryParams",
             condition(Type::text(1024)).list(ENTRIES_MAX),
             "The conditions on query parameters, which must all be met.",
-        ),
+        )
+        .harmless(),
     ])
 }
 
@@ -234,6 +250,7 @@ pub(crate) fn headers() -> Field {
         condition(HEADER_VALUE).list(ENTRIES_MAX),
         "The conditions on headers, which must all be met.",
     )
+    .harmless()
 }
 
 fn condition(value: Type) -> Type {
@@ -243,33 +260,40 @@ fn condition(value: Type) -> Type {
             Type::choice(&VALUE_TYPES).aliases(&[REGEX]),
             "The way in which the value is compared.",
         )
+        .harmless()
         .or("Exact"),
-        Field::required("name", HEADER_NAME, "The name of the header or parameter."),
+        Field::required("name", HEADER_NAME, "The name of the header or parameter.").harmless(),
         Field::required(
             "value",
             value,
             "The value, or an expression that matches all of it.",
-        ),
+        )
+        .harmless(),
     ])
 }
 
 /// Returns the type of a header that the gateway sends.
 pub(crate) fn header() -> Type {
     Type::object([
-        Field::required("name", HEADER_NAME, "The header's name."),
-        Field::required("value", HEADER_VALUE, "The header's value.").confidential(),
+        Field::required("name", HEADER_NAME, "The header's name.").harmless(),
+        Field::required("value", HEADER_VALUE, "The header's value.")
+            .harmless()
+            .confidential(),
     ])
 }
 
 fn modifier() -> Type {
     let header = Type::object([
-        Field::required("name", HEADER_NAME, "The header's name."),
-        Field::new("value", HEADER_VALUE, "The header's value.").confidential(),
+        Field::required("name", HEADER_NAME, "The header's name.").harmless(),
+        Field::new("value", HEADER_VALUE, "The header's value.")
+            .harmless()
+            .confidential(),
         Field::new(
             "template",
             HEADER_VALUE,
             "A value with variables such as `{address}`, instead of `value`.",
         )
+        .harmless()
         .confidential()
         .since(EDGE_LEVEL),
     ]);
@@ -278,22 +302,25 @@ fn modifier() -> Type {
             "set",
             header.clone().list(ENTRIES_MAX),
             "The headers to set, replacing their values.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "add",
             header.list(ENTRIES_MAX),
             "The headers to add to existing values.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "remove",
             HEADER_NAME.list(ENTRIES_MAX),
             "The names of the headers to remove.",
-        ),
+        )
+        .harmless(),
     ])
 }
 
 fn new_hostname() -> Field {
-    Field::new("hostname", Type::Host, "The new host name.").reach(Reach::Harmless)
+    Field::new("hostname", Type::Host, "The new host name.").harmless()
 }
 
 fn new_path() -> Field {
@@ -302,38 +329,43 @@ fn new_path() -> Field {
             "type",
             Type::choice(&PATH_MODIFIERS),
             "The part of the path to replace.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "replaceFullPath",
             Type::Text(0..=PATH_BYTES_MAX),
             "The whole new path, in which `{name}` inserts a parameter of a `PathTemplate`, and \
              `{1}` or `{name}` a group of a `RegularExpression`.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "replacePrefixMatch",
             Type::Text(0..=PATH_BYTES_MAX),
             "The replacement for the matched prefix. The rule must have exactly one match, of \
              type `PathPrefix`.",
-        ),
+        )
+        .harmless(),
     ]);
-    Field::new("path", modifier, "The new path.")
+    Field::new("path", modifier, "The new path.").harmless()
 }
 
 fn redirect() -> Type {
     Type::object([
-        Field::new("scheme", Type::choice(&SCHEMES), "The new scheme."),
+        Field::new("scheme", Type::choice(&SCHEMES), "The new scheme.").harmless(),
         new_hostname(),
         new_path(),
         Field::new(
             "port",
             Type::Integer(1..=65_535),
             "The new port. If `scheme` is set, it defaults to that scheme's port.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "statusCode",
             Type::Integer(301..=308),
             "The status, which must be 301, 302, 303, 307 or 308.",
         )
+        .harmless()
         .or(302),
     ])
 }
@@ -355,11 +387,12 @@ pub(crate) fn prefix_options() -> [Field; 2] {
             "If `true`, the matched prefix is restored in the response's `Location` and cookie paths.",
         ),
     ]
-    .map(|(name, doc)| Field::new(name, Type::Bool, doc).or(false).since(EDGE_LEVEL))
+    .map(|(name, doc)| Field::new(name, Type::Bool, doc).harmless().or(false).since(EDGE_LEVEL))
 }
 
 pub(crate) fn cors() -> Type {
-    let entries = |name, doc| Field::new(name, Type::text(ENTRY_BYTES_MAX).list(64), doc);
+    let entries =
+        |name, doc| Field::new(name, Type::text(ENTRY_BYTES_MAX).list(64), doc).harmless();
     let methods = METHODS.iter().map(|(name, _)| *name).chain(["*"]);
     Type::object([
         entries(
@@ -367,19 +400,20 @@ pub(crate) fn cors() -> Type {
             "The allowed origins, such as `https://app.example.com` or `https://*.example.com`, \
              or `*`.",
         )
-        .containing_host()
-        .reach(Reach::Harmless),
+        .containing_host(),
         Field::new(
             "allowCredentials",
             Type::Bool,
             "Whether requests may carry credentials.",
         )
+        .harmless()
         .or(false),
         Field::new(
             "allowMethods",
             Type::choice_since(methods.map(|name| (name, 0))).list(METHODS.len()),
             "The allowed methods.",
-        ),
+        )
+        .harmless(),
         entries("allowHeaders", "The allowed request headers, or `*`."),
         entries(
             "exposeHeaders",
@@ -390,6 +424,7 @@ pub(crate) fn cors() -> Type {
             Type::Integer(1..=INT32_MAX),
             "The number of seconds for which a browser may cache a preflight's response.",
         )
+        .harmless()
         .or(5),
     ])
     .respelled_by(max_age_in_seconds)
@@ -412,12 +447,13 @@ pub(crate) fn backend(service: Type) -> Type {
 
 fn mirror(service: Type) -> Type {
     let fraction = Type::object([
-        Field::required("numerator", Type::Integer(0..=INT32_MAX), "The numerator."),
+        Field::required("numerator", Type::Integer(0..=INT32_MAX), "The numerator.").harmless(),
         Field::new(
             "denominator",
             Type::Integer(1..=INT32_MAX),
             "The denominator.",
         )
+        .harmless()
         .or(100),
     ]);
     Type::object([
@@ -425,22 +461,27 @@ fn mirror(service: Type) -> Type {
             "backendRef",
             backend(service),
             "The service that receives the copies.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "percent",
             Type::Integer(0..=100),
             "The percentage of requests to copy. Defaults to all.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "fraction",
             fraction,
             "The share of requests to copy, instead of `percent`.",
-        ),
+        )
+        .harmless(),
     ])
 }
 
 fn timeouts() -> Type {
-    let limit = |name, doc| Field::new(name, Type::Duration(Duration::ZERO..=Duration::MAX), doc);
+    let limit = |name, doc| {
+        Field::new(name, Type::Duration(Duration::ZERO..=Duration::MAX), doc).harmless()
+    };
     Type::object([
         limit(
             "request",
@@ -460,18 +501,21 @@ fn retry() -> Type {
             "codes",
             Type::Integer(400..=599).list(200),
             "The statuses that cause a retry, in addition to connection failures.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "attempts",
             Type::Integer(1..=100),
             "The maximum number of retries.",
         )
+        .harmless()
         .or(1),
         Field::new(
             "backoff",
             Type::duration("0s", "1m"),
             "The minimum delay before a retry.",
         )
+        .harmless()
         .or("25ms"),
     ])
 }
@@ -481,5 +525,6 @@ fn limits() -> Type {
         "maxRequestBody",
         Type::Size,
         "The maximum size of a request's body. Defaults to the listener's `body_bytes_max`.",
-    )])
+    )
+    .harmless()])
 }

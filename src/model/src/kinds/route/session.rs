@@ -77,31 +77,40 @@ pub(super) fn field() -> Field {
             Type::text(128),
             "The name. Rules with the same name and service share sessions. Defaults to a name \
              that is derived from the route and the rule.",
-        ),
-        Field::new("path", Type::text(1024), "The `Path` attribute.").or("/"),
+        )
+        .harmless(),
+        Field::new("path", Type::text(1024), "The `Path` attribute.")
+            .harmless()
+            .or("/"),
         Field::new(
             "lifetimeType",
             Type::choice(&LIFETIMES),
             "With `Permanent`, the browser keeps the cookie for `absoluteTimeout`, even if it is \
              closed.",
         )
+        .harmless()
         .or("Session"),
         Field::new(
             "sameSite",
             Type::choice(&SAME_SITE),
             "The `SameSite` attribute. A frame in another site needs `None`, and HTTPS.",
         )
+        .harmless()
         .or("Lax"),
     ]);
-    let header = Type::object([Field::required("name", Type::text(256), "The name.")]);
+    let header = Type::object([Field::required("name", Type::text(256), "The name.").harmless()]);
     let ty = Type::object([
-        Field::new("type", Type::choice(&TYPES), "The carrier of the session.").or("Cookie"),
+        Field::new("type", Type::choice(&TYPES), "The carrier of the session.")
+            .harmless()
+            .or("Cookie"),
         Field::new(
             "absoluteTimeout",
             Type::duration("1s", "9600h"),
             "The time after which the client is balanced again. Defaults to no limit.",
-        ),
+        )
+        .harmless(),
         Field::new("cookie", cookie, "The cookie.")
+            .harmless()
             .or(Map::new())
             .only_for(&["Cookie"]),
         Field::new(
@@ -109,6 +118,7 @@ pub(super) fn field() -> Field {
             header,
             "The response header that the client must repeat in its requests.",
         )
+        .harmless()
         .only_for(&["Header"]),
     ]);
     let ty = ty.planned(&["idleTimeout"]).respelled_by(from_version_1_6);
@@ -117,6 +127,7 @@ pub(super) fn field() -> Field {
         ty,
         "Keeps each client on one endpoint.",
     )
+    .harmless()
     .since(EDGE_LEVEL)
 }
 

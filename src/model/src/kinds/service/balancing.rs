@@ -57,6 +57,7 @@ pub(super) fn declaration() -> Type {
             ]),
             "The algorithm, which respects the weights.",
         )
+        .harmless()
         .or("RoundRobin"),
         Field::new(
             "hashOn",
@@ -64,12 +65,14 @@ pub(super) fn declaration() -> Type {
             "The key of `ConsistentHash`: `address`, `host`, `path`, `consumer`, `header:NAME`, \
              `cookie:NAME`, `query:NAME`, `capture:NAME` or `claim:NAME`.",
         )
+        .harmless()
         .since(EDGE_LEVEL),
         Field::new(
             "slowStart",
             Type::duration("0s", "1h"),
             "The time in which the weight of a new or recovered endpoint rises from 10% to 100%.",
         )
+        .harmless()
         .since(EDGE_LEVEL),
     ])
 }

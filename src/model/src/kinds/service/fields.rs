@@ -34,25 +34,29 @@ pub(crate) fn spec() -> Type {
             "endpoints",
             endpoint().list(ENDPOINTS_MAX),
             "The service's fixed endpoints.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "protocol",
             Type::choice_since(protocols),
             "The protocol of the endpoints: `h2c` is HTTP/2 without TLS, `https` is HTTP/1.1 with \
              TLS, and `h2` is HTTP/2 with TLS.",
         )
+        .harmless()
         .or(Protocol::default().as_str()),
         Field::new(
             "tls",
             tls("requests to the service get a 500 response until it does"),
             "The TLS settings for `https` and `h2`.",
         )
+        .harmless()
         .since(TLS_LEVEL),
         Field::new(
             "loadBalancing",
             balancing::declaration(),
             "The way in which an endpoint is chosen.",
-        ),
+        )
+        .harmless(),
         // It cannot be disabled, because a connection attempt would then wait for the kernel's much
         // longer timeout.
         Field::new(
@@ -60,24 +64,28 @@ pub(crate) fn spec() -> Type {
             Type::duration("1ms", "10m"),
             "The time limit for opening a connection, including the TLS handshake.",
         )
+        .harmless()
         .or("1s"),
         Field::new(
             "healthCheck",
             health_check(),
             "The checks that take endpoints out of use.",
         )
+        .harmless()
         .since(HEALTH_CHECK_LEVEL),
         Field::new(
             "limits",
             limits(),
             "The limits that each node applies to the service.",
         )
+        .harmless()
         .since(OVERLOAD_LEVEL),
         Field::new(
             "breaker",
             breaker(),
             "A circuit breaker, which refuses all requests while too many of them fail.",
         )
+        .harmless()
         .since(OVERLOAD_LEVEL),
         Field::new(
             "discovery",
@@ -108,6 +116,7 @@ fn endpoint() -> Type {
             "All requests go to the lowest priority value that has a usable endpoint, but retries \
              may go to the next one.",
         )
+        .harmless()
         .or(0)
         .since(DEPLOY_OPTIONS_LEVEL),
     ])
@@ -121,6 +130,7 @@ fn weight() -> Field {
         WEIGHT,
         "The endpoint's relative share of the requests.",
     )
+    .harmless()
     .or(1)
 }
 
@@ -134,13 +144,14 @@ pub(crate) fn tls(if_missing: &'static str) -> Type {
             "The name that is sent via SNI and must appear in the server's certificate. Defaults \
              to the host in the server's address.",
         )
-        .reach(Reach::Harmless),
+        .harmless(),
         Field::new(
             "caCertificates",
             Type::text(BUNDLE_BYTES_MAX),
             "The trusted CA certificates in PEM format, or a server's own self-signed certificate. \
              Defaults to the system CAs on the node's host.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "clientCertificate",
             Type::reference(Kind::Certificate, if_missing),
@@ -151,12 +162,14 @@ pub(crate) fn tls(if_missing: &'static str) -> Type {
             Type::choice(&VERSIONS).aliases(&[("TLSv1.2", "1.2"), ("TLSv1.3", "1.3")]),
             "The oldest allowed version of TLS.",
         )
+        .harmless()
         .or("1.2"),
         Field::new(
             "insecureSkipVerify",
             Type::Bool,
             "If `true`, any certificate is accepted, and every write returns a warning.",
         )
+        .harmless()
         .or(false),
     ])
     .planned(&["subjectAltNames", "cipherSuites"])
@@ -168,18 +181,21 @@ fn health_check() -> Type {
             "active",
             active_check(),
             "Checks that every node sends to every endpoint.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "passive",
             passive_check(),
             "Settings for ejecting endpoints whose requests fail.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "panicPercent",
             PERCENT,
             "If the percentage of healthy endpoints falls below this value, unhealthy endpoints \
              also receive requests. Requires `active`.",
         )
+        .harmless()
         .or(0),
     ])
 }
@@ -193,8 +209,10 @@ fn active_check() -> Type {
             "`GRPC` calls `grpc.health.v1` and needs the protocol `h2c` or `h2`. `TCP` passes if a \
              connection can be opened.",
         )
+        .harmless()
         .or("HTTP"),
         Field::new("path", Type::text(4096), "The path to request.")
+            .harmless()
             .or("/")
             .only_for(HTTP),
         Field::new(
@@ -202,13 +220,14 @@ fn active_check() -> Type {
             Type::Host,
             "The `Host` header. Defaults to the endpoint's address.",
         )
-        .reach(Reach::Harmless)
+        .harmless()
         .only_for(HTTP),
         Field::new(
             "expectedStatuses",
             Type::Status.list(STATUSES_MAX),
             "The statuses that count as healthy.",
         )
+        .harmless()
         .or(["200-299"])
         .only_for(HTTP),
         Field::new(
@@ -216,6 +235,7 @@ fn active_check() -> Type {
             Type::Text(0..=512),
             "The gRPC service to check. An empty name checks the whole server.",
         )
+        .harmless()
         .or("")
         .only_for(&["GRPC"]),
         Field::new(
@@ -223,35 +243,41 @@ fn active_check() -> Type {
             header().list(16),
             "Headers to send with `HTTP` and `GRPC` checks. The values are stored in plain text.",
         )
+        .harmless()
         .since(DEPLOY_OPTIONS_LEVEL),
         Field::new(
             "port",
             Type::Integer(1..=65_535),
             "The port to check. Defaults to the endpoint's port.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "interval",
             Type::duration("100ms", "1h"),
             "The time between checks.",
         )
+        .harmless()
         .or("5s"),
         Field::new(
             "timeout",
             Type::duration("10ms", "10m"),
             "The time limit for one check.",
         )
+        .harmless()
         .or("1s"),
         Field::new(
             "healthyAfter",
             Type::Integer(1..=100),
             "The number of consecutive successes after which an endpoint is healthy again.",
         )
+        .harmless()
         .or(2),
         Field::new(
             "unhealthyAfter",
             Type::Integer(1..=100),
             "The number of consecutive failures after which an endpoint is unhealthy.",
         )
+        .harmless()
         .or(3),
     ])
 }
@@ -265,18 +291,21 @@ fn passive_check() -> Type {
             "The number of consecutive errors after which an endpoint is ejected; 0 disables \
              ejection.",
         )
+        .harmless()
         .or(default.consecutive_errors),
         Field::new(
             "ejectFor",
             Type::duration("100ms", "1h"),
             "The duration of the first ejection.",
         )
+        .harmless()
         .or(format_duration(default.eject_for)),
         Field::new(
             "maxEjectedPercent",
             PERCENT,
             "The maximum percentage of endpoints that can be ejected.",
         )
+        .harmless()
         .or(default.max_ejected_percent),
         Field::new(
             "statuses",
@@ -284,6 +313,7 @@ fn passive_check() -> Type {
             "The statuses from 400 to 599 that count as errors. The list may be empty. If \
              `passive` is present without this field, 502 to 504 count.",
         )
+        .harmless()
         .since(DEPLOY_OPTIONS_LEVEL),
     ])
 }
@@ -295,26 +325,30 @@ fn limits() -> Type {
             Type::Integer(1..=LIMIT_MAX),
             "The maximum number of connections across all endpoints. A request that cannot get a \
              connection waits for up to `connectTimeout` and then gets 503.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "maxRequests",
             Type::Integer(1..=LIMIT_MAX),
             "The maximum number of requests in flight. Further requests wait for up to \
              `connectTimeout` and then get 503.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "maxPending",
             Type::Integer(0..=LIMIT_MAX),
             "The maximum number of requests that wait because of `maxRequests`. Further requests \
              get 503 immediately.",
-        ),
+        )
+        .harmless(),
         Field::new(
             "retryBudgetPercent",
             PERCENT,
             "The maximum number of retries within 10 s, as a percentage of requests. The first 100 \
              retries are always allowed. Retries of requests that no backend processed do not \
              count.",
-        ),
+        )
+        .harmless(),
     ])
 }
 
@@ -327,18 +361,21 @@ fn breaker() -> Type {
              503. A failure is a 5xx status, gRPC UNAVAILABLE or no response, unless the client \
              caused it.",
         )
+        .harmless()
         .or(50),
         Field::new(
             "window",
             Type::duration("1s", "10m"),
             "The period over which failures are counted.",
         )
+        .harmless()
         .or("10s"),
         Field::new(
             "minRequests",
             Type::Integer(1..=LIMIT_MAX),
             "The minimum number of requests in the window before the breaker can open.",
         )
+        .harmless()
         .or(20),
         Field::new(
             "openFor",
@@ -346,6 +383,7 @@ fn breaker() -> Type {
             "The time for which the breaker stays open at first. It doubles each time the breaker \
              reopens, up to 1 min.",
         )
+        .harmless()
         .or("5s"),
         Field::new(
             "probes",
@@ -354,6 +392,7 @@ fn breaker() -> Type {
              to close. Probes that have not finished after `openFor` are replaced, but a gRPC \
              stream that is still open counts as a success.",
         )
+        .harmless()
         .or(3),
     ])
 }

@@ -14,6 +14,7 @@ mod matches;
 mod mirror;
 mod overload;
 mod policies;
+mod reach;
 mod retry;
 mod services;
 mod spellings;

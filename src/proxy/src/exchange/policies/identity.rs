@@ -1,12 +1,17 @@
 //! The headers that tell a backend who the caller is. Only the gateway may set them.
 
+use std::sync::Arc;
+
 use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use memchr::memmem::find;
 
+use crate::message::filter::names_request_field;
 use crate::message::overrides::remove_where;
 use crate::model::client_info::{is_consumer_claim, is_spelled_like};
+use crate::model::spec::Filter;
 use crate::policy::Caller;
-use crate::table::{AttachedPolicy, Matched, Service};
+use crate::table::{AttachedPolicy, Attachment, Matched, Policy, Service};
 
 /// The consumer's name.
 const X_CONSUMER: HeaderName = HeaderName::from_static("x-consumer");
@@ -20,6 +25,8 @@ pub(crate) struct CallerHeaders {
     reserves_consumer: bool,
     /// The remaining reserved headers, including any that are not set for this request.
     reserved: Vec<HeaderName>,
+    /// The policies that apply only because the backend's service names them.
+    of_service: Vec<Arc<Policy>>,
     /// The values that the client sent in reserved headers.
     removed: HeaderMap,
     callers: Vec<Caller>,
@@ -61,7 +68,13 @@ impl CallerHeaders {
                     .cloned(),
             );
         }
+        let of_templates = service
+            .into_iter()
+            .flat_map(|service| matched.snapshot.identity_templates(service));
+        reserved.extend(of_templates.filter(|name| !is_credential(name)).cloned());
+        let of_service = chain.iter().filter(|it| it.from == Attachment::Service);
         let mut identity = CallerHeaders {
+            of_service: of_service.filter_map(|it| it.policy.clone()).collect(),
             reserves_consumer: matched.snapshot.has_authentication(),
             reserved,
             removed: HeaderMap::new(),
@@ -101,6 +114,30 @@ impl CallerHeaders {
     pub(crate) fn are_about(&self, name: &HeaderName) -> bool {
         (self.reserves_consumer && is_consumer_claim(name.as_str()))
             || self.reserved.iter().any(|own| is_spelled_like(name, own))
+    }
+
+    /// Removes the headers that the policies of the backend's service have set, unless `mirror` has
+    /// the same policies. They may be that backend's credentials, which `filters` may have copied.
+    pub(crate) fn withhold_from(
+        &self,
+        mirror: &Service,
+        filters: &[Filter],
+        headers: &mut HeaderMap,
+    ) {
+        let foreign = self.of_service.iter();
+        let foreign = foreign.filter(|policy| !mirror.spec.policies.contains(&policy.name));
+        for own in foreign.flat_map(|policy| policy.identity_headers()) {
+            for (_, secret) in self.claims.iter().filter(|(name, _)| name == own) {
+                let is_in =
+                    |value: &HeaderValue| find(value.as_bytes(), secret.as_bytes()).is_some();
+                let copies = headers.iter().filter(|(name, value)| {
+                    *name == own || (names_request_field(filters, name) && is_in(value))
+                });
+                for name in copies.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+                    headers.remove(name);
+                }
+            }
+        }
     }
 
     /// Writes the identity headers. Must be called after the headers listed in the client's

@@ -21,6 +21,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use tokio::task::JoinSet;
 
+use crate::exchange::policies::identity::CallerHeaders;
 use crate::model::Name;
 use crate::model::spec::{Filter, RequestMirror, Timeouts};
 use crate::table::{Matched, Service};
@@ -81,15 +82,23 @@ fn changes_request(filter: &Filter) -> bool {
     )
 }
 
+/// The request that is mirrored.
+pub(super) struct Source<'a> {
+    /// The headers after all of the rule's filters.
+    pub(super) head: &'a request::Parts,
+    pub(super) caller: Option<&'a CallerHeaders>,
+    /// The rule's filters, with the values of their templates.
+    pub(super) filters: &'a [Filter],
+}
+
 /// Starts a mirrored request for each of the rule's mirrors that samples this request.
 ///
-/// `head` and `body` are the request after all filters have been applied. If a filter after a
-/// mirror changes the request, `before` is called with the mirror's index to get the headers at
-/// that point.
-pub(crate) fn send_copies(
+/// If a filter after a mirror changes the request, `before` is called with the mirror's index to get
+/// the headers at that point.
+pub(super) fn send_copies(
     worker: &Worker,
     matched: &Matched,
-    head: &request::Parts,
+    source: &Source<'_>,
     before: impl Fn(usize) -> Option<request::Parts>,
     body: &mut RequestBody,
 ) {
@@ -106,13 +115,11 @@ pub(crate) fn send_copies(
         } else {
             None
         };
-        if let Err(result) = begin(
-            worker,
-            matched,
-            mirror,
-            earlier.as_ref().unwrap_or(head),
-            body,
-        ) {
+        let source = Source {
+            head: earlier.as_ref().unwrap_or(source.head),
+            ..*source
+        };
+        if let Err(result) = begin(worker, matched, mirror, &source, body) {
             worker
                 .metrics
                 .mirrors
@@ -127,9 +134,10 @@ fn begin(
     worker: &Worker,
     matched: &Matched,
     mirror: &RequestMirror,
-    head: &request::Parts,
+    source: &Source<'_>,
     body: &mut RequestBody,
 ) -> Result<(), &'static str> {
+    let head = source.head;
     let mut in_flight = worker.mirrors.0.borrow_mut();
     let place = in_flight.place(&mirror.service).ok_or("busy")?;
     let service = matched
@@ -152,6 +160,9 @@ fn begin(
     *request.method_mut() = head.method.clone();
     *request.uri_mut() = head.uri.clone();
     *request.headers_mut() = head.headers.clone();
+    if let Some(caller) = source.caller {
+        caller.withhold_from(service, source.filters, request.headers_mut());
+    }
     if matched.rule.is_grpc() {
         request
             .headers_mut()

@@ -56,6 +56,11 @@ pub(super) fn prepare(
         admitted,
         matched,
     } = routed;
+    if !backend.is_plain() {
+        for filters in backend.all_filters() {
+            filter::remove_other_spellings(filters, &mut head.headers);
+        }
+    }
     head.headers
         .insert(headers::X_REQUEST_ID, record.request_id());
     record.pass_trace_on(&mut head.headers);
@@ -101,7 +106,12 @@ pub(super) fn prepare(
                     matched,
                 )
             };
-            mirror::send_copies(connection.worker(), matched, &head, before, &mut body);
+            let source = mirror::Source {
+                head: &head,
+                caller: caller.as_deref(),
+                filters,
+            };
+            mirror::send_copies(connection.worker(), matched, &source, before, &mut body);
         }
         (target, body)
     };

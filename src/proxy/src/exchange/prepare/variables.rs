@@ -21,6 +21,13 @@ use crate::table::Matched;
 /// The maximum size of a computed header. A template could otherwise multiply a client's input.
 const VALUE_BYTES_MAX: usize = 16 * 1024;
 
+/// The reader of a computed header.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Recipient {
+    Backend,
+    Client,
+}
+
 /// A request before any filter has changed it.
 pub(crate) struct Variables<'a> {
     pub(crate) connection: &'a ClientConnection,
@@ -91,8 +98,10 @@ impl<'a> Variables<'a> {
             return;
         }
         for filter in filters.to_mut() {
-            if let Filter::RequestHeaderModifier(it) | Filter::ResponseHeaderModifier(it) = filter {
-                self.fill(it);
+            match filter {
+                Filter::RequestHeaderModifier(it) => self.fill(it, Recipient::Backend),
+                Filter::ResponseHeaderModifier(it) => self.fill(it, Recipient::Client),
+                _ => {}
             }
         }
     }
@@ -104,9 +113,9 @@ impl<'a> Variables<'a> {
         filter::modify_response(&filters, headers);
     }
 
-    fn fill(&self, modifier: &mut HeaderModifier) {
+    fn fill(&self, modifier: &mut HeaderModifier, recipient: Recipient) {
         for template in std::mem::take(&mut modifier.templates) {
-            let value = self.value_of(&template);
+            let value = self.value_of(&template, recipient);
             let name = template.name;
             match (value, template.is_added) {
                 (Some(value), true) => modifier.add.push(spec::HeaderValue { name, value }),
@@ -119,11 +128,17 @@ impl<'a> Variables<'a> {
     }
 
     /// Returns `None` if a variable is missing or the result is not a valid header value.
-    fn value_of(&self, template: &HeaderTemplate) -> Option<HeaderValue> {
+    fn value_of(&self, template: &HeaderTemplate, recipient: Recipient) -> Option<HeaderValue> {
         let mut bytes = Vec::with_capacity(64);
         for part in &template.parts {
             match part {
                 TemplatePart::Text(text) => bytes.extend_from_slice(text.as_bytes()),
+                // A header that a policy sets may be the backend's credential.
+                TemplatePart::Variable(Variable::Header(name))
+                    if recipient == Recipient::Client =>
+                {
+                    bytes.extend_from_slice(&joined(&self.head.headers, name)?);
+                }
                 TemplatePart::Variable(variable) => bytes.extend_from_slice(&self.get(variable)?),
             }
             (bytes.len() <= VALUE_BYTES_MAX).then_some(())?;
