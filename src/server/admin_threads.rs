@@ -8,7 +8,7 @@
 
 use std::io;
 
-use raftgate_admin::{self as admin, AdminState, BLOCKING_THREADS_MAX, RouterOptions, Secured};
+use raftgate_admin::{self as admin, AdminState, BLOCKING_THREADS_MAX, Secured, ServingOptions};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
@@ -34,7 +34,7 @@ impl AdminThreads {
         listener: TcpListener,
         secured: Option<Secured>,
         state: AdminState,
-        options: RouterOptions,
+        options: ServingOptions,
     ) -> io::Result<AdminThreads> {
         let mut builder = Builder::new_multi_thread();
         builder
@@ -53,7 +53,7 @@ impl AdminThreads {
             admin::serve(
                 listener,
                 secured,
-                admin::router_with(state, options),
+                admin::router_of_node(state, options),
                 dismissed,
                 stopped.cancelled_owned(),
             )

@@ -43,7 +43,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftgate_admin::{self as admin, AdminState, Callers, Phase, RouterOptions, Secured};
+use raftgate_admin::{
+    self as admin, AdminState, AuditFile, Callers, Phase, Secured, ServingOptions,
+};
 use raftgate_base::config::{ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
 use raftgate_base::descriptors;
 use raftgate_base::limits::Limits;
@@ -210,6 +212,7 @@ impl Server {
             advertised = Advertised::of(&config, &addresses) => advertised,
             () = shutdown => return Ok(None),
         };
+        let has_restarted = raftgate_raft::store::IdentityFile::exists_in(&config.data_dir);
         let storage = Arc::new(Storage::prepare(&config, &metrics)?);
         let opened = storage.open(node_id).await?;
         let ephemeral = storage.ephemeral(&bound.peer, certificates.peer.clone())?;
@@ -292,9 +295,12 @@ impl Server {
             tls,
             failures: metrics.node_tls_failures.clone(),
         });
-        let options = RouterOptions {
-            audit_log: sinks.audit_log(),
+        let options = ServingOptions {
+            audit_file: sinks.audit_log().map(AuditFile::Records),
             has_console: config.admin.console,
+            has_restarted,
+            lacks_peer_tls: certificates.peer.is_none(),
+            warnings: config.audit_warning().into_iter().collect(),
         };
         let admin = AdminThreads::start(bound.admin, secured, state, options)
             .map_err(system("the admin API's threads"))?;
@@ -469,7 +475,9 @@ fn start_controllers(
     }
     let acme = acme::start(node.clone(), Arc::clone(live), metrics.clone());
     let session_key = ControllerThread::start(node.clone(), || SessionKey);
+    let slow_start = raftgate_controllers::slow_start::start(node.clone(), Arc::clone(live));
     Ok(vec![
+        slow_start.map_err(system("the slow start thread"))?,
         acme.map_err(system("the ACME thread"))?,
         session_key.map_err(system("the session key thread"))?,
     ])

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raftgate_base::config::NodeConfig;
 use raftgate_base::observe::{
-    AccessLog, AuditLog, Counter, LineLog, LogEntry, Metrics, RequestSinks, TraceOptions, Traces,
+    AccessLog, AuditRecord, Counter, LineLog, LogEntry, Metrics, RequestSinks, TraceOptions, Traces,
 };
 use raftgate_model::NodeId;
 use tokio::task;
@@ -29,7 +29,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 #[derive(Debug)]
 pub(super) struct Sinks {
     access_log: Option<(AccessLog, JoinHandle<()>)>,
-    audit_log: Option<(AuditLog, JoinHandle<()>)>,
+    audit_log: Opened<AuditRecord>,
     /// The exporter task, which sends the remaining spans once all producers are dropped.
     exporter: Option<task::JoinHandle<()>>,
     reopening: task::JoinSet<()>,
@@ -52,7 +52,7 @@ impl Sinks {
     }
 
     /// Returns the audit log's file, if there is one.
-    pub(super) fn audit_log(&self) -> Option<AuditLog> {
+    pub(super) fn audit_log(&self) -> Option<LineLog<AuditRecord>> {
         self.audit_log.as_ref().map(|(log, _)| log.clone())
     }
 

@@ -20,6 +20,7 @@ mod disk;
 mod dns_server;
 mod ephemeral;
 mod external_auth;
+mod fairness;
 mod first_start;
 mod floods;
 mod formats;

@@ -21,7 +21,7 @@ refused() { local text; if text=$("${@:2}" 2>&1); then echo "succeeded: $* $text
 
 impl Cluster {
     /// Runs a script in which every command must succeed.
-    async fn script(&self, script: &str, parts: &[&str]) {
+    pub(crate) async fn script(&self, script: &str, parts: &[&str]) {
         let nodes = self.nodes.iter().map(|node| node.admin(""));
         let nodes = nodes.collect::<Vec<_>>().join(" ");
         // The trap must not see the shell's own cleanup.
@@ -326,7 +326,17 @@ async fn tokens_of_a_real_provider_act_as_accounts() {
         refused 'another audience' as other whoami
         has_expired() {{ as short whoami 2>&1 | grep 'has expired'; }}
         soon has_expired
+        refused 'is literal' as admin account set any --role viewer --subject 'sh*' --strict
+        as admin account set any --role viewer --subject-pattern 'sh*'
+        as job whoami 2>&1 | tr -d '\n' | grep 'name: *ci.*also matches any'
+        as admin status 2>&1 | grep 'acts as the account ci, but also matches any'
+        RAFTGATE_ACCOUNT=any refused 'cannot be chosen' as job whoami
+        as admin account set any --selectable
+        RAFTGATE_ACCOUNT=any refused 'has the role viewer' as job delete route a
+        RAFTGATE_ACCOUNT=admin refused 'does not belong' as job whoami
         as admin account set ci --subject somebody-else
+        as job whoami | grep 'name: *any'
+        as admin account delete any
         refused 401 as job get routes"#
     );
     cluster.script(&script, &["ci/shop"]).await;

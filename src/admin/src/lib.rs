@@ -62,6 +62,7 @@ use crate::policy::{Checks, IssuerKeys};
 use crate::table::Live;
 use crate::upstream::EndpointRegistry;
 
+pub use self::access::audit::AuditFile;
 pub use self::access::callers::Callers;
 pub use self::access::oidc::OidcError;
 pub use self::calls::descriptions;
@@ -72,9 +73,12 @@ pub use cluster::Cluster;
 pub use write::offline::check_resources;
 
 use self::access::audit::Audit;
+use self::access::budget::Budget;
+use self::access::identities::Overlaps;
 use self::handlers::overview::members::{Responder, SharedReports};
 use self::handlers::overview::status::CountCache;
 use self::protocol::problem::Problem;
+use self::write::growth::Turns;
 
 /// The parts of a node that the admin API depends on.
 #[derive(Clone)]
@@ -120,23 +124,28 @@ const CALLS_MAX: usize = 1024;
 struct Shared {
     admin: AdminState,
     /// One permit per in-flight call.
-    calls: Semaphore,
+    calls: Arc<Budget>,
     /// One permit per byte of memory that request bodies may use.
     bodies: Arc<Semaphore>,
     /// One permit per configuration upload.
-    configurations: Semaphore,
+    configurations: Arc<Budget>,
     /// One permit per backup in progress.
     backups: Arc<Semaphore>,
     /// The credential and limit checks that `/v1/explain` uses.
     checks: Checks,
     /// One permit per watch.
-    watches: Arc<Semaphore>,
+    watches: Arc<Budget>,
     /// One permit per call that waits for the latest accounts.
     refreshes: Semaphore,
     audit: Audit,
     /// The members' latest reports about themselves.
     reports: SharedReports,
     counts: CountCache,
+    turns: Turns,
+    overlaps: Overlaps,
+    lacks_peer_tls: bool,
+    /// The warnings about the node's configuration.
+    warnings: Vec<String>,
 }
 
 /// The optional parts of the admin API.
@@ -157,18 +166,44 @@ pub fn router(admin: AdminState) -> Router {
     router_with(admin, options)
 }
 
+/// The options with which a node serves the admin API.
+#[derive(Debug, Default)]
+pub struct ServingOptions {
+    /// The file for the audit lines, or `None` for the program's log.
+    pub audit_file: Option<AuditFile>,
+    /// Whether the console is served.
+    pub has_console: bool,
+    /// Whether the node has run before, and so has lost the audit lines in its memory.
+    pub has_restarted: bool,
+    /// Whether the peer port has no TLS.
+    pub lacks_peer_tls: bool,
+    /// The warnings about the node's configuration that `/v1/status` shows.
+    pub warnings: Vec<String>,
+}
+
 /// Builds the router of the admin API. The current runtime also handles the queries of other
 /// members.
 pub fn router_with(admin: AdminState, options: RouterOptions) -> Router {
-    let audit = Audit::new(options.audit_log, admin.metrics.admin_refusals.clone());
+    let options = ServingOptions {
+        audit_file: options.audit_log.map(AuditFile::Entries),
+        has_console: options.has_console,
+        ..ServingOptions::default()
+    };
+    router_of_node(admin, options)
+}
+
+/// Works like [`router_with`], but with all options.
+pub fn router_of_node(admin: AdminState, options: ServingOptions) -> Router {
+    let refusals = admin.metrics.admin_refusals.clone();
+    let audit = Audit::new(options.audit_file, refusals, options.has_restarted);
     let bodies = Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX));
-    let configurations = Semaphore::new(handlers::config_upload::CONFIGURATIONS_MAX);
+    let configurations = Budget::new(handlers::config_upload::CONFIGURATIONS_MAX);
     let backups = Arc::new(Semaphore::new(handlers::backup::BACKUPS_MAX));
-    let watches = Arc::new(Semaphore::new(handlers::watch::WATCHES_MAX));
+    let watches = Budget::new(handlers::watch::WATCHES_MAX);
     let checks = Checks::new(Arc::clone(&admin.issuer_keys), Arc::clone(&admin.limits));
     let shared = Arc::new(Shared {
         admin,
-        calls: Semaphore::new(CALLS_MAX),
+        calls: Budget::new(CALLS_MAX),
         bodies,
         configurations,
         backups,
@@ -178,6 +213,10 @@ pub fn router_with(admin: AdminState, options: RouterOptions) -> Router {
         audit,
         reports: SharedReports::default(),
         counts: CountCache::default(),
+        turns: Turns::default(),
+        overlaps: Overlaps::default(),
+        lacks_peer_tls: options.lacks_peer_tls,
+        warnings: options.warnings,
     });
     if let Ok(runtime) = Handle::try_current() {
         let responder = Responder {

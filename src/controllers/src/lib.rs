@@ -1,9 +1,11 @@
 //! The work that only the leader does: automatic certificates ([`acme`]), endpoints from service
-//! registries ([`discovery`]), and token issuers' keys ([`jwks`]).
+//! registries ([`discovery`]), token issuers' keys ([`jwks`]), and the ages of endpoints
+//! ([`slow_start`]).
 
 pub mod acme;
 pub mod discovery;
 pub mod jwks;
+pub mod slow_start;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_base::{backoff, observe, pb, secrets, tls};

@@ -15,6 +15,13 @@ use super::{Digest, Status, Timestamp};
 /// The path below which a CA fetches the responses to HTTP-01 challenges (RFC 8555 §8.3).
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
+/// Returns true if a status document with this key belongs to ACME.
+pub fn is_of_acme(key: &str) -> bool {
+    key.strip_prefix(crate::TRANSIENT)
+        .unwrap_or(key)
+        .starts_with("acme/")
+}
+
 /// A kind of status document, stored as JSON under its prefix and an ID.
 pub trait Stored: Serialize + DeserializeOwned {
     /// The start of the keys of these documents.

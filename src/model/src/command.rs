@@ -155,7 +155,7 @@ impl CommandBody {
             CommandBody::Stage(chunk) => level_of(&chunk.operations).max(1),
             CommandBody::Activate(_) | CommandBody::Discard(_) => 1,
             CommandBody::ChangeEndpoints(changes) => changes.feature_level(),
-            CommandBody::ChangeAccess { .. } => ACCESS_LEVEL,
+            CommandBody::ChangeAccess { change, .. } => change.feature_level(),
             CommandBody::ChangeStatus(_) => ACME_LEVEL,
             CommandBody::Attributed(attributed) => {
                 attributed.body.feature_level().max(ACCESS_LEVEL)

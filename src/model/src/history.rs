@@ -1,17 +1,20 @@
 //! The change history: the author, time, and old and new content of each revision.
 //!
-//! It is bounded by count and size, independently of Raft log compaction.
+//! It is bounded by count and size, independently of Raft log compaction. From feature level 19, the
+//! team that uses most of it loses its oldest revisions, so the history can have gaps.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use super::digest::{Digest, PartsHasher};
 use super::ids::{Revision, Timestamp};
 use super::limits::{HISTORY_BYTES_MAX, HISTORY_REVISIONS_MAX};
-use super::resource::ResourceKey;
+use super::resource::{Resource, ResourceKey};
 
 /// The record of the transaction that created one revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +84,7 @@ pub struct Change {
 impl Change {
     /// Returns true if the resource was created, deleted, recreated or given a different spec. A
     /// change that a later revision undid is not effective.
-    fn is_effective(&self) -> bool {
+    pub(crate) fn is_effective(&self) -> bool {
         let content = |version: &Option<Version>| {
             version
                 .as_ref()
@@ -113,6 +116,17 @@ pub struct Version {
     pub spec: Bytes,
 }
 
+impl Version {
+    pub(crate) fn of(resource: &Resource) -> Version {
+        Version {
+            created_revision: resource.created_revision,
+            revision: resource.revision,
+            updated_at: resource.updated_at,
+            spec: resource.spec.clone(),
+        }
+    }
+}
+
 impl HistoryEntry {
     /// Returns the number of resources that the revision changed.
     pub fn counts(&self) -> ChangeCounts {
@@ -123,6 +137,11 @@ impl HistoryEntry {
                 .for_each(|change| counts.count(change.before.is_some(), change.after.is_some()));
             counts
         })
+    }
+
+    /// Returns the name of the account or token that made the change.
+    pub(crate) fn author(&self) -> &str {
+        self.actor.split('/').next().unwrap_or_default()
     }
 
     /// Returns the size that counts against [`HISTORY_BYTES_MAX`].
@@ -173,32 +192,108 @@ impl HistoryEntry {
 /// The retained revisions, oldest first.
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
-    entries: OrdMap<Revision, std::sync::Arc<HistoryEntry>>,
+    entries: OrdMap<Revision, Arc<HistoryEntry>>,
     /// The authors' reasons for some of the entries.
     messages: OrdMap<Revision, String>,
+    /// The revisions of each author, and their total size.
+    authors: OrdMap<String, (OrdSet<Revision>, usize)>,
     byte_count: usize,
     hash: super::digest::SetHash,
 }
 
 impl History {
-    /// Adds the newest revision and drops the oldest ones that exceed the limits.
-    pub(super) fn push(&mut self, entry: HistoryEntry) {
+    /// Adds a revision, whatever the limits are.
+    pub(super) fn insert(&mut self, entry: HistoryEntry) {
         self.byte_count += entry.byte_count();
         self.hash.insert(entry.digest_of_entry());
-        self.entries
-            .insert(entry.revision, std::sync::Arc::new(entry));
-        while self.entries.len() > 1
+        let (revisions, bytes) = self.authors.entry(entry.author().to_owned()).or_default();
+        revisions.insert(entry.revision);
+        *bytes += entry.byte_count();
+        self.entries.insert(entry.revision, Arc::new(entry));
+    }
+
+    fn remove(&mut self, revision: Revision) -> Option<Arc<HistoryEntry>> {
+        let entry = self.entries.remove(&revision)?;
+        self.byte_count -= entry.byte_count();
+        self.hash.remove(entry.digest_of_entry());
+        if let Some(message) = self.messages.remove(&revision) {
+            self.hash.remove(digest_of_message(revision, &message));
+        }
+        if let Some((revisions, bytes)) = self.authors.get_mut(entry.author()) {
+            revisions.remove(&revision);
+            *bytes -= entry.byte_count();
+            if revisions.is_empty() {
+                self.authors.remove(entry.author());
+            }
+        }
+        Some(entry)
+    }
+
+    fn is_over_limits(&self) -> bool {
+        self.entries.len() > 1
             && (self.entries.len() > HISTORY_REVISIONS_MAX || self.byte_count > HISTORY_BYTES_MAX)
+    }
+
+    /// Drops the oldest revisions that exceed the limits.
+    pub(super) fn trim_oldest(&mut self) {
+        while self.is_over_limits()
+            && let Some(&(oldest, _)) = self.entries.get_min()
         {
-            let Some((oldest, entry)) = self.entries.get_min().cloned() else {
+            self.remove(oldest);
+        }
+    }
+
+    /// Drops the oldest revisions of the team that uses most of an exceeded limit. The authors that
+    /// are no team count as one, with an empty name. Returns each dropped revision with its team.
+    pub(super) fn trim_largest_share(
+        &mut self,
+        is_team: impl Fn(&str) -> bool,
+    ) -> Vec<(String, Revision)> {
+        let mut dropped = Vec::new();
+        while self.is_over_limits()
+            && let Some(&(newest, _)) = self.entries.get_max()
+        {
+            let shares = self.shares(&is_team).into_iter();
+            // A team's only revision can shrink to its counts, once. Others keep their newest one.
+            let can_shrink = self.get(newest).is_some_and(|it| it.omitted.is_none());
+            let shares = shares
+                .filter(|(team, (_, oldest))| *oldest < newest || (can_shrink && !team.is_empty()));
+            let Some((team, (_, oldest))) =
+                shares.max_by_key(|(_, (size, oldest))| (*size, Reverse(*oldest)))
+            else {
                 break;
             };
-            self.entries.remove(&oldest);
-            self.byte_count -= entry.byte_count();
-            self.hash.remove(entry.digest_of_entry());
-            if let Some(message) = self.messages.remove(&oldest) {
-                self.hash.remove(digest_of_message(oldest, &message));
+            if oldest == newest {
+                self.keep_only_counts(newest);
+            } else {
+                dropped.push((team.to_owned(), oldest));
+                self.remove(oldest);
             }
+        }
+        dropped
+    }
+
+    /// Returns each team's use of the exceeded limit, and its oldest revision.
+    fn shares(&self, is_team: impl Fn(&str) -> bool) -> BTreeMap<&str, (usize, Revision)> {
+        let is_by_size = self.byte_count > HISTORY_BYTES_MAX;
+        let mut shares = BTreeMap::new();
+        for (author, (revisions, bytes)) in &self.authors {
+            let team = if is_team(author) { author.as_str() } else { "" };
+            let (size, oldest) = shares.entry(team).or_insert((0, Revision(u64::MAX)));
+            *size += if is_by_size { *bytes } else { revisions.len() };
+            *oldest = revisions.get_min().map_or(*oldest, |own| *own.min(oldest));
+        }
+        shares
+    }
+
+    fn keep_only_counts(&mut self, revision: Revision) {
+        if let Some(entry) = self.remove(revision) {
+            self.insert(HistoryEntry {
+                omitted: Some(entry.counts()),
+                changes: Vec::new(),
+                actor: entry.actor.clone(),
+                ..*entry
+            });
         }
     }
 

@@ -101,6 +101,26 @@ impl IdempotencyMemory {
         self.by_key.len() < IDEMPOTENCY_KEYS_MAX && self.byte_count < IDEMPOTENCY_BYTES_MAX
     }
 
+    /// Returns true if a team may add a request. All teams may use three quarters of the memory, and
+    /// one team half of that.
+    pub(super) fn has_room_for_team(&self, team: &str) -> bool {
+        let eighths = |count: usize, bytes: usize| {
+            (count * 8 / IDEMPOTENCY_KEYS_MAX).max(bytes * 8 / IDEMPOTENCY_BYTES_MAX)
+        };
+        match eighths(self.by_key.len(), self.byte_count) {
+            ..3 => true,
+            6.. => false,
+            _ => {
+                let is_own =
+                    |it: &&Remembered| it.key.scoped_key.split(['/', '\0']).next() == Some(team);
+                let own = self.iter().filter(is_own).map(Remembered::byte_count);
+                let (count, bytes) =
+                    own.fold((0, 0), |(count, sum), bytes| (count + 1, sum + bytes));
+                eighths(count, bytes) < 3
+            }
+        }
+    }
+
     pub(super) fn remember(&mut self, key: IdempotencyKey, outcome: Outcome, at: Timestamp) {
         let sequence = self.next_sequence;
         self.restore(Remembered {

@@ -35,6 +35,7 @@ mod resource;
 pub mod schema;
 pub mod secret_text;
 mod selection;
+pub mod slow_start;
 pub mod spec;
 pub mod spelling;
 mod staging;

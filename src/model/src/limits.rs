@@ -27,11 +27,16 @@ use std::time::Duration;
 /// | 16 | `ACMEIssuer`, a certificate's `acme`, and status documents |
 /// | 17 | balancing policies and `slowStart`; `sessionPersistence`; `errorPages`; header templates; `sendPrefix` and `restorePrefix`; groups of expressions in paths |
 /// | 18 | ephemeral nodes; learners exchange status and counts with one voter |
+/// | 19 | a scope's `limits`; an account's `subjectPatterns` and `selectable`; a share of the history for each team; session cookies that are named after their match; replicated slow starts |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    19
+    20
 } else {
-    18
+    19
 };
+
+/// The feature level required for a scope's limits, subject patterns, the teams' shares of the
+/// history, session cookies that are named after their match, and replicated slow starts.
+pub const SHARES_LEVEL: u32 = 19;
 
 /// The feature level required for ephemeral nodes, and for learners that talk to only one voter.
 pub const SCALE_LEVEL: u32 = 18;

@@ -82,7 +82,7 @@ impl Status {
         is_changed
     }
 
-    pub(super) fn set(&mut self, key: &str, document: Option<Bytes>) {
+    pub(crate) fn set(&mut self, key: &str, document: Option<Bytes>) {
         let digest = |document: &Bytes| Digest::of_parts([key.as_bytes(), document]);
         if let Some(old) = self.documents.remove(key) {
             self.hash.remove(digest(&old));

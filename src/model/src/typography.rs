@@ -10,10 +10,20 @@ pub fn is_special_space(c: char) -> bool {
     )
 }
 
+/// The advice for a code fence.
+pub const FENCE_ADVICE: &str = "the line is a Markdown code fence; remove it";
+
+/// Returns true if `line` opens or closes a block of code in Markdown.
+pub fn is_fence(line: &str) -> bool {
+    ["```", "~~~"]
+        .iter()
+        .any(|fence| line.trim_start().starts_with(fence))
+}
+
 /// Names the first code fence, special space or typographic quote in `line`, and the fix.
 pub fn advice(line: &str) -> Option<String> {
-    if line.starts_with("```") {
-        return Some("the line is a Markdown code fence; remove it".to_owned());
+    if is_fence(line) {
+        return Some(FENCE_ADVICE.to_owned());
     }
     line.chars().find_map(|c| {
         let (name, fix) = match c {

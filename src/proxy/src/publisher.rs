@@ -308,6 +308,8 @@ impl PublisherTask {
             && old.digest == state.digest()
             && old.endpoints_version == state.endpoints().version()
             && old.status().version() == state.status().version()
+            && old.access_version() == state.access().version()
+            && old.feature_level() == state.feature_level()
             && old.has_local_endpoints == has_local_endpoints;
         if !is_first && is_same {
             return 0;

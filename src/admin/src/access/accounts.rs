@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::callers::{Claim, Identified};
 use super::oidc::Identity;
-use super::{Principal, Proof};
+use super::{Principal, Proof, identities};
 use crate::Shared;
-use crate::model::access::{Access, Account, AccountSpec, Credential};
+use crate::model::access::{Access, Account, AccountDocument, Credential};
 use crate::model::{Digest, State, Timestamp};
 use crate::observe::KnownBug;
 use crate::protocol::problem::Problem;
@@ -42,6 +42,26 @@ pub(crate) async fn authenticate(
     certificate: Option<&CallerName>,
     refresh: Refresh,
 ) -> Result<Principal, Problem> {
+    let choice = identities::choice(headers);
+    let client = find_client(shared, headers, certificate, refresh, choice.as_deref()).await?;
+    match choice {
+        Some(name) if name != *client.name => return Err(identities::not_own(&name)),
+        Some(_) => {}
+        None if client.other_accounts.is_empty() => {}
+        None => shared
+            .overlaps
+            .note(&client, shared.admin.cluster.state().access()),
+    }
+    Ok(client)
+}
+
+async fn find_client(
+    shared: &Shared,
+    headers: &HeaderMap,
+    certificate: Option<&CallerName>,
+    refresh: Refresh,
+    choice: Option<&str>,
+) -> Result<Principal, Problem> {
     let callers = &shared.admin.callers;
     let local = shared.admin.cluster.state();
     let claim = match callers.identify(headers, certificate, local.access().is_initialized())? {
@@ -55,7 +75,7 @@ pub(crate) async fn authenticate(
             Verified::Oidc(provider.verify(token, &shared.checks).await?)
         }
     };
-    let found = verified.find(local.access());
+    let found = verified.find(local.access(), choice);
     let is_stale = match refresh {
         Refresh::Always if !KnownBug::RevocationUnchecked.is_on() => true,
         Refresh::Always | Refresh::IfUnknown => found.is_err(),
@@ -67,7 +87,7 @@ pub(crate) async fn authenticate(
         return Ok(Principal::anonymous());
     }
     match &fresh {
-        Some(_) => verified.find(access),
+        Some(_) => verified.find(access, choice),
         None if is_stale => found.map_err(|problem| {
             problem.with_note("this node cannot reach the leader, so it may lack new accounts")
         }),
@@ -129,12 +149,7 @@ enum Verified<'a> {
 }
 
 impl Verified<'_> {
-    fn find(&self, access: &Access) -> Result<Principal, Problem> {
-        // If several accounts list an identity, the first by name wins.
-        let first = |lists: &dyn Fn(&AccountSpec) -> bool| {
-            let mut accounts = access.accounts_after(None);
-            accounts.find(|account| account.spec().is_some_and(lists))
-        };
+    fn find(&self, access: &Access, choice: Option<&str>) -> Result<Principal, Problem> {
         match self {
             Verified::Token { id, sha256 } => {
                 let proof = Proof::Token((*id).to_owned());
@@ -152,30 +167,49 @@ impl Verified<'_> {
             }
             Verified::Certificate(name) => {
                 let proof = Proof::Certificate(Arc::clone(name));
-                let account = first(&|spec| spec.certificates.iter().any(|it| **it == **name));
-                let detail = || format!("no account has {name:?} in `certificates`");
-                let account =
-                    account.ok_or_else(|| Problem::unauthorized(detail()).about(proof.name("")))?;
-                principal(account, proof, None, None)
+                let lists =
+                    |it: &AccountDocument| it.spec.certificates.iter().any(|it| **it == **name);
+                let accounts = identities::accounts_of(access, lists, |_| false);
+                if accounts.is_empty() {
+                    let detail = format!("no account has {name:?} in `certificates`");
+                    return Err(Problem::unauthorized(detail).about(proof.name("")));
+                }
+                principal_among(accounts, choice, proof, None)
             }
             Verified::Oidc(identity) => {
                 let subject = &identity.subject;
                 let proof = Proof::Oidc(subject.clone());
-                let account = first(&|spec| {
+                let lists = |AccountDocument { spec, .. }: &AccountDocument| {
                     spec.subjects.contains(subject)
                         || spec.groups.iter().any(|it| identity.groups.contains(it))
-                });
-                let detail = || {
-                    format!(
-                        "no account has {subject:?} in `subjects`, or one of its groups in `groups`"
-                    )
                 };
-                let account =
-                    account.ok_or_else(|| Problem::unauthorized(detail()).about(proof.name("")))?;
-                principal(account, proof, None, identity.expires_at)
+                let accounts =
+                    identities::accounts_of(access, lists, |it| it.options.matches(subject));
+                if accounts.is_empty() {
+                    let detail = format!(
+                        "no account has {subject:?} in `subjects` or `subjectPatterns`, or one of its groups in `groups`"
+                    );
+                    return Err(Problem::unauthorized(detail).about(proof.name("")));
+                }
+                principal_among(accounts, choice, proof, identity.expires_at)
             }
         }
     }
+}
+
+/// Returns the client as the chosen one of its `accounts`, of which there is at least one.
+fn principal_among(
+    mut accounts: Vec<&Account>,
+    choice: Option<&str>,
+    proof: Proof,
+    expires_at: Option<Timestamp>,
+) -> Result<Principal, Problem> {
+    let index = identities::choose(&accounts, choice).map_err(|it| it.about(proof.name("")))?;
+    let account = accounts.remove(index);
+    Ok(Principal {
+        other_accounts: accounts.iter().map(|it| it.name.to_string()).collect(),
+        ..principal(account, proof, None, expires_at)?
+    })
 }
 
 fn principal(
@@ -185,12 +219,14 @@ fn principal(
     expires_at: Option<Timestamp>,
 ) -> Result<Principal, Problem> {
     let unreadable = || Problem::unauthorized("this node's version cannot read the account");
-    let spec = account.spec().ok_or_else(unreadable)?;
+    let AccountDocument { spec, options } = account.whole().ok_or_else(unreadable)?;
     Ok(Principal {
         name: Arc::from(account.name.as_str()),
         role: spec.role,
         scope: spec.scope.clone().map(Arc::new),
+        limits: options.limits().unwrap_or_default(),
         services: None,
+        other_accounts: Vec::new(),
         proof,
         credential: Credential::Account {
             name: account.name.clone(),

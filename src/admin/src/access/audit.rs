@@ -12,10 +12,11 @@ use axum::extract::Request;
 use axum::response::Response;
 
 use super::Principal;
+use crate::api::AuditGap;
 use crate::model::access::AccessChange;
 use crate::model::secret_text::masked;
 use crate::model::{CommandBody, Operation, Outcome};
-use crate::observe::{AuditEntry, AuditLog, CounterVec, LogThrottle};
+use crate::observe::{AuditEntry, AuditLog, AuditRecord, CounterVec, LineLog, LogThrottle};
 use crate::protocol::call::is_write;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
@@ -35,13 +36,30 @@ const KEPT_RESOURCES_MAX: usize = 10;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClientAddress(pub(crate) SocketAddr);
 
+/// The file of the audit log.
+#[derive(Debug)]
+pub enum AuditFile {
+    /// A file for whole lines.
+    Records(LineLog<AuditRecord>),
+    /// A file of the released type, which omits the later fields.
+    Entries(AuditLog),
+}
+
+/// The lines in a node's memory.
+#[derive(Debug, Default)]
+struct Kept {
+    /// The latest lines, newest first.
+    lines: VecDeque<AuditRecord>,
+    /// The period before them, if it may have had lines.
+    gap: Option<AuditGap>,
+}
+
 /// The destination of the audit lines.
 #[derive(Debug)]
 pub(crate) struct Audit {
     /// The file, or `None` for the program's log.
-    file: Option<AuditLog>,
-    /// The latest lines, newest first.
-    kept: Mutex<VecDeque<AuditEntry>>,
+    file: Option<AuditFile>,
+    kept: Mutex<Kept>,
     refusals: CounterVec,
     /// The refusals of unknown clients, by address, credential and status.
     strangers: LogThrottle<(Option<IpAddr>, Option<String>, Option<u16>)>,
@@ -59,6 +77,9 @@ pub(crate) struct Trail(Arc<Mutex<Facts>>);
 struct Facts {
     entry: AuditEntry,
     has_proposed: bool,
+    /// Whether the last command had no effect.
+    unchanged: bool,
+    endpoint: Option<String>,
 }
 
 /// A call in flight. Its line is written on drop.
@@ -72,10 +93,18 @@ pub(crate) struct Recording<'a> {
 }
 
 impl Audit {
-    pub(crate) fn new(file: Option<AuditLog>, refusals: CounterVec) -> Audit {
+    pub(crate) fn new(file: Option<AuditFile>, refusals: CounterVec, has_restarted: bool) -> Audit {
+        let gap = has_restarted.then(|| AuditGap {
+            until: time(now()),
+            reason: "it restarted".to_owned(),
+            ..AuditGap::default()
+        });
         Audit {
             file,
-            kept: Mutex::default(),
+            kept: Mutex::new(Kept {
+                gap,
+                ..Kept::default()
+            }),
             refusals,
             strangers: LogThrottle::default(),
             addresses: LogThrottle::default(),
@@ -105,12 +134,21 @@ impl Audit {
     }
 
     /// Returns up to `limit` of the latest lines, newest first.
-    pub(crate) fn latest(&self, limit: usize) -> Vec<AuditEntry> {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.iter().take(limit).cloned().collect()
+    pub(crate) fn latest(&self, limit: usize) -> Vec<AuditRecord> {
+        self.kept().lines.iter().take(limit).cloned().collect()
     }
 
-    fn keep(&self, mut entry: AuditEntry) {
+    /// Returns the period whose lines are no longer in memory.
+    pub(crate) fn gap(&self) -> Option<AuditGap> {
+        self.kept().gap.clone()
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Kept> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn keep(&self, mut record: AuditRecord) {
+        let entry = &mut record.entry;
         let omitted = entry.resources.len().saturating_sub(KEPT_RESOURCES_MAX);
         if omitted > 0 {
             *entry.more_resources.get_or_insert(0) += omitted;
@@ -118,17 +156,32 @@ impl Audit {
             entry.created.retain(|it| entry.resources.contains(it));
             entry.deleted.retain(|it| entry.resources.contains(it));
         }
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.truncate(KEPT_LINES_MAX - 1);
-        kept.push_front(entry);
+        let mut kept = self.kept();
+        kept.lines.push_front(record);
+        if kept.lines.len() > KEPT_LINES_MAX
+            && let Some(oldest) = kept.lines.pop_back()
+        {
+            let until = oldest.entry.time;
+            kept.gap = Some(AuditGap {
+                from: kept
+                    .gap
+                    .take()
+                    .map_or_else(|| Some(until.clone()), |it| it.from),
+                until,
+                reason: format!("it keeps only {KEPT_LINES_MAX} lines"),
+                ..AuditGap::default()
+            });
+        }
     }
 
-    fn write(&self, mut entry: AuditEntry) {
+    fn write(&self, mut record: AuditRecord) {
+        let entry = &mut record.entry;
         entry.time = time(now());
         let optional = [
             &mut entry.credential,
             &mut entry.message,
             &mut entry.refusal,
+            &mut record.endpoint,
         ];
         let texts = optional.into_iter().flatten().chain(&mut entry.resources);
         for text in texts.chain([&mut entry.call]) {
@@ -137,12 +190,13 @@ impl Audit {
         }
         // The console's editor makes a dry run after each pause in typing.
         if !entry.dry_run || entry.refusal.is_some() {
-            self.keep(entry.clone());
+            self.keep(record.clone());
         }
         match &self.file {
-            Some(file) => file.record(entry),
+            Some(AuditFile::Records(file)) => file.record(record),
+            Some(AuditFile::Entries(file)) => file.record(record.entry),
             None => {
-                let line = serde_json::to_string(&entry).unwrap_or_default();
+                let line = serde_json::to_string(&record).unwrap_or_default();
                 tracing::info!(target: "audit", "{line}");
             }
         }
@@ -207,8 +261,19 @@ impl Trail {
         }
     }
 
-    /// Records the resources that a command created.
+    /// Records that the write needs no command.
+    pub(crate) fn unchanged(&self) {
+        self.facts().unchanged = true;
+    }
+
+    /// Records the address of a registration.
+    pub(crate) fn endpoint(&self, address: &str) {
+        self.facts().endpoint = Some(address.to_owned());
+    }
+
+    /// Records the effect of a command.
     pub(crate) fn outcome(&self, outcome: &Outcome) {
+        self.facts().unchanged = matches!(outcome, Outcome::Applied { changed: false, .. });
         if let Outcome::Applied { results, .. } = outcome {
             let listed = results.iter().take(RESOURCES_MAX);
             let created = listed.filter(|item| item.created);
@@ -242,6 +307,8 @@ impl Drop for Recording<'_> {
         let Facts {
             mut entry,
             has_proposed,
+            unchanged,
+            endpoint,
         } = std::mem::take(&mut *self.trail.facts());
         if let Some(status @ (401 | 403)) = entry.status {
             let refusals = &self.audit.refusals;
@@ -265,6 +332,10 @@ impl Drop for Recording<'_> {
         {
             return;
         }
-        self.audit.write(entry);
+        self.audit.write(AuditRecord {
+            unchanged: unchanged && entry.status.is_some_and(|status| status < 300),
+            endpoint,
+            entry,
+        });
     }
 }

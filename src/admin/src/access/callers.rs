@@ -18,7 +18,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, header};
 use super::oidc::{OidcError, Provider};
 use super::{Principal, Proof};
 use crate::config::{AdminConfig, AdminToken};
-use crate::model::access::{Account, AccountSpec, Role, sha256, token_id};
+use crate::model::access::{Account, AccountDocument, Role, sha256, token_id};
 use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
 use crate::model::spec::KeySource;
 use crate::model::{Digest, Name, Timestamp};
@@ -114,12 +114,13 @@ impl Callers {
     /// Returns true if a client can use `account` at this node at the time `now`.
     #[doc(hidden)]
     pub fn can_reach(&self, account: &Account, now: Timestamp) -> bool {
-        let lists_identity = |spec: &AccountSpec| {
-            let has_subject = !spec.subjects.is_empty() || !spec.groups.is_empty();
+        let lists_identity = |AccountDocument { spec, options }: &AccountDocument| {
+            let lists = [&spec.subjects, &spec.groups, &options.subject_patterns];
+            let has_subject = lists.iter().any(|list| !list.is_empty());
             (self.provider.is_some() && has_subject)
                 || (self.certificates_need_account && !spec.certificates.is_empty())
         };
-        account.has_token(now) || account.spec().is_some_and(lists_identity)
+        account.has_token(now) || account.whole().is_some_and(lists_identity)
     }
 
     /// Replaces the tokens, also in all clones.

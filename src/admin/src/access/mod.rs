@@ -7,7 +7,9 @@
 
 pub(super) mod accounts;
 pub(super) mod audit;
+pub(crate) mod budget;
 pub(super) mod callers;
+pub(crate) mod identities;
 pub(super) mod oidc;
 mod principal;
 

@@ -7,7 +7,7 @@ use percent_encoding::percent_decode_str;
 use regex::{Captures, Regex};
 
 use crate::api::openapi::Right;
-use crate::model::access::{ANONYMOUS, Credential, Role, Scope};
+use crate::model::access::{ANONYMOUS, Credential, Role, Scope, ScopeLimits};
 use crate::model::secret_text::HIDDEN;
 use crate::model::{Digest, Kind, Name, Selection, Timestamp};
 use crate::protocol::problem::Problem;
@@ -23,6 +23,9 @@ pub(crate) struct Principal {
     pub(crate) name: Arc<str>,
     pub(crate) role: Role,
     pub(crate) scope: Option<Arc<Scope>>,
+    pub(crate) limits: ScopeLimits,
+    /// The further accounts that list the client's identity.
+    pub(crate) other_accounts: Vec<String>,
     /// The only services of a token in the node's file that has the role `endpoints`.
     pub(crate) services: Option<Vec<Name>>,
     pub(crate) proof: Proof,
@@ -66,6 +69,8 @@ impl Principal {
             name,
             role: Role::Admin,
             scope: None,
+            limits: ScopeLimits::default(),
+            other_accounts: Vec::new(),
             services: None,
             proof,
             credential: Credential::Node,
@@ -137,6 +142,15 @@ impl Principal {
     /// Returns true if the client may read the resources with this name.
     pub(crate) fn sees(&self, name: &str) -> bool {
         self.scope.as_ref().is_none_or(|scope| scope.owns(name))
+    }
+
+    /// Returns true if the client may see the certificate with this name. One that is named
+    /// `ISSUER:HOST` belongs to the teams that have that host.
+    pub(crate) fn sees_certificate(&self, name: &str) -> bool {
+        match (&self.scope, name.split_once(':')) {
+            (Some(scope), Some((_, host))) => scope.check_request(host, "/").is_ok(),
+            _ => self.sees(name),
+        }
     }
 
     /// Returns true if the client may read all resources.

@@ -80,7 +80,7 @@ pub(super) fn entries() -> Vec<Entry> {
             "putAccount",
             "Create an account, or replace its rights",
         ))
-        .accepts(&[ACCOUNT, IF_ACCOUNT_MATCHES, IF_ABSENT])
+        .accepts(&[ACCOUNT, IF_ACCOUNT_MATCHES, IF_ABSENT, STRICT])
         .body::<AccountSpec>()
         .fails(&[412]),
         changes(group.call(

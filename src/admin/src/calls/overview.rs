@@ -10,7 +10,7 @@ use crate::handlers::overview::{audit, status, tail, traffic};
 use crate::handlers::reads::PAGE_ITEMS_MAX;
 use crate::handlers::{route_path, search};
 use crate::model::Kind;
-use crate::observe::{AccessEntry, AuditEntry};
+use crate::observe::{AccessEntry, AuditRecord};
 
 const ROUTE_FILTERS: [Parameter; 2] = [
     query(
@@ -143,7 +143,7 @@ pub(super) fn entries() -> Vec<Entry> {
                 "List the latest audit lines of all members",
             )
             .accepts(&[LIMIT])
-            .returns::<api::AuditLines<AuditEntry>>(200, "The lines."),
+            .returns::<api::AuditLines<AuditRecord>>(200, "The lines."),
         group
             .call(
                 Method::GET,

@@ -156,7 +156,12 @@ pub(super) const HISTORY_FILTERS: [Parameter; 3] = [
 ];
 
 /// The headers that every call under `/v1` accepts.
-pub(super) const CALL_OPTIONS: [Parameter; 3] = [
+pub(super) const CALL_OPTIONS: [Parameter; 4] = [
+    header(
+        "Raftgate-Account",
+        Values::Text,
+        "The account to act as, if several list the client's subject, group or certificate.",
+    ),
     header(
         "Raftgate-Timeout",
         Values::Text,

@@ -14,17 +14,18 @@ use super::target::Segments;
 use crate::Shared;
 use crate::api;
 use crate::model::access::{
-    AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountSpec, Credential,
-    LIFETIME_DEFAULT, Token, account_name, deserialize, is_token_id, parse_lifetime, parse_sha256,
+    AccessChange, AccessEvent, AccessEventKind, AccessRefusal, Account, AccountDocument,
+    Credential, LIFETIME_DEFAULT, ScopeLimits, Token, account_name, deserialize, is_token_id,
+    parse_lifetime, parse_sha256,
 };
 use crate::model::spec::FieldError;
 use crate::model::{Command, CommandBody, Name, Outcome, Revision, State, Timestamp};
-use crate::protocol::body::Received;
+use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::headers::{check_note, tag_of, version_condition};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now, sorted, time};
-use crate::write::{Shape, WriteOptions, propose, refused};
+use crate::write::{Shape, WriteOptions, propose, refused, warnings};
 
 type Handled = Result<Response, Problem>;
 
@@ -49,10 +50,18 @@ pub(crate) async fn whoami(
 ) -> Response {
     let principal = &call.principal;
     let services = principal.services.as_ref();
+    let mut scope = principal.scope.as_ref().map(sorted);
+    if let Some(scope) = scope
+        .as_mut()
+        .filter(|_| principal.limits != ScopeLimits::default())
+    {
+        scope["limits"] = sorted(&principal.limits);
+    }
     let body = api::Identity {
         name: principal.name.to_string(),
         role: principal.role.to_string(),
-        scope: principal.scope.as_ref().map(sorted),
+        scope,
+        other_accounts: principal.other_accounts.clone(),
         services: services.map(|names| names.iter().map(Name::to_string).collect()),
         credential: principal.proof.name(&principal.name),
         expires_at: principal.expires_at.map(time),
@@ -137,10 +146,17 @@ pub(crate) async fn put(
 ) -> Handled {
     let name = name_in_path(&name)?;
     let (mut write, body) = Write::with_body(&shared, &call, request).await?;
-    let spec = AccountSpec::parse(&body).map_err(Problem::invalid)?;
-    write.warnings = warnings(&shared, &spec);
+    let new = AccountDocument::parse(&body).map_err(Problem::invalid)?;
+    let document = new.stored().map_err(invalid)?;
+    let state = call.read(&shared).await?;
+    let callers = shared.admin.callers.clone();
+    let own_name = name.clone();
+    let search = move || Ok(warnings::accounts::of(&own_name, &new, &state, &callers));
+    let warnings = offload(usize::MAX, search).await?;
+    write.options.check_warnings(&warnings)?;
+    write.warnings = warnings.lines();
     let change = AccessChange::Put {
-        document: spec.document().map_err(invalid)?,
+        document,
         expected: write.expected.take(),
     };
     write.commit(name, change).await
@@ -290,29 +306,6 @@ fn check_lockout(shared: &Shared, call: &Call, body: &CommandBody) -> Result<(),
     Ok(())
 }
 
-/// Returns warnings about entries that have no effect on this node, or more effect than they seem.
-fn warnings(shared: &Shared, spec: &AccountSpec) -> Vec<String> {
-    let callers = &shared.admin.callers;
-    let mut warnings = Vec::new();
-    if !(spec.subjects.is_empty() && spec.groups.is_empty()) && callers.oidc_keys().is_none() {
-        warnings
-            .push("`subjects` and `groups` need `admin.oidc`, which this node lacks".to_owned());
-    }
-    if !spec.certificates.is_empty() && !callers.certificates_need_account() {
-        let warning = "`certificates` needs `admin.tls.clients = \"accounts\"`, which this node \
-                       lacks; without it, every client certificate has the role admin";
-        warnings.push(warning.to_owned());
-    }
-    let prefixes = spec.scope.iter().flat_map(|scope| &scope.prefixes);
-    let unterminated = prefixes.filter(|prefix| !prefix.ends_with(['-', '.', '_']));
-    warnings.extend(unterminated.map(|prefix| {
-        format!(
-            "the prefix {prefix:?} also covers names such as \"{prefix}2\"; consider \"{prefix}-\""
-        )
-    }));
-    warnings
-}
-
 fn new_token(id: &str, id_path: &str, settings: api::NewToken) -> Result<Token, Problem> {
     check_id(id, id_path)?;
     let sha256 = parse_sha256(&settings.sha256).map_err(|it| Problem::invalid_at("/sha256", it))?;
@@ -349,7 +342,7 @@ fn account(account: &Account) -> api::Account {
     api::Account {
         name: account.name.to_string(),
         version: account.version,
-        spec: sorted(&account.spec()),
+        spec: sorted(&account.whole().map(AccountDocument::to_value)),
         tokens: account.tokens.iter().map(token).collect(),
     }
 }

@@ -31,14 +31,10 @@ pub(crate) async fn list(
     let table = table_of(&shared, &call, &state).await?;
     offload(usize::MAX, move || {
         let prefix = call.parameters.get("prefix").unwrap_or_default();
-        let is_visible = |item: &CertificateState| match (&call.principal.scope, &item.hosts[..]) {
-            (Some(scope), [host]) if item.revision.is_none() => {
-                scope.check_request(host, "/").is_ok()
-            }
-            _ => call.principal.sees(&item.name),
-        };
         let mut items = states(&state, &table);
-        items.retain(|item| item.name.starts_with(prefix) && is_visible(item));
+        items.retain(|item| {
+            item.name.starts_with(prefix) && call.principal.sees_certificate(&item.name)
+        });
         let body = api::CertificateStates { items };
         Ok(json_at(StatusCode::OK, state.revision(), &body))
     })

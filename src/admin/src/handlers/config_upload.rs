@@ -11,7 +11,8 @@
 //! a small transaction. Changes that do not fit in one transaction are staged in the log in batches
 //! and then activated together ([`CommandBody::Activate`]). Both the transaction and the activation
 //! succeed only if the state has not changed since the read. If the state has changed, the handler
-//! accounts for the concurrent writes and proposes the changes again.
+//! accounts for the concurrent writes and proposes the changes again. The transaction of an account
+//! with a scope depends only on the resources that it changes.
 //!
 //! `Raftgate-Timeout` limits each step of a large upload, such as receiving the next piece of the
 //! body or committing a batch. [`UPLOAD_TIME_MAX`] limits the whole upload.
@@ -43,6 +44,7 @@ use crate::protocol::call::Call;
 use crate::protocol::document::Format;
 use crate::protocol::headers::{body_format, state_condition};
 use crate::protocol::problem::Problem;
+use crate::write::scoped::unchanged;
 use crate::write::warnings::risks::Present;
 use crate::write::warnings::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::write::write_result::{WriteResult, deleted};
@@ -76,7 +78,7 @@ pub(crate) async fn put(
     let options = WriteOptions::without_key(&call)?;
     let requested = call.parameters.selection()?;
     let pruned = prune.then(|| prunable(&call, &requested)).transpose()?;
-    let Ok(_permit) = shared.configurations.try_acquire() else {
+    let Some(_place) = shared.configurations.take(&call.principal) else {
         return Err(Problem::unavailable(
             "too many configuration uploads are in progress on this node; retry later",
         ));
@@ -331,17 +333,23 @@ impl Upload {
     async fn propose(
         &mut self,
         pending: &mut Batch,
-        revision: Revision,
+        (expected, present): (Option<Revision>, &State),
         idempotency: Option<IdempotencyKey>,
         attempt: u64,
         pace: &mut StepDeadlines,
     ) -> Result<Outcome, Problem> {
+        let revision = expected.unwrap_or(present.revision());
         let precondition = Precondition::State { revision };
         if self.chunk_count == 0 {
             // Copy the operations, because a rejected transaction is extended and proposed again.
             let operations = pending.operations().to_vec();
+            // The writes of one team must not make another team's write start again and again.
+            let preconditions = match expected.is_none() && self.call.principal.scope.is_some() {
+                true => unchanged(present, &operations).collect(),
+                false => vec![precondition],
+            };
             let transaction = Transaction {
-                preconditions: vec![precondition],
+                preconditions,
                 operations,
                 idempotency,
             };
@@ -401,7 +409,7 @@ impl Upload {
     pub(crate) async fn conclude(
         &mut self,
         pending: &mut Batch,
-        (expected, present): (Option<Revision>, Revision),
+        (expected, present): (Option<Revision>, &State),
         options: &WriteOptions,
         attempt: u64,
         pace: &mut StepDeadlines,
@@ -411,18 +419,12 @@ impl Upload {
             .as_ref()
             .map(|key| attempt_key(key, attempt));
         let outcome = self
-            .propose(
-                pending,
-                expected.unwrap_or(present),
-                idempotency,
-                attempt,
-                pace,
-            )
+            .propose(pending, (expected, present), idempotency, attempt, pace)
             .await?;
         if matches!(
             outcome,
             Outcome::Refused {
-                refusal: Refusal::StateRevision { .. },
+                refusal: Refusal::StateRevision { .. } | Refusal::Precondition { .. },
                 ..
             }
         ) && expected.is_none()
@@ -484,7 +486,14 @@ async fn apply_config(
             operations: desired.pending.take(),
             idempotency: None,
         };
-        let result = dry_run(pace.step(Duration::ZERO), transaction, base, Shape::Single).await?;
+        let result = dry_run(
+            shared,
+            pace.step(Duration::ZERO),
+            transaction,
+            base,
+            Shape::Single,
+        )
+        .await?;
         return Ok(result.with_omitted(desired.omitted));
     }
     // A request with an idempotency key is recorded even if it changes nothing, so that a later
@@ -492,6 +501,7 @@ async fn apply_config(
     let is_idle =
         upload.chunk_count == 0 && desired.pending.is_empty() && options.idempotency.is_none();
     if is_idle && expected.is_none_or(|expected| expected == base.revision()) {
+        pace.call.trail.unchanged();
         return Ok(await_live(
             shared,
             pace.step(Duration::ZERO),
@@ -500,13 +510,13 @@ async fn apply_config(
         )
         .await);
     }
-    let mut present = base.revision();
+    let mut present = base;
     let last = pace.step(Duration::ZERO).deadline;
     for attempt in 0_u64.. {
         if let Some(result) = upload
             .conclude(
                 &mut desired.pending,
-                (expected, present),
+                (expected, &present),
                 options,
                 attempt,
                 pace,
@@ -536,7 +546,7 @@ async fn apply_config(
         for full in batches.collect::<Vec<_>>() {
             upload.stage(full, pace).await?;
         }
-        present = state.revision();
+        present = state;
     }
     Err(Problem::unavailable(
         "concurrent writes changed the configuration before every attempt to apply this one; \

@@ -31,6 +31,9 @@ use crate::write::propose;
 use crate::write::scoped::check_replaced;
 use crate::write::write_result::Served;
 
+/// The number of endpoints in the cluster up to which teams may register more.
+const TEAM_ENDPOINTS_MAX: usize = ENDPOINTS_MAX / 10 * 9;
+
 /// `PUT /v1/services/{service}/endpoints/{id}`: registers an endpoint, or renews its registration.
 pub(crate) async fn put(
     State(shared): State<Arc<Shared>>,
@@ -49,6 +52,7 @@ pub(crate) async fn put(
     let registration = parse_registration(&document)
         .map_err(Problem::invalid)?
         .spec;
+    call.trail.endpoint(&registration.address);
     if let Some(scope) = &call.principal.scope {
         scope.check_address(&registration.address)?;
     }
@@ -83,6 +87,11 @@ pub(crate) async fn put(
             return Err(Problem::conflict(detail));
         }
         let is_new = present.is_none();
+        if is_new && state.endpoints().count() >= TEAM_ENDPOINTS_MAX {
+            call.principal.check_unscoped(&format!(
+                "add to a cluster that has {TEAM_ENDPOINTS_MAX} endpoints"
+            ))?;
+        }
         // The local state may have been stale, so use the write's outcome to decide whether the
         // endpoint is new.
         change = write(&shared, &call, source, vec![(id, document)], Vec::new()).await?;
@@ -122,9 +131,11 @@ pub(crate) async fn delete(
         .map_err(not_read)?;
     let present = state.endpoints().get(&(source.clone(), id.clone()));
     check_scope(&call, &state, &service, present)?;
-    let change = if present.is_some() {
+    let change = if let Some(stored) = present {
+        call.trail.endpoint(&address_of(stored));
         write(&shared, &call, source, Vec::new(), vec![id]).await?
     } else {
+        call.trail.unchanged();
         Change::none(&state)
     };
     let body = RegistrationResult::default();
@@ -143,11 +154,15 @@ fn check_scope(
         return Ok(());
     };
     check_replaced(scope, state, &ResourceKey::new(Kind::Service, name))?;
-    let Some(stored) = stored else {
-        return Ok(());
-    };
-    let stored: Value = serde_json::from_slice(stored).unwrap_or_default();
-    Ok(scope.check_address(stored["address"].as_str().unwrap_or_default())?)
+    Ok(stored.map_or(Ok(()), |it| scope.check_address(&address_of(it)))?)
+}
+
+fn address_of(registration: &[u8]) -> String {
+    let registration: Value = serde_json::from_slice(registration).unwrap_or_default();
+    registration["address"]
+        .as_str()
+        .unwrap_or_default()
+        .to_owned()
 }
 
 fn waits_for_all(call: &Call) -> Result<bool, Problem> {

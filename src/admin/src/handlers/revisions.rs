@@ -187,7 +187,8 @@ pub(crate) fn no_longer_kept(state: &State) -> Problem {
         .map_or(state.revision(), |entry| entry.revision);
     Problem::gone(format!(
         "the history starts at revision {oldest}, and keeps only the counts of revisions that \
-         were too large for one transaction"
+         were too large for one transaction; if it is full, the account that uses most of it \
+         loses its oldest revisions, so name the resources to roll back those of others"
     ))
 }
 

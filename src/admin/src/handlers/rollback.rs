@@ -39,7 +39,7 @@ pub(crate) async fn post(
     let options = WriteOptions::read(&parts, &call, &received.bytes)?;
     let (body, _share) = received.json().await?;
     let target = Target::read(&body).map_err(Problem::invalid)?;
-    let Ok(_permit) = shared.configurations.try_acquire() else {
+    let Some(_place) = shared.configurations.take(&call.principal) else {
         return Err(Problem::unavailable(
             "too many configuration uploads are in progress on this node; retry later",
         ));
@@ -70,6 +70,7 @@ async fn roll_back(
         if options.dry_run {
             return Ok((
                 preview_rollback(
+                    shared,
                     call,
                     operations,
                     expected.unwrap_or(state.revision()),
@@ -89,7 +90,7 @@ async fn roll_back(
         if let Some(result) = upload
             .conclude(
                 &mut pending,
-                (expected, state.revision()),
+                (expected, &state),
                 options,
                 attempt,
                 &mut pace,
@@ -146,6 +147,7 @@ fn is_deleted(operations: &[Operation], state: &State, key: &ResourceKey) -> boo
 /// Previews a rollback. If the rollback does not fit in one transaction, only the first batch is
 /// previewed.
 async fn preview_rollback(
+    shared: &Shared,
     call: &Call,
     operations: Vec<Operation>,
     revision: Revision,
@@ -162,7 +164,7 @@ async fn preview_rollback(
         operations,
         idempotency: None,
     };
-    Ok(dry_run(call, transaction, state, Shape::Single)
+    Ok(dry_run(shared, call, transaction, state, Shape::Single)
         .await?
         .with_omitted(omitted))
 }

@@ -169,8 +169,10 @@ fn of_resources(
     for key in keys {
         client.check_name(key.kind, key.name.as_str())?;
     }
-    let mut changes = since(state, to)?;
-    changes.retain(|change| keys.contains(&change.key));
+    check_present(state, to)?;
+    let changes = state
+        .difference_of(keys, to)
+        .ok_or_else(|| no_longer_kept(state))?;
     // A name that the history has is no mistake, and a repeated request must find it too.
     let mut unknown: BTreeSet<_> = keys.iter().filter(|key| state.get(key).is_none()).collect();
     for change in state.history().flat_map(|entry| &entry.changes) {

@@ -15,13 +15,14 @@ use axum::extract::{Request, State as Shares};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::revisions::{Filter, no_longer_kept};
 use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::is_current;
+use crate::access::budget::Place;
 use crate::api::{WatchEvent, WatchGone};
 use crate::cluster::Phase;
 use crate::model::{Published, Revision, State};
@@ -68,7 +69,7 @@ pub(crate) async fn get(
     if is_gone(&state, seen) {
         return Err(no_longer_kept(&state).at(state.revision()));
     }
-    let Ok(permit) = Arc::clone(&shared.watches).try_acquire_owned() else {
+    let Some(place) = shared.watches.take(&call.principal) else {
         return Err(Problem::unavailable(
             "too many clients are watching this node; retry later",
         ));
@@ -83,7 +84,7 @@ pub(crate) async fn get(
         filter,
         client: call.principal,
         form,
-        _permit: permit,
+        _place: place,
     };
     let mut response = Body::from_stream(stream::unfold(Some(watch), Watch::next)).into_response();
     let headers = response.headers_mut();
@@ -183,7 +184,7 @@ struct Watch {
     filter: Filter,
     client: Arc<Principal>,
     form: Form,
-    _permit: OwnedSemaphorePermit,
+    _place: Place,
 }
 
 impl Watch {

@@ -140,7 +140,7 @@ pub(crate) async fn admit(
     if is_write(&request) && *shared.admin.phase.borrow() == Phase::Draining {
         return Problem::unavailable("this node is stopping").into_response();
     }
-    let Ok(_permit) = shared.calls.try_acquire() else {
+    let Some(_place) = shared.calls.take(&principal) else {
         return Problem::unavailable("too many calls are in progress; retry later").into_response();
     };
     request.extensions_mut().insert(Arc::new(principal));

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | turn a request's documents into operations | `content`; `offline` without a cluster |
 //! | validate each spec, and protect its secrets | `admission`, and the checks below it |
-//! | check a scoped write against the current configuration | `scoped` |
+//! | check a scoped write against the current configuration | `scoped`; `growth` for its limits |
 //! | warn about effects across resources | `warnings`, with one module for each subject |
 //! | propose, and wait | this module; `first_reports` waits for registries |
 //! | respond | `write_result` |
@@ -20,6 +20,7 @@ pub(super) mod content;
 #[cfg(test)]
 mod corpus;
 mod first_reports;
+pub(super) mod growth;
 pub(super) mod offline;
 pub(super) mod scoped;
 pub(super) mod warnings;
@@ -193,7 +194,7 @@ pub(crate) async fn perform(
         if let Some(scope) = &call.principal.scope {
             scoped::check_transaction(scope, &state, &transaction)?;
         }
-        return dry_run(call, transaction, state, shape).await;
+        return dry_run(shared, call, transaction, state, shape).await;
     }
     let deleted = deleted(&transaction.operations);
     let outcome = match &call.principal.scope {
@@ -257,6 +258,7 @@ pub(crate) async fn propose(
     call.trail.proposal(&body);
     let cluster = &shared.admin.cluster;
     let command = command(call, body, cluster.state().feature_level());
+    let _turn = growth::admit(shared, call, &command).await?;
     let outcome = cluster.propose(command, call.deadline).await;
     let outcome = outcome.map_err(|error| not_proposed(&error))?;
     call.trail.outcome(&outcome);
@@ -302,6 +304,7 @@ pub(crate) fn attempt_key(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey 
 
 /// Previews the effect of `transaction` on `state`.
 pub(crate) async fn dry_run(
+    shared: &Shared,
     call: &Call,
     mut transaction: Transaction,
     state: State,
@@ -323,6 +326,8 @@ pub(crate) async fn dry_run(
     if let Some(reason) = command.body.refused_at(state.feature_level()) {
         return Err(Problem::conflict(reason));
     }
+    let client = Arc::clone(&call.principal);
+    let table = shared.admin.live.load();
     offload(bytes, move || match state.preview(&command) {
         (Outcome::Refused { revision, refusal }, _) => Err(refused(revision, &refusal, shape)),
         (
@@ -333,6 +338,7 @@ pub(crate) async fn dry_run(
             },
             after,
         ) => {
+            growth::check(&client, &table, &state, &after)?;
             let result = WriteResult::applied(revision, changed, results)
                 .with_deleted(|key| after.get(key).is_none());
             Ok(result.into_dry_run(state.revision(), difference(&state, &after)))

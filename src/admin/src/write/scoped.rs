@@ -48,6 +48,20 @@ pub(super) fn check_transaction(
     keys.try_for_each(|key| check_replaced(scope, state, key))
 }
 
+/// Returns the conditions that the resources of `operations` are still as in `state`.
+pub(crate) fn unchanged(
+    state: &State,
+    operations: &[Operation],
+) -> impl Iterator<Item = Precondition> {
+    operations
+        .iter()
+        .map(Operation::key)
+        .map(|key| Precondition::Revision {
+            key: key.clone(),
+            revision: state.get(key).map_or(Revision::ZERO, |old| old.revision),
+        })
+}
+
 /// Commits a transaction if the documents that it replaces are in the scope. If one of them changes
 /// between the check and the commit, both are repeated.
 pub(super) async fn commit(
@@ -61,13 +75,8 @@ pub(super) async fn commit(
         check_transaction(scope, &state, &transaction)?;
         let mut guarded = transaction.clone();
         guarded.idempotency = guarded.idempotency.map(|key| attempt_key(&key, attempt));
-        let keys = transaction.operations.iter().map(Operation::key);
-        guarded
-            .preconditions
-            .extend(keys.map(|key| Precondition::Revision {
-                key: key.clone(),
-                revision: state.get(key).map_or(Revision::ZERO, |old| old.revision),
-            }));
+        let unchanged = unchanged(&state, &transaction.operations);
+        guarded.preconditions.extend(unchanged);
         match propose(shared, call, CommandBody::Transaction(guarded)).await? {
             Outcome::Refused {
                 refusal: Refusal::Precondition { index, .. },

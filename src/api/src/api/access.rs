@@ -25,6 +25,9 @@ pub struct Identity {
     /// The end of the token's validity, or null if it has none.
     #[schemars(extend("format" = "date-time"))]
     pub expires_at: Option<String>,
+    /// The further accounts that list the client's subject, group or certificate.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub other_accounts: Vec<String>,
 }
 
 /// An account with its tokens.

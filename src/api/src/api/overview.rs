@@ -38,6 +38,13 @@ pub struct Status {
     pub problems: Vec<Alert>,
     /// The number of all problems.
     pub problem_count: usize,
+    /// Settings that are valid but risky. Only clients without a scope see them.
+    pub warnings: Vec<String>,
+    /// The oldest revision to which all resources that the client may read can be rolled back.
+    pub oldest_revision: Revision,
+    /// The time of the first change after `oldestRevision` that the history has, if there is one.
+    #[schemars(extend("format" = "date-time"))]
+    pub history_since: Option<String>,
     /// The members that did not report their problems and traffic.
     pub missing: Vec<MissingNode>,
 }
@@ -211,6 +218,24 @@ pub struct AuditLines<E> {
     pub items: Vec<AuditLine<E>>,
     /// The members whose lines are not included.
     pub missing: Vec<MissingNode>,
+    /// The periods within the time of `items` for which a member no longer has its lines.
+    pub gaps: Vec<AuditGap>,
+}
+
+/// A period whose audit lines are no longer in a node's memory.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AuditGap {
+    /// The node's ID.
+    pub node: NodeId,
+    /// The start of the period, or null if it includes all earlier time.
+    #[schemars(extend("format" = "date-time"))]
+    pub from: Option<String>,
+    /// The end of the period.
+    #[schemars(extend("format" = "date-time"))]
+    pub until: String,
+    /// The reason why the lines are gone.
+    pub reason: String,
 }
 
 /// An audit line with its node.

@@ -33,6 +33,7 @@ pub(super) fn explain_json_at(found: Option<u8>, error: &serde_json::Error) -> S
         _ if message.starts_with("invalid unicode code point") => NOT_UTF8,
         _ if !is_between_tokens => return message,
         Some(b'/' | b'#') => "JSON does not allow comments; remove the comment, or use YAML",
+        Some(b'`' | b'~') => typography::FENCE_ADVICE,
         Some(b'\'') => "JSON strings need double quotes",
         Some(0x80..) => {
             "this may be a no-break space or a typographic quote; replace it with an ordinary \
@@ -44,6 +45,21 @@ pub(super) fn explain_json_at(found: Option<u8>, error: &serde_json::Error) -> S
 }
 
 const NOT_UTF8: &str = "the text is in another encoding; save it as UTF-8";
+
+/// Returns the zero-based line of the code fence that causes a syntax error in the YAML document
+/// `text`. A fence elsewhere may be part of a block of text.
+pub(super) fn fence_at(text: &[u8], error: &serde_norway::Error) -> Option<usize> {
+    let lines = || str::from_utf8(text).unwrap_or_default().lines().enumerate();
+    let first = lines().find(|(_, line)| !line.trim().is_empty());
+    let failed = error
+        .location()
+        .and_then(|it| lines().nth(it.line().checked_sub(1)?));
+    let last = lines().filter(|(_, line)| line.starts_with("~~~")).last();
+    let mut suspects = [first, failed, last].into_iter().flatten();
+    suspects
+        .find(|(_, line)| typography::is_fence(line))
+        .map(|(index, _)| index)
+}
 
 /// Returns the cause and the fix of a syntax error in the YAML document `text`, if the mistake is a
 /// common one.
@@ -65,7 +81,7 @@ pub(super) fn explain_yaml(text: &[u8], error: &serde_norway::Error) -> Option<S
         "a comment in YAML starts with #"
     } else if message.contains("while scanning an alias") {
         "a value that starts with * needs quotes, as in \"*.example.com\""
-    } else if message.contains("cannot start any token") && !line.starts_with("```") {
+    } else if message.contains("cannot start any token") {
         "a value that starts with @, % or ` needs quotes"
     } else {
         return typography::advice(line);

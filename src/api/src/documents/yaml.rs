@@ -15,9 +15,10 @@ use serde_norway::Deserializer;
 use super::flow::{DEPTH_MAX, too_deep_at};
 use super::json::without_mark;
 use super::merge::Merging;
-use super::mistakes::{explain_yaml, misplaced_space};
+use super::mistakes::{explain_yaml, fence_at, misplaced_space};
 use super::resources::{Budget, Reading};
 use super::{Limits, ReadError, Sink};
+use crate::model::typography::FENCE_ADVICE;
 
 /// Passes the resources of all YAML documents to `sink`, and returns the number of non-empty
 /// documents.
@@ -75,7 +76,9 @@ pub fn read_yaml<R: Read, S: Sink>(
             if let Err(error) = reading.read(deserializer) {
                 let syntax = || {
                     let mut message = shifted(&error.to_string(), lines_before);
-                    if let Some(advice) = explain_yaml(&text, &error) {
+                    if let Some(line) = fence_at(&text, &error) {
+                        message = format!("line {}: {FENCE_ADVICE}", lines_before + line + 1);
+                    } else if let Some(advice) = explain_yaml(&text, &error) {
                         message = format!("{message}: {advice}");
                     }
                     ReadError::Syntax { document, message }

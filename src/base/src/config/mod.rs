@@ -105,7 +105,18 @@ impl NodeConfig {
                 )
             })
             .chain(self.admin.weak_tokens())
+            .chain(self.audit_warning())
             .collect()
+    }
+
+    /// Returns a warning if the audit lines are written nowhere.
+    #[doc(hidden)]
+    pub fn audit_warning(&self) -> Option<String> {
+        let is_dropped =
+            self.audit_log.path.is_none() && crate::observe::logging::drops_audit_lines(&self.log);
+        is_dropped.then(|| {
+            "configuration key `log` drops the audit lines: add `,audit=info` to it, or set `audit_log.path`".to_owned()
+        })
     }
 
     /// Returns true if there is no configuration, apart from a possible `--data-dir` flag.

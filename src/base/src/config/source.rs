@@ -21,6 +21,7 @@ const PREFIX: &str = "RAFTGATE_";
 const NOT_KEYS: &[&str] = &[
     "RAFTGATE_SERVER",
     "RAFTGATE_TOKEN",
+    "RAFTGATE_ACCOUNT",
     "RAFTGATE_CA",
     "RAFTGATE_CERT",
     "RAFTGATE_KEY",

@@ -54,3 +54,22 @@ pub struct AuditEntry {
 impl LogEntry for AuditEntry {
     const LOG: &'static str = "audit log";
 }
+
+/// An entry with the fields that the released [`AuditEntry`] cannot gain.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct AuditRecord {
+    /// The other fields.
+    #[serde(flatten)]
+    pub entry: AuditEntry,
+    /// Whether the write succeeded without changing anything.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub unchanged: bool,
+    /// The address that the call registered, or whose registration it removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+}
+
+impl LogEntry for AuditRecord {
+    const LOG: &'static str = AuditEntry::LOG;
+}

@@ -16,7 +16,8 @@ use std::sync::OnceLock;
 use std::thread;
 
 use thiserror::Error;
-use tracing::Subscriber;
+use tracing::{Level, Subscriber};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -91,6 +92,13 @@ pub fn check(filter: &str) -> Result<(), LoggingError> {
             ),
         }),
     }
+}
+
+/// Returns true if `filter` drops the audit lines, which have the target `audit` and the level
+/// `info`.
+pub(crate) fn drops_audit_lines(filter: &str) -> bool {
+    let targets = LogFilter::read(filter).directives.parse::<Targets>();
+    targets.is_ok_and(|targets| !targets.would_enable("audit", &Level::INFO))
 }
 
 fn warn_of_unknown_word(filter: &str) {

@@ -24,7 +24,7 @@ mod whole_lines;
 pub use self::log_throttle::LogThrottle;
 pub use self::scheduling_monitor::{SchedulingGap, SchedulingMonitor};
 pub use access_log::{AccessEntry, AccessLog};
-pub use audit_log::{AuditEntry, AuditLog};
+pub use audit_log::{AuditEntry, AuditLog, AuditRecord};
 pub use background::{Background, within_patience};
 pub use counted_routes::{COUNTED_ROUTES_MAX, CountedRoutes, OTHER_ROUTES};
 pub use crash_points::{CRASH_POINTS, arm_crash_points, crash_point};
@@ -33,7 +33,7 @@ pub use line_log::{LineLog, LogEntry};
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
 pub use request_metrics::RequestMetrics;
 pub use route_series::RouteSeries;
-pub use tail::{Completed, POLL_TIMEOUT, TAILS_MAX, TailFilter};
+pub use tail::{Completed, POLL_TIMEOUT, TailFilter};
 pub use traces::{Span, Trace, TraceOptions, Traces, TracesError};
 pub use traffic::{BUCKET_BOUNDS, Counts, FAILING_SHARE, Pair, Range, RecentTraffic, RouteFilter};
 

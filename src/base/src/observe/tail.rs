@@ -9,11 +9,14 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 use super::{AccessEntry, RouteFilter};
 
 /// The maximum number of tails on a node.
-pub const TAILS_MAX: usize = 8;
+const TAILS_MAX: usize = 8;
+/// The maximum number of tails of all accounts with a scope, which leaves some for admins.
+const TEAM_TAILS_MAX: usize = 6;
 /// The number of lines per second that a tail gets from one node.
 const LINES_PER_SECOND: u64 = 100;
 /// The room that is kept for requests in flight. Without it, fast requests would use all room before
@@ -33,6 +36,22 @@ pub struct TailFilter {
     pub statuses: (u16, u16),
     /// The shortest duration.
     pub seconds_min: f64,
+    /// The client's account and its maximum number of tails, if it has a scope.
+    #[serde(default)]
+    pub team: Option<(String, usize)>,
+}
+
+/// The reason why a tail cannot start.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub enum TailError {
+    #[error("it already has {TAILS_MAX} tails")]
+    Full,
+    #[error(
+        "accounts with a scope already have {TEAM_TAILS_MAX} tails, and the others are reserved"
+    )]
+    Reserved,
+    #[error("the account already has the {0} tails that its `scope.limits.tails` allows")]
+    Limit(usize),
 }
 
 /// The facts about a completed request that filters use.
@@ -51,6 +70,19 @@ pub struct Completed<'a> {
 }
 
 impl TailFilter {
+    /// Checks that there is room for this tail next to `others`.
+    fn check_room(&self, others: &[Arc<Tail>]) -> Result<(), TailError> {
+        let teams = others.iter().filter_map(|it| it.filter.team.as_ref());
+        match &self.team {
+            Some((name, max)) if teams.clone().filter(|(it, _)| it == name).count() >= *max => {
+                Err(TailError::Limit(*max))
+            }
+            _ if others.len() >= TAILS_MAX => Err(TailError::Full),
+            Some(_) if teams.count() >= TEAM_TAILS_MAX => Err(TailError::Reserved),
+            _ => Ok(()),
+        }
+    }
+
     fn matches(&self, request: &Completed<'_>) -> bool {
         (self.statuses.0..=self.statuses.1).contains(&request.status)
             && request.seconds >= self.seconds_min
@@ -158,16 +190,17 @@ impl Tails {
     }
 
     /// Starts the tail `id` if necessary, and returns its new entries and the number of skipped
-    /// ones. Returns `None` if the node already has [`TAILS_MAX`] other tails.
+    /// ones.
     pub fn poll(
         &self,
         id: u64,
         filter: TailFilter,
         now: Instant,
-    ) -> Option<(Vec<AccessEntry>, u64)> {
+    ) -> Result<(Vec<AccessEntry>, u64), TailError> {
         self.change(|tails| {
             tails.retain(|tail| tail.id == id || !tail.is_expired(now));
-            if tails.len() < TAILS_MAX && tails.iter().all(|tail| tail.id != id) {
+            if tails.iter().all(|tail| tail.id != id) {
+                filter.check_room(tails)?;
                 tails.push(Arc::new(Tail {
                     id,
                     filter,
@@ -178,7 +211,7 @@ impl Tails {
                 }));
             }
             let tail = tails.iter().find(|tail| tail.id == id);
-            tail.map(|tail| tail.take(now))
+            Ok(tail.map(|tail| tail.take(now)).unwrap_or_default())
         })
     }
 
@@ -211,6 +244,7 @@ mod tests {
             host: None,
             statuses: (500, 599),
             seconds_min: 0.0,
+            team: None,
         }
     }
 
@@ -220,7 +254,9 @@ mod tests {
         let start = Instant::now();
         let poll = |millis| {
             let polled = tails.poll(1, errors(), start + Duration::from_millis(millis));
-            polled.map(|(entries, skipped)| (entries.len(), skipped))
+            polled
+                .ok()
+                .map(|(entries, skipped)| (entries.len(), skipped))
         };
         let request = |status| Completed {
             route: "r",
@@ -256,9 +292,9 @@ mod tests {
     fn a_ninth_tail_waits_until_another_one_expires() {
         let tails = Tails::default();
         let start = Instant::now();
-        let accepted = (0..9).filter_map(|id| tails.poll(id, errors(), start));
+        let accepted = (0..9).filter_map(|id| tails.poll(id, errors(), start).ok());
         assert_eq!(accepted.count(), TAILS_MAX);
-        assert!(tails.poll(8, errors(), start + 2 * POLL_TIMEOUT).is_some());
+        assert!(tails.poll(8, errors(), start + 2 * POLL_TIMEOUT).is_ok());
         tails.expire(start + 4 * POLL_TIMEOUT);
         assert!(!tails.is_active());
     }

@@ -57,8 +57,9 @@ async fn set(client: &Client, arguments: &AccountArguments) -> anyhow::Result<()
         }
     };
     let version = stored.as_ref().map_or(0, |stored| stored.version);
+    let query = if arguments.strict { "?strict" } else { "" };
     let result: AccessResult = client
-        .write_if(Method::PUT, &path, &spec, Some(version))
+        .write_if(Method::PUT, &format!("{path}{query}"), &spec, Some(version))
         .await?;
     result.warnings.iter().for_each(|text| warning(text));
     let change = match (result.changed, stored) {
@@ -82,12 +83,19 @@ fn with_flags(spec: Value, arguments: &AccountArguments) -> Value {
     if let Some(role) = arguments.role {
         spec["role"] = role.as_str().into();
     }
+    if let Some(selectable) = arguments.selectable {
+        spec["selectable"] = selectable.into();
+    }
+    for (name, value) in &arguments.limits {
+        spec["scope"]["limits"][name] = json!(value);
+    }
     for (is_of_scope, field, entries) in [
         (true, "prefixes", &arguments.prefixes),
         (true, "hostnames", &arguments.hostnames),
         (true, "networks", &arguments.networks),
         (true, "use", &arguments.uses),
         (false, "subjects", &arguments.subjects),
+        (false, "subjectPatterns", &arguments.subject_patterns),
         (false, "groups", &arguments.groups),
         (false, "certificates", &arguments.certificates),
     ] {
@@ -154,7 +162,10 @@ async fn list(client: &Client, name: Option<&str>, output: Output) -> anyhow::Re
             role(&spec).to_owned(),
             Vec::len(&tokens).to_string(),
             scope(&spec["scope"]),
-            or_dash(lists(&spec, &["subjects", "groups", "certificates"])),
+            or_dash(lists(
+                &spec,
+                &["subjects", "subjectPatterns", "groups", "certificates"],
+            )),
         ]
     };
     let rows: Vec<_> = page.items.into_iter().map(row).collect();

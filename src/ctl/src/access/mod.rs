@@ -114,6 +114,12 @@ pub(super) async fn whoami(client: &Client, output: Output) -> anyhow::Result<()
         "expires:    {}",
         identity.expires_at.as_deref().unwrap_or("never")
     ));
+    if !identity.other_accounts.is_empty() {
+        warning(&format!(
+            "the credential also matches {}; RAFTGATE_ACCOUNT chooses an account that is `selectable`",
+            identity.other_accounts.join(", ")
+        ));
+    }
     Ok(())
 }
 
@@ -146,7 +152,11 @@ fn role(spec: &Value) -> &str {
 /// Formats a scope on one line.
 fn scope(scope: &Value) -> String {
     let lists = lists(scope, &["prefixes", "hostnames", "networks", "use"]);
-    lists.unwrap_or_else(|| "(everything)".to_owned())
+    let limits = scope["limits"].as_object().into_iter().flatten();
+    let limits = limits
+        .map(|(name, value)| format!(" limits.{name}={value}"))
+        .join("");
+    lists.map_or_else(|| "(everything)".to_owned(), |lists| lists + &limits)
 }
 
 /// Formats the lists of an object as `name=a,b`, or returns `None` if it has none of them.

@@ -6,6 +6,7 @@ use clap::{ArgGroup, Args, Subcommand};
 
 use super::Output;
 use crate::model::access::{LIFETIME_DEFAULT, Role, parse_lifetime};
+use crate::model::units;
 
 /// Commands under `access`.
 #[derive(Debug, Subcommand)]
@@ -50,11 +51,11 @@ pub enum AccountCommand {
 }
 
 /// The flags of `account set` that describe a part of the scope.
-const SCOPE_FLAGS: [&str; 4] = ["prefixes", "hostnames", "networks", "uses"];
+const SCOPE_FLAGS: [&str; 5] = ["prefixes", "hostnames", "networks", "uses", "limits"];
 
 /// Arguments of `account set`. Each list that is given replaces the stored one.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("parts").args(SCOPE_FLAGS).args(["role", "unscoped", "subjects", "groups", "certificates"]).multiple(true))]
+#[command(group = ArgGroup::new("parts").args(SCOPE_FLAGS).args(["role", "unscoped", "subjects", "subject_patterns", "groups", "certificates", "selectable"]).multiple(true))]
 pub struct AccountArguments {
     /// Account name
     pub name: String,
@@ -81,18 +82,31 @@ pub struct AccountArguments {
     /// Resource of others to which it may refer; may be repeated
     #[arg(long = "use", value_name = "KIND/NAME", value_delimiter = ',')]
     pub uses: Vec<String>,
+    /// Limit for resources, expressions, bytes, tails or acmeHosts, such as `bytes=4MiB`; `none`
+    /// removes it; may be repeated
+    #[arg(long = "limit", value_name = "NAME=VALUE", value_delimiter = ',', value_parser = limit)]
+    pub limits: Vec<(String, Option<u64>)>,
     /// Remove the scope, so that the role applies to all resources
     #[arg(long, conflicts_with_all = SCOPE_FLAGS)]
     pub unscoped: bool,
     /// Subject of the OpenID provider that acts as the account; may be repeated
     #[arg(long = "subject", value_name = "SUBJECT")]
     pub subjects: Vec<String>,
+    /// Pattern for subjects, in which `*` matches any text without `:` and `/`; may be repeated
+    #[arg(long = "subject-pattern", value_name = "PATTERN")]
+    pub subject_patterns: Vec<String>,
     /// Group of the OpenID provider that acts as the account; may be repeated
     #[arg(long = "group", value_name = "GROUP")]
     pub groups: Vec<String>,
     /// Name in a client certificate that acts as the account; may be repeated
     #[arg(long = "certificate", value_name = "NAME")]
     pub certificates: Vec<String>,
+    /// Whether a client with several accounts may choose this one with RAFTGATE_ACCOUNT
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    pub selectable: Option<bool>,
+    /// Fail without changing anything if there are warnings
+    #[arg(long)]
+    pub strict: bool,
 }
 
 /// Commands under `token`.
@@ -154,4 +168,18 @@ pub struct Expiry {
 
 fn lifetime(text: &str) -> Result<String, &'static str> {
     parse_lifetime(text).map(|_| text.to_owned())
+}
+
+fn limit(text: &str) -> Result<(String, Option<u64>), &'static str> {
+    let (name, value) = text
+        .split_once('=')
+        .ok_or("expected NAME=VALUE, such as resources=100")?;
+    let number = match (name, value) {
+        (_, "none") => return Ok((name.to_owned(), None)),
+        ("bytes", _) => units::size(value),
+        _ => value.parse().ok(),
+    };
+    let number = number
+        .ok_or("the value must be a whole number or `none`, or for bytes a size such as 4MiB")?;
+    Ok((name.to_owned(), Some(number)))
 }

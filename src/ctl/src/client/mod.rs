@@ -95,6 +95,8 @@ pub(super) struct Client {
     http: reqwest::Client,
     servers: Vec<String>,
     token: Option<String>,
+    /// The account to act as, if the credential has several.
+    account: Option<String>,
     /// The reason that is sent with each write.
     message: Option<String>,
     timeout: Duration,
@@ -154,6 +156,7 @@ impl Client {
             .iter()
             .map(|server| base(server, is_secured))
             .collect();
+        let account = std::env::var("RAFTGATE_ACCOUNT").ok();
         Ok(Client {
             http,
             servers,
@@ -162,6 +165,9 @@ impl Client {
                 .token
                 .as_ref()
                 .map(|token| token.trim().to_owned()),
+            account: account
+                .map(|it| it.trim().to_owned())
+                .filter(|it| !it.is_empty()),
             message: connection.message.clone(),
             timeout: connection.timeout,
         })
@@ -325,6 +331,9 @@ impl Client {
         let mut request = request.header("raftgate-timeout", format!("{}ms", timeout.as_millis()));
         if let Some(message) = self.message.as_ref().filter(|_| method != Method::GET) {
             request = request.header("raftgate-message", message.as_bytes());
+        }
+        if let Some(account) = &self.account {
+            request = request.header("raftgate-account", account.as_bytes());
         }
         match &self.token {
             Some(token) => request.bearer_auth(token),

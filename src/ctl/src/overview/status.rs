@@ -6,7 +6,9 @@ use super::{FIGURE_HEADINGS, figure_cells, printable, warn_missing};
 use crate::api::{Alert, NodeStatus, Status};
 use crate::arguments::Output;
 use crate::client::Client;
-use crate::print::{BAD, DIM, GOOD, STRONG, WARN, or_dash, out, print_or_parse, styled, table};
+use crate::print::{
+    BAD, DIM, GOOD, STRONG, WARN, or_dash, out, print_or_parse, styled, table, warning,
+};
 
 /// Runs `status`.
 pub(crate) async fn run(client: &Client, output: Output) -> anyhow::Result<()> {
@@ -30,6 +32,12 @@ pub(crate) async fn run(client: &Client, output: Output) -> anyhow::Result<()> {
     if !counts.is_empty() {
         out(format!("resources: {counts}"));
     }
+    if let Some(since) = &status.history_since {
+        out(format!(
+            "history: back to revision {}, with changes since {since}",
+            status.oldest_revision
+        ));
+    }
     out("");
     status.problems.iter().for_each(print_problem);
     match status.problem_count.saturating_sub(status.problems.len()) {
@@ -41,6 +49,10 @@ pub(crate) async fn run(client: &Client, output: Output) -> anyhow::Result<()> {
     let headings = ["NODE", "ROLE", "ADMIN ADDRESS", "REVISION"];
     let rows: Vec<_> = status.nodes.iter().map(|it| row(it, &status)).collect();
     table(&[headings, FIGURE_HEADINGS].concat(), &rows);
+    status
+        .warnings
+        .iter()
+        .for_each(|text| warning(&printable(text)));
     warn_missing(&status.missing);
     Ok(())
 }

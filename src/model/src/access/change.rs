@@ -5,8 +5,10 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Access, AccessRefusal, Account, Token};
-use crate::limits::{ACCESS_EVENTS_MAX, ACCOUNTS_MAX, TOKENS_PER_ACCOUNT_MAX};
+use super::{Access, AccessRefusal, Account, AccountDocument, AccountOptions, Token};
+use crate::limits::{
+    ACCESS_EVENTS_MAX, ACCESS_LEVEL, ACCOUNTS_MAX, SHARES_LEVEL, TOKENS_PER_ACCOUNT_MAX,
+};
 use crate::{Command, Digest, Name, Timestamp};
 
 /// The document of the first account.
@@ -30,6 +32,21 @@ pub enum AccessChange {
     AddToken(Token),
     /// Removes the token with this ID.
     RevokeToken(String),
+}
+
+impl AccessChange {
+    /// Returns the feature level that the change requires.
+    pub(crate) fn feature_level(&self) -> u32 {
+        match self {
+            AccessChange::Put { document, .. }
+                if AccountDocument::read(document)
+                    .is_some_and(|it| it.options != AccountOptions::default()) =>
+            {
+                SHARES_LEVEL
+            }
+            _ => ACCESS_LEVEL,
+        }
+    }
 }
 
 /// The record of a change that was applied.
@@ -132,7 +149,8 @@ impl Access {
     }
 
     /// Returns the number of changes so far.
-    fn version(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn version(&self) -> u64 {
         self.events.back().map_or(0, |event| event.version)
     }
 

@@ -7,6 +7,7 @@
 //! receiving node lags.
 
 mod change;
+mod options;
 mod scope;
 mod spec;
 #[cfg(test)]
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 pub use self::change::{AccessChange, AccessEvent, AccessEventKind};
+pub use self::options::{AccountDocument, AccountOptions, ScopeLimits, matches_pattern};
 pub use self::scope::{Scope, ScopeError};
 pub use self::spec::deserialize;
 pub use self::spec::{AccountSpec, Role, account_name};
@@ -115,7 +117,7 @@ pub struct Account {
     /// The tokens, oldest first.
     pub tokens: Vec<Token>,
     #[serde(skip)]
-    spec: OnceLock<Option<AccountSpec>>,
+    spec: OnceLock<Option<AccountDocument>>,
 }
 
 impl PartialEq for Account {
@@ -129,7 +131,13 @@ impl Eq for Account {}
 impl Account {
     /// Returns the account's rights, or `None` if this version cannot read them.
     pub fn spec(&self) -> Option<&AccountSpec> {
-        let read = || serde_json::from_slice(&self.document).ok();
+        self.whole().map(|document| &document.spec)
+    }
+
+    /// Returns all fields, or `None` if this version cannot read them.
+    #[doc(hidden)]
+    pub fn whole(&self) -> Option<&AccountDocument> {
+        let read = || AccountDocument::read(&self.document);
         self.spec.get_or_init(read).as_ref()
     }
 
@@ -184,6 +192,12 @@ impl Access {
     /// Returns the account with this name.
     pub fn get(&self, name: &Name) -> Option<&Account> {
         self.accounts.get(name).map(AsRef::as_ref)
+    }
+
+    /// Returns the scope of the account with this name, if it has one.
+    #[doc(hidden)]
+    pub fn scope_of(&self, name: &str) -> Option<&Scope> {
+        self.get(&Name::new(name).ok()?)?.spec()?.scope.as_ref()
     }
 
     /// Returns the accounts whose names sort after `after`, ordered by name.

@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::options::{ScopeOptions, add_fields};
 use super::spec::error;
 use crate::kinds::policy::networks::parse_network;
 use crate::path::{self, EscapedSlashes};
@@ -23,7 +24,7 @@ const ENTRIES_MAX: usize = 64;
 /// The names, hosts and addresses that belong to an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(!deny_unknown_fields)]
+#[schemars(!deny_unknown_fields, transform = add_fields::<ScopeOptions>)]
 pub struct Scope {
     /// The account sees and changes only resources whose name starts with one of these.
     pub prefixes: Vec<String>,
@@ -104,6 +105,23 @@ impl Scope {
         self.owns(name) || self.r#use.iter().any(names_it)
     }
 
+    /// Returns true if a name can have both `prefix` and one of the scope's prefixes.
+    #[doc(hidden)]
+    pub fn overlaps_prefix(&self, prefix: &str) -> bool {
+        self.owns(prefix) || self.prefixes.iter().any(|own| own.starts_with(prefix))
+    }
+
+    /// Returns true if a request can match both an `entry` of `hostnames` and one of the scope's.
+    #[doc(hidden)]
+    pub fn overlaps_host(&self, entry: &str) -> bool {
+        let (host, path) = host_and_path(entry);
+        self.hostnames.iter().any(|own| {
+            let (own_host, own_path) = host_and_path(own);
+            hostname::intersect(host, own_host)
+                && (is_below(path, own_path) || is_below(own_path, path))
+        })
+    }
+
     /// Checks that the account may read the resource.
     pub fn check_name(&self, kind: Kind, name: &str) -> Checked {
         require(self.owns(name), || {
@@ -163,7 +181,7 @@ impl Scope {
     /// stands for the whole host.
     fn paths_of(&self, host: &str) -> impl Iterator<Item = &str> {
         self.hostnames.iter().filter_map(move |entry| {
-            let (own, path) = entry.split_at(entry.find('/').unwrap_or(entry.len()));
+            let (own, path) = host_and_path(entry);
             let is_subdomain = own.strip_prefix('*').is_some_and(|end| host.ends_with(end));
             (own == host || is_subdomain).then_some(path)
         })
@@ -288,6 +306,10 @@ impl Scope {
     }
 }
 
+fn host_and_path(entry: &str) -> (&str, &str) {
+    entry.split_at(entry.find('/').unwrap_or(entry.len()))
+}
+
 fn unreadable() -> ScopeError {
     ScopeError("only an account without a scope may write this value".to_owned())
 }
@@ -302,7 +324,7 @@ fn host_entry(text: &str) -> Result<String, String> {
     if text.contains("://") {
         return Err("must have no scheme, as in \"api.example.com/shop\"".to_owned());
     }
-    let (host, path) = text.split_at(text.find('/').unwrap_or(text.len()));
+    let (host, path) = host_and_path(text);
     let host = hostname::to_ascii(hostname::without_dot(host)).to_ascii_lowercase();
     let host = hostname_or_wildcard(&host)?;
     let path = path.trim_end_matches('/');

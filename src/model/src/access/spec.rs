@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_path_to_error::Segment;
 
+use super::options::{AccountOptions, add_fields};
 use super::{ANONYMOUS, Scope};
 use crate::Name;
 use crate::schema::escaped;
@@ -71,7 +72,7 @@ impl fmt::Display for Role {
 /// The rights of an account, and the identities other than tokens that have them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-#[schemars(!deny_unknown_fields)]
+#[schemars(!deny_unknown_fields, transform = add_fields::<AccountOptions>)]
 pub struct AccountSpec {
     /// The calls that the account may make.
     pub role: Role,
@@ -127,14 +128,19 @@ impl AccountSpec {
 
     /// Returns the spec as canonical JSON.
     pub fn document(&self) -> Result<Bytes, FieldError> {
-        let document = canonical(&serde_json::to_value(self).unwrap_or_default())?;
-        match document.len() {
-            ..=DOCUMENT_BYTES_MAX => Ok(document),
-            bytes => Err(error(
-                "",
-                format!("the account is {bytes} bytes, but the limit is {DOCUMENT_BYTES_MAX}"),
-            )),
-        }
+        stored_form(&serde_json::to_value(self).unwrap_or_default())
+    }
+}
+
+/// Returns an account's document as canonical JSON, unless it is too large.
+pub(super) fn stored_form(document: &Value) -> Result<Bytes, FieldError> {
+    let document = canonical(document)?;
+    match document.len() {
+        ..=DOCUMENT_BYTES_MAX => Ok(document),
+        bytes => Err(error(
+            "",
+            format!("the account is {bytes} bytes, but the limit is {DOCUMENT_BYTES_MAX}"),
+        )),
     }
 }
 

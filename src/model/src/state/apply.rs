@@ -175,7 +175,7 @@ impl State {
         let at = command.proposed_at;
         let actor = command.actor.clone();
         let digest = self.digest();
-        self.history.push(HistoryEntry {
+        self.extend_history(HistoryEntry {
             revision,
             at,
             actor,
@@ -354,12 +354,7 @@ impl State {
             revision: next,
             created: before.is_none(),
         };
-        let version = |resource: Arc<Resource>| Version {
-            created_revision: resource.created_revision,
-            revision: resource.revision,
-            updated_at: resource.updated_at,
-            spec: resource.spec.clone(),
-        };
+        let version = |resource: Arc<Resource>| Version::of(&resource);
         (
             result,
             Some(Change {

@@ -1,6 +1,7 @@
 //! The replicated state, and the queries on it. Commands are applied in [`apply`].
 
 mod apply;
+mod retention;
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -10,10 +11,11 @@ use imbl::ordmap::DiffItem;
 
 use super::EPHEMERAL_IDS;
 use super::access::Access;
+use super::command::IdempotencyKey;
 use super::digest::{Digest, SetHash};
 use super::endpoints::Endpoints;
 use super::history::{Change, History, HistoryEntry};
-use super::idempotency::{IdempotencyMemory, Remembered};
+use super::idempotency::{IdempotencyMemory, Lookup, Remembered};
 use super::ids::{NodeId, Revision, Timestamp};
 use super::kinds::Kind;
 use super::limits::SCALE_LEVEL;
@@ -250,6 +252,15 @@ impl State {
             .take_while(move |it| it.key.kind == kind && it.key.name.as_str().starts_with(prefix))
     }
 
+    /// Returns true if `key` is already remembered, or if the account `team` has room for it.
+    #[doc(hidden)]
+    pub fn has_room_for_key(&self, team: &str, key: &IdempotencyKey, now: Timestamp) -> bool {
+        // Keys expire only when a command is applied, and a refused write proposes none.
+        let mut memory = self.idempotency.clone();
+        memory.expire(self.clock.max(now));
+        !matches!(memory.look_up(key), Lookup::New) || memory.has_room_for_team(team)
+    }
+
     /// Returns the number of operations in uploads that have not been activated yet.
     pub fn staged_operation_count(&self) -> usize {
         self.staging.operation_count()
@@ -332,7 +343,7 @@ impl State {
             .rev()
             .take_while(|entry| entry.revision > revision)
         {
-            if entry.omitted.is_some() {
+            if entry.omitted.is_some() || entry.revision != present {
                 return None;
             }
             entry.changes.iter().for_each(|change| past.undo(change));
@@ -523,7 +534,7 @@ impl State {
     }
 
     pub(super) fn restore_history(&mut self, entry: HistoryEntry) {
-        self.history.push(entry);
+        self.history.insert(entry);
     }
 
     pub(super) fn restore_message(&mut self, revision: Revision, message: &str) {

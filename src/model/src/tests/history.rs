@@ -109,3 +109,117 @@ fn a_backup_contains_only_resources_and_history() {
     );
     assert_ne!(rebuilt(&other).state_digest(), backup.state_digest());
 }
+
+/// Returns a state at this feature level in which the accounts `a` and `b` have scopes.
+fn with_teams(level: u32) -> State {
+    use crate::access::{AccessChange, Token};
+
+    let mut state = State::default();
+    let token = Token::new("0123456789abcdef", Digest([0; 32]), Timestamp(1), None);
+    let team = |name: &str| AccessChange::Put {
+        document: format!(r#"{{"role":"editor","scope":{{"prefixes":["{name}-"]}}}}"#).into(),
+        expected: None,
+    };
+    let changes = [
+        ("admin", AccessChange::Initialize(token)),
+        ("a", team("a")),
+        ("b", team("b")),
+    ];
+    let changes = changes.map(|(name, change)| CommandBody::ChangeAccess {
+        account: Name::new(name).unwrap(),
+        change,
+        idempotency: None,
+    });
+    for body in [CommandBody::RaiseFeatureLevel(level)]
+        .into_iter()
+        .chain(changes)
+    {
+        state.apply(&Command {
+            body,
+            ..by("admin", Vec::new())
+        });
+    }
+    state
+}
+
+fn by(actor: &str, operations: Vec<Operation>) -> Command {
+    Command {
+        actor: actor.to_owned(),
+        ..change(1, operations)
+    }
+}
+
+#[test]
+fn a_team_that_fills_the_history_loses_only_its_own_revisions() {
+    let large = "x".repeat(DOCUMENT_BYTES_MAX - 8);
+    let by_size = |n: usize| vec![put("b-1", &format!("{large}{n}"))];
+    let by_count = |n: usize| vec![put("b-1", &n.to_string())];
+    // Small writes create the resources, and one write deletes more than the history can keep.
+    let by_deleting = |n: usize| match n {
+        40 => (0..40).map(|it| delete(&format!("b-{it}"))).collect(),
+        _ => vec![put(&format!("b-{n}"), if n < 40 { &large } else { "" })],
+    };
+    type Flood<'a> = &'a dyn Fn(usize) -> Vec<Operation>;
+    let floods: [(Flood<'_>, usize); 3] = [
+        (&by_size, 20),
+        (&by_count, HISTORY_REVISIONS_MAX + 5),
+        (&by_deleting, 41),
+    ];
+    for ((flood, count), level) in floods.into_iter().flat_map(|it| [(it, 18), (it, 19)]) {
+        let mut state = with_teams(level);
+        state.apply(&by("a/ada", vec![put("a-1", "1")]));
+        state.apply(&by("a/bob", vec![put("a-1", "2"), put("a-2", "1")]));
+        (0..count).for_each(|n| _ = state.apply(&by("b", flood(n))));
+        let state = rebuilt(&state);
+        let since_first = |names: &[&str]| {
+            let keys = names
+                .iter()
+                .map(|name| delete(name).key().clone())
+                .collect();
+            state
+                .difference_of(&keys, Revision(1))
+                .map(|changes| changes.len())
+        };
+        assert_eq!(since_first(&["a-1", "a-2"]), (level == 19).then_some(2));
+        assert_eq!(since_first(&["b-1"]), None);
+        assert!(state.at(Revision(1)).is_none());
+        if level == 19 {
+            assert_eq!(state.history_start(|scope| scope.owns("a-")), Revision(0));
+            assert!(state.history_start(|_| true) > Revision(2));
+            assert!(state.history().count() <= HISTORY_REVISIONS_MAX);
+            assert!(
+                state.history().map(HistoryEntry::byte_count).sum::<usize>() <= HISTORY_BYTES_MAX
+            );
+        }
+    }
+}
+
+#[test]
+fn a_team_cannot_fill_the_memory_of_idempotency_keys() {
+    let mut state = with_teams(19);
+    let key = |team: &str, n: usize| IdempotencyKey {
+        scoped_key: format!("{team}\0{n:0>400}"),
+        request_sha256: [0; 32],
+    };
+    let mut count = 0;
+    // The check is slow once the memory is crowded, so it is made only for each batch.
+    while state.has_room_for_key("a", &key("a", count), Timestamp(1)) {
+        for n in count..count + 1_000 {
+            let idempotency = Some(key("a", n));
+            let body = CommandBody::Transaction(Transaction {
+                idempotency,
+                ..Transaction::default()
+            });
+            let outcome = state.apply(&Command {
+                body,
+                ..by("a", Vec::new())
+            });
+            assert!(matches!(outcome, Outcome::Applied { .. }));
+        }
+        count += 1_000;
+    }
+    assert!(state.has_room_for_key("a", &key("a", 0), Timestamp(1)));
+    assert!(state.has_room_for_key("b", &key("b", 0), Timestamp(1)));
+    let later = by("a", Vec::new()).proposed_at.plus_millis(3_600_000);
+    assert!(state.has_room_for_key("a", &key("a", count), later));
+}

@@ -5,7 +5,8 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use http::header::{
     ACCEPT_RANGES, CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_LANGUAGE, CONTENT_LENGTH,
-    CONTENT_TYPE, ETAG, LAST_MODIFIED, TRAILER, VARY,
+    CONTENT_LOCATION, CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY_REPORT_ONLY, CONTENT_TYPE,
+    ETAG, LAST_MODIFIED, LINK, TRAILER, VARY,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
@@ -23,17 +24,25 @@ static BUILT_IN: LazyLock<ErrorPage> = LazyLock::new(|| ErrorPage {
 });
 
 /// The headers that describe the body that a page replaces.
-const OF_BODY: [HeaderName; 10] = [
+const OF_BODY: [HeaderName; 18] = [
     ACCEPT_RANGES,
     CONTENT_DISPOSITION,
     CONTENT_ENCODING,
     CONTENT_LANGUAGE,
     CONTENT_LENGTH,
+    CONTENT_LOCATION,
+    CONTENT_SECURITY_POLICY,
+    CONTENT_SECURITY_POLICY_REPORT_ONLY,
     ETAG,
     LAST_MODIFIED,
+    LINK,
     TRAILER,
     HeaderName::from_static("content-digest"),
+    HeaderName::from_static("content-md5"),
+    HeaderName::from_static("cross-origin-embedder-policy"),
+    HeaderName::from_static("digest"),
     HeaderName::from_static("repr-digest"),
+    HeaderName::from_static("x-content-security-policy"),
 ];
 
 /// The source of an error response.

@@ -156,3 +156,29 @@ fn the_error_of_a_backend_is_replaced_only_on_request_and_with_its_encoding() {
         assert_eq!(kept, [text == "trace"; 2]);
     }
 }
+
+#[test]
+fn the_headers_of_a_replaced_body_go_with_it() {
+    let backend = Backend::responding(
+        "HTTP/1.1 404 No\r\nContent-Security-Policy: default-src 'none'\r\nLink: </a.css>; rel=preload\r\n\
+         Content-MD5: x\r\nSet-Cookie: a=1\r\nContent-Length: 2\r\n\r\n{}",
+    );
+    let page = json!({"statusCodes": [404], "body": "<style></style>", "fromBackend": true});
+    let documents = [
+        (Service, "s", service(&[backend.address])),
+        (
+            Policy,
+            "p",
+            json!({"listeners": ["*"], "errorPages": [page]}),
+        ),
+        (Route, "r", route_to("s")),
+    ];
+    let gateway = Gateway::start(ListenerOptions::default(), &documents);
+    for (accept, is_replaced) in [(BROWSER, true), ("application/json", false)] {
+        let response = get(&gateway, accept);
+        for name in ["content-security-policy", "link", "content-md5"] {
+            assert_eq!(field(&response, name).is_none(), is_replaced, "{response}");
+        }
+        assert_eq!(field(&response, "set-cookie"), Some("a=1"));
+    }
+}

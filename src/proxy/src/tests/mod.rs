@@ -17,6 +17,7 @@ mod gateway;
 mod grpc;
 mod grpc_calls;
 mod guards;
+mod guests;
 mod health;
 mod http2;
 mod http2_backends;

@@ -205,3 +205,34 @@ fn a_header_carries_a_session() {
             .all_equal()
     );
 }
+
+#[test]
+fn sessions_stay_if_other_rules_move_and_across_the_raise_of_the_level() {
+    let [app, other] = ["/app", "/other"].map(|path| rule(path, &json!({})));
+    let mut gateway = gateway(ListenerOptions::default(), &numbered(3), &json!([app]));
+    let old = [(); 6].map(|()| begin(&gateway, "/app"));
+    // The name that version 0.2.0 gives to the first rule of the route `r`.
+    assert!(old[0].1.starts_with("raftgate-42d22815="), "{}", old[0].1);
+    gateway.state.apply(&Command {
+        proposed_at: Timestamp(1),
+        actor: "test".into(),
+        body: CommandBody::RaiseFeatureLevel(19),
+    });
+    gateway.put(&[(Route, "r", json!({"rules": [app, other]}))]);
+    let renamed = old.map(|(backend, cookie)| {
+        let (same, new) = visit(&gateway, "/app", &cookie);
+        assert_eq!(same, backend);
+        (backend, new.unwrap())
+    });
+    assert!(
+        renamed[0].1.starts_with("raftgate-a8ce202a="),
+        "{}",
+        renamed[0].1
+    );
+    for rules in [json!([other, app]), json!([app])] {
+        gateway.put(&[(Route, "r", json!({"rules": rules}))]);
+        for (backend, cookie) in renamed.iter().rev() {
+            assert_eq!(visit(&gateway, "/app", cookie), (backend.clone(), None));
+        }
+    }
+}

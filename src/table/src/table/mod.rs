@@ -67,6 +67,7 @@ mod preflight;
 mod request;
 pub mod rewrite;
 mod snapshot;
+mod teams;
 
 #[cfg(test)]
 mod tests;

@@ -9,9 +9,9 @@ use http::StatusCode;
 
 use super::members::{Query, Reports};
 use crate::Shared;
-use crate::api::{AuditLine, AuditLines};
+use crate::api::{AuditGap, AuditLine, AuditLines};
 use crate::handlers::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX};
-use crate::observe::AuditEntry;
+use crate::observe::AuditRecord;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::json_at;
@@ -22,18 +22,31 @@ pub(crate) async fn list(
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
     let limit = (call.parameters).number("limit", PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX)?;
-    let reports = Reports::<Vec<AuditEntry>>::of_all(&shared, &Query::Audit(limit)).await;
+    let query = Query::Audit(limit);
+    let (reports, gaps) = tokio::join!(
+        Reports::<Vec<AuditRecord>>::of_all(&shared, &query),
+        Reports::<Option<AuditGap>>::of_all(&shared, &Query::AuditGap)
+    );
     let mut items = Vec::new();
     for (node, entries) in reports.received {
         items.extend(entries.into_iter().map(|entry| AuditLine { node, entry }));
     }
-    items.sort_by(|one, other| other.entry.time.cmp(&one.entry.time));
+    items.sort_by(|one, other| other.entry.entry.time.cmp(&one.entry.entry.time));
     items.truncate(limit);
+    // A full page ends with its oldest line, so earlier gaps are not part of it.
+    let start = items.get(limit - 1).map(|line| &line.entry.entry.time);
+    let gaps = gaps.received.into_iter();
+    let gaps = gaps.filter_map(|(node, gap)| Some(AuditGap { node, ..gap? }));
+    let gaps = gaps.filter(|gap| Some(&gap.until) > start).collect();
     let missing = reports.missing;
     let revision = shared.admin.cluster.state().revision();
     Ok(json_at(
         StatusCode::OK,
         revision,
-        &AuditLines { items, missing },
+        &AuditLines {
+            items,
+            missing,
+            gaps,
+        },
     ))
 }

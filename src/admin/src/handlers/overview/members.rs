@@ -16,7 +16,7 @@ use crate::Shared;
 use crate::api::MissingNode;
 use crate::handlers::endpoints;
 use crate::model::NodeId;
-use crate::observe::{Range, RouteFilter, TAILS_MAX, TailFilter};
+use crate::observe::{Range, RouteFilter, TailFilter};
 use crate::protocol::render::{now, text};
 use crate::raft::Inspector;
 
@@ -38,6 +38,8 @@ pub(crate) enum Query {
     Endpoints(String),
     /// Requests up to this many audit lines.
     Audit(usize),
+    /// Requests the period whose audit lines are gone.
+    AuditGap,
     /// Starts a tail if necessary, and requests its new entries and the number of skipped ones.
     PollTail(u64, TailFilter),
     EndTail(u64),
@@ -59,9 +61,10 @@ impl Query {
                 text(&view.map_err(|problem| problem.detail().to_owned())?.1)
             }
             Query::Audit(limit) => text(&shared.audit.latest(limit)),
+            Query::AuditGap => text(&shared.audit.gap()),
             Query::PollTail(id, filter) => {
                 let polled = metrics.tails.poll(id, filter, Instant::now());
-                text(&polled.ok_or(format!("it already has {TAILS_MAX} tails"))?)
+                text(&polled.map_err(|error| error.to_string())?)
             }
             Query::EndTail(id) => {
                 metrics.tails.end(id);

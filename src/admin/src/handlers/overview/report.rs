@@ -25,6 +25,8 @@ pub(crate) struct NodeReport {
     pub(super) excluded: Vec<Excluded>,
     /// The problems that need no comparison with other nodes.
     pub(super) problems: Vec<Alert>,
+    /// The settings that are valid but risky.
+    pub(super) warnings: Vec<String>,
 }
 
 /// An endpoint that a node does not use.
@@ -57,8 +59,23 @@ impl NodeReport {
             traffic: shared.admin.metrics.traffic_at(now()).recent(),
             excluded: excluded.take(LISTED_MAX).collect(),
             problems,
+            warnings: warnings(shared),
         }
     }
+}
+
+fn warnings(shared: &Shared) -> Vec<String> {
+    let state = shared.admin.cluster.state();
+    let mut warnings = shared.warnings.clone();
+    if shared.lacks_peer_tls && state.access().is_initialized() {
+        warnings.push(
+            "accounts are on, but the peer port has no TLS, so any host that reaches it can join \
+             the cluster, and read and change everything; set `cluster.tls`"
+                .to_owned(),
+        );
+    }
+    warnings.extend(shared.overlaps.warnings(state.access()));
+    warnings
 }
 
 fn node_problems(shared: &Shared) -> Vec<Alert> {

@@ -9,6 +9,7 @@ use axum::response::Response;
 use http::StatusCode;
 
 use super::members::{Query, Reports};
+use super::problems::node_list;
 use super::report::NodeReport;
 use super::traffic::{figures, recent_counts, visible_routes};
 use super::{cluster_problems, resource_problems};
@@ -17,11 +18,11 @@ use crate::access::Principal;
 use crate::api::{self, Alert};
 use crate::handlers::reads::member;
 use crate::model::access::Role;
-use crate::model::{Kind, Revision, Selection, State};
+use crate::model::{Kind, NodeId, Revision, Selection, State};
 use crate::protocol::body::offload;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
-use crate::protocol::render::json_at;
+use crate::protocol::render::{json_at, time};
 use crate::raft::{ClusterStatus, MemberStatus};
 
 const PROBLEMS_MAX: usize = 100;
@@ -68,7 +69,10 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
     }
     problems.retain(|alert| {
         let resource = alert.resource.as_ref().and_then(|it| it.split_once('/'));
-        resource.is_none_or(|(_, name)| client.sees(name))
+        resource.is_none_or(|(kind, name)| match kind == Kind::Certificate.as_str() {
+            true => client.sees_certificate(name),
+            false => client.sees(name),
+        })
     });
     problems.sort_by_key(|alert| alert.severity != "critical");
     let problem_count = problems.len();
@@ -85,7 +89,19 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
         }
     };
     let selection = client.visible(Selection::default());
+    let oldest_revision = state.history_start(|author| {
+        let own = client.scope.as_ref();
+        own.is_none_or(|own| author.prefixes.iter().any(|it| own.overlaps_prefix(it)))
+    });
+    let next = state.history().find(|it| it.revision > oldest_revision);
     api::Status {
+        oldest_revision,
+        history_since: next.map(|entry| time(entry.at)),
+        warnings: if client.sees_all() {
+            warnings(&reports)
+        } else {
+            Vec::new()
+        },
         cluster_name: cluster.cluster_name.to_string(),
         node_id: cluster.node_id,
         leader: cluster.leader,
@@ -96,6 +112,18 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
         problem_count,
         missing: reports.missing,
     }
+}
+
+/// Returns the warnings of all nodes. Equal ones are merged.
+fn warnings(reports: &Reports<NodeReport>) -> Vec<String> {
+    let mut nodes: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for (id, report) in &reports.received {
+        for warning in &report.warnings {
+            nodes.entry(warning).or_default().push(*id);
+        }
+    }
+    let line = |(warning, ids): (&&str, &Vec<NodeId>)| format!("{}: {warning}", node_list(ids));
+    nodes.iter().take(PROBLEMS_MAX).map(line).collect()
 }
 
 fn problems(

@@ -86,7 +86,13 @@ fn filter(call: &Call) -> Result<TailFilter, Problem> {
         let text = hostname::to_ascii(text);
         Some(hostname::without_dot(hostname::host_of(&text)?).to_ascii_lowercase())
     });
+    let client = &call.principal;
+    let tails_max = client.limits.tails.unwrap_or(u32::MAX) as usize;
     Ok(TailFilter {
+        team: client
+            .scope
+            .as_ref()
+            .map(|_| (client.name.to_string(), tails_max)),
         routes: route_filter(call)?,
         host: (host.map(|it| it.ok_or_else(|| invalid("host", "a host name")))).transpose()?,
         statuses: (statuses.unwrap_or(Some((0, u16::MAX))))

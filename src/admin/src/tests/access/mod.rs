@@ -1,6 +1,8 @@
 //! Tests of roles, accounts, scopes and the audit log.
 
 mod accounts;
+mod limits;
+mod overlaps;
 mod reach;
 mod reading;
 mod scopes;

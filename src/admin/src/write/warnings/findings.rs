@@ -211,7 +211,7 @@ impl Findings {
     /// regular expressions in `table` that the write replaces.
     pub(crate) fn check_patterns(&self, table: &Snapshot, replaced: usize) -> Result<(), Problem> {
         let count = table.pattern_count().saturating_sub(replaced) + self.pattern_count;
-        if self.pattern_count == 0 || count <= PATTERNS_MAX {
+        if self.pattern_count <= replaced || count <= PATTERNS_MAX {
             return Ok(());
         }
         Err(Problem::too_large(format!(

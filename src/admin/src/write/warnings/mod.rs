@@ -1,5 +1,6 @@
 //! The warnings in a response: a bounded list and a count of the rest.
 
+pub(crate) mod accounts;
 pub(crate) mod certificates;
 pub(crate) mod findings;
 pub(crate) mod https;

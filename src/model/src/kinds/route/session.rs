@@ -14,7 +14,7 @@ use crate::limits::EDGE_LEVEL;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::{Field, Type};
-use crate::spec::{BackendRef, Filter};
+use crate::spec::{BackendRef, Filter, PathMatchType, Rule, ValueMatch};
 
 /// The key of the status document with the secret that authenticates sessions. Backups omit it.
 pub const SESSION_KEY: &str = "transient/session-key";
@@ -63,11 +63,58 @@ impl SessionPersistence {
         if let SessionCarrier::Cookie { name, .. } = &mut self.carrier
             && name.is_empty()
         {
-            let mut hasher = SipHasher13::new();
-            hasher.write(format!("{route}/{rule}").as_bytes());
-            *name = format!("raftgate-{:08x}", hasher.finish() >> 32);
+            *name = cookie_for(route, rule);
         }
     }
+
+    /// Returns a name that follows the first match of `rule`, if the cookie is named after the
+    /// rule's `position`. The result must never change, because clients keep their cookies.
+    #[doc(hidden)]
+    pub fn name_by_match(&self, route: &Name, rule: &Rule, position: u32) -> Option<String> {
+        let is_positional =
+            rule.name.is_none() && self.name() == cookie_for(route, &position.to_string());
+        let first = rule.matches.first().filter(|_| is_positional)?;
+        let path_type = match first.path.match_type {
+            PathMatchType::Exact => '=',
+            PathMatchType::PathTemplate => '{',
+            PathMatchType::RegularExpression => '~',
+            PathMatchType::PathPrefix => '^',
+        };
+        let method = first.method.map_or("", |method| method.as_str());
+        let mut text = format!(
+            "{path_type}{}
+{method}",
+            first.path.value
+        );
+        let headers = first
+            .headers
+            .iter()
+            .map(|it| (':', it.name.as_str(), &it.value));
+        let parameters = first
+            .query_params
+            .iter()
+            .map(|it| ('?', it.name.as_str(), &it.value));
+        for (place, name, value) in headers.chain(parameters) {
+            text += &match value {
+                ValueMatch::Exact(value) => format!(
+                    "
+{place}{name}={value}"
+                ),
+                ValueMatch::RegularExpression(value) => format!(
+                    "
+{place}{name}~{}",
+                    value.text()
+                ),
+            };
+        }
+        Some(cookie_for(route, &text))
+    }
+}
+
+fn cookie_for(route: &Name, rule: &str) -> String {
+    let mut hasher = SipHasher13::new();
+    hasher.write(format!("{route}/{rule}").as_bytes());
+    format!("raftgate-{:08x}", hasher.finish() >> 32)
 }
 
 pub(super) fn field() -> Field {
@@ -76,7 +123,7 @@ pub(super) fn field() -> Field {
             "name",
             Type::text(128),
             "The name. Rules with the same name and service share sessions. Defaults to a name \
-             that is derived from the route and the rule.",
+             that is derived from the route, and from the rule's name or else its first match.",
         )
         .harmless(),
         Field::new("path", Type::text(1024), "The `Path` attribute.")

@@ -227,8 +227,9 @@ impl Attempts<'_> {
                 return Ok(Step::NotConnected(request, failure));
             }
             None => {
-                let is_short =
-                    is_client_deadline || !had_enough_time(first_started, record.started());
+                let is_short = is_client_deadline
+                    || self.is_guests_timeout(deadline)
+                    || !had_enough_time(first_started, record.started());
                 self.note_failed(record, is_short || endpoint.may_queue());
                 endpoint.give_up(self.backend.service.spec.connect_timeout);
                 return self.timed_out(progress.as_deref(), FailedRequest::Unsent(request), true);
@@ -277,8 +278,10 @@ impl Attempts<'_> {
             }
             None => {
                 let started = record.started();
+                let is_of_guest = self.is_guests_timeout(deadline);
                 let is_to_blame = |sent| {
                     !is_client_deadline
+                        && !is_of_guest
                         && client
                             .complete_since(sent)
                             .is_some_and(|since| had_enough_time(since, started))
@@ -286,12 +289,19 @@ impl Attempts<'_> {
                 // The service is judged on the duration of all attempts, but the endpoint only on
                 // the duration of this attempt.
                 self.note_failed(record, !is_to_blame(first_started));
+                // The service does the work of a guest's retry, so it counts against the budget.
+                self.retries.is_excused &= !is_of_guest;
                 if is_to_blame(attempt_started) && !self.connection.is_stalled() {
                     self.note_error(endpoint, &"no response in time");
                 }
                 self.timed_out(progress.as_deref(), failed_request, false)
             }
         }
+    }
+
+    /// Returns true if an attempt has passed a deadline that the service's owner did not choose.
+    fn is_guests_timeout(&self, deadline: Option<Instant>) -> bool {
+        deadline.is_some_and(|it| it <= Instant::now()) && self.backend.guest().is_some()
     }
 
     /// Records the outcome of an attempt. The circuit breaker counts only the last attempt's

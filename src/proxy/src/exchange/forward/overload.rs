@@ -11,6 +11,7 @@ use crate::exchange::Routed;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
+use crate::model::Name;
 use crate::model::spec::OverloadPolicy;
 use crate::table::Service;
 use crate::upstream::{Admission, Refused, RequestBody};
@@ -27,7 +28,7 @@ pub(crate) async fn forward_limited(
 ) -> Result<Forwarded, ProxyError> {
     let service = &backend.service;
     let worker = routed.connection.worker();
-    let admission = admit(worker, service, policy)
+    let admission = admit(worker, service, policy, backend.guest())
         .await
         .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;
     let forwarded = forward(
@@ -54,29 +55,32 @@ pub(crate) async fn forward_limited(
     forwarded
 }
 
-/// Waits until `service` can accept another request, and counts rejections.
+/// Waits until `service` can accept another request, and counts rejections. `guest` is the team
+/// that sends it, if that team does not own the service.
 pub(crate) async fn admit(
     worker: &Worker,
     service: &Service,
     policy: &Arc<OverloadPolicy>,
+    guest: Option<&Name>,
 ) -> Result<Option<Admission>, Refused> {
     let Some(load) = worker.upstreams.load(service) else {
         return Ok(None);
     };
-    load.admit(policy, service.spec.connect_timeout)
-        .await
-        .map(Some)
-        .inspect_err(|refused| {
-            let limit = match refused {
-                Refused::Requests => "requests",
-                Refused::Breaker(_) => "breaker",
-            };
-            worker
-                .metrics
-                .limit_exceeded
-                .with_label_values(&[service.id.name.as_str(), limit])
-                .inc();
-        })
+    let admitted = match guest {
+        None => load.admit(policy, service.spec.connect_timeout).await,
+        Some(guest) => load.admit_guest(policy, &service.spec, guest).await,
+    };
+    admitted.map(Some).inspect_err(|refused| {
+        let limit = match refused {
+            Refused::Requests => "requests",
+            Refused::Breaker(_) => "breaker",
+        };
+        worker
+            .metrics
+            .limit_exceeded
+            .with_label_values(&[service.id.name.as_str(), limit])
+            .inc();
+    })
 }
 
 pub(crate) fn note_outcome(admission: &mut Admission, service: &Service, is_failure: bool) {

@@ -84,7 +84,7 @@ impl AuthServices<'_> {
         if let Some(policy) = &service.spec.overload {
             let admitted = timeout_at(
                 deadline,
-                overload::admit(self.connection.worker(), service, policy),
+                overload::admit(self.connection.worker(), service, policy, None),
             )
             .await;
             admission = admitted.ok().and_then(Result::ok).ok_or(
@@ -116,6 +116,7 @@ impl AuthServices<'_> {
         let certificate = certificate
             .map_err(|_| "the client certificate for the authorization service is missing")?;
         let upstreams = &self.connection.worker().upstreams;
+        upstreams.follow_starts(service, &self.matched.snapshot);
         let connect_timeout = service.spec.connect_timeout;
         let mut tried = Vec::new();
         let mut reuse = Reuse::Any;

@@ -16,12 +16,14 @@ use crate::exchange::respond::Reply;
 use crate::message::error::ProxyError;
 use crate::message::filter;
 use crate::message::sub_path::SubPath;
+use crate::model::Name;
 use crate::model::spec::{BackendRef, Filter};
 use crate::table::{Certificate, Matched, Service};
 use crate::upstream::balance::{choose, stable_hash};
 
 /// The backend chosen for a request.
 pub(crate) struct Backend<'a> {
+    matched: &'a Matched,
     /// The service, from the snapshot that matched the request.
     pub(crate) service: Arc<Service>,
     /// The client certificate for the service's endpoints, from the same snapshot.
@@ -41,6 +43,12 @@ pub(crate) struct Backend<'a> {
 impl Backend<'_> {
     pub(crate) fn speaks_http2(&self) -> bool {
         self.service.spec.protocol.carries_grpc()
+    }
+
+    /// Returns the team whose route this is, if that team does not own the service.
+    pub(crate) fn guest(&self) -> Option<&Name> {
+        let Matched { snapshot, rule, .. } = self.matched;
+        snapshot.guest(&rule.route, &self.service.id.name)
     }
 
     /// Returns the filters of the rule and those of the backend.
@@ -70,6 +78,8 @@ impl Backend<'_> {
             let key = variables.get(variable).filter(|key| !key.is_empty());
             self.key = key.map(|key| stable_hash(&key));
         }
+        let upstreams = &variables.connection.worker().upstreams;
+        upstreams.follow_starts(&self.service, &self.matched.snapshot);
         self.sub_path = SubPath::of(self.all_filters(), variables.matched);
         let head = variables.head;
         self.sub_path
@@ -133,6 +143,7 @@ pub(crate) fn choose_backend<'a>(
         .client_certificate(&service)
         .map_err(|missing| ProxyError::missing_certificate(name, missing))?;
     Ok(Backend {
+        matched,
         certificate: certificate.cloned(),
         service,
         rule_filters: Cow::Borrowed(&rule.filters),

@@ -6,6 +6,7 @@
 //! neither the address nor whether two clients share an endpoint. Both use SipHash-2-4 with the
 //! cluster's secret. Nodes of all versions must accept each other's tokens.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::hash::Hasher as _;
 use std::rc::Rc;
@@ -19,6 +20,7 @@ use siphasher::sip::SipHasher24;
 
 use crate::connection::ClientConnection;
 use crate::model::client_info::X_FORWARDED_PROTO;
+use crate::model::limits::SHARES_LEVEL;
 use crate::model::spec::{SESSION_KEY, SessionCarrier, SessionPersistence};
 use crate::model::{Name, Timestamp};
 use crate::policy::cookie_values;
@@ -43,6 +45,8 @@ struct Pin {
     backend: usize,
     endpoint: Rc<Endpoint>,
     issued_at: u64,
+    /// Whether the token came under another name than the one that this node issues.
+    is_renamed: bool,
 }
 
 impl<'a> Session<'a> {
@@ -54,11 +58,23 @@ impl<'a> Session<'a> {
         settings: &'a SessionPersistence,
     ) -> Option<Box<Session<'a>>> {
         let key = matched.snapshot.status().get(SESSION_KEY)?;
-        let signer = Signer {
-            hasher: SipHasher24::new_with_key(key.first_chunk()?),
+        let hasher = SipHasher24::new_with_key(key.first_chunk()?);
+        let named = |name| Signer {
+            hasher,
             settings,
+            name,
         };
-        let pin = |token: &[u8]| {
+        // Both names are accepted at every level, because nodes do not raise it at the same instant.
+        let rule = &matched.rule;
+        let mut signer = named(Cow::Borrowed(settings.name()));
+        let by_match = settings.name_by_match(&rule.route, &rule.rule, rule.rule_index);
+        let mut other = by_match.map(|name| named(Cow::Owned(name)));
+        if let Some(other) = &mut other
+            && matched.snapshot.feature_level() >= SHARES_LEVEL
+        {
+            std::mem::swap(&mut signer, other);
+        }
+        let pin = |signer: &Signer<'_>, token: &[u8], is_renamed| {
             let token = signer.open(token)?;
             let mut backends = matched.rule.rule.backend_refs.iter().enumerate();
             let (backend, reference) = backends.find(|(_, it)| signer.is_for(&token, &it.name))?;
@@ -69,13 +85,20 @@ impl<'a> Session<'a> {
                 backend,
                 endpoint: upstreams.pinned(service, certificate, token.endpoint)?,
                 issued_at: token.issued_at,
+                is_renamed,
             })
         };
+        let of_cookie = |signer: &Signer<'_>, is_renamed| {
+            let mut tokens = cookie_values(headers, &signer.name).take(COOKIES_MAX);
+            tokens.find_map(|token| pin(signer, token, is_renamed))
+        };
         let pin = match &settings.carrier {
-            SessionCarrier::Cookie { name, .. } => {
-                cookie_values(headers, name).take(COOKIES_MAX).find_map(pin)
+            SessionCarrier::Cookie { .. } => {
+                of_cookie(&signer, false).or_else(|| of_cookie(other.as_ref()?, true))
             }
-            SessionCarrier::Header(name) => headers.get(name).and_then(|it| pin(it.as_bytes())),
+            SessionCarrier::Header(name) => headers
+                .get(name)
+                .and_then(|it| pin(&signer, it.as_bytes(), false)),
         };
         Some(Box::new(Session {
             signer,
@@ -112,8 +135,9 @@ impl<'a> Session<'a> {
             self.signer.seal(service, endpoint, issued_at)
         };
         match &self.signer.settings.carrier {
-            SessionCarrier::Cookie { .. } if kept.is_some() => {}
-            SessionCarrier::Cookie { name, attributes } => {
+            SessionCarrier::Cookie { .. } if kept.is_some_and(|pin| !pin.is_renamed) => {}
+            SessionCarrier::Cookie { attributes, .. } => {
+                let name = &self.signer.name;
                 let secure = if self.is_https { "; Secure" } else { "" };
                 let cookie =
                     HeaderValue::try_from(format!("{name}={}{attributes}{secure}", token()));
@@ -140,6 +164,8 @@ struct Token {
 struct Signer<'a> {
     hasher: SipHasher24,
     settings: &'a SessionPersistence,
+    /// The name of the cookie or header.
+    name: Cow<'a, str>,
 }
 
 impl Signer<'_> {
@@ -171,7 +197,7 @@ impl Signer<'_> {
     fn tag(&self, service: &Name, endpoint: u64, issued_at: u64) -> u64 {
         let mut hasher = self.hasher;
         hasher.write([issued_at, endpoint].map(u64::to_be_bytes).as_flattened());
-        for part in [service.as_str(), " ", self.settings.name()] {
+        for part in [service.as_str(), " ", &self.name] {
             hasher.write(part.as_bytes());
         }
         hasher.finish()
@@ -202,6 +228,7 @@ mod tests {
         let signer = Signer {
             hasher: SipHasher24::new_with_key(&[7; 16]),
             settings: &settings,
+            name: settings.name().into(),
         };
         let [own, other] = ["s", "t"].map(|name| Name::new(name).unwrap());
         assert_eq!(

@@ -16,9 +16,8 @@ pub use self::issued::{CopiesError, open_copies, secret_location};
 pub use self::wanted::Wanted;
 use super::certificate::Certificate;
 use super::snapshot::Snapshot;
-use crate::model::acme::{CHALLENGE_PATH, Challenge};
+use crate::model::acme::{CHALLENGE_PATH, Challenge, is_of_acme};
 use crate::model::hostname::specificity;
-use crate::model::spec::SESSION_KEY;
 use crate::model::spec::{AcmeIssuerSpec, AcmeRequest, ChallengeKind};
 use crate::model::{Name, Revision, Status};
 use crate::secrets::Keyring;
@@ -159,7 +158,7 @@ impl Snapshot {
     #[doc(hidden)]
     pub fn uses_acme(&self) -> bool {
         let mut documents = self.status().under("");
-        !self.acme.issuers.is_empty() || documents.any(|(key, _)| key != SESSION_KEY)
+        !self.acme.issuers.is_empty() || documents.any(|(key, _)| is_of_acme(key))
     }
 
     /// Returns the response to a request for `path`, if that is the path of a pending HTTP-01

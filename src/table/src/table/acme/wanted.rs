@@ -95,6 +95,13 @@ impl Snapshot {
         }
     }
 
+    /// Returns the issuer that orders a certificate for `host` if a route has it.
+    #[doc(hidden)]
+    pub fn issuer_for_host(&self, host: &str) -> Option<&Arc<Issuer>> {
+        let issuer = self.acme.issuer_of_routes(host)?;
+        (!self.has_certificate_resource(host)).then_some(issuer)
+    }
+
     /// Returns the hosts of routes that no `Certificate` covers, by the issuer that selects them.
     fn uncovered_hosts(&self) -> BTreeMap<&Name, (&Issuer, Vec<String>)> {
         let mut by_issuer = BTreeMap::new();
@@ -107,9 +114,7 @@ impl Snapshot {
             return by_issuer;
         }
         for host in self.index.hosts().names() {
-            if let Some(issuer) = self.acme.issuer_of_routes(&host)
-                && !self.has_certificate_resource(&host)
-            {
+            if let Some(issuer) = self.issuer_for_host(&host) {
                 let entry = by_issuer.entry(&issuer.name);
                 entry.or_insert((&**issuer, Vec::new())).1.push(host);
             }
@@ -117,9 +122,10 @@ impl Snapshot {
         by_issuer
     }
 
-    /// Applies the issuer's limit. Of the hosts beyond it, only the first is listed.
+    /// Applies the issuer's limit, of which new hosts of teams cannot use the last tenth. Of the hosts
+    /// beyond it, only the first is listed.
     fn of_routes(&self, issuer: &Issuer, mut hosts: Vec<String>) -> Vec<Wanted> {
-        let limit = issuer
+        let maximum = issuer
             .spec
             .routes
             .as_ref()
@@ -128,7 +134,14 @@ impl Snapshot {
             let id = certificate_id(&issuer.spec.server, std::slice::from_ref(host));
             self.status().get(&Issued::key(&id)).is_none()
         };
-        hosts.sort_by_cached_key(|host| (is_new(host), host.clone()));
+        let teams_limit = maximum - maximum / 10;
+        let is_crowded = hosts.len() > teams_limit;
+        let is_new_of_team =
+            |host: &String| is_crowded && is_new(host) && self.teams.have_host(host);
+        hosts.sort_by_cached_key(|host| (is_new(host), is_new_of_team(host), host.clone()));
+        let limit = hosts
+            .partition_point(|host| !is_new_of_team(host))
+            .clamp(teams_limit, maximum);
         let excess = hosts.len().saturating_sub(limit);
         let wanted = |host: String| {
             let name = Name::generated(&issuer.name, &host);
@@ -136,8 +149,12 @@ impl Snapshot {
         };
         let mut listed: Vec<Wanted> = hosts.into_iter().take(limit + 1).map(wanted).collect();
         if let Some(first) = listed.get_mut(limit) {
+            let part = match limit < maximum {
+                true => "the teams' nine tenths of ",
+                false => "",
+            };
             first.source = Err(format!(
-                "this host is the first of {excess} beyond `routes.maxCertificates` ({limit})"
+                "this host is the first of {excess} beyond {part}`routes.maxCertificates` ({maximum})"
             ));
         }
         listed.sort_by(|one, other| one.name.cmp(&other.name));

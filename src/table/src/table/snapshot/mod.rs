@@ -27,6 +27,7 @@ use super::index::rule::{Candidate, CompiledRule, Service};
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
 use super::request::Matched;
+use super::teams::Teams;
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 use crate::secrets::Keyring;
@@ -78,6 +79,10 @@ pub struct Snapshot {
     bound: OrdMap<String, OrdSet<ResourceKey>>,
     /// The total number of regular expressions in all routes.
     pattern_count: usize,
+    pub(super) teams: Arc<Teams>,
+    /// The services that have `slowStart`.
+    slowly_starting: OrdSet<Name>,
+    feature_level: u32,
     published_at: OnceLock<SystemTime>,
 }
 
@@ -129,6 +134,9 @@ impl Snapshot {
             not_compiled: OrdMap::new(),
             bound: OrdMap::new(),
             pattern_count: 0,
+            teams: Arc::default(),
+            slowly_starting: OrdSet::new(),
+            feature_level: 0,
             published_at: OnceLock::new(),
         }
     }
@@ -308,6 +316,20 @@ impl Snapshot {
     /// Returns the services whose endpoints are resolved or health-checked in the background.
     pub fn monitored_services(&self) -> &MonitoredServices {
         &self.monitored
+    }
+
+    /// Returns the services that have `slowStart`.
+    #[doc(hidden)]
+    pub fn slowly_starting_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.slowly_starting
+            .iter()
+            .filter_map(|name| self.service(name))
+    }
+
+    /// Returns the feature level of the source state.
+    #[doc(hidden)]
+    pub fn feature_level(&self) -> u32 {
+        self.feature_level
     }
 
     /// Returns all services in arbitrary order.

@@ -33,6 +33,8 @@ impl Snapshot {
     pub(super) fn stamp(mut self, state: &State) -> Snapshot {
         self.refresh_guards();
         self.acme.follow(state.status(), &self.keyring);
+        self.teams = self.teams.following(state.access());
+        self.feature_level = state.feature_level();
         self.revision = state.revision();
         self.digest = state.digest();
         self.source = state.only_resources();
@@ -62,6 +64,9 @@ impl Snapshot {
                 self.guards.note_service(&service);
                 self.monitored.set(&service);
                 self.discovering.add(&service);
+                if service.spec.slow_start().is_some() {
+                    self.slowly_starting.insert(resource.key.name.clone());
+                }
                 self.services.insert(resource.key.name.clone(), service);
             }
             Compiled::Certificate(own, request) => {
@@ -212,6 +217,7 @@ impl Snapshot {
             }
             Kind::Service => {
                 self.monitored.remove(&key.name);
+                self.slowly_starting.remove(&key.name);
                 if let Some(service) = self.services.remove(&key.name) {
                     self.discovering.remove(&service);
                 }

@@ -44,25 +44,23 @@ impl PeakLatency {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) requests: u32,
-    pub(crate) weight: u32,
+    /// The weight, reduced by a slow start.
+    pub(crate) weight: f64,
     /// The latency in seconds, if the policy uses it and there has been a response.
     pub(crate) latency: Option<f64>,
 }
 
 impl Load {
-    /// Returns true if the endpoint should get a request rather than `other`. `random` is from 0
-    /// to 1.
-    pub(crate) fn beats(self, other: Load, random: f64) -> bool {
-        let [own_weight, other_weight] = [self.weight, other.weight].map(f64::from);
-        let latencies = self.latency.zip(other.latency);
-        if self.requests == 0 && other.requests == 0 && latencies.is_none() {
-            // Otherwise the lighter endpoint would get nothing while the service is idle.
-            return random * (own_weight + other_weight) < own_weight;
-        }
+    /// Returns true if an endpoint that was drawn by its weight should leave the request to `other`.
+    ///
+    /// The request counts as little as possible against this endpoint. Equally fast endpoints then
+    /// keep their draws, and so get the shares of their weights at any load.
+    pub(crate) fn yields_to(self, other: Load) -> bool {
         // An endpoint without a latency counts as equally fast, so it is neither flooded nor shunned.
-        let (own_latency, other_latency) = latencies.unwrap_or((1.0, 1.0));
-        (f64::from(self.requests) + 1.0) * own_latency / own_weight
-            <= (f64::from(other.requests) + 1.0) * other_latency / other_weight
+        let (own_latency, other_latency) = self.latency.zip(other.latency).unwrap_or((1.0, 1.0));
+        let own = f64::from(self.requests) / self.weight + 1.0 / self.weight.max(other.weight);
+        let others = f64::from(other.requests) / other.weight + 1.0 / other.weight;
+        own * own_latency > others * other_latency
     }
 }
 
@@ -96,18 +94,18 @@ mod tests {
             latency,
         };
         for (winner, loser) in [
-            ((1, 1, None), (2, 1, None)),
-            ((4, 3, None), (1, 1, None)),
-            ((3, 1, Some(0.01)), (0, 1, Some(0.05))),
-            ((1, 1, Some(5.0)), (2, 1, None)),
-            ((0, 3, None), (0, 1, None)),
+            ((1, 1.0, None), (2, 1.0, None)),
+            ((2, 3.0, None), (1, 1.0, None)),
+            ((3, 1.0, Some(0.01)), (0, 1.0, Some(0.05))),
+            ((1, 1.0, Some(5.0)), (2, 1.0, None)),
         ] {
             let [winner, loser] = [winner, loser].map(load);
             assert!(
-                winner.beats(loser, 0.5) && !loser.beats(winner, 0.5),
+                loser.yields_to(winner) && !winner.yields_to(loser),
                 "{winner:?}"
             );
         }
-        assert!(load((0, 1, None)).beats(load((0, 3, None)), 0.2));
+        let [light, heavy] = [(0, 1.0, None), (0, 3.0, None)].map(load);
+        assert!(!light.yields_to(heavy) && !heavy.yields_to(light));
     }
 }

@@ -9,11 +9,15 @@
 //! | `slots` | limits requests in progress and connections, with a queue |
 //! | `retry_budget` | limits retries in proportion to requests |
 //! | `breaker` | stops requests while too many fail |
+//!
+//! A guest is a team that routes to a service which it does not own. It can use half of each limit,
+//! and has its own retry budget.
 
 mod breaker;
 mod retry_budget;
 mod slots;
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -22,7 +26,8 @@ use self::breaker::Breaker;
 use self::retry_budget::RetryBudget;
 pub(super) use self::slots::Slot;
 use self::slots::Slots;
-use crate::model::spec::OverloadPolicy;
+use crate::model::Name;
+use crate::model::spec::{OverloadPolicy, ServiceSpec};
 
 /// The load of one service.
 #[derive(Debug, Default)]
@@ -31,8 +36,16 @@ pub struct ServiceLoad {
     connections: Arc<Slots>,
     /// The maximum number of connections, or zero for no limit.
     connections_max: AtomicU32,
-    retries: Mutex<RetryBudget>,
+    retries: Arc<Mutex<RetryBudget>>,
     breaker: Mutex<Breaker>,
+    guests: Mutex<HashMap<Name, GuestLoad>>,
+}
+
+/// One guest's part of the load.
+#[derive(Debug, Clone)]
+struct GuestLoad {
+    requests: Arc<Slots>,
+    retries: Arc<Mutex<RetryBudget>>,
 }
 
 /// The reason why a request to a service was refused.
@@ -51,7 +64,9 @@ pub struct Admission {
     policy: Arc<OverloadPolicy>,
     /// True while the breaker is waiting for the outcome.
     owes_outcome: bool,
+    retries: Arc<Mutex<RetryBudget>>,
     _slot: Option<Slot>,
+    guests_slot: Option<Slot>,
 }
 
 impl ServiceLoad {
@@ -65,11 +80,62 @@ impl ServiceLoad {
         policy: &Arc<OverloadPolicy>,
         wait_max: Duration,
     ) -> Result<Admission, Refused> {
+        self.enter(policy, policy.limits.max_pending, wait_max, &self.retries)
+            .await
+    }
+
+    /// Like [`ServiceLoad::admit`], but for a request of the team `guest`.
+    #[doc(hidden)]
+    pub async fn admit_guest(
+        self: &Arc<Self>,
+        policy: &Arc<OverloadPolicy>,
+        service: &ServiceSpec,
+        guest: &Name,
+    ) -> Result<Admission, Refused> {
+        let own = self.load_of(guest);
+        let limits = &policy.limits;
+        // Over HTTP/1.1, each request occupies a connection.
+        let connections = limits
+            .max_connections
+            .filter(|_| !service.protocol.carries_grpc());
+        let max = limits.max_requests.into_iter().chain(connections).min();
+        let max = max.map_or(u32::MAX, |max| (max / 2).max(1));
+        let waiting_max = limits.max_pending.map(|max| max / 2);
+        let started = Instant::now();
+        let slot = own
+            .requests
+            .take(max, waiting_max, service.connect_timeout)
+            .await;
+        let slot = slot.ok_or(Refused::Requests)?;
+        let wait_max = service.connect_timeout.saturating_sub(started.elapsed());
+        let mut admission = self
+            .enter(policy, waiting_max, wait_max, &own.retries)
+            .await?;
+        admission.guests_slot = Some(slot);
+        Ok(admission)
+    }
+
+    fn load_of(&self, guest: &Name) -> GuestLoad {
+        let mut guests = self.guests.lock().unwrap_or_else(PoisonError::into_inner);
+        let new = || GuestLoad {
+            requests: Arc::default(),
+            retries: Arc::new(Mutex::new(RetryBudget::of_guest())),
+        };
+        guests.entry(guest.clone()).or_insert_with(new).clone()
+    }
+
+    async fn enter(
+        self: &Arc<Self>,
+        policy: &Arc<OverloadPolicy>,
+        waiting_max: Option<u32>,
+        wait_max: Duration,
+        retries: &Arc<Mutex<RetryBudget>>,
+    ) -> Result<Admission, Refused> {
         let slot = match policy.limits.max_requests {
             None => None,
             Some(max) => Some(
                 self.requests
-                    .take(max, policy.limits.max_pending, wait_max)
+                    .take(max, waiting_max, wait_max)
                     .await
                     .ok_or(Refused::Requests)?,
             ),
@@ -86,7 +152,7 @@ impl ServiceLoad {
             }
         }
         if policy.limits.retry_budget_percent.is_some() {
-            self.retries
+            retries
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .note_request(Instant::now());
@@ -95,7 +161,9 @@ impl ServiceLoad {
             load: Arc::clone(self),
             policy: Arc::clone(policy),
             owes_outcome: policy.breaker.is_some(),
+            retries: Arc::clone(retries),
             _slot: slot,
+            guests_slot: None,
         })
     }
 
@@ -179,7 +247,6 @@ impl Admission {
         match self.policy.limits.retry_budget_percent {
             None => true,
             Some(percent) => self
-                .load
                 .retries
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)

@@ -7,10 +7,13 @@ use std::time::{Duration, Instant};
 const WINDOW: Duration = Duration::from_secs(10);
 /// The number of retries per window that are always allowed (ten per second).
 const RETRIES_MIN: u32 = 100;
+/// The same for each guest of a service.
+const GUEST_RETRIES_MIN: u32 = 10;
 
 /// The request and retry counts of the current and the previous window.
 #[derive(Debug, Default)]
 pub(super) struct RetryBudget {
+    is_of_guest: bool,
     began: Option<Instant>,
     current: Counts,
     last: Counts,
@@ -23,6 +26,13 @@ struct Counts {
 }
 
 impl RetryBudget {
+    pub(super) fn of_guest() -> RetryBudget {
+        RetryBudget {
+            is_of_guest: true,
+            ..RetryBudget::default()
+        }
+    }
+
     pub(super) fn note_request(&mut self, now: Instant) {
         self.advance(now);
         self.current.requests = self.current.requests.saturating_add(1);
@@ -35,8 +45,13 @@ impl RetryBudget {
         let sum = |of: fn(&Counts) -> u32| {
             f64::from(of(&self.current)) + f64::from(of(&self.last)) * (1.0 - passed)
         };
-        let allowed = (sum(|counts| counts.requests) * f64::from(percent) / 100.0)
-            .max(f64::from(RETRIES_MIN));
+        let least = if self.is_of_guest {
+            GUEST_RETRIES_MIN
+        } else {
+            RETRIES_MIN
+        };
+        let allowed =
+            (sum(|counts| counts.requests) * f64::from(percent) / 100.0).max(f64::from(least));
         let is_allowed = sum(|counts| counts.retries) + 1.0 <= allowed;
         self.current.retries = self.current.retries.saturating_add(u32::from(is_allowed));
         is_allowed

@@ -3,6 +3,7 @@
 mod in_flight;
 mod policy;
 mod runtime;
+mod starts;
 #[cfg(test)]
 mod tests;
 

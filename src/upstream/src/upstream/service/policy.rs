@@ -23,7 +23,25 @@ const TURNS_MAX: usize = 32;
 #[derive(Debug)]
 pub(super) struct Tier {
     indexes: Vec<usize>,
+    /// The sum of the weights up to and including each endpoint.
+    ends: Vec<u64>,
     rendezvous: Rendezvous,
+}
+
+impl Tier {
+    /// Draws a place in `indexes` by weight. Returns `None` if there is none but `except`.
+    fn draw(&self, except: Option<usize>) -> Option<usize> {
+        let start_of = |place: usize| place.checked_sub(1).map_or(0, |before| self.ends[before]);
+        let (start, end) = except.map_or((0, 0), |place| (start_of(place), self.ends[place]));
+        let total = self.ends.last()? - (end - start);
+        let point = fastrand::u64(..=total.checked_sub(1)?);
+        let point = if point < start {
+            point
+        } else {
+            point + end - start
+        };
+        Some(self.ends.partition_point(|end| *end <= point))
+    }
 }
 
 impl Runtime {
@@ -36,8 +54,13 @@ impl Runtime {
         let tiers = groups.into_iter().sorted().map(|(_, indexes)| {
             let member =
                 |&index: &usize| (index, self.weights[index], self.endpoints[index].hash());
+            let add_weight = |sum: &mut u64, &index: &usize| {
+                *sum += u64::from(self.weights[index]);
+                Some(*sum)
+            };
             Tier {
                 rendezvous: Rendezvous::new(indexes.iter().map(member)),
+                ends: indexes.iter().scan(0, add_weight).collect(),
                 indexes,
             }
         });
@@ -95,11 +118,26 @@ impl Runtime {
         }
     }
 
+    /// Returns the share of its weight that an endpoint has, which is below 1 while it starts.
+    fn share(&self, index: usize, settings: &LoadBalancing, now: Instant) -> f64 {
+        let Some(slow_start) = settings.slow_start else {
+            return 1.0;
+        };
+        let endpoint = &self.endpoints[index];
+        let added = self.starts.added.get(&*endpoint.id().address);
+        let of_cluster = added.map(|added| now.saturating_duration_since(*added));
+        let ages = endpoint
+            .health()
+            .time_in_use(now)
+            .into_iter()
+            .chain(of_cluster);
+        ages.min()
+            .map_or(1.0, |age| slow_start_share(age, slow_start))
+    }
+
     /// Returns false for a starting endpoint, as often as its weight is reduced.
     fn is_admitted(&self, index: usize, settings: &LoadBalancing, now: Instant) -> bool {
-        let age = || self.endpoints[index].health().time_in_use(now);
-        let starting = settings.slow_start.and_then(|time| Some((age()?, time)));
-        starting.is_none_or(|(age, time)| fastrand::f64() < slow_start_share(age, time))
+        settings.slow_start.is_none() || fastrand::f64() < self.share(index, settings, now)
     }
 
     fn next_turn(&mut self, settings: &LoadBalancing, now: Instant) -> Option<usize> {
@@ -117,27 +155,44 @@ impl Runtime {
         is_usable: impl Fn(usize) -> bool,
         now: Instant,
     ) -> Option<usize> {
-        let random_except = |other: Option<usize>| {
-            let count = tier.indexes.len();
-            let picks = (0..PICKS_MAX).map(|_| fastrand::usize(..count));
-            let mut indexes = picks.chain(0..count).map(|place| tier.indexes[place]);
-            indexes.find(|&index| Some(index) != other && is_usable(index))
+        let weight =
+            |index: usize| f64::from(self.weights[index]) * self.share(index, settings, now);
+        let draw = |except: Option<usize>| {
+            let mut draws = (0..PICKS_MAX).map_while(|_| tier.draw(except));
+            let drawn = draws.find(|&place| {
+                is_usable(tier.indexes[place])
+                    && self.is_admitted(tier.indexes[place], settings, now)
+            });
+            drawn.or_else(|| {
+                // Each usable endpoint replaces the choice in proportion to its weight.
+                let mut total = 0.0;
+                let places = (0..tier.indexes.len())
+                    .filter(|&place| Some(place) != except && is_usable(tier.indexes[place]));
+                places.fold(None, |chosen, place| {
+                    let own = weight(tier.indexes[place]);
+                    total += own;
+                    if fastrand::f64() * total <= own {
+                        Some(place)
+                    } else {
+                        chosen
+                    }
+                })
+            })
         };
-        let first = random_except(None)?;
-        let Some(second) = random_except(Some(first)) else {
-            return Some(first);
-        };
+        let place = draw(None)?;
+        let first = tier.indexes[place];
         let load = |index: usize| Load {
             requests: self.endpoints[index].health().requests_in_flight(),
-            weight: self.weights[index],
+            weight: weight(index),
             latency: (settings.policy == BalancingPolicy::PeakEwma)
                 .then(|| self.endpoints[index].latency(now))
                 .flatten(),
         };
-        let is_first = match [first, second].map(|index| self.is_admitted(index, settings, now)) {
-            [one, other] if one != other => one,
-            _ => load(first).beats(load(second), fastrand::f64()),
-        };
-        Some(if is_first { first } else { second })
+        let second = draw(Some(place)).map(|place| tier.indexes[place]);
+        Some(
+            second
+                .filter(|&second| load(first).yields_to(load(second)))
+                .unwrap_or(first),
+        )
     }
 }

@@ -8,6 +8,7 @@ use itertools::{Itertools as _, izip};
 
 use super::Upstreams;
 use super::policy::Tier;
+use super::starts::Starts;
 use crate::model::spec;
 use crate::table::{Certificate, Service};
 use crate::upstream::addresses::{EndpointId, ResolvedEndpoint, resolve};
@@ -36,6 +37,7 @@ pub(super) struct Runtime {
     points: Points,
     /// The endpoints by priority, if the service has `loadBalancing`.
     pub(super) tiers: Vec<Tier>,
+    pub(super) starts: Starts,
 }
 
 impl Runtime {
@@ -135,6 +137,7 @@ impl Runtime {
             robin,
             points,
             tiers: Vec::new(),
+            starts: Starts::default(),
         };
         if service.spec.load_balancing.is_some() {
             runtime.tiers = runtime.group_by_priority();
@@ -187,7 +190,8 @@ impl Runtime {
         }
     }
 
-    fn replace_by(&mut self, next: Runtime) {
+    fn replace_by(&mut self, mut next: Runtime) {
+        next.starts = std::mem::take(&mut self.starts);
         if next.service.spec.slow_start().is_some() {
             let unused = izip!(&self.weights, &self.endpoints).filter(|(weight, _)| **weight == 0);
             let unused: HashSet<_> = unused.map(|(_, endpoint)| Rc::as_ptr(endpoint)).collect();

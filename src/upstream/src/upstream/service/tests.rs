@@ -65,7 +65,7 @@ fn assert_share(all: &Upstreams, service: &Arc<Service>, seconds: u64, expected:
 
 #[test]
 fn a_new_endpoint_starts_slowly_but_not_at_the_start_of_a_node() {
-    for (policy, shares) in [("RoundRobin", [3, 15, 25]), ("LeastRequest", [2, 14, 25])] {
+    for (policy, shares) in [("RoundRobin", [3, 15, 25]), ("LeastRequest", [3, 15, 25])] {
         let settings = json!({"policy": policy, "slowStart": "1000s"});
         let [three, four] = [3, 4].map(|count| service(&settings, &vec![json!({}); count]));
         assert_share(&upstreams(), &four, 0, 25);
@@ -154,4 +154,60 @@ fn peak_ewma_avoids_a_slow_endpoint() {
     let busy = [(); 3].map(|()| Upstreams::begin_request(&service, &endpoint(&all, &service, 0)));
     assert_share(&all, &service, 0, 100);
     drop(busy);
+}
+
+/// Returns the percentage of requests for each endpoint, if all respond equally fast.
+fn shares_under_load(all: &Upstreams, service: &Arc<Service>, concurrency: usize) -> Vec<f64> {
+    fastrand::seed(1);
+    let mut open = std::collections::VecDeque::new();
+    let mut counts = vec![0; service.endpoints().len()];
+    for _ in 0..PICKS {
+        if open.len() == concurrency {
+            open.pop_front();
+        }
+        let chosen = all.endpoint(service, None, &[]).unwrap();
+        let port: usize = chosen
+            .id()
+            .address
+            .rsplit(':')
+            .next()
+            .unwrap()
+            .parse()
+            .unwrap();
+        counts[port - 1] += 1;
+        chosen.note_latency(
+            Duration::from_micros(fastrand::u64(9_000..11_000)),
+            Instant::now(),
+        );
+        open.push_back(Upstreams::begin_request(service, &chosen));
+    }
+    counts
+        .iter()
+        .map(|it| f64::from(*it) * 100.0 / PICKS as f64)
+        .collect()
+}
+
+#[test]
+fn light_and_starting_endpoints_get_the_share_of_their_weight_at_any_load() {
+    for (policy, concurrency) in ["LeastRequest", "PeakEwma"]
+        .into_iter()
+        .cartesian_product([1, 8, 64])
+    {
+        let weights = [97, 1, 1, 1].map(|weight| json!({"weight": weight}));
+        let weighted = service(&json!({"policy": policy}), &weights);
+        let light = 100.0 - shares_under_load(&upstreams(), &weighted, concurrency)[0];
+        assert!(
+            (1.0..4.0).contains(&light),
+            "{policy} {concurrency}: {light}"
+        );
+
+        let settings = json!({"policy": policy, "slowStart": "1h"});
+        let [three, five] = [3, 5].map(|count| service(&settings, &vec![json!({}); count]));
+        let all = upstreams();
+        shares_under_load(&all, &three, 1);
+        let new: f64 = shares_under_load(&all, &five, concurrency)[3..]
+            .iter()
+            .sum();
+        assert!((2.0..9.0).contains(&new), "{policy} {concurrency}: {new}");
+    }
 }

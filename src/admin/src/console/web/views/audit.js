@@ -6,7 +6,7 @@ import { h } from '../core/dom.js';
 import { clock, count, day } from '../core/format.js';
 import { href, place, setParameters } from '../core/place.js';
 import { badge, button, pageHeader, parameterSelect, table } from '../parts/basics.js';
-import { empty, loaded, partial } from '../parts/states.js';
+import { banner, empty, loaded, partial } from '../parts/states.js';
 
 /** @import { Api } from '../core/api.js' */
 
@@ -14,10 +14,10 @@ const PAGE_SIZE = 100;
 const LINES_MAX = 1000;
 
 /** @param {Api['AuditLine']} line */
-function detailCell({ resources, created = [], deleted = [], moreResources, message, refusal, dryRun, count: times }) {
+function detailCell({ resources, created = [], deleted = [], moreResources, message, refusal, dryRun, unchanged, endpoint, count: times }) {
   const effect = (/** @type {string} */ name) => (deleted.includes(name) ? ' (deleted)' : created.includes(name) ? ' (created)' : '');
-  const names = [...resources.map((name) => name + effect(name)), ...(moreResources ? [`${count(moreResources)} more`] : [])];
-  return [h('div', dryRun && 'Dry run: ', refusal ?? message, Number(times) > 1 && ` (${times} times)`), h('span.small', names.join(', '))];
+  const names = [...(endpoint ? [endpoint] : []), ...resources.map((name) => name + effect(name)), ...(moreResources ? [`${count(moreResources)} more`] : [])];
+  return [h('div', dryRun && 'Dry run: ', unchanged && 'No change. ', refusal ?? message, Number(times) > 1 && ` (${times} times)`), h('span.small', names.join(', '))];
 }
 
 /** @param {Api['AuditLine']} line */
@@ -38,14 +38,21 @@ const lineTable = (lines) =>
     { heading: 'Revision', class: 'number wide', cell: ({ revision, status }) => (revision && status && status < 400 ? h('a.action', { href: href(['history', revision]) }, revision) : '–') },
   ]);
 
+/** @param {Api['AuditGap']} gap */
+function gapBanner({ node, from, until, reason }) {
+  const moment = (/** @type {string} */ time) => `${day(time)}, ${clock(time)}`;
+  const period = from ? `from ${moment(from)} to ${moment(until)}` : `before ${moment(until)}`;
+  return banner('warning', `The lines of node ${node} ${period} are missing, because ${reason}.`);
+}
+
 export function auditView() {
   const { show, rows } = place().parameters;
   const limit = show || rows ? LINES_MAX : PAGE_SIZE;
   /** @param {Api['AuditLines']} lines */
-  function content({ items, missing }) {
+  function content({ items, missing, gaps }) {
     const kept = items.filter((line) => !show || Boolean(line.refusal) === (show === 'refused'));
     const more = items.length === limit && limit < LINES_MAX && h('div.card-footer', button('Show more', { onclick: () => setParameters({ rows: 'all' }) }));
-    return [partial(missing), kept.length ? lineTable(kept) : empty('list', 'No lines yet', 'Writes, refused calls, backups and tails appear here.'), more];
+    return [partial(missing), gaps.map(gapBanner), kept.length ? lineTable(kept) : empty('list', 'No lines yet', 'Writes, refused calls, backups and tails appear here.'), more];
   }
   const filter = parameterSelect('Calls', 'show', [['', 'All calls'], ['allowed', 'Allowed calls'], ['refused', 'Refused calls']]);
   return [

@@ -10,7 +10,7 @@ import { mark } from '../parts/icons.js';
 import { isRoute, resourceLink } from '../parts/kinds.js';
 import { problemList } from '../parts/problems.js';
 import { revisionItem } from '../parts/revisions.js';
-import { empty, failure, loaded } from '../parts/states.js';
+import { banner, empty, failure, loaded } from '../parts/states.js';
 import { nodeMark, nodeRole, quorumBadge } from './nodes.js';
 
 /** @import { Api } from '../core/api.js' */
@@ -30,6 +30,7 @@ export function overviewView() {
   return [
     pageHeader('Overview', { actions: [parameterSelect('Node', 'node', [['', 'All nodes'], ...nodes]), rangeSwitch()] }),
     data && attention(data),
+    data?.warnings.map((text) => banner('warning', text)),
     isEmpty && firstRoute(),
     h(
       'div.columns.overview',
