@@ -72,6 +72,11 @@ async fn nothing_that_one_team_does_fails_a_request_a_write_or_an_undo_of_anothe
         done
         as billing status | grep 'history: back to revision 0,'
         test "$(as shop status | grep -c 'back to revision 0,')" = 0
+        as billing history "3..$(as shop history -o json | grep -m1 -oP '"revision": *\K[0-9]+')" | grep billing-new
+        put billing '{kind: Service, name: billing-late, spec: {}}'
+        curl -sN -H "Authorization: Bearer $(< billing.token)" "$RAFTGATE_SERVER/v1/watch?fromRevision=3" > watched &
+        soon grep billing-late watched; kill $!
+        refused 'raftgate status' as admin rollback 3 --dry-run
         as billing undo 4 --yes --strict; as billing undo "$(as billing history -o json | grep -m1 -oP '"revision": *\K[0-9]+')"
         as billing rollback 3 service/billing-new --yes
 
@@ -80,8 +85,9 @@ async fn nothing_that_one_team_does_fails_a_request_a_write_or_an_undo_of_anothe
         kill $(jobs -p); wait
 
         tail() { curl -sN -H "Authorization: Bearer $(< $1.token)" -m 60 -D $1.$2 ${nodes[$2 % 3]}/v1/tail > /dev/null & soon grep 200 $1.$2; }
-        for n in $(seq 6); do tail shop $n; done
+        for n in $(seq 5); do tail shop $n; done
         refused reserved as shop tail
+        tail billing 1
         tail admin 1
         as admin account set billing --limit tails=0,resources=1
         refused scope.limits.tails as billing tail

@@ -324,24 +324,28 @@ impl History {
     /// Returns the net change to each resource between the revisions `from` and `to`, or `None` if
     /// the history does not retain the changes for every revision in between.
     pub(super) fn difference(&self, from: Revision, to: Revision) -> Option<Vec<Change>> {
-        if from == to {
-            return Some(Vec::new());
-        }
+        let complete = self
+            .between(from, to)
+            .filter(|it| it.omitted.is_none())
+            .count();
+        (to.0.checked_sub(from.0) == Some(complete as u64)).then(|| self.kept_difference(from, to))
+    }
+
+    /// Like [`History::difference`], but skips the revisions whose changes are gone.
+    pub(super) fn kept_difference(&self, from: Revision, to: Revision) -> Vec<Change> {
         let mut changes = BTreeMap::<&ResourceKey, Change>::new();
-        let mut next = from.next();
-        for (revision, entry) in self.entries.range(next..=to) {
-            if *revision != next || entry.omitted.is_some() {
-                return None;
-            }
-            for change in &entry.changes {
-                changes
-                    .entry(&change.key)
-                    .and_modify(|first| first.after.clone_from(&change.after))
-                    .or_insert_with(|| change.clone());
-            }
-            next = next.next();
+        for change in self.between(from, to).flat_map(|entry| &entry.changes) {
+            changes
+                .entry(&change.key)
+                .and_modify(|first| first.after.clone_from(&change.after))
+                .or_insert_with(|| change.clone());
         }
-        (next == to.next()).then(|| changes.into_values().filter(Change::is_effective).collect())
+        changes.into_values().filter(Change::is_effective).collect()
+    }
+
+    fn between(&self, from: Revision, to: Revision) -> impl Iterator<Item = &HistoryEntry> {
+        let later = self.entries.range(from.next()..).map(|(_, it)| it.as_ref());
+        later.take_while(move |entry| entry.revision <= to)
     }
 
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &HistoryEntry> {

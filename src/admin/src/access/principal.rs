@@ -9,7 +9,7 @@ use regex::{Captures, Regex};
 use crate::api::openapi::Right;
 use crate::model::access::{ANONYMOUS, Credential, Role, Scope, ScopeLimits};
 use crate::model::secret_text::HIDDEN;
-use crate::model::{Digest, Kind, Name, Selection, Timestamp};
+use crate::model::{Digest, Kind, Name, Revision, Selection, State, Timestamp};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::Detail;
 
@@ -151,6 +151,14 @@ impl Principal {
             (Some(scope), Some((_, host))) => scope.check_request(host, "/").is_ok(),
             _ => self.sees(name),
         }
+    }
+
+    /// Returns the revision after which the history has all changes that the client may read.
+    pub(crate) fn history_start(&self, state: &State) -> Revision {
+        state.history_start(|author| {
+            let own = self.scope.as_ref();
+            own.is_none_or(|own| author.prefixes.iter().any(|it| own.overlaps_prefix(it)))
+        })
     }
 
     /// Returns true if the client may read all resources.

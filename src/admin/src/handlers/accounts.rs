@@ -169,10 +169,13 @@ pub(crate) async fn delete(
     Segments(name): Segments<String>,
     parts: Parts,
 ) -> Handled {
-    let write = Write::new(&shared, &call, &parts, &[])?;
+    let mut write = Write::new(&shared, &call, &parts, &[])?;
+    let name = name_in_path(&name)?;
+    let state = shared.admin.cluster.state();
     write
-        .commit(name_in_path(&name)?, AccessChange::Delete)
-        .await
+        .warnings
+        .extend(warnings::accounts::of_deletion(&name, &state));
+    write.commit(name, AccessChange::Delete).await
 }
 
 /// `GET /v1/accounts/{name}/tokens/{id}`

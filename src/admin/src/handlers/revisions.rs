@@ -100,7 +100,7 @@ pub(crate) async fn get(
     let state = state_for(&shared, &call).await?;
     let found = match second {
         None => one(&state, first, &filter),
-        Some(second) => between(&state, first, second),
+        Some(second) => between(&state, first, second, &call.principal),
     };
     let (empty, mut changes) = found.map_err(|problem| problem.at(state.revision()))?;
     changes
@@ -151,10 +151,15 @@ fn between(
     state: &State,
     from: Revision,
     to: Revision,
+    client: &Principal,
 ) -> Result<(String, Option<Vec<Change>>), Problem> {
     check_present(state, from.max(to))?;
+    let [first, last] = [from.min(to), from.max(to)];
+    let despite_gaps =
+        || (client.history_start(state) <= first).then(|| state.kept_difference(first, last));
     let changes = state
-        .difference(from.min(to), from.max(to))
+        .difference(first, last)
+        .or_else(despite_gaps)
         .ok_or_else(|| no_longer_kept(state))?;
     let changes = if from > to {
         changes.into_iter().map(Change::reversed).collect()
@@ -185,10 +190,17 @@ pub(crate) fn no_longer_kept(state: &State) -> Problem {
         .history()
         .next()
         .map_or(state.revision(), |entry| entry.revision);
+    if state.history().next().is_some()
+        && (state.history().count() as u64) <= state.revision().0 - oldest.0
+    {
+        return Problem::gone(
+            "the history no longer has some of these revisions, because the account that uses most \
+             of it loses its oldest ones; `raftgate status` shows how far back it reaches for you",
+        );
+    }
     Problem::gone(format!(
         "the history starts at revision {oldest}, and keeps only the counts of revisions that \
-         were too large for one transaction; if it is full, the account that uses most of it \
-         loses its oldest revisions, so name the resources to roll back those of others"
+         were too large for one transaction"
     ))
 }
 

@@ -66,7 +66,7 @@ pub(crate) async fn get(
         seen
     };
     let state = shared.admin.cluster.state();
-    if is_gone(&state, seen) {
+    if is_gone(&state, seen, &call.principal) {
         return Err(no_longer_kept(&state).at(state.revision()));
     }
     let Some(place) = shared.watches.take(&call.principal) else {
@@ -111,9 +111,12 @@ fn seen(parameters: &Parameters, headers: &HeaderMap) -> Result<Option<Revision>
     })
 }
 
-/// Returns true if the revision after `seen` has been dropped from the history.
-fn is_gone(state: &State, seen: Revision) -> bool {
-    seen < state.revision() && state.history_at(seen.next()).is_none()
+/// Returns true if the revision after `seen` has been dropped from the history, unless it was
+/// another team's.
+fn is_gone(state: &State, seen: Revision, client: &Principal) -> bool {
+    seen < state.revision()
+        && state.history_at(seen.next()).is_none()
+        && client.history_start(state) > seen
 }
 
 /// The wire format of a watch stream.
@@ -199,7 +202,7 @@ impl Watch {
             let published = watch.published.borrow_and_update().revision;
             if watch.seen < published {
                 let state = watch.shared.admin.cluster.state();
-                if is_gone(&state, watch.seen) {
+                if is_gone(&state, watch.seen, &watch.client) {
                     return Some((Ok(watch.form.gone()), None));
                 }
                 let before = watch.seen;
@@ -229,6 +232,11 @@ impl Watch {
     /// Renders as many revisions up to `last` as fit into one piece.
     fn piece(&mut self, state: &State, last: Revision) -> String {
         let mut piece = String::new();
+        // The caller has checked that a gap at the start is not the client's.
+        while self.seen < last.min(state.revision()) && state.history_at(self.seen.next()).is_none()
+        {
+            self.seen = self.seen.next();
+        }
         while self.seen < last
             && piece.len() < PIECE_BYTES
             && let Some(entry) = state.history_at(self.seen.next())

@@ -23,6 +23,9 @@ use crate::table::{RouteOutline, Snapshot};
 
 /// The number of regular expressions in the table up to which teams may add some.
 const TEAM_PATTERNS_MAX: usize = PATTERNS_MAX / 10 * 9;
+/// The same for a team that has more than [`SMALL_TEAM_PATTERNS`] of them.
+const LARGE_TEAM_PATTERNS_MAX: usize = PATTERNS_MAX / 10 * 8;
+const SMALL_TEAM_PATTERNS: usize = 200;
 
 /// One lock for each account with limits, so that its concurrent writes see each other.
 #[derive(Debug, Default)]
@@ -113,7 +116,10 @@ pub(super) fn check(
             )?;
         }
     }
-    check_reserve(table, growth(expression_count))?;
+    if let added @ 1.. = growth(expression_count) {
+        let own = || own.resources(after).map(|it| expression_count(it)).sum();
+        check_reserve(table.pattern_count() + added, own)?;
+    }
     if let Some(limit) = limits.acme_hosts {
         let hosts = |resources: &mut dyn Iterator<Item = &Arc<Resource>>| {
             let routes = resources.filter_map(|it| RouteOutline::of_document(&it.key, &it.spec));
@@ -150,12 +156,17 @@ fn check_limit(name: &str, usage: usize, limit: u32) -> Result<(), Problem> {
     }
 }
 
-fn check_reserve(table: &Snapshot, added: usize) -> Result<(), Problem> {
-    let count = table.pattern_count() + added;
-    match added == 0 || count <= TEAM_PATTERNS_MAX {
+/// Checks that a team with `own` regular expressions may bring the table to `count` of them.
+fn check_reserve(count: usize, own: impl Fn() -> usize) -> Result<(), Problem> {
+    let max = match count > LARGE_TEAM_PATTERNS_MAX && own() > SMALL_TEAM_PATTERNS {
+        true => LARGE_TEAM_PATTERNS_MAX,
+        false => TEAM_PATTERNS_MAX,
+    };
+    match count <= max {
         true => Ok(()),
         false => Err(Problem::too_large(format!(
-            "the table would contain {count} regular expressions, but those above {TEAM_PATTERNS_MAX} are reserved for accounts without a scope; use PathPrefix or PathTemplate"
+            "the table would contain {count} regular expressions, but those above {max} are \
+             reserved for other accounts; use PathPrefix or PathTemplate"
         ))),
     }
 }

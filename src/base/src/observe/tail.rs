@@ -46,9 +46,7 @@ pub struct TailFilter {
 pub enum TailError {
     #[error("it already has {TAILS_MAX} tails")]
     Full,
-    #[error(
-        "accounts with a scope already have {TEAM_TAILS_MAX} tails, and the others are reserved"
-    )]
+    #[error("its remaining tails are reserved for other accounts")]
     Reserved,
     #[error("the account already has the {0} tails that its `scope.limits.tails` allows")]
     Limit(usize),
@@ -73,12 +71,14 @@ impl TailFilter {
     /// Checks that there is room for this tail next to `others`.
     fn check_room(&self, others: &[Arc<Tail>]) -> Result<(), TailError> {
         let teams = others.iter().filter_map(|it| it.filter.team.as_ref());
-        match &self.team {
-            Some((name, max)) if teams.clone().filter(|(it, _)| it == name).count() >= *max => {
-                Err(TailError::Limit(*max))
-            }
+        let count_of = |name: &String| teams.clone().filter(|(it, _)| it == name).count();
+        match self.team.as_ref().map(|(name, max)| (count_of(name), *max)) {
+            Some((own, max)) if own >= max => Err(TailError::Limit(max)),
             _ if others.len() >= TAILS_MAX => Err(TailError::Full),
-            Some(_) if teams.count() >= TEAM_TAILS_MAX => Err(TailError::Reserved),
+            // The teams' last place is for one that has no tail.
+            Some((own, _)) if teams.count() + own.min(1) >= TEAM_TAILS_MAX => {
+                Err(TailError::Reserved)
+            }
             _ => Ok(()),
         }
     }

@@ -31,7 +31,8 @@ pub(crate) async fn run(client: &Client, command: &AccountCommand) -> anyhow::Re
         AccountCommand::Set(arguments) => set(client, arguments).await,
         AccountCommand::List { name, output } => list(client, name.as_deref(), *output).await,
         AccountCommand::Delete { name } => {
-            client.revoke(&account_path(name)).await?;
+            let result = client.revoke(&account_path(name)).await?;
+            result.warnings.iter().for_each(|text| warning(text));
             out(format!("account {name} {}", styled(GOOD, "deleted")));
             Ok(())
         }

@@ -68,6 +68,12 @@ impl State {
         relevant.map(|(_, revision)| revision).fold(start, Ord::max)
     }
 
+    /// Like [`State::difference`], but skips the revisions whose changes are gone.
+    #[doc(hidden)]
+    pub fn kept_difference(&self, from: Revision, to: Revision) -> Vec<Change> {
+        self.history.kept_difference(from, to)
+    }
+
     /// Returns the net changes of `keys` after the revision `from`, ordered by key. Returns `None`
     /// if the history no longer shows what one of them was then.
     #[doc(hidden)]

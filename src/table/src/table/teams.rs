@@ -1,21 +1,28 @@
-//! The scopes of the accounts that write routes, so that the proxy can keep teams apart.
+//! The scopes of the accounts, so that the proxy can keep teams apart.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::snapshot::Snapshot;
 use crate::model::Name;
-use crate::model::access::{Access, Role, Scope};
+use crate::model::access::{Access, AccountSpec, Role, Scope};
 
-/// The editors that have a scope.
+/// The accounts that have a scope.
 #[derive(Debug, Default)]
 pub(super) struct Teams {
     /// The version of the accounts.
     version: u64,
-    all: Vec<(Name, Scope)>,
+    all: Vec<Team>,
     /// The indexes of the teams that have each prefix.
     by_prefix: HashMap<String, Vec<usize>>,
     prefix_lengths: BTreeSet<usize>,
+}
+
+#[derive(Debug)]
+struct Team {
+    name: Name,
+    scope: Scope,
+    is_editor: bool,
 }
 
 impl Teams {
@@ -29,8 +36,12 @@ impl Teams {
             ..Teams::default()
         };
         for account in access.accounts_after(None) {
-            let spec = account.spec().filter(|spec| spec.role == Role::Editor);
-            let Some(scope) = spec.and_then(|spec| spec.scope.as_ref()) else {
+            let Some(AccountSpec {
+                role,
+                scope: Some(scope),
+                ..
+            }) = account.spec()
+            else {
                 continue;
             };
             for prefix in &scope.prefixes {
@@ -38,14 +49,20 @@ impl Teams {
                 let indexes = teams.by_prefix.entry(prefix.clone()).or_default();
                 indexes.push(teams.all.len());
             }
-            teams.all.push((account.name.clone(), scope.clone()));
+            teams.all.push(Team {
+                name: account.name.clone(),
+                scope: scope.clone(),
+                is_editor: *role == Role::Editor,
+            });
         }
         Arc::new(teams)
     }
 
     /// Returns true if a team may write a route for all or a part of `host`.
     pub(super) fn have_host(&self, host: &str) -> bool {
-        self.all.iter().any(|(_, scope)| scope.overlaps_host(host))
+        self.all
+            .iter()
+            .any(|team| team.is_editor && team.scope.overlaps_host(host))
     }
 }
 
@@ -58,8 +75,11 @@ impl Snapshot {
         let prefixes = lengths.filter_map(|length| route.as_str().get(..*length));
         let indexes = prefixes.filter_map(|prefix| teams.by_prefix.get(prefix));
         let mut owners = indexes.flatten().map(|index| &teams.all[*index]);
-        let guest = owners.find(|(_, scope)| !scope.owns(service.as_str()));
-        guest.map(|(name, _)| name)
+        // Other roles count only without an editor, as after an admin has demoted the team.
+        let has_editor = owners.clone().any(|team| team.is_editor);
+        let guest =
+            owners.find(|team| team.is_editor == has_editor && !team.scope.owns(service.as_str()));
+        guest.map(|team| &team.name)
     }
 
     /// Returns the version of the accounts from which this snapshot was built.

@@ -89,10 +89,7 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
         }
     };
     let selection = client.visible(Selection::default());
-    let oldest_revision = state.history_start(|author| {
-        let own = client.scope.as_ref();
-        own.is_none_or(|own| author.prefixes.iter().any(|it| own.overlaps_prefix(it)))
-    });
+    let oldest_revision = client.history_start(&state);
     let next = state.history().find(|it| it.revision > oldest_revision);
     api::Status {
         oldest_revision,

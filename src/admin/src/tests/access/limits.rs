@@ -65,10 +65,10 @@ async fn every_write_path_refuses_growth_past_a_limit_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn a_tenth_of_the_expressions_is_reserved() {
+async fn expressions_are_reserved_for_admins_and_small_teams() {
     let teams = Teams::new().await;
     let token = limited(&teams, json!({})).await;
-    let items: Vec<_> = (0..180)
+    let items: Vec<_> = (0..160)
         .map(|n| item("Route", &format!("shop-{n}"), &numbered(n, 50)))
         .collect();
     let bearer = format!("Bearer {token}");
@@ -90,6 +90,13 @@ async fn a_tenth_of_the_expressions_is_reserved() {
         .await;
     assert_problem(&response, 413, "reserved");
     teams.put("routes/other", &numbered(99, 1)).await;
+    let scope = json!({"prefixes": ["pay-"], "hostnames": ["*.example"]});
+    let small = teams
+        .account("pay", &json!({"role": "editor", "scope": scope}))
+        .await;
+    teams
+        .ok(&small, "PUT /v1/routes/pay-a", &numbered(999, 1))
+        .await;
     teams
         .ok(&token, "PUT /v1/routes/shop-0", &numbered(0, 49))
         .await;

@@ -24,7 +24,7 @@ async fn a_change_warns_once_and_a_strict_one_is_refused() {
         (
             "other",
             account("editor", "shop-eu-", "a.test"),
-            Some(r#"prefix "shop-eu-" overlaps with the account "shop""#),
+            Some(r#"prefix "shop-eu-" overlaps with account "shop""#),
         ),
         (
             "other",
@@ -34,17 +34,17 @@ async fn a_change_warns_once_and_a_strict_one_is_refused() {
         (
             "other",
             account("editor", "pay-", "api.example/shop/cart"),
-            Some("the account \"shop\""),
+            Some("account \"shop\""),
         ),
         (
             "other",
             account("editor", "pay-", "eu.shop.example"),
-            Some("the account \"shop\""),
+            Some("account \"shop\""),
         ),
         (
             "other",
             account("editor", "pay-", "*.example"),
-            Some("the account \"shop\""),
+            Some("account \"shop\""),
         ),
         (
             "shop",
@@ -64,4 +64,11 @@ async fn a_change_warns_once_and_a_strict_one_is_refused() {
         }
         teams.ok(&teams.admin, &strict, &spec).await;
     }
+    let deleted = teams
+        .ok(&teams.admin, "DELETE /v1/accounts/shop", &json!({}))
+        .await;
+    assert!(
+        deleted["warnings"].to_string().contains("shop-a"),
+        "{deleted}"
+    );
 }

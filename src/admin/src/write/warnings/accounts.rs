@@ -5,7 +5,7 @@ use itertools::Itertools as _;
 use super::Warnings;
 use crate::Callers;
 use crate::model::access::{Account, AccountDocument, Role, Scope, matches_pattern};
-use crate::model::{Name, Selection, State};
+use crate::model::{Kind, Name, Selection, State};
 
 /// The maximum number of accounts or resources that one warning names.
 const NAMES_MAX: usize = 5;
@@ -28,17 +28,29 @@ pub(crate) fn of(name: &Name, new: &AccountDocument, state: &State, callers: &Ca
             let overlapping = others
                 .iter()
                 .filter(|(_, other)| (list.overlaps)(entry, other));
-            let names = listed(overlapping.map(|(name, _)| format!("{:?}", name.as_str())));
+            let names = listed(overlapping.map(|(name, _)| format!("account {:?}", name.as_str())));
             let List { noun, effect, .. } = list;
-            warnings.add(names.map(|names| {
-                format!("the {noun} {entry:?} overlaps with the account {names}, {effect}")
-            }));
+            warnings.add(
+                names.map(|names| format!("the {noun} {entry:?} overlaps with {names}, {effect}")),
+            );
         }
     }
     if let Some((old, new)) = old.and_then(writing_scope).zip(writing_scope(new)) {
         warnings.add(lost_resources(old, new, state));
     }
     warnings
+}
+
+/// Returns a warning if the account `name` leaves routes behind when it is deleted.
+pub(crate) fn of_deletion(name: &Name, state: &State) -> Option<String> {
+    let scope = state.access().get(name)?.whole().and_then(editors_scope)?;
+    let own = Selection::default()
+        .with_prefixes(&scope.prefixes)
+        .with_kinds(Kind::is_route);
+    let names = listed(own.resources(state).map(|it| it.key.to_string()))?;
+    Some(format!(
+        "the account leaves {names}; unless another account has its prefix, shared services now treat it like an admin's route"
+    ))
 }
 
 /// A list of an account whose entries can overlap with those of other accounts.

@@ -82,9 +82,11 @@ impl AuthServices<'_> {
         };
         let mut admission = None;
         if let Some(policy) = &service.spec.overload {
+            let Matched { snapshot, rule, .. } = self.matched;
+            let guest = snapshot.guest(&rule.route, &service.id.name);
             let admitted = timeout_at(
                 deadline,
-                overload::admit(self.connection.worker(), service, policy, None),
+                overload::admit(self.connection.worker(), service, policy, guest),
             )
             .await;
             admission = admitted.ok().and_then(Result::ok).ok_or(
