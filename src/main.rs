@@ -12,6 +12,7 @@ use raftgate::ctl::{
 };
 use raftgate::server::Recovery;
 use raftgate::{admin, observe, server};
+use raftgate_base::config::{AcmeConfig, Configuration};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -58,8 +59,12 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
     let path = arguments.node.config.clone();
     let overrides = arguments.overrides();
     let is_standalone = NodeConfig::is_absent(path.as_deref(), &overrides);
-    let reread =
-        Arc::new(move || NodeConfig::load_or_standalone(path.as_deref(), overrides.clone()));
+    let (latest_acme, acme) = tokio::sync::watch::channel(AcmeConfig::default());
+    let reread = Arc::new(move || {
+        let configuration = Configuration::load(path.as_deref(), overrides.clone())?;
+        latest_acme.send_replace(configuration.acme);
+        Ok(configuration.node)
+    });
     let config = reread()?;
     if let Some(file) = &arguments.node.config {
         server::check_data_dir(&config, file)?;
@@ -90,7 +95,7 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
                 () = stdin_closed => {}
             }
         };
-        server::run_announced(config, reread, shutdown, announce).await
+        server::run_program(config, acme, reread, shutdown, announce).await
     });
     // Limit the wait, because a task that is blocked on a stuck disk may never finish.
     runtime.shutdown_timeout(STOP_TIMEOUT);

@@ -46,7 +46,9 @@ use std::time::Duration;
 use raftgate_admin::{
     self as admin, AdminState, AuditFile, Callers, Phase, Secured, ServingOptions,
 };
-use raftgate_base::config::{ConfigError, ListenerConfig, NodeConfig, OnStorageFailure};
+use raftgate_base::config::{
+    AcmeConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure,
+};
 use raftgate_base::descriptors;
 use raftgate_base::limits::Limits;
 use raftgate_base::observe::{Metrics, SchedulingMonitor, logging};
@@ -112,11 +114,24 @@ pub async fn run_announced(
     shutdown: impl Future<Output = ()>,
     announce: impl FnOnce(&NodeConfig),
 ) -> Result<(), ServerError> {
+    let (_, acme) = watch::channel(AcmeConfig::default());
+    run_program(config, acme, reread, shutdown, announce).await
+}
+
+/// Like [`run_announced`], with the latest `acme` section, which [`NodeConfig`] lacks.
+#[doc(hidden)]
+pub async fn run_program(
+    config: NodeConfig,
+    acme: watch::Receiver<AcmeConfig>,
+    reread: Reread,
+    shutdown: impl Future<Output = ()>,
+    announce: impl FnOnce(&NodeConfig),
+) -> Result<(), ServerError> {
     limit_files(&config)?;
     let mut hangups = signals::hangups()?;
     let rotations = signals::Rotations::new()?;
     let mut shutdown = pin!(shutdown);
-    let Some(mut server) = Server::start(config, &mut shutdown).await? else {
+    let Some(mut server) = Server::start(config, acme, &mut shutdown).await? else {
         return Ok(());
     };
     server.sinks.reopen_on(rotations);
@@ -184,6 +199,7 @@ impl Server {
     /// Returns `None` if `shutdown` completes while the node is waiting for its address.
     async fn start(
         config: NodeConfig,
+        acme: watch::Receiver<AcmeConfig>,
         shutdown: impl Future<Output = ()>,
     ) -> Result<Option<Server>, ServerError> {
         let metrics = Metrics::new();
@@ -259,7 +275,7 @@ impl Server {
             metrics: metrics.clone(),
         };
         let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
-        let controllers = start_controllers(&node, &live, &metrics)?;
+        let controllers = start_controllers(&node, &live, &metrics, acme)?;
         tasks.spawn(series::maintain(
             node.clone(),
             Arc::clone(&live),
@@ -469,11 +485,12 @@ fn start_controllers(
     node: &Node,
     live: &Arc<Live>,
     metrics: &Metrics,
+    acme: watch::Receiver<AcmeConfig>,
 ) -> Result<Vec<ControllerThread>, ServerError> {
     if node.is_ephemeral() {
         return Ok(Vec::new());
     }
-    let acme = acme::start(node.clone(), Arc::clone(live), metrics.clone());
+    let acme = acme::start(node.clone(), Arc::clone(live), metrics.clone(), acme);
     let session_key = ControllerThread::start(node.clone(), || SessionKey);
     let slow_start = raftgate_controllers::slow_start::start(node.clone(), Arc::clone(live));
     Ok(vec![

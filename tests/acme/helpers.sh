@@ -2,7 +2,7 @@
 set -Eeuo pipefail
 trap 'echo "failed at ${BASH_SOURCE[0]##*/}:$LINENO: $BASH_COMMAND"; raftgate get certificates' ERR
 ip link set lo up
-export no_proxy='*' RAFTGATE_SERVER=127.0.1.1:9081,127.0.1.2:9081,127.0.1.3:9081
+export PYTHONDONTWRITEBYTECODE=1 no_proxy='*' RAFTGATE_SERVER=127.0.1.1:9081,127.0.1.2:9081,127.0.1.3:9081
 CA=https://127.0.0.1:14000/dir
 # The same CA behind front.py.
 FRONT=https://127.0.0.1:14001/dir
@@ -21,8 +21,10 @@ start_dns() {
         printf '$TTL 1\n@ SOA ns.test. ns.test. 1 60 60 600 1\n@ NS ns.test.\n' > $zone.zone
     done
     printf 'ns A 127.0.0.1\n*.n1 A 127.0.1.1\n*.n2 A 127.0.1.2\n*.n3 A 127.0.1.3\n_acme-challenge.alias CNAME alias.delegated.\n' >> test.zone
+    printf '*.cdn A 127.0.2.1\n*.cloud CNAME lb.delegated.\n' >> test.zone
+    echo 'lb A 127.0.1.1' >> delegated.zone
     cat > named.conf <<EOF
-options { directory "$PWD"; pid-file none; session-keyfile none; listen-on { 127.0.0.1; }; recursion no; dnssec-validation no; };
+options { directory "$PWD"; pid-file none; session-keyfile none; listen-on { 127.0.0.1; }; recursion yes; dnssec-validation no; };
 controls {};
 key gate { algorithm hmac-sha256; secret "$KEY"; };
 zone "test" { type primary; file "test.zone"; allow-update { key gate; }; };
@@ -103,6 +105,20 @@ is_renewed() { is_served "$1" && test "$(serial "$1")" != "$2"; }
 
 # Usage: state NAME FIELD
 state() { curl -fs "http://127.0.1.${NODE:-1}:9081/v1/certificate-states" | jq -r --arg name "$1" ".items[] | select(.name == \$name) | .$2"; }
+
+# Usage: fault JSON. See front.py.
+fault() { echo "$1" > fault.new && mv fault.new fault; }
+
+# Usage: requests PATH. Prints the number of requests that the front has received below a path.
+requests() { grep -c " $1" requests || true; }
+
+# Usage: routes FIRST LAST FORMAT. Adds a route for each number's host.
+routes() {
+    for host in $(seq -f "$3" "$1" "$2"); do echo "---"$'\n'"{kind: Route, name: $host, spec: {hostnames: [$host]}}"; done | raftgate apply -f - > /dev/null 2>&1
+}
+
+# Usage: has STATE COUNT
+has() { test "$(curl -fs http://127.0.1.3:9081/v1/certificate-states | jq "[.items[] | select(.state == \"$1\")] | length")" = "$2"; }
 
 orders() { grep -c 'Added order' pebble.out || true; }
 issued() { grep -c 'Issued certificate' pebble.out || true; }

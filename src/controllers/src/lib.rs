@@ -8,7 +8,7 @@ pub mod jwks;
 pub mod slow_start;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{backoff, observe, pb, secrets, tls};
+use raftgate_base::{backoff, config, observe, pb, secrets, tls};
 use raftgate_model as model;
 use raftgate_raft::{controller, raft};
 use raftgate_table::{policy, table};

@@ -14,7 +14,9 @@ use super::client::Client;
 use super::node_warning::in_flags;
 use super::print::{out, warning};
 use super::stored::{add_if_unchanged, find, put};
-use crate::api::{Renewal, RenewalResult, Transaction};
+use crate::api::{
+    AccountReplacement, AccountReplacementResult, Renewal, RenewalResult, Transaction,
+};
 use crate::model::Kind;
 use crate::model::limits::DOCUMENT_BYTES_MAX;
 
@@ -33,6 +35,19 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             ));
             Ok(())
         }
+        CertificateCommand::ReplaceAccount { issuer } => {
+            let body = AccountReplacement {
+                issuer: issuer.clone(),
+            };
+            let result: AccountReplacementResult = client.ask("/v1/acme-accounts", &body).await?;
+            out(format!(
+                "the account of {issuer} is removed, and the next order creates a new one (orders \
+                 requested: {}); `raftgate get certificates` shows its URL for CAA records",
+                result.orders
+            ));
+            Ok(())
+        }
+        CertificateCommand::RenewFiles(arguments) => super::certs::renew(arguments),
         CertificateCommand::Set {
             name,
             chain,

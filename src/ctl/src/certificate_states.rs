@@ -26,7 +26,10 @@ pub(super) async fn print_states(
     let consistency = if local { "?consistency=local" } else { "" };
     let path = format!("/v1/certificate-states{consistency}");
     let states: Option<CertificateStates> = find_at(client, &path).await?;
-    let mut items = states.unwrap_or_default().items;
+    let CertificateStates {
+        mut items,
+        accounts,
+    } = states.unwrap_or_default();
     if let Some(name) = name {
         items.retain(|it| it.name == name || (it.revision.is_none() && it.hosts == [name]));
     }
@@ -34,9 +37,17 @@ pub(super) async fn print_states(
         return Ok(false);
     }
     table(&HEADINGS, &items.iter().map(row).collect::<Vec<_>>());
-    for CertificateState { name, message, .. } in &items {
-        if let Some(message) = message {
-            out(format!("{} {message}", styled(WARN, format!("{name}:"))));
+    for item in &items {
+        for text in [&item.message, &item.note].into_iter().flatten() {
+            out(format!(
+                "{} {text}",
+                styled(WARN, format!("{}:", item.name))
+            ));
+        }
+    }
+    for account in accounts.iter().filter(|_| name.is_none()) {
+        if let Some(url) = &account.url {
+            out(format!("issuer {} has the account {url}", account.issuer));
         }
     }
     Ok(true)

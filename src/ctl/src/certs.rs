@@ -1,7 +1,7 @@
 //! The `certs` commands, which write a CA and its certificates to a directory without contacting a
 //! node.
 //!
-//! To renew a certificate, create it again with `--force` and replace the old files. Running nodes
+//! `certs renew` replaces all files, and `--force` the files of one certificate. Running nodes
 //! watch these files for changes. Each file is written under a temporary name and then renamed, so
 //! readers never see a partial file. The key is replaced first. If a node reads the files between
 //! the two renames, it sees that the key and certificate do not match and waits for the new
@@ -12,11 +12,11 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 
-use super::arguments::{CertsArguments, CertsCommand};
-use super::print::{STRONG, out, styled};
-use crate::tls::{Authority, Issued, Subject};
+use super::arguments::{CertsArguments, CertsCommand, RenewArguments};
+use super::print::{STRONG, out, styled, warning};
+use crate::tls::{Authority, AuthorityError, Issued, Subject};
 
 /// Owner-only permissions for private keys.
 pub(super) const KEY_MODE: u32 = 0o600;
@@ -135,7 +135,14 @@ fn issue(
 ) -> anyhow::Result<Pair> {
     let pair = Pair::new(&common.dir, name);
     pair.check_free(common.force)?;
-    let ca = Pair::new(&common.dir, "ca");
+    let issued = load_authority(&common.dir)?.issue(subject, days)?;
+    pair.write(&issued)?;
+    pair.print_summary(&issued);
+    Ok(pair)
+}
+
+fn load_authority(dir: &Path) -> anyhow::Result<Authority> {
+    let ca = Pair::new(dir, "ca");
     let read = |path: &Path| {
         let text = fs::read_to_string(path).map(zeroize::Zeroizing::new);
         text.with_context(|| {
@@ -146,12 +153,55 @@ fn issue(
         })
     };
     let authority = Authority::load(&read(&ca.certificate)?, &read(&ca.key)?);
-    let authority = authority
-        .with_context(|| format!("{} and {}", ca.certificate.display(), ca.key.display()))?;
-    let issued = authority.issue(subject, days)?;
-    pair.write(&issued)?;
-    pair.print_summary(&issued);
-    Ok(pair)
+    authority.with_context(|| format!("{} and {}", ca.certificate.display(), ca.key.display()))
+}
+
+/// Renews the certificates in a directory. Nothing is written if one of them cannot be read.
+pub(super) fn renew(RenewArguments { dir, days }: &RenewArguments) -> anyhow::Result<()> {
+    let authority = load_authority(dir)?;
+    let mut names = Vec::new();
+    for entry in fs::read_dir(dir).with_context(|| format!("directory {}", dir.display()))? {
+        let file = entry?.file_name();
+        let name = file.to_str().and_then(|it| it.strip_suffix(".pem"));
+        let name = name.filter(|name| *name != "ca" && !name.ends_with("-key"));
+        names.extend(name.map(str::to_owned));
+    }
+    names.sort();
+    let mut renewed = Vec::new();
+    for pair in names.iter().map(|name| Pair::new(dir, name)) {
+        let path = pair.certificate.display().to_string();
+        let old = fs::read_to_string(&pair.certificate).with_context(|| format!("file {path}"))?;
+        let issued = authority.renew(&old, *days).map_err(|error| match error {
+            AuthorityError::Damaged(cause) => anyhow::Error::from(cause),
+            other => other.into(),
+        });
+        match issued.with_context(|| format!("file {path}"))? {
+            Some(issued) => renewed.push((pair, issued)),
+            None => warning(&format!(
+                "{path} is skipped, because it is not a node, proxy or client certificate of this CA"
+            )),
+        }
+    }
+    ensure!(
+        !renewed.is_empty(),
+        "{} has no certificate of its CA; create one with `raftgate certs node`",
+        dir.display()
+    );
+    for (pair, issued) in &renewed {
+        pair.write(issued)?;
+        pair.print_summary(issued);
+    }
+    if let Some(ca) = authority.validity()
+        && renewed
+            .iter()
+            .any(|(_, it)| it.validity.ends_at > ca.ends_at)
+    {
+        warning(&format!(
+            "the CA is valid only until {ca}; see docs/tls.md to replace it"
+        ));
+    }
+    out("Replace the files on each node and client. A running node reloads them automatically.");
+    Ok(())
 }
 
 /// Returns instructions for configuring a node with its certificate.
@@ -163,7 +213,7 @@ fn for_node(id: u64, cluster: &str, dir: &Path, pair: &Pair) -> String {
         "Copy the certificate, the key and {} to the node, and configure it:\n\nnode_id = \
          {id}\n[cluster]\nname = {cluster:?}\ntls = {{ ca = {ca:?}, cert = {cert:?}, key = \
          {key:?} }}\n[admin]\ntls = {{ cert = {cert:?}, key = {key:?}, client_ca = {ca:?} \
-         }}\n\nTo renew the certificate, repeat this command with --force; a running node \
+         }}\n\nTo renew all certificates, run `raftgate certs renew`; a running node \
          reloads the files automatically.",
         ca.display()
     )

@@ -170,6 +170,10 @@ fn chain(error: &anyhow::Error) -> String {
 }
 
 async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
+    // This command needs no connection, so an unusable RAFTGATE_CERT must not stop it.
+    if let ClientCommand::Certificate(arguments::CertificateCommand::RenewFiles(renew)) = &command {
+        return certs::renew(renew).map(|()| ExitCode::SUCCESS);
+    }
     let client = Client::new(connection)?;
     let result = match command {
         ClientCommand::Diff(arguments) => {

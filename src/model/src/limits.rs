@@ -28,11 +28,15 @@ use std::time::Duration;
 /// | 17 | balancing policies and `slowStart`; `sessionPersistence`; `errorPages`; header templates; `sendPrefix` and `restorePrefix`; groups of expressions in paths |
 /// | 18 | ephemeral nodes; learners exchange status and counts with one voter |
 /// | 19 | a scope's `limits`; an account's `subjectPatterns` and `selectable`; a share of the history for each team; session cookies that are named after their match; replicated slow starts |
+/// | 20 | an issuer's `keyType`, `fallback`, `dns.cloudflare`, `dns.route53` and `dns.followAliases` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    20
+    21
 } else {
-    19
+    20
 };
+
+/// The feature level required for an issuer's key type and fallback, and for DNS providers.
+pub const PROVIDERS_LEVEL: u32 = 20;
 
 /// The feature level required for a scope's limits, subject patterns, the teams' shares of the
 /// history, session cookies that are named after their match, and replicated slow starts.

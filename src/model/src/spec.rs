@@ -9,8 +9,8 @@
 //!
 //! The items are defined in [`kinds`](super::kinds) and [`schema`](super::schema).
 
-pub use super::kinds::acme_issuer::parse_acme_issuer;
 pub use super::kinds::acme_issuer::spec::*;
+pub use super::kinds::acme_issuer::{parse_acme_issuer, parse_issuer_settings};
 pub use super::kinds::certificate::chain::{CertificateError, Chain};
 pub use super::kinds::certificate::spec::*;
 pub use super::kinds::certificate::{parse_certificate, parse_certificate_resource};

@@ -6,14 +6,13 @@ for i in $(seq 200); do
     test "$i" != 100 || host=h100.missing.test
     printf -- '---\n{kind: Route, name: r%s, spec: {hostnames: [%s]}}\n' "$i" "$host"
 done | raftgate apply -f - > /dev/null 2>&1
-count() { curl -fs http://127.0.1.3:9081/v1/certificate-states | jq "[.items[] | select(.state == \"$1\")] | length"; }
-has() { sleep 1; test "$(count "$1")" = "$2"; }
-within 400 has Pending 50
+within 400 has Pending 80
 sleep 3
-test "$(orders)" = 150
+test "$(orders)" = 120
 prints maxOrdersPerHour raftgate get certificates
 issuer ca "$CA" "routes: {}, maxOrdersPerHour: 1000"
 within 400 has Valid 199
-test "$(issued)" = 199 -a "$(count Failed)" = 1
+test "$(issued)" = 199
+has Failed 1
 is_served h200.n3.test
 test "$(curl -fs http://127.0.1.1:9081/v1/table | jq .revision)" = 3

@@ -19,6 +19,13 @@ is_due_late() { test "$(date -d "$(state shop nextAttemptAt)" +%s)" -ge $((expir
 old=$(serial shop.n1.test)
 set_window $((expiry - 35)) $((expiry - 30))
 within 30 is_due_late
+# A window that ends before it starts is ignored.
+set_window "$(date +%s)" $(($(date +%s) - 10))
+queries=$(requests /draft-ietf-acme-ari)
+is_queried() { test "$(requests /draft-ietf-acme-ari)" -gt "$queries"; }
+within 30 is_queried
+sleep 1
+is_due_late
 restart 'mkdir saved; cp -a data? saved'
 within 30 is_served shop.n1.test
 set_window $(($(date +%s) - 10)) "$(date +%s)"

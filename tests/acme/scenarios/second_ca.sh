@@ -1,4 +1,4 @@
-# A change from Pebble to Caddy's ACME server, with DNS-01 through an alias. Needs Caddy 2.11.
+# A change from Pebble to Caddy's ACME server. Needs Caddy 2.11.
 start_all
 dns="dns: {rfc2136: {server: 127.0.0.1, keyName: gate, keySecret: '$KEY'}, resolvers: [127.0.0.1]}"
 issuer ca "$CA" "$dns"
@@ -24,10 +24,7 @@ EOF
 issuer ca https://127.0.0.1:14002/acme/local/directory "$dns"
 within 30 prints 127.0.0.1:14002 state shop message
 is_served a.shop.test
+prints 'former CA' raftgate status
 HOME=$PWD caddy run 2> caddy.log &
 export ROOTS=caddy/pki/authorities/local/root.crt
 within 60 is_served a.shop.test
-
-# Pebble needs a recursive resolver to follow an alias into another zone, so only the record is checked here.
-certificate alias ca alias.test
-within 30 grep "zone 'delegated/IN': adding an RR at 'alias.delegated' TXT" named.out

@@ -37,5 +37,17 @@ pub(super) fn entries() -> Vec<Entry> {
             .body::<api::Renewal>()
             .returns::<api::RenewalResult>(202, "The leader will place the order.")
             .fails(&[404, 504]),
+        group
+            .needing(Right::Write)
+            .call(
+                Method::POST,
+                "/v1/acme-accounts",
+                certificates::replace_account,
+                "replaceAcmeAccount",
+                "Replace an issuer's account at its CA, and order its failed certificates again",
+            )
+            .body::<api::AccountReplacement>()
+            .returns::<api::AccountReplacementResult>(202, "The leader will create the account.")
+            .fails(&[404, 504]),
     ]
 }

@@ -1,4 +1,4 @@
-//! The state of certificates, and requests to renew one.
+//! The state of certificates, and requests to renew one or to replace an account.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,21 +6,31 @@ use std::sync::Arc;
 use axum::Extension;
 use axum::extract::{Request, State as Shares};
 use axum::response::Response;
+use bytes::Bytes;
 use http::StatusCode;
 
 use super::reads::state_for;
 use crate::Shared;
 use crate::api::{self, CertificateState, field_names};
-use crate::model::acme::{Order, RenewalRequest, Schedule, Stored as _, recent_orders};
-use crate::model::{CommandBody, Kind, ResourceKey, State, StatusChanges, Timestamp, hostname};
+use crate::model::acme::{
+    Account, Budget, Order, Pause, RenewalRequest, Schedule, Stored as _, ordered_hosts,
+};
+use crate::model::kinds::columns::joined;
+use crate::model::{
+    CommandBody, Kind, ResourceKey, State, Status, StatusChanges, Timestamp, hostname,
+};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::{Call, wait_published};
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now, time};
-use crate::table::acme::Wanted;
+use crate::secrets::Keyring;
+use crate::table::acme::{Issuer, Wanted, open_copies};
 use crate::table::{Certificate, Snapshot};
 use crate::write::content::Fields;
 use crate::write::{Shape, propose, result_of};
+
+/// The maximum number of back-offs that the replacement of an account ends.
+const RENEWALS_MAX: usize = 1_000;
 
 /// `GET /v1/certificate-states`
 pub(crate) async fn list(
@@ -35,7 +45,10 @@ pub(crate) async fn list(
         items.retain(|item| {
             item.name.starts_with(prefix) && call.principal.sees_certificate(&item.name)
         });
-        let body = api::CertificateStates { items };
+        let keyring = shared.admin.live.keyring();
+        let issuers = table.acme_issuers().filter(|_| call.principal.sees_all());
+        let accounts = issuers.map(|it| account(&table, it, &keyring)).collect();
+        let body = api::CertificateStates { items, accounts };
         Ok(json_at(StatusCode::OK, state.revision(), &body))
     })
     .await
@@ -49,15 +62,8 @@ pub(crate) async fn renew(
 ) -> Result<Response, Problem> {
     call.principal
         .check_unscoped("renew certificates, because all teams share the CA's limits")?;
-    let (parts, body) = request.into_parts();
-    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
-    let (body, _share) = received.json().await?;
-    let fields =
-        Fields::read(&body, "", field_names::<api::Renewal>()).map_err(Problem::invalid)?;
-    let name = fields
-        .string("name")
-        .map_err(|error| Problem::invalid(vec![error]))?;
-    let name = hostname::to_ascii(name).to_ascii_lowercase();
+    let name = only_field(&shared, &call, request, field_names::<api::Renewal>()).await?;
+    let name = hostname::to_ascii(&name).to_ascii_lowercase();
     let state = call.read(&shared).await?;
     let table = table_of(&shared, &call, &state).await?;
     let all = offload(usize::MAX, move || Ok(table.wanted_certificates())).await?;
@@ -69,19 +75,106 @@ pub(crate) async fn renew(
              selects; see `raftgate get certificates`"
         ))
     })?;
-    let (_, id) = wanted.source.clone().map_err(Problem::conflict)?;
-    let changes = StatusChanges {
-        term: None,
-        documents: vec![RenewalRequest {}.put(&id)],
-    };
-    let outcome = propose(&shared, &call, CommandBody::ChangeStatus(changes)).await?;
-    result_of(outcome, Shape::Single)?;
+    let (issuer, id) = wanted.source.clone().map_err(Problem::conflict)?;
+    write(&shared, &call, vec![RenewalRequest {}.put(&id)]).await?;
     let schedule = Schedule::read(state.status(), &id).unwrap_or_default();
+    let pauses = pauses(state.status());
+    let pause = issuer.pause(&pauses, &wanted.hosts, schedule.validity.is_some());
+    let earliest = pause.map_or_else(now, |it| it.until);
     let body = api::RenewalResult {
         name: wanted.name.to_string(),
-        next_attempt_at: time(schedule.retry_after.max(now())),
+        next_attempt_at: time(schedule.retry_after.max(earliest)),
     };
     Ok(json_at(StatusCode::ACCEPTED, state.revision(), &body))
+}
+
+/// `POST /v1/acme-accounts`
+pub(crate) async fn replace_account(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    call.principal
+        .check_unscoped("replace an account at a CA, because all teams share it")?;
+    let fields = field_names::<api::AccountReplacement>();
+    let name = only_field(&shared, &call, request, fields).await?;
+    let state = call.read(&shared).await?;
+    let table = table_of(&shared, &call, &state).await?;
+    let issuer = table.acme_issuers().find(|it| it.name.as_str() == name);
+    let account_id = issuer.map(|it| it.account_id.clone()).ok_or_else(|| {
+        Problem::not_found(format!(
+            "ACMEIssuer {name:?} does not exist; see `raftgate get issuers`"
+        ))
+    })?;
+    let mut documents = vec![Account::remove(&account_id)];
+    let ids = offload(usize::MAX, move || Ok(to_order_again(&table, &account_id))).await?;
+    documents.extend(ids.iter().map(|id| RenewalRequest {}.put(id)));
+    write(&shared, &call, documents).await?;
+    let body = api::AccountReplacementResult { orders: ids.len() };
+    Ok(json_at(StatusCode::ACCEPTED, state.revision(), &body))
+}
+
+/// Returns the IDs of an account's failed certificates. Without any, it returns the one that is due
+/// next, so that the new account is created now and its URL is known.
+fn to_order_again(table: &Snapshot, account_id: &str) -> Vec<String> {
+    let sources = table.wanted_certificates().into_iter();
+    let sources = sources.filter_map(|it| it.source.ok());
+    let mut all: Vec<_> = sources
+        .filter(|(issuer, _)| issuer.account_id == account_id)
+        .map(|(_, id)| (Schedule::read(table.status(), &id).unwrap_or_default(), id))
+        .collect();
+    all.sort_by_key(|(schedule, _)| (schedule.message.is_none(), schedule.renew_at));
+    let failed = all.partition_point(|(schedule, _)| schedule.message.is_some());
+    let chosen = all.into_iter().take(failed.clamp(1, RENEWALS_MAX));
+    chosen.map(|(_, id)| id).collect()
+}
+
+/// Reads a body whose only field is a string.
+async fn only_field(
+    shared: &Shared,
+    call: &Call,
+    request: Request,
+    names: &'static [&'static str],
+) -> Result<String, Problem> {
+    let (parts, body) = request.into_parts();
+    let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
+    let (body, _share) = received.json().await?;
+    let fields = Fields::read(&body, "", names).map_err(Problem::invalid)?;
+    let text = fields.string(names[0]).map(str::to_owned);
+    text.map_err(|error| Problem::invalid(vec![error]))
+}
+
+async fn write(
+    shared: &Arc<Shared>,
+    call: &Call,
+    documents: Vec<(String, Option<Bytes>)>,
+) -> Result<(), Problem> {
+    let changes = StatusChanges {
+        term: None,
+        documents,
+    };
+    let outcome = propose(shared, call, CommandBody::ChangeStatus(changes)).await?;
+    result_of(outcome, Shape::Single).map(drop)
+}
+
+fn pauses(status: &Status) -> Vec<Pause> {
+    let all = Pause::all(status).map(|(_, pause)| pause);
+    all.filter(|pause| pause.until > now()).collect()
+}
+
+fn account(table: &Snapshot, issuer: &Issuer, keyring: &Keyring) -> api::AcmeAccount {
+    let url = Account::read(table.status(), &issuer.account_id).and_then(|account| {
+        let key = Account::key(&issuer.account_id);
+        let plain = open_copies(keyring, &key, &account.credentials).ok()?;
+        let credentials: serde_json::Value = serde_json::from_slice(&plain).ok()?;
+        Some(credentials["id"].as_str()?.to_owned())
+    });
+    let pauses = pauses(table.status());
+    api::AcmeAccount {
+        issuer: issuer.name.to_string(),
+        url,
+        paused_until: issuer.pause(&pauses, &[], true).map(|it| time(it.until)),
+    }
 }
 
 /// Returns a table that is at least as new as `state`.
@@ -96,7 +189,13 @@ fn states(state: &State, table: &Snapshot) -> Vec<CertificateState> {
     let wanted = table.wanted_certificates().into_iter();
     let mut wanted: BTreeMap<_, _> = wanted.map(|it| (it.name.clone(), it)).collect();
     let schedules: Vec<Schedule> = Schedule::all(table.status()).map(|(_, it)| it).collect();
-    let orders = recent_orders(schedules.iter(), now());
+    let servers = table.acme_issuers().map(|it| it.spec.server.as_str());
+    let orders = Limits {
+        budgets: servers
+            .map(|server| (server, Budget::of(server, &schedules, now())))
+            .collect(),
+        pauses: pauses(table.status()),
+    };
     let mut items = Vec::new();
     for resource in state.resources_after(Kind::Certificate, None) {
         let name = &resource.key.name;
@@ -127,12 +226,14 @@ fn manual(table: &Snapshot, key: &ResourceKey) -> CertificateState {
     }
 }
 
-/// Describes an automatic certificate. `orders` has the number of recent orders by CA.
-fn automatic(
-    table: &Snapshot,
-    wanted: &Wanted,
-    orders: &BTreeMap<String, usize>,
-) -> CertificateState {
+/// The limits that delay orders.
+struct Limits<'a> {
+    /// The recent orders by CA.
+    budgets: BTreeMap<&'a str, Budget>,
+    pauses: Vec<Pause>,
+}
+
+fn automatic(table: &Snapshot, wanted: &Wanted, limits: &Limits<'_>) -> CertificateState {
     let certificate = table.certificate_of(wanted);
     let mut item = CertificateState {
         name: wanted.name.to_string(),
@@ -140,18 +241,40 @@ fn automatic(
         issuer: Some(wanted.issuer_name.to_string()),
         expires_at: certificate.map(|it| expiry(it)),
         message: wanted.source.clone().err(),
+        note: note(table, wanted),
         ..CertificateState::default()
     };
     let mut unusable = None;
-    let mut is_delayed = false;
+    let mut delay = None;
     if let Ok((issuer, id)) = &wanted.source {
         let schedule = Schedule::read(table.status(), id).unwrap_or_default();
         let is_requested = RenewalRequest::read(table.status(), id).is_some();
-        let due = schedule.due(issuer.revision.0, is_requested);
-        let count = orders.get(&issuer.spec.server).copied().unwrap_or(0);
-        is_delayed = due <= now()
-            && count >= issuer.spec.orders_per_hour_max
-            && Order::read(table.status(), id).is_none();
+        let mut due = schedule.due(issuer.revision.0, is_requested);
+        let is_renewal = certificate.is_some_and(|it| it.is_valid_at(now().seconds()));
+        let pause = issuer.pause(&limits.pauses, &wanted.hosts, is_renewal);
+        let limit = issuer.spec.orders_per_hour_max;
+        let is_over_budget = limits
+            .budgets
+            .get(issuer.spec.server.as_str())
+            .is_some_and(|it| {
+                !it.allows(
+                    limit,
+                    is_renewal,
+                    schedule.is_failing(),
+                    Timestamp::default(),
+                )
+            });
+        match pause.filter(|pause| pause.until > due) {
+            _ if Order::read(table.status(), id).is_some() => {}
+            Some(pause) => {
+                due = pause.until;
+                delay = Some(format!("waits for the end of a limit: {}", pause.message));
+            }
+            None if due <= now() && is_over_budget => {
+                delay = Some("waits for its share of the issuer's `maxOrdersPerHour`".to_owned());
+            }
+            None => {}
+        }
         unusable = table.issued_error(id).map(str::to_owned);
         item.updated_at = schedule.validity.map(|(issued_at, _)| time(issued_at));
         item.next_attempt_at = Some(time(if due == Timestamp::default() {
@@ -163,15 +286,41 @@ fn automatic(
     }
     let state = match certificate {
         Some(certificate) => validity(certificate),
+        None if wanted.is_skipped => "Skipped",
         None if unusable.is_some() => "Unusable",
         None if item.message.is_some() => "Failed",
         None => "Pending",
     };
     state.clone_into(&mut item.state);
-    if is_delayed {
-        item.message = Some("waits, because the issuer has reached `maxOrdersPerHour`".to_owned());
+    match item.message {
+        Some(_) => item.note = delay.or(item.note),
+        None => item.message = delay,
     }
     item
+}
+
+fn note(table: &Snapshot, wanted: &Wanted) -> Option<String> {
+    let former = table.former_ca_of(wanted).map(|server| {
+        format!("the certificate is from the former CA {server}, which clients may not trust")
+    });
+    let of_fallback = || {
+        let (issuer, id) = table.fallback_source(wanted)?;
+        let schedule = Schedule::read(table.status(), &id)?;
+        let expiry = Timestamp::of_seconds(table.certificate_of(wanted)?.not_after);
+        let is_served = schedule.validity.is_some_and(|(_, end)| end == expiry);
+        let text = schedule
+            .message
+            .or(is_served.then(|| "its certificate is served".to_owned()))?;
+        Some(format!("the fallback {}: {text}", issuer.name))
+    };
+    let of_order = || {
+        let ordered = ordered_hosts(&wanted.hosts);
+        let omitted = wanted.hosts.iter().filter(|it| !ordered.contains(it));
+        let omitted = joined(&omitted.cloned().collect::<Vec<_>>());
+        (ordered != wanted.hosts)
+            .then(|| format!("the order omits {omitted}, which its wildcard covers"))
+    };
+    former.or_else(of_fallback).or_else(of_order)
 }
 
 /// Returns the state of a certificate that this node can serve.

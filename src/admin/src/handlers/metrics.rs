@@ -26,7 +26,7 @@ pub(crate) async fn get(State(shared): State<Arc<Shared>>) -> Response {
     let rendered = shared.admin.metrics.render_sampled(|metrics| {
         sample_cluster(&shared, metrics);
         sample_proxy(&shared, &table, metrics);
-        for wanted in certificates.iter().flatten() {
+        for wanted in certificates.iter().flatten().filter(|it| !it.is_skipped) {
             let expiry = table.certificate_of(wanted).map_or(0, |it| it.not_after);
             let family = &metrics.acme_certificate_expiry;
             family

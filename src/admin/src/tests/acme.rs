@@ -86,8 +86,8 @@ async fn a_host_gets_the_best_certificate_that_a_resource_asks_for() {
     issue(&api, &keys, "https://other.example/dir", "a.example", 2093).await;
     assert_eq!(
         served(&api, "a.example"),
-        Some(2093),
-        "another CA's is better than none"
+        Some(2090),
+        "a former CA's may not be trusted"
     );
     issue(&api, &keys, CA, "a.example", 2092).await;
     assert_eq!(
@@ -98,7 +98,7 @@ async fn a_host_gets_the_best_certificate_that_a_resource_asks_for() {
     issue(&api, &keys, CA, "a.example", 2020).await;
     assert_eq!(
         served(&api, "a.example"),
-        Some(2093),
+        Some(2090),
         "unless its certificate has expired"
     );
     api.send("DELETE /v1/certificates/a", &[], "").await;
@@ -122,6 +122,79 @@ async fn a_host_gets_the_best_certificate_that_a_resource_asks_for() {
             .contains("get their certificates from it"),
         "{pruned:?}"
     );
+}
+
+/// Returns the name, state and message of each certificate, and the text of all problems.
+async fn report(api: &Api) -> String {
+    let items = api.get("/v1/certificate-states").await.body["items"].take();
+    let line = |it: &Value| format!("{} {} {}\n", it["name"], it["state"], it["message"]);
+    let lines: String = items.as_array().unwrap().iter().map(line).collect();
+    format!("{lines}{}", api.get("/v1/status").await.body).replace('"', "")
+}
+
+#[tokio::test]
+async fn only_a_valid_certificate_covers_a_host() {
+    let api = Api::with_keys(&[1]);
+    raise(&api, FEATURE_LEVEL_MAX);
+    api.put("/v1/acmeissuers/ca", &issuer(json!({"routes": {}})))
+        .await;
+    api.put("/v1/routes/a", &json!({"hostnames": ["a.example"]}))
+        .await;
+    issue(&api, &api.live.keyring(), CA, "a.example", 2090).await;
+    let wildcard = json!({"acme": {"issuer": "ca", "hosts": ["*.example"]}});
+    for (spec, year) in [
+        (wildcard, 2090),
+        (until(2020, "*.example"), 2090),
+        (until(2091, "*.example"), 2091),
+    ] {
+        api.put("/v1/certificates/other", &spec).await;
+        assert_eq!(served(&api, "a.example"), Some(year));
+        assert_eq!(
+            report(&api).await.contains("ca:a.example Valid"),
+            year == 2090
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_from_a_former_ca_is_a_problem() {
+    let api = Api::with_keys(&[1]);
+    raise(&api, FEATURE_LEVEL_MAX);
+    api.put("/v1/acmeissuers/ca", &issuer(json!({"routes": {}})))
+        .await;
+    api.put("/v1/routes/a", &json!({"hostnames": ["a.example"]}))
+        .await;
+    issue(
+        &api,
+        &api.live.keyring(),
+        "https://staging.example/",
+        "a.example",
+        2090,
+    )
+    .await;
+    assert!(
+        report(&api).await.contains("former CA"),
+        "{}",
+        report(&api).await
+    );
+    issue(&api, &api.live.keyring(), CA, "a.example", 2089).await;
+    assert!(!report(&api).await.contains("former CA"));
+}
+
+#[tokio::test]
+async fn a_public_ca_gets_no_order_for_a_private_name() {
+    let api = Api::with_keys(&[1]);
+    raise(&api, FEATURE_LEVEL_MAX);
+    let spec = issuer(json!({"server": "letsencrypt", "routes": {}}));
+    api.put("/v1/acmeissuers/ca", &spec).await;
+    let hosts = ["localhost", "db.svc.cluster.local"];
+    api.put("/v1/routes/a", &json!({"hostnames": hosts})).await;
+    let report = report(&api).await;
+    for host in hosts {
+        let line = format!("ca:{host} Skipped {host} is not a public name");
+        assert!(report.contains(&line), "{report}");
+    }
+    assert!(!report.contains("has not been issued"), "{report}");
 }
 
 #[tokio::test]
@@ -189,7 +262,7 @@ async fn states_name_each_problem_and_stay_inside_a_scope() {
         ("sealed", "Unusable", "cannot be decrypted"),
         ("wild", "Failed", "needs `dns`"),
         ("ca:a.example", "Pending", ""),
-        ("ca:b.example", "Failed", "first of 2 beyond"),
+        ("ca:b.example", "Failed", "first of 4 beyond"),
         ("ca:z.example", "Valid", ""),
     ];
     assert_eq!(items.as_array().unwrap().len(), expected.len(), "{items}");
@@ -242,6 +315,9 @@ async fn mistakes_in_an_issuer_are_named() {
         409
     );
     raise(&api, ACME_LEVEL);
+    let rsa = issuer(json!({"keyType": "RSA-2048"}));
+    assert_eq!(api.put("/v1/acmeissuers/ca?dryRun", &rsa).await.status, 409);
+    raise(&api, FEATURE_LEVEL_MAX);
     let hook = |url: &str, token: &Value| json!({"dns": {"webhook": {"url": url, "token": token}}});
     api.put(
         "/v1/acmeissuers/ca",
@@ -284,6 +360,16 @@ async fn mistakes_in_an_issuer_are_named() {
             "needs the field `dns`",
         ),
         (json!({"dns": {}}), "/dns", "exactly one"),
+        (
+            json!({"dns": {"cloudflare": {"credentials": "a", "url": "https://b.example"}}}),
+            "/dns/cloudflare/url",
+            "cannot be combined",
+        ),
+        (
+            json!({"dns": {"route53": {"accessKeyId": "A"}}}),
+            "/dns/route53/secretAccessKey",
+            "required",
+        ),
         (
             json!({"externalAccountBinding": {"keyId": "a", "key": "!"}}),
             "/externalAccountBinding/key",

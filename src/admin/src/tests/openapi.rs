@@ -54,6 +54,7 @@ async fn every_described_response_of_every_call_occurs() {
             json!({"acme": {"issuer": "a", "hosts": ["b.example"]}}),
         ),
         ("POST /v1/renewals", json!({"name": "b"})),
+        ("POST /v1/acme-accounts", json!({"issuer": "a"})),
         ("POST /v1/explain", json!({"url": "http://a.example/"})),
         ("PUT /v1/services/a/endpoints/1", registration.clone()),
         ("PUT /v1/services/a/endpoints/1?wait=live", registration),

@@ -33,6 +33,8 @@ pub(super) struct NodeFile {
     pub(super) tracing: Option<TracingFile>,
     #[serde(default)]
     pub(super) secrets: SecretsFile,
+    #[serde(default)]
+    pub(super) acme: AcmeFile,
     pub(super) on_storage_failure: Option<StorageFailureChoice>,
     pub(super) log: Option<String>,
 }
@@ -161,6 +163,22 @@ pub(super) struct SecretsFile {
     pub(super) key_file: Option<PathBuf>,
     #[serde(default)]
     pub(super) previous_key_files: Vec<PathBuf>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct AcmeFile {
+    pub(super) proxy: Option<String>,
+    pub(super) no_proxy: Vec<String>,
+    pub(super) cloudflare: BTreeMap<String, CredentialsFile>,
+    pub(super) route53: BTreeMap<String, CredentialsFile>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CredentialsFile {
+    pub(super) file: PathBuf,
+    pub(super) url: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

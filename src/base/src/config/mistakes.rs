@@ -9,13 +9,14 @@ use crate::model::spelling::suggestion;
 use crate::model::typography;
 
 /// The top-level sections.
-pub(super) const SECTIONS: [&str; 6] = [
+pub(super) const SECTIONS: [&str; 7] = [
     "cluster",
     "admin",
     "listener",
     "access_log",
     "tracing",
     "secrets",
+    "acme",
 ];
 
 const ONE_LISTENER: &str = "a node can have several listeners, so each needs double brackets: \

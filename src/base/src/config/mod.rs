@@ -13,6 +13,7 @@
 //! other value, and a number or boolean for a text key, is treated as plain text. Variables that
 //! Kubernetes sets for Services named `raftgate...` are ignored ([`service_links`]).
 
+mod acme;
 mod addresses;
 mod admin;
 mod differences;
@@ -34,6 +35,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use thiserror::Error;
 
+pub use acme::{AcmeConfig, OutboundProxy, ProviderCredentials};
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
 pub use source::{Overrides, gives_key};
 
@@ -79,6 +81,30 @@ pub struct NodeConfig {
     /// The log filter, in `tracing-subscriber` syntax. Default `info,openraft=warn`. Each warning
     /// from the Raft library is logged at most once a minute.
     pub log: String,
+}
+
+/// The whole configuration. [`NodeConfig`] is a released type, so later sections are next to it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Configuration {
+    /// The keys that the library's [`NodeConfig`] has.
+    pub node: NodeConfig,
+    /// The `acme` section.
+    pub acme: AcmeConfig,
+}
+
+impl Configuration {
+    /// Works like [`NodeConfig::load_or_standalone`].
+    ///
+    /// # Errors
+    ///
+    /// Fails in the same cases as [`NodeConfig::load`].
+    pub fn load(path: Option<&Path>, overrides: Overrides) -> Result<Configuration, ConfigError> {
+        if NodeConfig::is_absent(path, &overrides) {
+            source::standalone(overrides)
+        } else {
+            source::load_all(path, source::environment(), overrides)
+        }
+    }
 }
 
 impl NodeConfig {
@@ -136,7 +162,7 @@ impl NodeConfig {
     ///
     /// Fails in the same cases as [`NodeConfig::load`].
     pub fn standalone(overrides: Overrides) -> Result<NodeConfig, ConfigError> {
-        source::standalone(overrides)
+        Ok(source::standalone(overrides)?.node)
     }
 
     /// Calls [`NodeConfig::load`], or [`NodeConfig::standalone`] if there is no configuration.
@@ -148,11 +174,7 @@ impl NodeConfig {
         path: Option<&Path>,
         overrides: Overrides,
     ) -> Result<NodeConfig, ConfigError> {
-        if NodeConfig::is_absent(path, &overrides) {
-            NodeConfig::standalone(overrides)
-        } else {
-            NodeConfig::load(path, overrides)
-        }
+        Ok(Configuration::load(path, overrides)?.node)
     }
 
     /// Returns true if a file looks like a node configuration, meaning that it has the `.toml`

@@ -11,7 +11,7 @@ use toml::{Table, Value};
 
 use super::file::NodeFile;
 use super::mistakes::{self, SECTIONS};
-use super::{ConfigError, NodeConfig, service_links, validate};
+use super::{ConfigError, Configuration, NodeConfig, acme, service_links, validate};
 
 /// The prefix of all configuration variables.
 const PREFIX: &str = "RAFTGATE_";
@@ -78,12 +78,21 @@ pub fn gives_key(name: &str, value: &str) -> bool {
         && !service_links::is_service_link(name, value)
 }
 
-/// Merges the three sources and validates the result.
+/// Works like [`load_all`], but returns only the released keys.
 pub(super) fn load(
     path: Option<&Path>,
     environment: BTreeMap<String, String>,
     overrides: Overrides,
 ) -> Result<NodeConfig, ConfigError> {
+    Ok(load_all(path, environment, overrides)?.node)
+}
+
+/// Merges the three sources and validates the result.
+pub(super) fn load_all(
+    path: Option<&Path>,
+    environment: BTreeMap<String, String>,
+    overrides: Overrides,
+) -> Result<Configuration, ConfigError> {
     merge(
         path.map_or_else(|| Ok(Table::new()), read)?,
         path,
@@ -94,7 +103,7 @@ pub(super) fn load(
 
 /// Returns the single-node configuration. It uses the addresses that `raftgate init` assigns to
 /// node 1, so that the generated file can replace this configuration later.
-pub(super) fn standalone(overrides: Overrides) -> Result<NodeConfig, ConfigError> {
+pub(super) fn standalone(overrides: Overrides) -> Result<Configuration, ConfigError> {
     let root = toml::toml! {
         node_id = 1
         cluster = { peer_address = "127.0.0.1:7081", initial_members = { "1" = "127.0.0.1:7081" } }
@@ -121,7 +130,7 @@ fn merge(
     path: Option<&Path>,
     environment: BTreeMap<String, String>,
     overrides: Overrides,
-) -> Result<NodeConfig, ConfigError> {
+) -> Result<Configuration, ConfigError> {
     if let Some((key, message)) = mistakes::wrong_brackets(&root) {
         return Err(ConfigError::key(key, message));
     }
@@ -397,22 +406,26 @@ fn set_listener(root: &mut Table, path: &[String], value: Value) -> Result<Strin
     Ok(format!("listener[{index}].{}", key.join(".")))
 }
 
-fn resolve(root: Table) -> Result<NodeConfig, ConfigError> {
-    let file: NodeFile = serde_path_to_error::deserialize(Value::Table(root)).map_err(|error| {
-        let path = error.path().to_string();
-        let message = mistakes::explain_key(&path, error.inner().message());
-        // The error for a missing key has the path of its section, so append the key's name.
-        let key = match (
-            message
-                .strip_prefix("missing field `")
-                .and_then(|rest| rest.strip_suffix('`')),
-            path.as_str(),
-        ) {
-            (Some(missing), ".") => missing.to_owned(),
-            (Some(missing), section) => format!("{section}.{missing}"),
-            (None, _) => path,
-        };
-        ConfigError::key(key, message)
-    })?;
-    validate::resolve(file)
+fn resolve(root: Table) -> Result<Configuration, ConfigError> {
+    let mut file: NodeFile =
+        serde_path_to_error::deserialize(Value::Table(root)).map_err(|error| {
+            let path = error.path().to_string();
+            let message = mistakes::explain_key(&path, error.inner().message());
+            // The error for a missing key has the path of its section, so append the key's name.
+            let key = match (
+                message
+                    .strip_prefix("missing field `")
+                    .and_then(|rest| rest.strip_suffix('`')),
+                path.as_str(),
+            ) {
+                (Some(missing), ".") => missing.to_owned(),
+                (Some(missing), section) => format!("{section}.{missing}"),
+                (None, _) => path,
+            };
+            ConfigError::key(key, message)
+        })?;
+    Ok(Configuration {
+        acme: acme::resolve(std::mem::take(&mut file.acme))?,
+        node: validate::resolve(file)?,
+    })
 }

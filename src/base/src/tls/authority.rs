@@ -12,10 +12,11 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
     SanType,
 };
+use rustls::pki_types::CertificateDer;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use super::names::{Validity, node_uri, proxy_uri};
+use super::names::{Identity, Validity, node_uri, proxy_uri};
 use crate::model::NodeId;
 use crate::model::pem::{self, PemError};
 
@@ -93,6 +94,7 @@ pub enum Subject<'a> {
 /// A CA with its key.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
+    certificate: CertificateDer<'static>,
 }
 
 impl fmt::Debug for Authority {
@@ -138,7 +140,10 @@ impl Authority {
             return Err(AuthorityError::OtherKey);
         }
         let issuer = Issuer::from_ca_cert_der(&der, key).map_err(AuthorityError::Unusable)?;
-        Ok(Authority { issuer })
+        Ok(Authority {
+            issuer,
+            certificate: der,
+        })
     }
 
     /// Issues a certificate that is valid for `days`.
@@ -174,6 +179,28 @@ impl Authority {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         issued(&certificate, &key)
+    }
+
+    /// Issues a certificate with a new key and the identity of `old`, which is in PEM format.
+    /// Returns `None` if `old` is not a certificate that this CA has issued.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `old` is not valid PEM, or in the same cases as [`Authority::issue`].
+    #[doc(hidden)]
+    pub fn renew(&self, old: &str, days: u32) -> Result<Option<Issued>, AuthorityError> {
+        let chain = pem::certificates(old.as_bytes())?;
+        let identity = chain
+            .first()
+            .and_then(|old| Identity::of(old, &self.certificate));
+        let issued = identity.map(|identity| self.issue(identity.subject(), days));
+        issued.transpose()
+    }
+
+    /// Returns the validity period of the CA's own certificate.
+    #[doc(hidden)]
+    pub fn validity(&self) -> Option<Validity> {
+        Validity::of(&self.certificate).ok()
     }
 }
 
@@ -237,7 +264,7 @@ fn alternative(host: &str) -> Result<SanType, AuthorityError> {
         .ok_or_else(|| AuthorityError::Host(host.to_owned()))
 }
 
-fn is_key_of(certificate: &rustls::pki_types::CertificateDer<'_>, key: &KeyPair) -> bool {
+fn is_key_of(certificate: &CertificateDer<'_>, key: &KeyPair) -> bool {
     use x509_parser::prelude::FromDer as _;
     let parsed = x509_parser::certificate::X509Certificate::from_der(certificate);
     parsed.is_ok_and(|(_, parsed)| {

@@ -1,6 +1,7 @@
 //! Reads the node id, client name and validity period from a certificate.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,6 +10,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer as _;
 
+use super::Subject;
 use crate::model::NodeId;
 
 /// The ID that stands for the proxy certificate, which all ephemeral nodes share.
@@ -118,6 +120,63 @@ pub(super) fn caller_of(certificate: &CertificateDer<'_>) -> Option<CallerName> 
         .chain(others)
         .find(usable)
         .map(|name| CallerName(Arc::from(name)))
+}
+
+/// The owned form of a certificate's [`Subject`].
+pub(super) enum Identity {
+    Node(String, NodeId, Vec<String>),
+    Proxy(String),
+    Caller(CallerName),
+}
+
+impl Identity {
+    /// Reads the identity, unless the certificate is a CA's or names another issuer than `ca`.
+    pub(super) fn of(der: &CertificateDer<'_>, ca: &CertificateDer<'_>) -> Option<Identity> {
+        let certificate = parse(der).ok()?;
+        if certificate.is_ca() || certificate.issuer() != parse(ca).ok()?.subject() {
+            return None;
+        }
+        let names = alternative_names(&certificate);
+        let cluster = names.iter().find_map(|name| match name {
+            GeneralName::URI(uri) => Some(uri.strip_prefix(SCHEME)?.split_once('/')?.0),
+            _ => None,
+        });
+        let Some(cluster) = cluster else {
+            // A server's certificate from other tools would lose its hosts.
+            return caller_of(der)
+                .filter(|_| names.is_empty())
+                .map(Identity::Caller);
+        };
+        let hosts = names.iter().filter_map(host_of).collect();
+        Some(match node_of(der, cluster).ok()? {
+            ANY_EPHEMERAL => Identity::Proxy(cluster.to_owned()),
+            id => Identity::Node(cluster.to_owned(), id, hosts),
+        })
+    }
+
+    pub(super) fn subject(&self) -> Subject<'_> {
+        match self {
+            Identity::Node(cluster, id, hosts) => Subject::Node {
+                cluster,
+                id: *id,
+                hosts,
+            },
+            Identity::Proxy(cluster) => Subject::Proxy { cluster },
+            Identity::Caller(name) => Subject::Caller(&name.0),
+        }
+    }
+}
+
+fn host_of(name: &GeneralName<'_>) -> Option<String> {
+    match *name {
+        GeneralName::DNSName(host) => Some(host.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            Some(address.ok()?.to_string())
+        }
+        _ => None,
+    }
 }
 
 /// The validity period of a certificate.

@@ -4,6 +4,7 @@ use instant_acme::{Error, Problem};
 use itertools::Itertools as _;
 
 use crate::controller::WriteError;
+use crate::model::Timestamp;
 
 const MESSAGE_CHARS_MAX: usize = 500;
 /// The start of the problem types that RFC 8555 §6.7 defines.
@@ -14,13 +15,37 @@ const PROBLEM_PREFIX: &str = "urn:ietf:params:acme:error:";
 #[error("{0}")]
 pub(super) struct NoResponse(pub(super) String);
 
+/// The meaning of a failure for its order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    /// The order ends, and the long back-off applies.
+    Refusal,
+    /// The order continues after the short back-off.
+    Interruption,
+    /// A new order follows after the short back-off.
+    LostOrder,
+    /// Nothing is wrong, and the work continues at this time.
+    Wait(Timestamp),
+}
+
+/// The origin of a rate limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Limit {
+    Ca,
+    /// The CA, which has attributed the limit to single hosts.
+    Hosts,
+    DnsProvider,
+}
+
 /// The reason why an attempt has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
-    /// Whether the CA refused, which ends the order. Other failures only interrupt it.
-    pub(super) is_refusal: bool,
+    pub(super) effect: Effect,
+    pub(super) limit: Option<Limit>,
+    /// The end of the server's `Retry-After`.
+    pub(super) retry_after: Timestamp,
     /// The CA's problem type, such as `badNonce`.
-    problem: Option<String>,
+    pub(super) problem: Option<String>,
     /// One line for the user.
     pub(super) message: String,
 }
@@ -32,17 +57,20 @@ impl Failure {
             .chars()
             .map(|c| if c.is_control() { ' ' } else { c });
         Failure {
-            is_refusal: false,
+            effect: Effect::Interruption,
+            limit: None,
+            retry_after: Timestamp::default(),
             problem: None,
             message: line.take(MESSAGE_CHARS_MAX).collect(),
         }
     }
 
     pub(super) fn refused(message: impl ToString) -> Failure {
-        Failure {
-            is_refusal: true,
-            ..Failure::interrupted(message)
-        }
+        Failure::interrupted(message).with(Effect::Refusal)
+    }
+
+    pub(super) fn with(self, effect: Effect) -> Failure {
+        Failure { effect, ..self }
     }
 
     /// Returns true if the CA was reset, or has closed the account.
@@ -68,7 +96,14 @@ impl From<&Problem> for Failure {
             .flatten()
             .join("; ");
         Failure {
-            is_refusal: !matches!(kind, "badNonce" | "serverInternal" | "rateLimited"),
+            effect: match kind {
+                "badNonce" | "serverInternal" | "rateLimited" => Effect::Interruption,
+                _ => Effect::Refusal,
+            },
+            limit: (kind == "rateLimited").then_some(match problem.subproblems.is_empty() {
+                true => Limit::Ca,
+                false => Limit::Hosts,
+            }),
             problem: Some(kind.to_owned()),
             ..Failure::interrupted(format!("the CA reports {kind}: {details}"))
         }

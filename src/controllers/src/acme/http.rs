@@ -1,8 +1,7 @@
-//! Sends the requests of `instant-acme` and of webhooks.
+//! Sends the requests of `instant-acme` and of DNS providers.
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -11,9 +10,11 @@ use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full};
 use instant_acme::{BodyWrapper, BytesResponse, Error};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
-use super::failure::NoResponse;
+use super::failure::{Failure, Limit, NoResponse};
 use super::now;
+use crate::config::AcmeConfig;
 use crate::model::Timestamp;
 use crate::model::spec::{RegistryServers, ServerAddress, ServiceTls};
 use crate::table::acme::Issuer;
@@ -28,17 +29,36 @@ const RETRY_AFTER_MAX: u64 = 7 * 86_400;
 /// The seconds between queries for a renewal window if the CA names none (RFC 9773 §4.3.3).
 const POLL_INTERVAL: u64 = 6 * 3600;
 
-/// A client for the URLs of one CA or webhook. Clones share [`Sender::retry_after`].
+/// The parts of recent responses that `instant-acme` omits.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Recent {
+    /// The status of the last request, if it got a response.
+    pub(super) status: Option<StatusCode>,
+    /// The milliseconds in the last response's `Retry-After`.
+    pub(super) delay: Option<u64>,
+    /// The latest time before which an error response has asked not to try again.
+    pub(super) retry_after: Timestamp,
+    /// The expiry of the last order.
+    pub(super) order_expiry: Option<Timestamp>,
+}
+
+/// A client for the URLs of one CA or DNS provider. Clones share [`Sender::last`].
 #[derive(Clone)]
 pub(super) struct Sender {
     id: ServiceId,
     tls: Arc<ServiceTls>,
     live: Arc<Live>,
-    retry_after: Arc<AtomicU64>,
+    config: watch::Receiver<AcmeConfig>,
+    recent: watch::Sender<Recent>,
 }
 
 impl Sender {
-    pub(super) fn new(issuer: &Issuer, tls: &Arc<ServiceTls>, live: &Arc<Live>) -> Sender {
+    pub(super) fn new(
+        issuer: &Issuer,
+        tls: &Arc<ServiceTls>,
+        live: &Arc<Live>,
+        config: watch::Receiver<AcmeConfig>,
+    ) -> Sender {
         Sender {
             id: ServiceId {
                 name: issuer.name.clone(),
@@ -46,14 +66,28 @@ impl Sender {
             },
             tls: Arc::clone(tls),
             live: Arc::clone(live),
-            retry_after: Arc::default(),
+            config,
+            recent: watch::Sender::default(),
         }
     }
 
-    /// Returns the latest time before which an error response has asked not to try again. The
-    /// errors of `instant-acme` omit it.
-    pub(super) fn retry_after(&self) -> Timestamp {
-        Timestamp(self.retry_after.load(Ordering::Relaxed))
+    pub(super) fn last(&self) -> Recent {
+        *self.recent.borrow()
+    }
+
+    /// Adds the CA's `Retry-After` to a failure, and marks a limit that has no problem document.
+    pub(super) fn complete(&self, mut failure: Failure) -> Failure {
+        let Recent {
+            status,
+            delay,
+            retry_after,
+            ..
+        } = self.last();
+        let is_limit = status == Some(StatusCode::TOO_MANY_REQUESTS)
+            || (status == Some(StatusCode::SERVICE_UNAVAILABLE) && delay.is_some());
+        failure.limit = failure.limit.or(is_limit.then_some(Limit::Ca));
+        failure.retry_after = failure.retry_after.max(retry_after);
+        failure
     }
 
     /// Sends a request whose target is a URL. Statuses that fail `is_accepted` are errors.
@@ -70,15 +104,30 @@ impl Sender {
             .cloned()
             .map(Uri::from)
             .unwrap_or_default();
+        let proxy = self.config.borrow().proxy_for(&address).cloned();
         let servers = RegistryServers {
             addresses: vec![address],
             tls: Arc::clone(&self.tls),
         };
-        let connector = Connector::new(servers, self.id.clone(), Arc::clone(&self.live));
+        let connector =
+            Connector::new(servers, self.id.clone(), Arc::clone(&self.live)).through(proxy);
         let mut client = HttpClient::new(&connector)
             .reading(RESPONSE_BYTES_MAX)
             .accepting(is_accepted);
         let response = client.send(request, RESPONSE_TIMEOUT).await;
+        self.recent.send_modify(|recent| {
+            let response = response.as_ref().ok();
+            recent.status = response.map(Response::status);
+            recent.delay = response
+                .and_then(|it| delay(it.headers()))
+                .map(|it| it * 1000);
+            if let Some(delay) = recent
+                .delay
+                .filter(|_| !recent.status.is_some_and(|it| it.is_success()))
+            {
+                recent.retry_after = recent.retry_after.max(now().plus_millis(delay));
+            }
+        });
         response.map_err(|error| error.message)
     }
 
@@ -95,19 +144,17 @@ impl Sender {
         let request = Request::from_parts(head, Full::new(body.to_bytes()));
         let mut response = self.send(request, |_| true).await?;
         let status = response.status();
-        let delay = delay(response.headers());
         // `instant-acme` panics on a very large value, and needs one with a renewal window.
-        let seconds = delay.unwrap_or(POLL_INTERVAL);
+        let seconds = delay(response.headers()).unwrap_or(POLL_INTERVAL);
         response.headers_mut().insert(RETRY_AFTER, seconds.into());
         if status.is_success() {
+            if let Some(expiry) = order_expiry(response.body()) {
+                self.recent.send_modify(|it| it.order_expiry = Some(expiry));
+            }
             return match is_get && has_invalid_nonce_url(response.body()) {
                 true => Err(format!("the directory at {url} has an invalid `newNonce`")),
                 false => Ok(response),
             };
-        }
-        if let Some(seconds) = delay {
-            let end = now().plus_millis(seconds * 1000);
-            self.retry_after.fetch_max(end.0, Ordering::Relaxed);
         }
         let media_type = response.headers().get(CONTENT_TYPE);
         let is_json = media_type
@@ -123,6 +170,15 @@ impl Sender {
         }
         Ok(response)
     }
+}
+
+/// Returns the expiry of an order, if `body` is one and has the time in UTC.
+fn order_expiry(body: &[u8]) -> Option<Timestamp> {
+    let order: Value = serde_json::from_slice(body).ok()?;
+    let expires = order["expires"]
+        .as_str()
+        .filter(|_| order["finalize"].is_string())?;
+    humantime::parse_rfc3339(expires).ok().map(Timestamp::of)
 }
 
 /// Returns true for a directory on which `instant-acme` would panic.

@@ -1,9 +1,9 @@
 //! Obtains and renews certificates from ACME CAs (RFC 8555), on the leader.
 //!
 //! ```text
-//! table: wanted certificates -> planner -> job -> CA
-//!                                  |        |
-//!                                  +--------+-> status documents -> log -> every node's table
+//! table: wanted certificates -> plan -> job -> CA
+//!                                |       |
+//!                                +-------+-> status documents -> log -> every node's table
 //! ```
 //!
 //! Each step is written to the log before the CA sees it: the time of the next attempt, then the
@@ -13,35 +13,49 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `planner` | starts the jobs that are due, and removes documents that are no longer needed |
+//! | `planner` | the loop that runs each plan, and reseals secrets |
+//! | `plan` | chooses the work that is due, and the documents that are no longer needed |
+//! | `work` | records the start and the result of an attempt |
 //! | `timing` | computes back-offs and renewal times |
-//! | `job` | one attempt: the account, the order, and the record of its result |
+//! | `limit` | finds out whom a rate limit affects |
+//! | `job` | one attempt, from a new order to a verified certificate |
+//! | `account` | creates and opens accounts |
 //! | `order` | takes an order from its challenges to its certificate |
 //! | `dns` | publishes the records of DNS-01 |
 //! | `http` | connects `instant-acme` to our HTTP client |
 
+mod account;
 mod dns;
 mod failure;
 mod http;
 mod job;
+mod limit;
 mod order;
+mod plan;
 mod planner;
+#[cfg(test)]
+mod simulation;
 mod timing;
+mod work;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use bytes::Bytes;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use zeroize::Zeroizing;
 
 use self::failure::Failure;
+use self::http::Sender;
 use self::planner::Planner;
+use self::work::Changes;
+use crate::config::AcmeConfig;
 use crate::controller::{Controller, ControllerThread, Leadership, WriteError};
 use crate::model::acme::SealedCopies;
-use crate::model::spec::Secret;
+use crate::model::spec::{Secret, ServiceTls};
 use crate::model::{Kind, Status, Timestamp};
 use crate::observe::Metrics;
 use crate::raft::Node;
@@ -52,13 +66,23 @@ use crate::table::acme::{Issuer, open_copies, secret_location};
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts the thread that orders certificates while `node` is the leader.
-pub fn start(node: Node, live: Arc<Live>, metrics: Metrics) -> io::Result<ControllerThread> {
-    ControllerThread::start(node, || AcmeController { live, metrics })
+pub fn start(
+    node: Node,
+    live: Arc<Live>,
+    metrics: Metrics,
+    config: watch::Receiver<AcmeConfig>,
+) -> io::Result<ControllerThread> {
+    ControllerThread::start(node, || AcmeController {
+        live,
+        metrics,
+        config,
+    })
 }
 
 struct AcmeController {
     live: Arc<Live>,
     metrics: Metrics,
+    config: watch::Receiver<AcmeConfig>,
 }
 
 impl Controller for AcmeController {
@@ -69,7 +93,8 @@ impl Controller for AcmeController {
             leader,
             live: Arc::clone(&self.live),
             metrics: self.metrics.clone(),
-            registration: Semaphore::new(1),
+            config: self.config.clone(),
+            turns: RefCell::default(),
         };
         Planner::new(Rc::new(context)).run().await;
     }
@@ -80,8 +105,9 @@ struct Context {
     leader: Leadership,
     live: Arc<Live>,
     metrics: Metrics,
-    /// The permit to create an account, so that concurrent jobs share one.
-    registration: Semaphore,
+    config: watch::Receiver<AcmeConfig>,
+    /// The permits for the accounts and DNS records that jobs are changing.
+    turns: RefCell<BTreeMap<String, Arc<Semaphore>>>,
 }
 
 impl Context {
@@ -89,8 +115,23 @@ impl Context {
         self.leader.states().borrow().status().clone()
     }
 
-    async fn write(&self, documents: Vec<(String, Option<Bytes>)>) -> Result<(), WriteError> {
+    async fn write(&self, documents: Changes) -> Result<(), WriteError> {
         self.leader.write_status(documents, WRITE_TIMEOUT).await
+    }
+
+    fn sender(&self, issuer: &Issuer, tls: &Arc<ServiceTls>) -> Sender {
+        Sender::new(issuer, tls, &self.live, self.config.clone())
+    }
+
+    /// Waits until no other job uses the account or DNS record with this name.
+    async fn turn(&self, name: &str) -> Option<OwnedSemaphorePermit> {
+        let semaphore = {
+            let mut turns = self.turns.borrow_mut();
+            turns.retain(|_, semaphore| Arc::strong_count(semaphore) > 1);
+            let entry = turns.entry(name.to_owned());
+            Arc::clone(entry.or_insert_with(|| Arc::new(Semaphore::new(1))))
+        };
+        semaphore.acquire_owned().await.ok()
     }
 
     /// Encrypts the secret of the status document `key`.

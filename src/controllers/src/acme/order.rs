@@ -8,22 +8,22 @@ use instant_acme::{
     AuthorizationState, AuthorizationStatus, ChallengeStatus, ChallengeType, Identifier,
     OrderStatus,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 use zeroize::Zeroizing;
 
-use super::dns;
-use super::failure::{Failure, with_fresh_nonce};
+use super::failure::{Effect, Failure, with_fresh_nonce};
 use super::job::Job;
-use crate::model::acme::{Challenge, Order, Stored as _};
+use super::{dns, now, timing};
+use crate::model::acme::{Challenge, Order, Stored as _, ordered_hosts};
 use crate::model::spec::ChallengeKind;
 use crate::tls::acme::signing_request;
 
 /// The time that members get to publish the challenges. A slower one must not block the order.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time after which an order that is still in progress yields to others.
-const POLL_TIMEOUT: Duration = Duration::from_secs(120);
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(250);
-const POLL_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The milliseconds that a job waits for one step of the CA before it frees its slot.
+const WAIT_MAX: u64 = 5_000;
+/// The shortest delay of an order that has freed its slot, in milliseconds.
+const RESUME_DELAY_MIN: u64 = 3_000;
 
 /// An order at the CA, and its document in the log.
 pub(super) struct OpenOrder {
@@ -50,44 +50,93 @@ impl OpenOrder {
 
     /// Returns the issued chain.
     pub(super) async fn finish(&mut self, job: &Job) -> Result<String, Failure> {
-        if self.remote.state().status == OrderStatus::Pending {
+        if self.stored.progress.answered_at.is_none() && self.status() == OrderStatus::Pending {
             self.publish(job).await?;
             with_fresh_nonce(async || self.answer().await).await?;
+            self.stored.progress.answered_at = Some(now());
+            self.store(job).await?;
         }
-        let deadline = Instant::now() + POLL_TIMEOUT;
-        let mut interval = POLL_INTERVAL_MIN;
-        while Instant::now() < deadline {
-            match self.remote.state().status {
-                OrderStatus::Invalid => return Err(self.refusal().await),
-                OrderStatus::Valid => {
-                    let chain = with_fresh_nonce(async || Ok(self.remote.certificate().await?));
-                    return chain
-                        .await?
-                        .ok_or_else(|| Failure::interrupted("the CA sent no certificate"));
-                }
-                OrderStatus::Ready => {
-                    let request =
-                        signing_request(&self.key, &job.hosts).map_err(Failure::refused)?;
-                    match with_fresh_nonce(async || Ok(self.remote.finalize_csr(&request).await?))
-                        .await
-                    {
-                        // A former leader's request was still in flight.
-                        Err(failure) if failure.is("orderNotReady") => {}
-                        result => result?,
-                    }
-                    if self.remote.state().status == OrderStatus::Valid {
-                        continue;
-                    }
-                }
-                OrderStatus::Pending | OrderStatus::Processing => {}
+        loop {
+            if self.status() == OrderStatus::Ready {
+                self.finalize(job).await?;
             }
-            sleep(interval).await;
-            interval = interval.mul_f32(1.3).min(POLL_INTERVAL_MAX);
-            with_fresh_nonce(async || Ok(self.remote.refresh().await.map(drop)?)).await?;
+            match self.status() {
+                OrderStatus::Invalid => return Err(self.refusal().await),
+                OrderStatus::Valid => return self.download().await,
+                OrderStatus::Pending | OrderStatus::Ready | OrderStatus::Processing => {}
+            }
+            self.wait(job).await?;
+            let refreshed = with_fresh_nonce(async || Ok(self.remote.refresh().await.map(drop)?));
+            // The next attempt finds out whether the order is lost.
+            refreshed
+                .await
+                .map_err(|it| it.with(Effect::Interruption))?;
         }
-        Err(Failure::interrupted(
-            "the CA has not finished the order yet",
-        ))
+    }
+
+    fn status(&mut self) -> OrderStatus {
+        self.remote.state().status
+    }
+
+    async fn store(&self, job: &Job) -> Result<(), Failure> {
+        Ok(job
+            .context
+            .write(vec![self.stored.put(&job.work.id)])
+            .await?)
+    }
+
+    /// Sleeps until the next query, or ends the job if that is far away (RFC 8555 §7.4).
+    async fn wait(&mut self, job: &Job) -> Result<(), Failure> {
+        let progress = &mut self.stored.progress;
+        let since = match progress.finalized_at.or(progress.answered_at) {
+            Some(since) => since,
+            // An older version has left the order.
+            None => {
+                progress.answered_at = Some(now());
+                self.store(job).await?;
+                now()
+            }
+        };
+        let age = now().0.saturating_sub(since.0);
+        let asked = job.sender.last().delay;
+        let delay = timing::poll_delay(age, asked);
+        if age + delay <= WAIT_MAX {
+            sleep(Duration::from_millis(delay)).await;
+            return Ok(());
+        }
+        Err(Failure {
+            effect: Effect::Wait(now().plus_millis(delay.max(RESUME_DELAY_MIN))),
+            retry_after: now().plus_millis(asked.unwrap_or(0)),
+            ..Failure::interrupted("the CA has not finished the order yet")
+        })
+    }
+
+    /// Asks for the certificate. The log has this step first, so that no failure discards the key.
+    async fn finalize(&mut self, job: &Job) -> Result<(), Failure> {
+        let hosts = ordered_hosts(&job.work.hosts);
+        let request = signing_request(&self.key, &hosts).map_err(Failure::refused)?;
+        let progress = &mut self.stored.progress;
+        progress.answered_at.get_or_insert_with(now);
+        progress.finalized_at.get_or_insert_with(now);
+        progress.expires_at = job.sender.last().order_expiry;
+        self.store(job).await?;
+        match with_fresh_nonce(async || Ok(self.remote.finalize_csr(&request).await?)).await {
+            // A former leader's request was still in flight.
+            Err(failure) if failure.is("orderNotReady") => Ok(()),
+            // The order was still not finalized after the earlier attempts.
+            Err(it) if it.effect == Effect::Interruption && job.work.is_exhausted() => {
+                Err(it.with(Effect::LostOrder))
+            }
+            result => result,
+        }
+    }
+
+    /// Returns the chain. It exists, so no failure is a reason for another order.
+    async fn download(&mut self) -> Result<String, Failure> {
+        let chain = with_fresh_nonce(async || Ok(self.remote.certificate().await?)).await;
+        let chain = chain.map_err(|failure| failure.with(Effect::Interruption))?;
+        let chain = chain.filter(|text| text.contains("-----END CERTIFICATE-----"));
+        chain.ok_or_else(|| Failure::interrupted("the CA sent no certificate"))
     }
 
     /// Chooses the challenges, and waits until the CA can find their responses.
@@ -100,18 +149,18 @@ impl OpenOrder {
             }
         }
         if self.stored.challenges.len() > known {
-            job.context.write(vec![self.stored.put(&job.id)]).await?;
+            self.store(job).await?;
         }
         job.context.leader.wait_status_live(PUBLISH_TIMEOUT).await;
         dns::present(job, &challenges).await
     }
 
     async fn pending_challenges(&mut self, job: &Job) -> Result<Vec<Challenge>, Failure> {
-        let kinds = &job.issuer.spec.challenges;
+        let kinds = &job.work.issuer.spec.challenges;
         let kinds = kinds
             .iter()
             .cycle()
-            .skip(job.schedule.challenge % kinds.len())
+            .skip(job.work.schedule.challenge % kinds.len())
             .take(kinds.len());
         let mut challenges = Vec::new();
         let mut authorizations = self.remote.authorizations();
@@ -120,7 +169,7 @@ impl OpenOrder {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let host = host_of(&authorization, &job.hosts)?;
+            let host = host_of(&authorization, &job.work.hosts)?;
             let is_offered = |kind: &&ChallengeKind| {
                 let mut offered = authorization.challenges.iter();
                 offered.any(|challenge| challenge.r#type == type_of(**kind))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::failure::Failure;
+use super::failure::{Effect, Failure};
 use crate::backoff::Backoff;
 use crate::model::Timestamp;
 use crate::model::acme::{HOUR, Schedule};
@@ -38,22 +38,32 @@ fn interruption_delay(schedule: &Schedule) -> u64 {
     delay.as_secs() * 1000
 }
 
-pub(super) fn fail(
-    schedule: &mut Schedule,
-    failure: &Failure,
-    retry_after: Timestamp,
-    now: Timestamp,
-) {
+pub(super) fn fail(schedule: &mut Schedule, failure: &Failure, now: Timestamp) {
     let mut delay = interruption_delay(schedule);
-    if failure.is_refusal {
+    // Without a time to wait for, a limit gets the long back-off.
+    if failure.effect == Effect::Refusal || (failure.limit.is_some() && failure.retry_after <= now)
+    {
         delay = MINUTE * REFUSAL_MINUTES[schedule.refusals.min(REFUSAL_MINUTES.len() - 1)];
         schedule.refusals += 1;
         schedule.interruptions = 0;
-        schedule.challenge += 1;
     }
     schedule.next_attempt = now.plus_millis(delay);
-    schedule.retry_after = schedule.retry_after.max(retry_after);
+    schedule.retry_after = schedule.retry_after.max(failure.retry_after);
     schedule.message = Some(failure.message.clone());
+}
+
+/// Records an attempt that continues at `until`, and does not count as interrupted.
+pub(super) fn wait(schedule: &mut Schedule, until: Timestamp, retry_after: Timestamp) {
+    schedule.interruptions = schedule.interruptions.saturating_sub(1);
+    schedule.next_attempt = until;
+    schedule.retry_after = schedule.retry_after.max(retry_after);
+}
+
+/// Returns the delay before the next query for an order that has been waiting for `age`. `asked` is
+/// the CA's `Retry-After`.
+pub(super) fn poll_delay(age: u64, asked: Option<u64>) -> u64 {
+    let (least, growth) = asked.map_or((0, age / 4), |asked| (asked, age / 20));
+    growth.clamp(250, 5 * MINUTE).max(least)
 }
 
 /// Records a new certificate. Until the CA suggests a window, it is renewed after two thirds of
@@ -77,14 +87,15 @@ pub(super) fn succeed(schedule: &mut Schedule, expires_at: Timestamp, now: Times
     };
 }
 
-/// Moves the renewal to the point `share` (0 to 1) of a window, unless the window is unchanged.
+/// Moves the renewal to the point `share` (0 to 1) of a window, unless the window is unchanged or
+/// empty (RFC 9773 §4.2).
 ///
 /// The renewal leaves a tenth of the lifetime for retries. It also waits a while after the
 /// issuance, so that a CA that always suggests the past does not cause a stream of orders.
 pub(super) fn suggest(schedule: &mut Schedule, window: (Timestamp, Timestamp), share: f64) {
     let Some((_, expires_at)) = schedule
         .validity
-        .filter(|_| schedule.window != Some(window))
+        .filter(|_| schedule.window != Some(window) && window.0 < window.1)
     else {
         return;
     };
@@ -127,7 +138,7 @@ mod tests {
         let mut schedule = Schedule::default();
         let attempt = |_| {
             begin(&mut schedule, 1, false, NOW);
-            fail(&mut schedule, failure, Timestamp(0), NOW);
+            fail(&mut schedule, failure, NOW);
             (schedule.due(1, false).0 - NOW.0) / 1000
         };
         (0..8).map(attempt).collect()
@@ -148,7 +159,11 @@ mod tests {
         let mut schedule = Schedule::default();
         let retry_after = NOW.plus_millis(MINUTE);
         begin(&mut schedule, 1, false, NOW);
-        fail(&mut schedule, &Failure::refused(""), retry_after, NOW);
+        let failure = Failure {
+            retry_after,
+            ..Failure::refused("")
+        };
+        fail(&mut schedule, &failure, NOW);
         assert_eq!(schedule.due(1, false), NOW.plus_millis(2 * MINUTE));
         assert_eq!(schedule.due(2, false), retry_after);
         assert_eq!(schedule.due(1, true), retry_after);
@@ -166,7 +181,8 @@ mod tests {
             ((day(50), day(54)), 0.5, day(52)),
             ((day(50), day(54)), 0.0, day(52)),
             ((day(95), day(99)), 0.5, day(81)),
-            ((day(54), day(50)), 0.5, day(54)),
+            ((day(54), day(50)), 0.5, day(81)),
+            ((day(1), day(1)), 0.5, day(81)),
             ((Timestamp(0), Timestamp(1)), 0.5, NOW.plus_millis(HOUR)),
         ] {
             suggest(&mut schedule, window, share);

@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::certs::RenewArguments;
+
 /// Commands under `certificate`.
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
@@ -14,6 +16,14 @@ pub enum CertificateCommand {
         /// The name of a Certificate with `acme`, or the host of a route
         name: String,
     },
+    /// Replace an issuer's account at its CA, and order its failed certificates again
+    ReplaceAccount {
+        /// The name of the ACMEIssuer
+        issuer: String,
+    },
+    /// The command `certs renew`. It is here because `CertsCommand` is a released type.
+    #[command(skip)]
+    RenewFiles(RenewArguments),
     /// Create or replace a Certificate resource from PEM files
     Set {
         /// The resource's name

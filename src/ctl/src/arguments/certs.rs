@@ -66,6 +66,17 @@ pub enum CertsCommand {
     },
 }
 
+/// Renew all node, proxy and client certificates in the directory, with the same identities
+#[derive(Debug, Args)]
+pub struct RenewArguments {
+    /// Directory of the CA and the certificates it has signed
+    #[arg(long, value_name = "DIR", default_value = "certs")]
+    pub dir: PathBuf,
+    /// Validity period in days
+    #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
+    pub days: u32,
+}
+
 /// Flags shared by all `certs` commands.
 #[derive(Debug, Args)]
 pub struct CertsArguments {

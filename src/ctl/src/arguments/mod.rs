@@ -23,7 +23,7 @@ pub(super) use self::access::{
 };
 pub(super) use self::certificate::{AutoArguments, CertificateCommand};
 pub use self::certs::CertsCommand;
-pub(super) use self::certs::{CA_DAYS, CERTIFICATE_DAYS, CertsArguments};
+pub(super) use self::certs::{CA_DAYS, CERTIFICATE_DAYS, CertsArguments, RenewArguments};
 use self::client::CONNECTION_OPTIONS;
 pub(super) use self::client::{
     ApplyArguments, ClusterCommand, DeleteArguments, DiffArguments, Kinds, Output, RouteArguments,
@@ -88,8 +88,23 @@ impl Arguments {
             });
         command.mut_subcommands(|command| match command.get_name() {
             "certificate" => command.args(renamed.clone()),
+            "certs" => command
+                .subcommand(RenewArguments::augment_args(clap::Command::new("renew")))
+                .args(hidden()),
             name if ClientCommand::has_subcommand(name) => command,
             _ => command.args(hidden()),
+        })
+    }
+
+    fn of(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
+        let certs = matches.subcommand_matches("certs");
+        let Some(renew) = certs.and_then(|it| it.subcommand_matches("renew")) else {
+            return Arguments::from_arg_matches(matches);
+        };
+        let command = CertificateCommand::RenewFiles(RenewArguments::from_arg_matches(renew)?);
+        Ok(Arguments {
+            command: Command::Client(ClientCommand::Certificate(command)),
+            connection: Connection::from_arg_matches(matches)?,
         })
     }
 
@@ -100,8 +115,7 @@ impl Arguments {
         let matches = command
             .try_get_matches_from_mut(words)
             .map_err(without_secrets)?;
-        let arguments =
-            Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+        let arguments = Arguments::of(&matches).map_err(|error| error.format(&mut command))?;
         if let Some(name) = matches
             .subcommand_name()
             .filter(|name| !ClientCommand::has_subcommand(name))

@@ -29,6 +29,7 @@ use super::client::{certificate_of, element};
 use super::settings::ALPN_HTTP2;
 use super::{Secured, SecuredClient};
 use crate::observe::LogThrottle;
+use crate::table::Snapshot;
 
 /// The server names for which a handshake has failed because there is no certificate.
 static UNKNOWN_NAMES: LazyLock<LogThrottle<String>> = LazyLock::new(LogThrottle::default);
@@ -173,12 +174,11 @@ async fn run_handshake(
     let Some(tls) = selected.unwrap_or(&listener.options).tls.as_ref() else {
         return Err((Failure::NotTls, Some(start.io)));
     };
-    if worker
-        .live
-        .load()
-        .certificate_for(name.as_deref())
-        .is_none()
-    {
+    let has_certificate = |table: &Snapshot, host: Option<&str>| {
+        table.certificate_for(host).is_some()
+            || host.is_some_and(|it| table.awaits_http_challenge(it))
+    };
+    if !has_certificate(&worker.live.load(), name.as_deref()) {
         if let Some(host) = name
             && let Some(count) = UNKNOWN_NAMES.note(host.clone(), Instant::now())
         {

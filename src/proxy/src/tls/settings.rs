@@ -19,6 +19,7 @@ use thiserror::Error;
 use crate::config::{ClientAuth, ListenerTlsConfig, TlsVersion};
 use crate::model::pem::{self, PemError};
 use crate::table::Live;
+use raftgate_base::tls::acme::placeholder;
 
 /// The ALPN identifier (RFC 7301) of HTTP/2.
 pub(super) const ALPN_HTTP2: &[u8] = b"h2";
@@ -321,9 +322,12 @@ impl fmt::Debug for LiveCertificates {
 impl ResolvesServerCert for LiveCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let snapshot = self.0.load();
-        snapshot
-            .certificate_for(hello.server_name())
-            .map(|certificate| Arc::clone(&certificate.key))
+        let host = hello.server_name();
+        match snapshot.certificate_for(host) {
+            Some(certificate) => Some(Arc::clone(&certificate.key)),
+            // A CDN may forward the CA's request over TLS.
+            None => placeholder(host.filter(|host| snapshot.awaits_http_challenge(host))?),
+        }
     }
 }
 

@@ -3,7 +3,8 @@
 //! An exact name is preferred, then a single-label wildcard (RFC 6125 §6.4.3), then the default.
 //! Ties go to the oldest certificate, then to the first by name. As with routes, a later write
 //! therefore cannot take over a host. A certificate that is not valid now is used only if no valid
-//! one covers the host.
+//! one covers the host. A certificate from an issuer's former CA comes after all others, because
+//! that CA may be a staging one.
 //!
 //! The maps are persistent, like the rest of the table. An update costs time in proportion to the
 //! change, and open connections keep their original certificate.
@@ -128,34 +129,46 @@ fn rank(certificate: &Certificate) -> (Revision, Name) {
     (certificate.created_revision, certificate.name.clone())
 }
 
-/// Returns the first candidate that is valid now, or else the first one.
-pub(super) fn best<'a>(
-    candidates: impl IntoIterator<Item = &'a Arc<Certificate>>,
+/// A certificate, and whether it is from a former CA.
+type Ranking<'a> = (bool, &'a Arc<Certificate>);
+
+/// Returns the first candidate that is valid at `now`, or else the first one. Those of former CAs
+/// count as the last.
+pub(super) fn best_at<'a>(
+    candidates: impl IntoIterator<Item = Ranking<'a>>,
+    now: Timestamp,
 ) -> Option<&'a Arc<Certificate>> {
-    let now = now();
-    let mut first = None;
-    let mut candidates = candidates
+    let best = candidates
         .into_iter()
-        .inspect(|it| _ = first.get_or_insert(*it));
-    let valid = candidates.find(|certificate| certificate.is_valid_at(now));
-    drop(candidates);
-    valid.or(first)
+        .min_by_key(|(is_former, it)| (!it.is_valid_at(now.seconds()), *is_former));
+    best.map(|(_, certificate)| certificate)
 }
 
-/// Returns the time in seconds since the Unix epoch.
-fn now() -> i64 {
-    Timestamp::of(SystemTime::now()).seconds()
+fn now() -> Timestamp {
+    Timestamp::of(SystemTime::now())
 }
 
 impl Snapshot {
     /// Returns the certificate of the resource with the given name.
     pub fn certificate(&self, name: &Name) -> Option<&Arc<Certificate>> {
-        let own = self.certificates.get(name);
-        let Some(request) = self.acme.requests.get(name) else {
-            return own;
+        match self.acme.requests.get(name) {
+            Some(request) => best_at(self.candidates_of(request, DEFAULT), now()),
+            None => self.certificates.get(name),
+        }
+    }
+
+    /// Returns the certificates with which a resource can serve `pattern`: the issued ones, and
+    /// then the one in its document.
+    pub(super) fn candidates_of(&self, request: &Request, pattern: &str) -> Vec<Ranking<'_>> {
+        let lists = |it: &&Arc<Certificate>| {
+            let wildcard = wildcard_of(pattern);
+            let mut hosts = it.hosts.iter();
+            pattern == DEFAULT || hosts.any(|it| it == pattern || Some(it) == wildcard.as_ref())
         };
-        let issued = self.acme.issued_for(request, DEFAULT);
-        best(issued.into_iter().chain(own))
+        let own = self.certificates.get(&request.name).filter(lists);
+        let issued = self.acme.issued_for(request, pattern).into_iter();
+        let issued = issued.map(|it| (it.is_former, it.certificate));
+        issued.chain(own.map(|it| (false, it))).collect()
     }
 
     /// Returns the certificate for a client that sent the server name `sni`, or the default
@@ -170,42 +183,53 @@ impl Snapshot {
             };
             self.certificate_covering(&host)
         });
-        of_host.or_else(|| best(self.candidates(DEFAULT)))
+        of_host.or_else(|| best_at(self.candidates(DEFAULT), now()))
     }
 
     /// Works like [`Snapshot::certificate_for`] for a lowercase host, but ignores the defaults.
     #[doc(hidden)]
     pub fn certificate_covering(&self, host: &str) -> Option<&Arc<Certificate>> {
+        self.certificate_covering_at(host, now())
+    }
+
+    /// Works like [`Snapshot::certificate_covering`] at the time `now`.
+    #[doc(hidden)]
+    pub fn certificate_covering_at(&self, host: &str, now: Timestamp) -> Option<&Arc<Certificate>> {
         // The usual case needs no allocation.
         if self.acme.requests_of(host).is_empty()
             && let Some(exact) = self
                 .certificates_of(host)
                 .next()
-                .filter(|it| it.is_valid_at(now()))
+                .filter(|it| it.is_valid_at(now.seconds()))
         {
             return Some(exact);
         }
+        // A host's own certificate is not renewed while its issuer has one for the wildcard.
+        let renewed = self.route_wildcard_of(host);
         let wildcard = wildcard_of(host);
         let patterns = || [Some(host), wildcard.as_deref()].into_iter().flatten();
         let of_resources = patterns().flat_map(|pattern| self.candidates(pattern));
-        let of_routes = patterns()
+        let of_routes = (renewed.as_deref().into_iter().chain(patterns()))
             .filter(|pattern| self.index.hosts().contains(pattern))
-            .flat_map(|pattern| self.acme.issued_for_routes(pattern));
-        best(of_resources.chain(of_routes))
+            .flat_map(|pattern| self.acme.issued_for_routes(pattern))
+            .map(|it| (it.is_former, it.certificate));
+        best_at(of_resources.chain(of_routes), now)
     }
 
     /// Returns the certificates of the resources that list `pattern`, in order of precedence. Within
     /// a resource, an issued certificate precedes the one in the document.
-    fn candidates(&self, pattern: &str) -> Vec<&Arc<Certificate>> {
+    fn candidates(&self, pattern: &str) -> Vec<Ranking<'_>> {
         let requests = self.acme.requests_of(pattern).iter();
         let issued = requests.flat_map(|request| {
             let rank = (request.created_revision, &request.name);
             let issued = self.acme.issued_for(request, pattern);
-            issued.into_iter().map(move |it| (rank, it))
+            issued
+                .into_iter()
+                .map(move |it| (rank, (it.is_former, it.certificate)))
         });
         let own = self
             .certificates_of(pattern)
-            .map(|it| ((it.created_revision, &it.name), it));
+            .map(|it| ((it.created_revision, &it.name), (false, it)));
         let mut ranked: Vec<_> = issued.chain(own).collect();
         ranked.sort_by_key(|(rank, _)| *rank);
         ranked
@@ -215,7 +239,7 @@ impl Snapshot {
     }
 
     /// Returns true if a `Certificate` covers `host`, or will once it is issued.
-    pub(super) fn has_certificate_resource(&self, host: &str) -> bool {
+    fn has_certificate_resource(&self, host: &str) -> bool {
         self.lists(host) || wildcard_of(host).is_some_and(|wildcard| self.lists(&wildcard))
     }
 
@@ -237,7 +261,7 @@ impl Snapshot {
         let issuer = self.acme.issuer_of_routes(host);
         self.has_certificate_resource(host)
             || self.lists(DEFAULT)
-            || issuer.is_some_and(|it| it.spec.dns.is_some() || !host.starts_with('*'))
+            || issuer.is_some_and(|it| it.obstacle(&[host]).is_none())
     }
 
     /// Returns true if any handshake can get a certificate.

@@ -27,8 +27,8 @@ use super::policies::Policy;
 use crate::model::kinds::RouteReader;
 use crate::model::spec::{
     Document, FieldError, Filter, MostlyOne, PathMatch, PathMatchType, PolicyRef, RouteMatch,
-    RouteSpec, Rule, parse_acme_issuer, parse_consumer, parse_discovery, parse_policy, parse_route,
-    parse_service,
+    RouteSpec, Rule, parse_consumer, parse_discovery, parse_issuer_settings, parse_policy,
+    parse_route, parse_service,
 };
 use crate::model::{Kind, Name, Resource};
 use crate::secrets::Keyring;
@@ -136,13 +136,9 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
         Kind::Certificate => compile_certificate(resource, &document, keyring),
-        Kind::AcmeIssuer => match parse_acme_issuer(&document) {
+        Kind::AcmeIssuer => match parse_issuer_settings(&document) {
             Ok(parsed) => {
-                let issuer = Issuer {
-                    name: resource.key.name.clone(),
-                    revision: resource.revision,
-                    spec: parsed.spec,
-                };
+                let issuer = Issuer::new(resource.key.name.clone(), resource.revision, parsed.spec);
                 (Compiled::AcmeIssuer(Arc::new(issuer)), None)
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),

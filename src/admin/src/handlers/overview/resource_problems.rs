@@ -235,19 +235,31 @@ pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Alert> {
         let days = CERTIFICATE_WARNING_DAYS;
         expiring(Rule::CertificateExpiring, name, certificate, days)
     });
-    let not_renewed = wanted.iter().filter_map(|wanted| {
-        let name = &wanted.name;
-        let Some(certificate) = table.certificate_of(wanted) else {
-            let text = format!("Certificate {name} has not been issued");
-            let detail = format!("It is needed for {}.", joined(&wanted.hosts));
-            let alert = Rule::CertificateNotRenewed.warning(text, detail);
-            return Some(alert.about(Kind::Certificate, name.as_str()));
-        };
-        // A short-lived certificate is always close to its expiry.
-        let lifetime = (certificate.not_after).abs_diff(certificate.not_before) * 1000;
-        let days = RENEWAL_WARNING_DAYS.min(lifetime / 5 / DAY_MILLIS);
-        expiring(Rule::CertificateNotRenewed, name, certificate, days)
-    });
+    let not_renewed = wanted
+        .iter()
+        .filter(|it| !it.is_skipped)
+        .filter_map(|wanted| {
+            let name = &wanted.name;
+            let Some(certificate) = table.certificate_of(wanted) else {
+                let text = format!("Certificate {name} has not been issued");
+                let detail = format!("It is needed for {}.", joined(&wanted.hosts));
+                let alert = Rule::CertificateNotRenewed.warning(text, detail);
+                return Some(alert.about(Kind::Certificate, name.as_str()));
+            };
+            // A short-lived certificate is always close to its expiry.
+            let lifetime = (certificate.not_after).abs_diff(certificate.not_before) * 1000;
+            let days = RENEWAL_WARNING_DAYS.min(lifetime / 5 / DAY_MILLIS);
+            expiring(Rule::CertificateNotRenewed, name, certificate, days).or_else(|| {
+                let server = table.former_ca_of(wanted)?;
+                let text = format!("Certificate {name} is from a former CA");
+                let detail = format!(
+                    "Clients may not trust {server}, and ACMEIssuer {} has not replaced it.",
+                    wanted.issuer_name
+                );
+                let alert = Rule::CertificateNotRenewed.warning(text, detail);
+                Some(alert.about(Kind::Certificate, name.as_str()))
+            })
+        });
     manual.chain(not_renewed).collect()
 }
 

@@ -5,21 +5,29 @@ use serde_json::Value;
 use crate::model::spec::FieldError;
 use crate::write::content::at;
 
-/// Refuses to keep the webhook's stored token if `written` would send it to another server.
+/// The servers below `dns` that receive a secret, each with the secret's field.
+const RECEIVERS: [(&str, &str); 3] = [
+    ("webhook", "token"),
+    ("cloudflare", "token"),
+    ("route53", "secretAccessKey"),
+];
+
+/// Refuses to keep a stored secret if `written` would send it to another server.
 pub(crate) fn check_kept_token(
     written: &Value,
     stored: Option<Value>,
 ) -> Result<(), Vec<FieldError>> {
     let stored = stored.unwrap_or_default();
-    let [written, stored] = [written, &stored].map(|spec| &spec["dns"]["webhook"]);
-    let changed = ["url", "tls"]
-        .into_iter()
-        .find(|field| written[field] != stored[field]);
-    match changed.filter(|_| written["token"].is_object() && stored["token"].is_object()) {
-        None => Ok(()),
-        Some(field) => Err(vec![at(
-            "/dns/webhook/token",
-            super::discoveries::not_kept(field),
-        )]),
+    for (receiver, secret) in RECEIVERS {
+        let [written, stored] = [written, &stored].map(|spec| &spec["dns"][receiver]);
+        let mut fields = ["url", "tls"].into_iter();
+        if let Some(changed) = fields.find(|field| written[field] != stored[field])
+            && written[secret].is_object()
+            && stored[secret].is_object()
+        {
+            let path = format!("/dns/{receiver}/{secret}");
+            return Err(vec![at(&path, super::discoveries::not_kept(changed))]);
+        }
     }
+    Ok(())
 }

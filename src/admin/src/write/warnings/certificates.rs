@@ -123,7 +123,7 @@ impl Written {
                     .issuers
                     .get(issuer)
                     .or_else(|| Some(&table.acme_issuer(issuer)?.spec))
-                && spec.dns.is_none()
+                && !spec.has_dns()
             {
                 warnings.push(format!(
                     "{key}: a wildcard needs `dns` in ACMEIssuer \"{issuer}\""

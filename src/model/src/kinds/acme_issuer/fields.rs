@@ -1,11 +1,14 @@
 //! Declares the fields of an `ACMEIssuer`.
 
-use super::parse::CHALLENGES;
+use super::parse::{CHALLENGES, KEY_TYPES};
+use super::providers::{cloudflare_fields, route53_fields};
+use crate::Kind;
 use crate::kinds::{discovery, service};
+use crate::limits::PROVIDERS_LEVEL;
 use crate::schema::{Field, Protection, Type};
 
-const TEXT: Type = Type::Text(1..=512);
-const SEALED: Type = Type::Secret(Protection::Sealed);
+pub(super) const TEXT: Type = Type::Text(1..=512);
+pub(super) const SEALED: Type = Type::Secret(Protection::Sealed);
 
 fn tls(doc: &'static str) -> Field {
     let settings = service::fields::tls("no certificate can be ordered until it does");
@@ -36,6 +39,20 @@ pub(super) fn spec() -> Type {
             "A profile of the CA, such as `shortlived`. A change applies from the next renewal.",
         ),
         Field::new(
+            "keyType",
+            Type::choice(&KEY_TYPES),
+            "The type of the certificates' keys. A change applies from the next renewal.",
+        )
+        .or("ECDSA-P256")
+        .since(PROVIDERS_LEVEL),
+        Field::new(
+            "fallback",
+            Type::reference(Kind::AcmeIssuer, "there is no fallback until it does"),
+            "An issuer of another CA. It orders a certificate if this one still fails in the last \
+             sixth of that certificate's lifetime.",
+        )
+        .since(PROVIDERS_LEVEL),
+        Field::new(
             "externalAccountBinding",
             binding,
             "The credentials that some CAs issue to their customers.",
@@ -43,8 +60,8 @@ pub(super) fn spec() -> Type {
         Field::new(
             "challenges",
             Type::choice(&CHALLENGES).list(CHALLENGES.len()),
-            "The challenges to use. After a failure, the next one is tried. Defaults to \
-             `[TLS-ALPN-01, HTTP-01]`, or with `dns` to `[DNS-01]`.",
+            "The challenges to use. A new host starts with the one that worked last, and tries the \
+             next after a failure. Defaults to `[TLS-ALPN-01, HTTP-01]`, or with `dns` to `[DNS-01]`.",
         ),
         Field::new(
             "dns",
@@ -54,13 +71,13 @@ pub(super) fn spec() -> Type {
         Field::new(
             "routes",
             routes(),
-            "If set, each host of a route gets its own certificate, unless a `Certificate` covers \
+            "If set, each host of a route gets its own certificate, unless a valid one covers \
              it.",
         ),
         Field::new(
             "maxOrdersPerHour",
             Type::Integer(1..=100_000),
-            "The limit on new orders. Renewals go first.",
+            "The limit on orders. A fifth is reserved for renewals.",
         )
         .or(100),
     ])
@@ -120,6 +137,16 @@ fn dns() -> Type {
             webhook,
             "An HTTP service that changes the records.",
         ),
+        Field::new("cloudflare", cloudflare_fields(), "Zones at Cloudflare.")
+            .since(PROVIDERS_LEVEL),
+        Field::new("route53", route53_fields(), "Zones at Amazon Route 53.").since(PROVIDERS_LEVEL),
+        Field::new(
+            "followAliases",
+            Type::Bool,
+            "Whether a record is written at the target of a CNAME at `_acme-challenge.HOST`.",
+        )
+        .or(true)
+        .since(PROVIDERS_LEVEL),
         Field::new(
             "resolvers",
             TEXT.list(8),

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use http::Uri;
 use itertools::Itertools as _;
 
+use super::providers::{cloudflare, route53};
+use super::settings::{DnsSettings, IssuerSettings, KeyType, RecordWriter};
 use super::spec::{
     AccountBinding, AcmeIssuerSpec, ChallengeKind, DnsProvider, DnsSolver, RouteCertificates,
     Webhook,
@@ -23,7 +25,15 @@ pub(super) const CHALLENGES: [(&str, ChallengeKind); 3] = [
     ("DNS-01", ChallengeKind::Dns),
 ];
 
-pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<AcmeIssuerSpec> {
+pub(super) const KEY_TYPES: [(&str, KeyType); 5] = [
+    ("ECDSA-P256", KeyType::P256),
+    ("ECDSA-P384", KeyType::P384),
+    ("RSA-2048", KeyType::Rsa2048),
+    ("RSA-3072", KeyType::Rsa3072),
+    ("RSA-4096", KeyType::Rsa4096),
+];
+
+pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<IssuerSettings> {
     let object = cursor.object(report)?;
     let server = object.read("server", directory, report);
     if let Some(field) = object.require("agreeToTerms", report)
@@ -42,16 +52,36 @@ pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<AcmeIss
     let dns = object.optional("dns", |field| dns(field, report));
     let routes = object.optional("routes", |field| routes(field, report));
     let orders_per_hour_max = object.integer("maxOrdersPerHour", report);
-    Some(AcmeIssuerSpec {
+    let key_type = object.choice("keyType", &KEY_TYPES, report);
+    let fallback = object.optional("fallback", |field| field.name(report));
+    let dns = dns?;
+    let spec = AcmeIssuerSpec {
         server: server?,
         email: email?,
         tls: tls?,
         profile: profile?,
         binding: binding?,
         challenges: challenges?,
-        dns: dns?,
+        dns: dns.as_ref().and_then(solver),
         routes: routes?,
         orders_per_hour_max: orders_per_hour_max? as usize,
+    };
+    Some(IssuerSettings {
+        spec,
+        key_type: key_type?,
+        fallback: fallback?,
+        dns,
+    })
+}
+
+fn solver(dns: &DnsSettings) -> Option<DnsSolver> {
+    let RecordWriter::Own(provider) = &dns.writer else {
+        return None;
+    };
+    Some(DnsSolver {
+        provider: provider.clone(),
+        resolvers: dns.resolvers.clone(),
+        propagation_timeout: dns.propagation_timeout,
     })
 }
 
@@ -78,7 +108,7 @@ fn directory(text: &str) -> Result<String, String> {
 }
 
 /// Returns the server of an HTTP URL that has neither credentials nor a fragment.
-fn url(text: &str) -> Option<ServerAddress> {
+pub(super) fn url(text: &str) -> Option<ServerAddress> {
     let uri: Uri = text.parse().ok()?;
     let is_plain = !text.contains('#') && !uri.authority()?.as_str().contains('@');
     ServerAddress::of_url(&uri).filter(|_| is_plain)
@@ -131,22 +161,30 @@ fn challenges(object: &Object<'_>, report: &mut Report) -> Option<Vec<ChallengeK
     None
 }
 
-fn dns(cursor: &Cursor<'_>, report: &mut Report) -> Option<DnsSolver> {
+fn dns(cursor: &Cursor<'_>, report: &mut Report) -> Option<DnsSettings> {
     let object = cursor.object(report)?;
-    let provider = match (object.get("rfc2136"), object.get("webhook")) {
-        (Some(field), None) => updates(&field, report),
-        (None, Some(field)) => webhook(&field, report).map(DnsProvider::Webhook),
+    let writers = ["rfc2136", "webhook", "cloudflare", "route53"].map(|name| object.get(name));
+    let writer = match writers {
+        [Some(field), None, None, None] => updates(&field, report).map(RecordWriter::Own),
+        [None, Some(field), None, None] => {
+            webhook(&field, report).map(|it| RecordWriter::Own(DnsProvider::Webhook(it)))
+        }
+        [None, None, Some(field), None] => cloudflare(&field, report).map(RecordWriter::Cloudflare),
+        [None, None, None, Some(field)] => route53(&field, report).map(RecordWriter::Route53),
         _ => {
-            cursor.fail(report, "needs exactly one of `rfc2136` and `webhook`");
+            let problem = "needs exactly one of `rfc2136`, `webhook`, `cloudflare` and `route53`";
+            cursor.fail(report, problem);
             None
         }
     };
+    let follows_aliases = object.boolean("followAliases", report);
     let resolver =
         |field: &Cursor<'_>, report: &mut Report| field.read(|it| dns_server(it, 53), report);
     let resolvers = object.each("resolvers", resolver, report);
     let propagation_timeout = object.duration("propagationTimeout", report);
-    Some(DnsSolver {
-        provider: provider?,
+    Some(DnsSettings {
+        writer: writer?,
+        follows_aliases: follows_aliases?,
         resolvers,
         propagation_timeout: propagation_timeout?,
     })

@@ -25,12 +25,20 @@ pub struct AcmeIssuerSpec {
     pub binding: Option<AccountBinding>,
     /// The challenges, in the order in which they are tried. Never empty.
     pub challenges: Vec<ChallengeKind>,
-    /// The way to publish records for [`ChallengeKind::Dns`].
+    /// The way to publish records for [`ChallengeKind::Dns`], if it is a name server or a webhook.
     pub dns: Option<DnsSolver>,
     /// The hosts of routes that get a certificate.
     pub routes: Option<RouteCertificates>,
     /// The limit on new orders.
     pub orders_per_hour_max: usize,
+}
+
+impl AcmeIssuerSpec {
+    /// Returns true if the issuer can publish DNS records, which wildcards need.
+    #[doc(hidden)]
+    pub fn has_dns(&self) -> bool {
+        self.challenges.contains(&ChallengeKind::Dns)
+    }
 }
 
 /// An external account binding (RFC 8555 §7.3.4).

@@ -22,6 +22,17 @@ struct Entry {
     certificate: Result<Arc<Certificate>, String>,
 }
 
+/// An issued certificate that can be served.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::table) struct Candidate<'a> {
+    pub(in crate::table) certificate: &'a Arc<Certificate>,
+    /// Whether its CA is neither the issuer's nor the fallback's. It may be a staging CA.
+    pub(in crate::table) is_former: bool,
+    pub(super) server: &'a str,
+    /// The hosts for which it is stored.
+    pub(super) hosts: &'a [String],
+}
+
 /// The compiled form of one [`Status`]. Cloning takes O(1) time.
 #[derive(Debug, Clone, Default)]
 pub(super) struct IssuedCertificates {
@@ -78,12 +89,19 @@ impl IssuedCertificates {
         }
     }
 
-    /// Returns the usable certificates that list `host`: those of `server` first, then the newest.
-    pub(super) fn of(&self, host: &str, server: Option<&str>) -> Vec<&Arc<Certificate>> {
+    /// Returns the usable certificates that list `host`: those of current CAs first, then the newest.
+    pub(super) fn of(&self, host: &str, is_current: impl Fn(&str) -> bool) -> Vec<Candidate<'_>> {
         let mut entries: Vec<_> = self.by_host.get(host).into_iter().flatten().collect();
-        entries.sort_by_key(|it| (server != Some(&it.server), Reverse(it.issued_at), &it.id));
-        let certificates = entries.into_iter().map(|entry| &entry.certificate);
-        certificates.flatten().collect()
+        entries.sort_by_key(|it| (!is_current(&it.server), Reverse(it.issued_at), &it.id));
+        let usable = entries.into_iter().filter_map(|entry| {
+            Some(Candidate {
+                certificate: entry.certificate.as_ref().ok()?,
+                is_former: !is_current(&entry.server),
+                server: &entry.server,
+                hosts: &entry.hosts,
+            })
+        });
+        usable.collect()
     }
 
     pub(super) fn error(&self, id: &str) -> Option<&str> {

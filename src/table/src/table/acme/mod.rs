@@ -4,34 +4,25 @@
 //! Resources and issued certificates are indexed separately, and meet only when a certificate is
 //! chosen. An issued certificate is therefore served only while a resource or a route has its host.
 
+mod coverage;
 mod issued;
+mod issuer;
 mod wanted;
 
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use self::issued::IssuedCertificates;
+use self::issued::{Candidate, IssuedCertificates};
 pub use self::issued::{CopiesError, open_copies, secret_location};
-pub use self::wanted::Wanted;
-use super::certificate::Certificate;
+pub use self::issuer::Issuer;
+pub use self::wanted::{Source, Wanted};
 use super::snapshot::Snapshot;
-use crate::model::acme::{CHALLENGE_PATH, Challenge, is_of_acme};
+use crate::model::acme::{CHALLENGE_PATH, Challenge, is_of_acme, ordered_hosts};
 use crate::model::hostname::specificity;
-use crate::model::spec::{AcmeIssuerSpec, AcmeRequest, ChallengeKind};
+use crate::model::spec::{AcmeRequest, ChallengeKind};
 use crate::model::{Name, Revision, Status};
 use crate::secrets::Keyring;
-
-/// An `ACMEIssuer`, as of one revision.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Issuer {
-    /// The resource's name.
-    pub name: Name,
-    /// The revision that last changed the resource.
-    pub revision: Revision,
-    /// The parsed spec.
-    pub spec: AcmeIssuerSpec,
-}
 
 /// A `Certificate` with `acme`.
 #[derive(Debug, PartialEq, Eq)]
@@ -96,26 +87,34 @@ impl Acme {
     }
 
     /// Returns the certificates that can serve `pattern` for a request, best first.
-    pub(super) fn issued_for(&self, request: &Request, pattern: &str) -> Vec<&Arc<Certificate>> {
+    pub(super) fn issued_for(&self, request: &Request, pattern: &str) -> Vec<Candidate<'_>> {
         let first = request.acme.hosts.first().filter(|_| pattern == DEFAULT);
         let issuer = self.issuers.get(&request.acme.issuer);
-        let server = issuer.map(|issuer| issuer.spec.server.as_str());
-        let mut issued = self
-            .issued
-            .of(first.map_or(pattern, String::as_str), server);
-        if first.is_some() {
+        let mut issued = self.issued_by(issuer, first.map_or(pattern, String::as_str));
+        if first.is_some() && issued.len() > 1 {
             // The first host may also be in another resource's certificate.
-            issued.sort_by_key(|certificate| certificate.hosts != request.acme.hosts);
+            let hosts = ordered_hosts(&request.acme.hosts);
+            issued.sort_by_key(|it| (it.is_former, it.certificate.hosts != hosts));
         }
         issued
     }
 
     /// Returns the certificates that can serve `pattern` as the host of a route, best first.
-    pub(super) fn issued_for_routes(&self, pattern: &str) -> Vec<&Arc<Certificate>> {
+    pub(super) fn issued_for_routes(&self, pattern: &str) -> Vec<Candidate<'_>> {
         let issuer = self.issuer_of_routes(pattern);
-        issuer.map_or_else(Vec::new, |it| {
-            self.issued.of(pattern, Some(&it.spec.server))
-        })
+        issuer.map_or_else(Vec::new, |_| self.issued_by(issuer, pattern))
+    }
+
+    /// Returns the certificates that list `pattern`: those of the issuer and its fallback first.
+    fn issued_by(&self, issuer: Option<&Arc<Issuer>>, pattern: &str) -> Vec<Candidate<'_>> {
+        let issuers = [issuer, issuer.and_then(|it| self.fallback_of(it))];
+        let is_current = |server: &str| issuers.iter().flatten().any(|it| it.spec.server == server);
+        self.issued.of(pattern, is_current)
+    }
+
+    fn fallback_of(&self, issuer: &Issuer) -> Option<&Arc<Issuer>> {
+        let fallback = self.issuers.get(issuer.fallback.as_ref()?)?;
+        (fallback.spec.server != issuer.spec.server).then_some(fallback)
     }
 
     /// Returns the issuer whose `routes` match a host most specifically, or else the first by name.
@@ -154,6 +153,12 @@ impl Snapshot {
         self.acme.issuers.get(name)
     }
 
+    /// Returns the issuers, by name.
+    #[doc(hidden)]
+    pub fn acme_issuers(&self) -> impl Iterator<Item = &Arc<Issuer>> {
+        self.acme.issuers.values()
+    }
+
     /// Returns true if there is an issuer, or something that an issuer has left behind.
     #[doc(hidden)]
     pub fn uses_acme(&self) -> bool {
@@ -173,6 +178,13 @@ impl Snapshot {
     #[doc(hidden)]
     pub fn alpn_challenge(&self, host: &str) -> Option<&str> {
         self.challenge(|it| it.kind == ChallengeKind::TlsAlpn && it.host == host)
+    }
+
+    /// Returns true if the CA may be about to fetch the response to an HTTP-01 challenge for `host`.
+    #[doc(hidden)]
+    pub fn awaits_http_challenge(&self, host: &str) -> bool {
+        self.challenge(|it| it.kind == ChallengeKind::Http && it.host.eq_ignore_ascii_case(host))
+            .is_some()
     }
 
     fn challenge(&self, is_wanted: impl Fn(&Challenge) -> bool) -> Option<&str> {

@@ -2,12 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::SystemTime;
 
+use super::coverage::Coverage;
 use super::{Issuer, Request};
-use crate::model::acme::{Issued, Stored as _, certificate_id};
-use crate::model::{Name, Revision};
-use crate::table::certificates::best;
+use crate::model::acme::{Issued, Stored as _, certificate_id, unissuable};
+use crate::model::{Name, Revision, Timestamp};
+use crate::table::certificates::best_at;
 use crate::table::{Certificate, Snapshot};
+
+/// An issuer, and the ID of the status documents about the certificate that it orders.
+pub type Source = (Arc<Issuer>, String);
 
 /// A certificate that a resource requests, or that the host of a route needs.
 #[derive(Debug, Clone)]
@@ -18,8 +23,21 @@ pub struct Wanted {
     pub issuer_name: Name,
     /// The hosts, sorted.
     pub hosts: Vec<String>,
-    /// The issuer and the ID of the status documents, or the reason why nothing is ordered.
-    pub source: Result<(Arc<Issuer>, String), String>,
+    /// The source, or the reason why nothing is ordered.
+    pub source: Result<Source, String>,
+    /// Whether nothing is ordered on purpose, so that the lack of a certificate is not a problem.
+    pub is_skipped: bool,
+}
+
+fn now() -> Timestamp {
+    Timestamp::of(SystemTime::now())
+}
+
+fn source(issuer: &Arc<Issuer>, hosts: &[String]) -> Result<Source, String> {
+    let id = certificate_id(&issuer.spec.server, hosts);
+    issuer
+        .obstacle(hosts)
+        .map_or(Ok((Arc::clone(issuer), id)), Err)
 }
 
 impl Snapshot {
@@ -27,33 +45,62 @@ impl Snapshot {
     /// of distinct hosts.
     #[doc(hidden)]
     pub fn wanted_certificates(&self) -> Vec<Wanted> {
+        self.wanted_certificates_at(now())
+    }
+
+    /// Works like [`Snapshot::wanted_certificates`] at the time `now`.
+    #[doc(hidden)]
+    pub fn wanted_certificates_at(&self, now: Timestamp) -> Vec<Wanted> {
         let requests = self.acme.requests.values();
         let of_resources =
             requests.map(|it| self.wanted(&it.name, &it.acme.issuer, &it.acme.hosts));
-        let of_routes = self.uncovered_hosts().into_values();
+        let of_routes = self.uncovered_hosts(now).into_values();
         of_resources
             .chain(of_routes.flat_map(|(issuer, hosts)| self.of_routes(issuer, hosts)))
             .collect()
+    }
+
+    /// Returns the source that steps in if the issuer of `wanted` fails.
+    #[doc(hidden)]
+    pub fn fallback_source(&self, wanted: &Wanted) -> Option<Source> {
+        let issuer = self.acme.issuers.get(&wanted.issuer_name)?;
+        source(self.acme.fallback_of(issuer)?, &wanted.hosts).ok()
     }
 
     /// Returns the certificate that expires first among those that serve the hosts of `wanted`, or
     /// `None` if a host has none yet.
     #[doc(hidden)]
     pub fn certificate_of(&self, wanted: &Wanted) -> Option<&Arc<Certificate>> {
-        let request = self.acme.requests.get(&wanted.name);
-        let of_host = |host: &String| {
-            let Some(request) = request else {
-                return self.certificate_covering(host);
-            };
-            let own = self
-                .certificates
-                .get(&request.name)
-                .filter(|it| it.hosts.contains(host));
-            best(self.acme.issued_for(request, host).into_iter().chain(own))
-        };
-        let all: Option<Vec<_>> = wanted.hosts.iter().map(of_host).collect();
+        self.certificate_of_at(wanted, now())
+    }
+
+    /// Works like [`Snapshot::certificate_of`] at the time `now`.
+    #[doc(hidden)]
+    pub fn certificate_of_at(&self, wanted: &Wanted, now: Timestamp) -> Option<&Arc<Certificate>> {
+        let hosts = wanted.hosts.iter();
+        let all: Option<Vec<_>> = hosts.map(|host| self.serving(wanted, host, now)).collect();
         all?.into_iter()
             .min_by_key(|certificate| certificate.not_after)
+    }
+
+    fn serving(&self, wanted: &Wanted, host: &str, now: Timestamp) -> Option<&Arc<Certificate>> {
+        match self.acme.requests.get(&wanted.name) {
+            Some(request) => best_at(self.candidates_of(request, host), now),
+            None => self.certificate_covering_at(host, now),
+        }
+    }
+
+    /// Returns the directory of a CA that the issuer no longer uses, if its certificate is served
+    /// for a host of `wanted`.
+    #[doc(hidden)]
+    pub fn former_ca_of(&self, wanted: &Wanted) -> Option<&str> {
+        let issuer = self.acme.issuers.get(&wanted.issuer_name)?;
+        wanted.hosts.iter().find_map(|host| {
+            let served = self.serving(wanted, host, now())?;
+            let mut issued = self.acme.issued_by(Some(issuer), host).into_iter();
+            let found = issued.find(|it| it.is_former && Arc::ptr_eq(it.certificate, served));
+            found.map(|it| it.server)
+        })
     }
 
     /// Returns the name under which users know a certificate that serves `host`.
@@ -61,8 +108,10 @@ impl Snapshot {
     pub fn name_of(&self, certificate: &Arc<Certificate>, host: &str) -> Name {
         let patterns = certificate.hosts.iter().map(String::as_str);
         let mut requests = patterns.flat_map(|pattern| {
-            let serves =
-                move |it: &&Arc<Request>| self.acme.issued_for(it, pattern).contains(&certificate);
+            let serves = move |request: &&Arc<Request>| {
+                let mut issued = self.acme.issued_for(request, pattern).into_iter();
+                issued.any(|it| it.certificate == certificate)
+            };
             self.acme.requests_of(pattern).iter().filter(serves)
         });
         let of_routes = || {
@@ -76,55 +125,63 @@ impl Snapshot {
     }
 
     fn wanted(&self, name: &Name, issuer_name: &Name, hosts: &[String]) -> Wanted {
-        let has_wildcard = hosts.iter().any(|host| host.starts_with('*'));
-        let source = match self.acme.issuers.get(issuer_name) {
-            None => Err(format!("ACMEIssuer \"{issuer_name}\" does not exist")),
-            Some(issuer) if has_wildcard && issuer.spec.dns.is_none() => Err(format!(
-                "a wildcard needs `dns` in ACMEIssuer \"{issuer_name}\""
-            )),
-            Some(issuer) => Ok((
-                Arc::clone(issuer),
-                certificate_id(&issuer.spec.server, hosts),
-            )),
-        };
         Wanted {
             name: name.clone(),
             issuer_name: issuer_name.clone(),
             hosts: hosts.to_vec(),
-            source,
+            source: match self.acme.issuers.get(issuer_name) {
+                Some(issuer) => source(issuer, hosts),
+                None => Err(format!("ACMEIssuer \"{issuer_name}\" does not exist")),
+            },
+            is_skipped: false,
         }
     }
 
-    /// Returns the issuer that orders a certificate for `host` if a route has it.
+    /// Returns the issuer that may order a certificate for `host` if a route has it.
     #[doc(hidden)]
     pub fn issuer_for_host(&self, host: &str) -> Option<&Arc<Issuer>> {
         let issuer = self.acme.issuer_of_routes(host)?;
-        (!self.has_certificate_resource(host)).then_some(issuer)
+        (self.coverage(host, issuer, now()) != Coverage::Valid).then_some(issuer)
     }
 
-    /// Returns the hosts of routes that no `Certificate` covers, by the issuer that selects them.
-    fn uncovered_hosts(&self) -> BTreeMap<&Name, (&Issuer, Vec<String>)> {
+    /// Returns the hosts of routes that no valid certificate covers, by the issuer that selects
+    /// them. A host that is skipped has the reason.
+    fn uncovered_hosts(&self, now: Timestamp) -> BTreeMap<&Name, (&Issuer, Hosts)> {
         let mut by_issuer = BTreeMap::new();
-        if self
-            .acme
-            .issuers
-            .values()
-            .all(|it| it.spec.routes.is_none())
-        {
+        let mut issuers = self.acme.issuers.values();
+        if issuers.all(|it| it.spec.routes.is_none()) {
             return by_issuer;
         }
         for host in self.index.hosts().names() {
-            if let Some(issuer) = self.issuer_for_host(&host) {
-                let entry = by_issuer.entry(&issuer.name);
-                entry.or_insert((&**issuer, Vec::new())).1.push(host);
+            let Some(issuer) = self.acme.issuer_of_routes(&host) else {
+                continue;
+            };
+            let reason = match self.coverage(&host, issuer, now) {
+                Coverage::Valid => continue,
+                Coverage::Ordered(name) if self.certificate_covering_at(&host, now).is_none() => {
+                    Some(format!(
+                        "certificate {name} is being ordered, and covers it"
+                    ))
+                }
+                _ => unissuable(&issuer.spec.server, &host),
+            };
+            let entry = by_issuer.entry(&issuer.name);
+            let (_, hosts) = entry.or_insert((&**issuer, Hosts::default()));
+            match reason {
+                Some(reason) => hosts.skipped.push((host, reason)),
+                None => hosts.needed.push(host),
             }
         }
         by_issuer
     }
 
     /// Applies the issuer's limit, of which new hosts of teams cannot use the last tenth. Of the hosts
-    /// beyond it, only the first is listed.
-    fn of_routes(&self, issuer: &Issuer, mut hosts: Vec<String>) -> Vec<Wanted> {
+    /// beyond it, only the first and those with a certificate are listed.
+    fn of_routes(&self, issuer: &Issuer, hosts: Hosts) -> Vec<Wanted> {
+        let Hosts {
+            needed: mut hosts,
+            skipped,
+        } = hosts;
         let maximum = issuer
             .spec
             .routes
@@ -142,22 +199,49 @@ impl Snapshot {
         let limit = hosts
             .partition_point(|host| !is_new_of_team(host))
             .clamp(teams_limit, maximum);
-        let excess = hosts.len().saturating_sub(limit);
+        let beyond = hosts.split_off(limit.min(hosts.len()));
         let wanted = |host: String| {
             let name = Name::generated(&issuer.name, &host);
             self.wanted(&name, &issuer.name, &[host])
         };
-        let mut listed: Vec<Wanted> = hosts.into_iter().take(limit + 1).map(wanted).collect();
-        if let Some(first) = listed.get_mut(limit) {
-            let part = match limit < maximum {
-                true => "the teams' nine tenths of ",
-                false => "",
+        let mut listed: Vec<Wanted> = hosts.into_iter().map(wanted).collect();
+        let excess = beyond.len();
+        let part = match limit < maximum {
+            true => "the teams' nine tenths of ",
+            false => "",
+        };
+        for (index, host) in beyond.into_iter().enumerate() {
+            let position = match index {
+                0 => "the first",
+                _ if self.acme.issued_for_routes(&host).is_empty() => continue,
+                _ => "one",
             };
-            first.source = Err(format!(
-                "this host is the first of {excess} beyond {part}`routes.maxCertificates` ({maximum})"
-            ));
+            listed.push(Wanted {
+                source: Err(format!(
+                    "this host is {position} of {excess} beyond {part}`routes.maxCertificates` ({maximum})"
+                )),
+                ..wanted(host)
+            });
         }
+        listed.extend(
+            skipped
+                .into_iter()
+                .take(maximum)
+                .map(|(host, reason)| Wanted {
+                    source: Err(reason),
+                    is_skipped: self.acme.issued_for_routes(&host).is_empty(),
+                    ..wanted(host)
+                }),
+        );
         listed.sort_by(|one, other| one.name.cmp(&other.name));
         listed
     }
+}
+
+/// The hosts of routes that one issuer selects.
+#[derive(Default)]
+struct Hosts {
+    needed: Vec<String>,
+    /// The hosts for which nothing is ordered, each with the reason.
+    skipped: Vec<(String, String)>,
 }

@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
+use crate::config::OutboundProxy;
 use crate::model::spec::{RegistryServers, ServerAddress};
 use crate::table::{Live, ServiceId};
 use crate::upstream::tls::{ServerProtocol, ServerTls};
@@ -25,6 +26,7 @@ pub struct Connector {
     current: Arc<AtomicUsize>,
     id: ServiceId,
     live: Arc<Live>,
+    proxy: Option<OutboundProxy>,
 }
 
 /// A connection, with or without TLS.
@@ -45,7 +47,15 @@ impl Connector {
             current: Arc::default(),
             id,
             live,
+            proxy: None,
         }
+    }
+
+    /// Makes all connections go through `proxy`, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn through(self, proxy: Option<OutboundProxy>) -> Connector {
+        Connector { proxy, ..self }
     }
 
     /// Returns the current server, for messages and the `Host` header.
@@ -59,7 +69,7 @@ impl Connector {
     pub fn pinned(&self) -> Connector {
         let mut servers = RegistryServers::clone(&self.servers);
         servers.addresses = vec![self.server().clone()];
-        Connector::new(servers, self.id.clone(), Arc::clone(&self.live))
+        Connector::new(servers, self.id.clone(), Arc::clone(&self.live)).through(self.proxy.clone())
     }
 
     /// Records that `server` failed. If it is the current server, the next connection goes to
@@ -137,7 +147,16 @@ impl Connector {
             .port
             .checked_add(port_offset)
             .ok_or_else(|| io::Error::other("the port is too high"))?;
-        let stream = TcpStream::connect((server.host.as_str(), port)).await?;
+        let stream = match &self.proxy {
+            Some(proxy) => {
+                let target = ServerAddress {
+                    port,
+                    ..server.clone()
+                };
+                super::tunnel::open(proxy, &target.authority()).await?
+            }
+            None => TcpStream::connect((server.host.as_str(), port)).await?,
+        };
         stream.set_nodelay(true)?;
         if !server.is_tls {
             return Ok(Connection::Plain(stream));

@@ -2,6 +2,7 @@
 
 mod connector;
 mod http;
+mod tunnel;
 
 pub use self::connector::{Connection, Connector};
 pub use self::http::{HttpClient, HttpError};

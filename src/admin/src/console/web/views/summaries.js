@@ -51,9 +51,9 @@ function endpointTable({ latest, endpoints }) {
 export const endpointsCard = (service) => card({ title: 'Endpoints', aside: 'Each node judges health by itself' }, loaded(endpointsOf(service), endpointTable));
 
 /** @param {Api['CertificateState']} certificate */
-function stateCell({ name, state, message }) {
-  const tone = state === 'Pending' ? 'neutral' : state !== 'Valid' ? 'bad' : problemsOf('Certificate', name).length ? 'warning' : 'good';
-  return [h('span.row', mark(tone), state), h('span.small', message)];
+function stateCell({ name, state, message, note }) {
+  const tone = state === 'Pending' || state === 'Skipped' ? 'neutral' : state !== 'Valid' ? 'bad' : problemsOf('Certificate', name).length ? 'warning' : 'good';
+  return [h('span.row', mark(tone), state), h('span.small', [message, note].filter(Boolean).join('; '))];
 }
 
 /**

@@ -2,6 +2,11 @@
 //!
 //! Values are added and removed one by one, because a host and its wildcard share a record name.
 
+mod aws;
+mod cloudflare;
+mod route53;
+
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -13,22 +18,29 @@ use hickory_proto::rr::{Name, RData, RecordSet, RecordType};
 use http::Request;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http_body_util::Full;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
+use zeroize::Zeroizing;
 
+use self::cloudflare::Cloudflare;
+use self::route53::Route53;
 use super::failure::Failure;
-use super::http::Sender;
 use super::job::Job;
+use crate::config::ProviderCredentials;
 use crate::dns::{RecordResolver, RecordSource as _, signed};
-use crate::model::acme::Challenge;
-use crate::model::spec::{ChallengeKind, DnsKey, DnsProvider, DnsSolver, Webhook};
+use crate::model::acme::{Challenge, DnsSettings, RecordWriter};
+use crate::model::spec::{ChallengeKind, DnsKey, DnsProvider, Webhook};
 
 const ALIASES_MAX: usize = 8;
 const RECORD_TTL: u32 = 30;
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The least time that Route 53 gets to apply a change, which usually takes under a minute.
+const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(120);
+const CREDENTIALS_BYTES_MAX: u64 = 64 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
@@ -40,6 +52,51 @@ enum Action {
 struct Record {
     name: Name,
     value: String,
+}
+
+impl Record {
+    /// Returns the name in lower case, without the final dot.
+    fn plain_name(&self) -> String {
+        let name = self.name.to_lowercase().to_ascii();
+        name.trim_end_matches('.').to_owned()
+    }
+}
+
+/// Encodes all but the unreserved characters of a URL.
+fn encoded(text: &str) -> String {
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
+}
+
+/// Returns the content of the file and the URL that the node's configuration has under `name`.
+async fn read_credentials(
+    provider: &str,
+    name: &str,
+    entry: Option<ProviderCredentials>,
+) -> Result<(Zeroizing<String>, Option<String>), Failure> {
+    let key = format!("acme.{provider}.{name}");
+    let ProviderCredentials { file, url } = entry.ok_or_else(|| {
+        Failure::interrupted(format!(
+            "the leader's configuration lacks `{key}`; add it on each voter"
+        ))
+    })?;
+    let read = tokio::task::spawn_blocking(move || {
+        let mut text = Zeroizing::new(String::new());
+        std::fs::File::open(file)?
+            .take(CREDENTIALS_BYTES_MAX)
+            .read_to_string(&mut text)?;
+        Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+    });
+    let text = read
+        .await
+        .unwrap_or_else(|error| Err(std::io::Error::other(error)));
+    let describe =
+        |error| Failure::interrupted(format!("the leader cannot read `{key}.file`: {error}"));
+    Ok((text.map_err(describe)?.into(), url))
 }
 
 /// Adds the records of the DNS-01 challenges, and waits until all name servers have them.
@@ -80,7 +137,7 @@ pub(super) async fn clean_up(job: &Job, challenges: &[Challenge]) {
 
 struct Solver<'a> {
     job: &'a Job,
-    spec: &'a DnsSolver,
+    spec: &'a DnsSettings,
     resolver: RecordResolver,
 }
 
@@ -91,7 +148,7 @@ fn is_dns(challenge: &&Challenge) -> bool {
 impl<'a> Solver<'a> {
     /// Returns the issuer's solver, unless none of `challenges` needs it.
     fn of(job: &'a Job, challenges: &[Challenge]) -> Result<Option<Solver<'a>>, Failure> {
-        let spec = job.issuer.spec.dns.as_ref();
+        let spec = job.work.issuer.dns.as_ref();
         let Some(spec) = spec.filter(|_| challenges.iter().any(|it| is_dns(&it))) else {
             return Ok(None);
         };
@@ -114,15 +171,47 @@ impl<'a> Solver<'a> {
                 name: self.record_name(&challenge.host).await?,
                 value: URL_SAFE_NO_PAD.encode(Sha256::digest(&challenge.key_authorization)),
             };
-            match &self.spec.provider {
-                DnsProvider::Updates { server, key } => {
-                    self.update(*server, key, &record, action).await?
-                }
-                DnsProvider::Webhook(webhook) => self.call(webhook, &record, action).await?,
-            }
             records.push(record);
         }
+        let mut changes = Vec::new();
+        for record in &records {
+            changes.extend(self.change(record, action).await?);
+        }
+        if let (RecordWriter::Route53(hosted), Action::Add) = (&self.spec.writer, action) {
+            let route53 = Route53::new(self.job, hosted).await?;
+            let deadline = Instant::now() + self.spec.propagation_timeout.max(SYNC_TIMEOUT_MIN);
+            for change in changes {
+                route53.wait(&change, deadline).await?;
+            }
+        }
         Ok(records)
+    }
+
+    /// Adds or removes a value, and returns Route 53's ID of the change.
+    async fn change(&self, record: &Record, action: Action) -> Result<Option<String>, Failure> {
+        // Several hosts may have an alias to one name.
+        let _turn = self.job.context.turn(&record.plain_name()).await;
+        match &self.spec.writer {
+            RecordWriter::Own(DnsProvider::Updates { server, key }) => {
+                self.update(*server, key, record, action).await?;
+            }
+            RecordWriter::Own(DnsProvider::Webhook(hook)) => {
+                self.call(hook, record, action).await?
+            }
+            RecordWriter::Cloudflare(hosted) => {
+                Cloudflare::new(self.job, hosted)
+                    .await?
+                    .change(record, action)
+                    .await?;
+            }
+            RecordWriter::Route53(hosted) => {
+                return Route53::new(self.job, hosted)
+                    .await?
+                    .change(record, action)
+                    .await;
+            }
+        }
+        Ok(None)
     }
 
     async fn query(&self, name: &Name, record_type: RecordType) -> Result<Vec<RData>, Failure> {
@@ -139,19 +228,42 @@ impl<'a> Solver<'a> {
         let first = Name::from_ascii(format!("_acme-challenge.{host}."));
         let mut name = first.map_err(Failure::refused)?;
         for _ in 0..ALIASES_MAX {
-            match self
-                .query(&name, RecordType::CNAME)
-                .await?
-                .into_iter()
-                .next()
-            {
-                Some(RData::CNAME(alias)) => name = alias.0,
-                _ => return Ok(name),
+            match self.delegation(&name).await? {
+                Some(target) => name = target,
+                None => return Ok(name),
             }
         }
         Err(Failure::refused(format!(
             "_acme-challenge.{host} has more than {ALIASES_MAX} aliases"
         )))
+    }
+
+    /// Returns the target of an alias, unless a wildcard has produced it. A random sibling then has
+    /// the same alias, and a record at `name` itself hides the wildcard.
+    async fn delegation(&self, name: &Name) -> Result<Option<Name>, Failure> {
+        if !self.spec.follows_aliases {
+            return Ok(None);
+        }
+        let alias = async |name: &Name| {
+            let first = self
+                .query(name, RecordType::CNAME)
+                .await?
+                .into_iter()
+                .next();
+            Ok::<_, Failure>(match first {
+                Some(RData::CNAME(alias)) => Some(alias.0),
+                _ => None,
+            })
+        };
+        let Some(target) = alias(name).await? else {
+            return Ok(None);
+        };
+        let label = format!("_{:012x}", fastrand::u64(..1 << 48));
+        let sibling = name
+            .base_name()
+            .prepend_label(label)
+            .map_err(Failure::refused)?;
+        Ok((alias(&sibling).await?.as_ref() != Some(&target)).then_some(target))
     }
 
     /// Returns the zone that contains `name`.
@@ -187,7 +299,7 @@ impl<'a> Solver<'a> {
         let secret =
             self.job
                 .context
-                .secret(&self.job.issuer, "dns/rfc2136/keySecret", &key.secret)?;
+                .secret(&self.job.work.issuer, "dns/rfc2136/keySecret", &key.secret)?;
         let exchange = async {
             let verifier = signed::sign(&mut request, key, &secret)?;
             let bytes = request.to_vec().map_err(std::io::Error::other)?;
@@ -209,9 +321,7 @@ impl<'a> Solver<'a> {
         record: &Record,
         action: Action,
     ) -> Result<(), Failure> {
-        let Job {
-            context, issuer, ..
-        } = self.job;
+        let (context, issuer) = (&self.job.context, &self.job.work.issuer);
         let path = if action == Action::Add {
             "present"
         } else {
@@ -233,7 +343,7 @@ impl<'a> Solver<'a> {
         let request = request
             .body(Full::from(body.to_string()))
             .map_err(|it| describe(it.to_string()))?;
-        let sender = Sender::new(issuer, &webhook.tls, &context.live);
+        let sender = context.sender(issuer, &webhook.tls);
         let response = sender.send(request, |status| status.is_success()).await;
         response.map(drop).map_err(describe)
     }

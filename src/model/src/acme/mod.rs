@@ -3,12 +3,17 @@
 //! A certificate is identified by its CA and its hosts ([`certificate_id`]), not by a resource. A
 //! resource that is deleted and recreated therefore finds its certificate again.
 
-use std::collections::BTreeMap;
+mod budget;
+mod names;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use self::budget::{Budget, Pause};
+pub use self::names::{ordered_hosts, unissuable};
+pub use super::kinds::acme_issuer::providers::api_url;
+pub use super::kinds::acme_issuer::settings::*;
 use super::spec::{ChallengeKind, SealedSecret};
 use super::{Digest, Status, Timestamp};
 
@@ -61,6 +66,11 @@ pub fn certificate_id(server: &str, hosts: &[String]) -> String {
     Digest::of_parts([server.as_bytes()].into_iter().chain(hosts)).to_string()
 }
 
+/// Returns the ID under which a certificate stays in use until its successor `id` becomes valid.
+pub fn predecessor_id(id: &str) -> String {
+    format!("{id}-predecessor")
+}
+
 /// One secret, sealed with several keys, newest first. The older copies keep it readable for nodes
 /// that do not have the newest key yet.
 pub type SealedCopies = Vec<SealedSecret>;
@@ -111,6 +121,21 @@ pub struct Order {
     pub private_key: SealedCopies,
     /// The challenges that the nodes must respond to.
     pub challenges: Vec<Challenge>,
+    /// The steps that are done.
+    #[serde(default)]
+    pub progress: Progress,
+}
+
+/// The steps of an order that are done.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Progress {
+    /// The time at which the CA was asked to validate all challenges.
+    pub answered_at: Option<Timestamp>,
+    /// The time at which the CA was asked to issue the certificate.
+    pub finalized_at: Option<Timestamp>,
+    /// The time at which the CA forgets the order, if it has named one.
+    pub expires_at: Option<Timestamp>,
 }
 
 impl Stored for Order {
@@ -129,6 +154,17 @@ pub struct Challenge {
     pub token: String,
     /// The token and the thumbprint of the account's public key (RFC 8555 §8.1).
     pub key_authorization: String,
+}
+
+/// The challenge that worked last for an issuer, stored under the issuer's name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastChallenge {
+    /// The kind of challenge.
+    pub kind: ChallengeKind,
+}
+
+impl Stored for LastChallenge {
+    const PREFIX: &'static str = "acme/challenge/";
 }
 
 /// A client's request to order a certificate now. The leader removes it when it starts the order.
@@ -179,23 +215,15 @@ impl Stored for Schedule {
 /// The milliseconds for which an order counts toward `maxOrdersPerHour`.
 pub const HOUR: u64 = 3_600_000;
 
-/// Counts the orders of the last hour by CA.
-pub fn recent_orders<'a>(
-    schedules: impl Iterator<Item = &'a Schedule>,
-    now: Timestamp,
-) -> BTreeMap<String, usize> {
-    let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    for schedule in schedules {
-        let recent = schedule
-            .orders
-            .iter()
-            .filter(|at| at.plus_millis(HOUR) > now);
-        *counts.entry(schedule.server.clone()).or_default() += recent.count();
-    }
-    counts
-}
-
 impl Schedule {
+    /// The number of interrupted attempts after which a failure no longer counts as brief.
+    pub const INTERRUPTIONS_MAX: u32 = 5;
+
+    /// Returns true if the CA has refused the certificate, or several attempts had no result.
+    pub fn is_failing(&self) -> bool {
+        self.refusals > 0 || self.interruptions >= Schedule::INTERRUPTIONS_MAX
+    }
+
     /// Returns the time of the next attempt. A changed issuer or a client's request ends the
     /// back-off, but never a `Retry-After`.
     pub fn due(&self, issuer_revision: u64, is_requested: bool) -> Timestamp {

@@ -1,0 +1,78 @@
+//! A compiled `ACMEIssuer`.
+
+use crate::model::acme::{DnsSettings, IssuerSettings, KeyType, Pause, unissuable};
+use crate::model::spec::AcmeIssuerSpec;
+use crate::model::{Digest, Name, Revision};
+
+/// An `ACMEIssuer`, as of one revision.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Issuer {
+    /// The resource's name.
+    pub name: Name,
+    /// The revision that last changed the resource.
+    pub revision: Revision,
+    /// The parsed spec.
+    pub spec: AcmeIssuerSpec,
+    /// The type of new keys.
+    pub key_type: KeyType,
+    /// The name of the issuer that steps in for this one.
+    pub fallback: Option<Name>,
+    /// The settings for DNS-01.
+    pub dns: Option<DnsSettings>,
+    /// The ID of the account, which all issuers with the same CA and binding share.
+    pub account_id: String,
+}
+
+impl Issuer {
+    pub(in crate::table) fn new(
+        name: Name,
+        revision: Revision,
+        settings: IssuerSettings,
+    ) -> Issuer {
+        let spec = settings.spec;
+        let key_id = spec.binding.as_ref().map_or("", |binding| &binding.key_id);
+        Issuer {
+            name,
+            revision,
+            account_id: Digest::of_parts([spec.server.as_bytes(), key_id.as_bytes()]).to_string(),
+            spec,
+            key_type: settings.key_type,
+            fallback: settings.fallback,
+            dns: settings.dns,
+        }
+    }
+
+    /// Returns the reason why an order for `hosts` must fail, if that is known.
+    pub(in crate::table) fn obstacle(&self, hosts: &[impl AsRef<str>]) -> Option<String> {
+        let mut hosts = hosts.iter().map(AsRef::as_ref);
+        let lacks_dns = self.dns.is_none() && hosts.clone().any(|host| host.starts_with('*'));
+        hosts
+            .find_map(|host| unissuable(&self.spec.server, host))
+            .or_else(|| {
+                lacks_dns.then(|| format!("a wildcard needs `dns` in ACMEIssuer \"{}\"", self.name))
+            })
+    }
+
+    /// Returns the longest of `pauses` that delays an order for `hosts`. CAs exempt renewals from
+    /// the limit on a domain.
+    pub fn pause<'a>(
+        &self,
+        pauses: &'a [Pause],
+        hosts: &[String],
+        is_renewal: bool,
+    ) -> Option<&'a Pause> {
+        let has_domain = |domain: &String| {
+            let is_below = |host: &String| {
+                let rest = host.strip_suffix(domain.as_str());
+                rest.is_some_and(|rest| rest.ends_with('.'))
+            };
+            !is_renewal && hosts.iter().any(is_below)
+        };
+        let applies = |pause: &&Pause| {
+            pause.account == self.account_id
+                && pause.issuer.iter().all(|name| name == self.name.as_str())
+                && pause.domain.iter().all(has_domain)
+        };
+        pauses.iter().filter(applies).max_by_key(|it| it.until)
+    }
+}
