@@ -41,11 +41,11 @@ class Route53(Handler):
             threading.Timer(1, update, changes).start()
             return self.respond(200, b"<GetChangeResponse><ChangeInfo><Status>PENDING</Status></ChangeInfo></GetChangeResponse>")
         connection = http.client.HTTPConnection("127.0.0.1", 9004)
-        connection.request(self.command, self.path, sent, dict(self.headers))
+        connection.request(self.command, self.path.partition("?marker")[0], sent, dict(self.headers))
         response = connection.getresponse()
         text = response.read().decode()
         if response.status == 200 and url.path.endswith("/hostedzone"):
-            zones = re.findall("<HostedZone>.*?</HostedZone>", text, re.S)
+            zones = re.findall("<HostedZone>.*?</HostedZone>", text, re.DOTALL)
             first = int(dict(parse_qsl(url.query)).get("marker", 0))
             marker = f"<NextMarker>{first + 1}</NextMarker>" * (first + 1 < len(zones))
             text = f"<ListHostedZonesResponse><HostedZones>{''.join(zones[first : first + 1])}</HostedZones>{marker}</ListHostedZonesResponse>"
