@@ -41,8 +41,9 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             };
             let result: AccountReplacementResult = client.ask("/v1/acme-accounts", &body).await?;
             out(format!(
-                "the account of {issuer} is removed, and the next order creates a new one (orders \
-                 requested: {}); `raftgate get certificates` shows its URL for CAA records",
+                "the next order creates a new account for {} (orders requested: {}); `raftgate get \
+                 certificates` shows its URL for CAA records",
+                result.issuers.join(", "),
                 result.orders
             ));
             Ok(())
@@ -119,9 +120,9 @@ async fn set(
     let mut spec =
         json!({"certificate": read("--cert", chain)?, "privateKey": read("--key", private_key)?});
     // A renewal keeps the stored `default` setting unless the flag is given.
-    let was_default = find(client, "certificates", name)
-        .await?
-        .is_some_and(|stored| stored.spec["default"] == true);
+    let stored = find(client, "certificates", name).await?;
+    let stored = stored.map(|it| it.spec).unwrap_or_default();
+    let was_default = stored["default"] == true;
     if default.unwrap_or(was_default) {
         spec["default"] = json!(true);
     }
@@ -135,6 +136,12 @@ async fn set(
         "/v1/transactions"
     };
     let outcome = client.write(Method::POST, path, &body).await;
+    if outcome.is_ok() && stored.get("acme").is_some() {
+        warning(&format!(
+            "Certificate {name} no longer has `acme`, so it is not renewed; to serve the upload only \
+             until the CA has issued, add `acme` again with `raftgate apply`"
+        ));
+    }
     print_written(
         &in_flags(
             outcome,

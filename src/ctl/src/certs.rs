@@ -9,13 +9,15 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, chown};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use anyhow::{Context as _, bail, ensure};
 
 use super::arguments::{CertsArguments, CertsCommand, RenewArguments};
 use super::print::{STRONG, out, styled, warning};
+use crate::model::Timestamp;
 use crate::tls::{Authority, AuthorityError, Issued, Subject};
 
 /// Owner-only permissions for private keys.
@@ -147,7 +149,7 @@ fn load_authority(dir: &Path) -> anyhow::Result<Authority> {
         let text = fs::read_to_string(path).map(zeroize::Zeroizing::new);
         text.with_context(|| {
             format!(
-                "file {}: create it with `raftgate certs ca`, or set its directory with --dir",
+                "file {}: set the CA's directory with --dir, or create it with `raftgate certs ca`",
                 path.display()
             )
         })
@@ -159,6 +161,12 @@ fn load_authority(dir: &Path) -> anyhow::Result<Authority> {
 /// Renews the certificates in a directory. Nothing is written if one of them cannot be read.
 pub(super) fn renew(RenewArguments { dir, days }: &RenewArguments) -> anyhow::Result<()> {
     let authority = load_authority(dir)?;
+    let validity = authority.validity();
+    let now = Timestamp::of(SystemTime::now()).seconds();
+    ensure!(
+        validity.is_none_or(|it| it.ends_at > now),
+        "the CA has expired; see docs/tls.md to replace it"
+    );
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("directory {}", dir.display()))? {
         let file = entry?.file_name();
@@ -168,9 +176,16 @@ pub(super) fn renew(RenewArguments { dir, days }: &RenewArguments) -> anyhow::Re
     }
     names.sort();
     let mut renewed = Vec::new();
-    for pair in names.iter().map(|name| Pair::new(dir, name)) {
+    for name in &names {
+        let pair = Pair::new(dir, name);
         let path = pair.certificate.display().to_string();
         let old = fs::read_to_string(&pair.certificate).with_context(|| format!("file {path}"))?;
+        if !is_own_name(name) || old.matches("-----BEGIN").count() > 1 || pair.key.is_dir() {
+            warning(&format!(
+                "{path} is skipped, because `raftgate certs` has not written it in this form"
+            ));
+            continue;
+        }
         let issued = authority.renew(&old, *days).map_err(|error| match error {
             AuthorityError::Damaged(cause) => anyhow::Error::from(cause),
             other => other.into(),
@@ -188,10 +203,11 @@ pub(super) fn renew(RenewArguments { dir, days }: &RenewArguments) -> anyhow::Re
         dir.display()
     );
     for (pair, issued) in &renewed {
-        pair.write(issued)?;
+        replace(&pair.key, &issued.key, KEY_MODE)?;
+        replace(&pair.certificate, &issued.certificate, PUBLIC_MODE)?;
         pair.print_summary(issued);
     }
-    if let Some(ca) = authority.validity()
+    if let Some(ca) = validity
         && renewed
             .iter()
             .any(|(_, it)| it.validity.ends_at > ca.ends_at)
@@ -202,6 +218,29 @@ pub(super) fn renew(RenewArguments { dir, days }: &RenewArguments) -> anyhow::Re
     }
     out("Replace the files on each node and client. A running node reloads them automatically.");
     Ok(())
+}
+
+/// Returns true for the file names that the `certs` commands choose. Others may be backups.
+fn is_own_name(name: &str) -> bool {
+    let id = name.strip_prefix("node");
+    name == "proxy" || name.starts_with("client-") || id.is_some_and(|it| it.parse::<u64>().is_ok())
+}
+
+/// Replaces the target of `path` and keeps its owner and mode, so that a node can still read it.
+fn replace(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+    let Ok(target) = fs::canonicalize(path) else {
+        return write(path, text.as_bytes(), mode);
+    };
+    let mut prepared = target.clone().into_os_string();
+    prepared.push(".renewed");
+    write(prepared.as_ref(), text.as_bytes(), KEY_MODE)?;
+    let replaced = fs::metadata(&target).and_then(|old| {
+        chown(&prepared, Some(old.uid()), Some(old.gid()))?;
+        fs::set_permissions(&prepared, old.permissions())?;
+        fs::rename(&prepared, &target)
+    });
+    let replaced = replaced.inspect_err(|_| drop(fs::remove_file(&prepared)));
+    replaced.with_context(|| format!("file {}", path.display()))
 }
 
 /// Returns instructions for configuring a node with its certificate.

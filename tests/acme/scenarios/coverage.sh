@@ -18,6 +18,7 @@ fault '{"path": "/", "status": 502}'
 first=$(serial shop.n1.test)
 until is_renewed shop.n1.test "$first"; do serial shop.n1.test > /dev/null; sleep 0.2; done
 prints 'the fallback spare: its certificate is served' state ca:shop.n1.test note
+prints 'lacks a working second CA' raftgate status
 rm fault
 
 # Hosts wait for the wildcard that is being ordered.

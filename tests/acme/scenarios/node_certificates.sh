@@ -18,7 +18,12 @@ for n in 1 2 3; do
         echo
     done > responses$n 2>&1 &
 done
+cp certs/node1.pem certs/node1-backup.pem
+chown nobody certs/node2-key.pem
+mv certs/node3.pem linked.pem && ln -s ../linked.pem certs/node3.pem
 raftgate certs renew
+cmp certs/node1-backup.pem old/node1.pem
+test "$(stat -c %U certs/node2-key.pem)" = nobody -a -L certs/node3.pem
 for file in old/node?.pem old/client-tester.pem; do
     identity() { openssl x509 -in "$1" -noout -subject -ext subjectAltName,extendedKeyUsage; }
     test "$(identity "$file")" = "$(identity "certs/${file#old/}")"

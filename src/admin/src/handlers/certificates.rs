@@ -106,11 +106,18 @@ pub(crate) async fn replace_account(
             "ACMEIssuer {name:?} does not exist; see `raftgate get issuers`"
         ))
     })?;
+    let sharing = table
+        .acme_issuers()
+        .filter(|it| it.account_id == account_id);
+    let issuers = sharing.map(|it| it.name.to_string()).collect();
     let mut documents = vec![Account::remove(&account_id)];
     let ids = offload(usize::MAX, move || Ok(to_order_again(&table, &account_id))).await?;
     documents.extend(ids.iter().map(|id| RenewalRequest {}.put(id)));
     write(&shared, &call, documents).await?;
-    let body = api::AccountReplacementResult { orders: ids.len() };
+    let body = api::AccountReplacementResult {
+        orders: ids.len(),
+        issuers,
+    };
     Ok(json_at(StatusCode::ACCEPTED, state.revision(), &body))
 }
 
@@ -299,20 +306,26 @@ fn automatic(table: &Snapshot, wanted: &Wanted, limits: &Limits<'_>) -> Certific
     item
 }
 
+/// Returns the reason why the fallback cannot step in, or its result if it has.
+pub(super) fn fallback_note(table: &Snapshot, wanted: &Wanted) -> Option<String> {
+    let name = table.acme_issuer(&wanted.issuer_name)?.fallback.as_ref()?;
+    let text = match table.fallback_source(wanted)? {
+        Err(reason) => reason,
+        Ok((_, id)) => {
+            let schedule = Schedule::read(table.status(), &id)?;
+            let expiry = Timestamp::of_seconds(table.certificate_of(wanted)?.not_after);
+            let is_served = schedule.validity.is_some_and(|(_, end)| end == expiry);
+            let served = is_served.then(|| "its certificate is served".to_owned());
+            schedule.message.or(served)?
+        }
+    };
+    Some(format!("the fallback {name}: {text}"))
+}
+
 fn note(table: &Snapshot, wanted: &Wanted) -> Option<String> {
     let former = table.former_ca_of(wanted).map(|server| {
         format!("the certificate is from the former CA {server}, which clients may not trust")
     });
-    let of_fallback = || {
-        let (issuer, id) = table.fallback_source(wanted)?;
-        let schedule = Schedule::read(table.status(), &id)?;
-        let expiry = Timestamp::of_seconds(table.certificate_of(wanted)?.not_after);
-        let is_served = schedule.validity.is_some_and(|(_, end)| end == expiry);
-        let text = schedule
-            .message
-            .or(is_served.then(|| "its certificate is served".to_owned()))?;
-        Some(format!("the fallback {}: {text}", issuer.name))
-    };
     let of_order = || {
         let ordered = ordered_hosts(&wanted.hosts);
         let omitted = wanted.hosts.iter().filter(|it| !ordered.contains(it));
@@ -320,7 +333,9 @@ fn note(table: &Snapshot, wanted: &Wanted) -> Option<String> {
         (ordered != wanted.hosts)
             .then(|| format!("the order omits {omitted}, which its wildcard covers"))
     };
-    former.or_else(of_fallback).or_else(of_order)
+    former
+        .or_else(|| fallback_note(table, wanted))
+        .or_else(of_order)
 }
 
 /// Returns the state of a certificate that this node can serve.

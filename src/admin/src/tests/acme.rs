@@ -182,6 +182,39 @@ async fn a_certificate_from_a_former_ca_is_a_problem() {
 }
 
 #[tokio::test]
+async fn a_fallback_that_cannot_help_is_a_problem() {
+    let api = Api::with_keys(&[1]);
+    raise(&api, FEATURE_LEVEL_MAX);
+    let dns = json!({"webhook": {"url": "https://dns.example"}});
+    api.put(
+        "/v1/acmeissuers/other",
+        &issuer(json!({"server": "https://other.example/"})),
+    )
+    .await;
+    api.put(
+        "/v1/certificates/a",
+        &json!({"acme": {"issuer": "ca", "hosts": ["*.example"]}}),
+    )
+    .await;
+    for (name, reason) in [
+        ("ca", "it has the same"),
+        ("gone", "it does not exist"),
+        ("other", "a wildcard needs"),
+    ] {
+        api.put(
+            "/v1/acmeissuers/ca",
+            &issuer(json!({"dns": dns, "fallback": name})),
+        )
+        .await;
+        let report = report(&api).await;
+        assert!(
+            report.contains(&format!("the fallback {name}: {reason}")),
+            "{report}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_public_ca_gets_no_order_for_a_private_name() {
     let api = Api::with_keys(&[1]);
     raise(&api, FEATURE_LEVEL_MAX);

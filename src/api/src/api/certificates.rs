@@ -42,6 +42,8 @@ pub struct AccountReplacement {
 pub struct AccountReplacementResult {
     /// The number of certificates that are ordered now. The first order creates the account.
     pub orders: usize,
+    /// The issuers that share the account.
+    pub issuers: Vec<String>,
 }
 
 /// A `Certificate`, or the certificate that an `ACMEIssuer` obtains for the host of a route.

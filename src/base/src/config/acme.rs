@@ -70,7 +70,8 @@ pub(super) fn resolve(file: AcmeFile) -> Checked<AcmeConfig> {
         return Err(ConfigError::key("acme.no_proxy", "needs `acme.proxy`"));
     }
     let proxy = file.proxy.map(|url| {
-        let problem = "must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT";
+        let problem =
+            "must be http://HOST:PORT, with an optional user name and password as in any URL";
         proxy(url.trim()).ok_or_else(|| ConfigError::key("acme.proxy", problem))
     });
     Ok(AcmeConfig {

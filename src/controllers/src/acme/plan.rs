@@ -142,7 +142,7 @@ impl<'a> Pass<'a> {
             candidates.push((at, work));
             if is_in_trouble
                 && nears_expiry
-                && let Some(source) = self.table.fallback_source(&wanted)
+                && let Some(Ok(source)) = self.table.fallback_source(&wanted)
             {
                 candidates.push(self.next_work(source, &wanted, is_renewal));
             }

@@ -16,7 +16,7 @@ pub enum CertificateCommand {
         /// The name of a Certificate with `acme`, or the host of a route
         name: String,
     },
-    /// Replace an issuer's account at its CA, and order its failed certificates again
+    /// Replace an issuer's account at its CA, and order its failed certificates, or else the next one
     ReplaceAccount {
         /// The name of the ACMEIssuer
         issuer: String,

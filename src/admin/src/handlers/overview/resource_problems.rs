@@ -12,6 +12,7 @@ use super::report::{Exclusions, NodeReport, endpoint_count};
 use crate::Shared;
 use crate::access::Principal;
 use crate::api::Alert;
+use crate::handlers::certificates::fallback_note;
 use crate::model::kinds::columns::joined;
 use crate::model::schema::walk::references_in;
 use crate::model::{Kind, Name, NodeId, ResourceKey, Revision, State, Timestamp};
@@ -260,7 +261,24 @@ pub(super) fn of_certificates(state: &State, table: &Snapshot) -> Vec<Alert> {
                 Some(alert.about(Kind::Certificate, name.as_str()))
             })
         });
-    manual.chain(not_renewed).collect()
+    let of_fallbacks = wanted
+        .iter()
+        .filter(|it| it.source.is_ok())
+        .filter_map(|wanted| {
+            let detail = format!(
+                "For certificate {}, {}.",
+                wanted.name,
+                fallback_note(table, wanted)?
+            );
+            let text = format!(
+                "ACMEIssuer {} lacks a working second CA",
+                wanted.issuer_name
+            );
+            let alert = Rule::CertificateNotRenewed.warning(text, detail);
+            Some(alert.about(Kind::AcmeIssuer, wanted.issuer_name.as_str()))
+        });
+    let of_fallbacks = of_fallbacks.unique_by(|alert| alert.text.clone());
+    manual.chain(not_renewed).chain(of_fallbacks).collect()
 }
 
 fn expiring(rule: Rule, name: &Name, certificate: &Certificate, days: u64) -> Option<Alert> {

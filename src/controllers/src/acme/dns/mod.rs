@@ -309,7 +309,8 @@ impl<'a> Solver<'a> {
         };
         let describe = |error| {
             Failure::interrupted(format!(
-                "cannot update the zone {zone} at {server}: {error}"
+                "cannot update {} in the zone {zone} at {server}: {error}",
+                record.name
             ))
         };
         exchange.await.map(drop).map_err(describe)

@@ -23,7 +23,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     aliases: &["issuer", "issuers"],
     doc: "A certificate authority from which the cluster obtains and renews certificates.",
     since: ACME_LEVEL,
-    if_deleted: Some("they are not renewed"),
+    if_deleted: Some("they cannot order certificates from it"),
     is_delegable: false,
     columns: &[
         Column::new("SERVER", |spec| {

@@ -60,11 +60,19 @@ impl Snapshot {
             .collect()
     }
 
-    /// Returns the source that steps in if the issuer of `wanted` fails.
+    /// Returns the source that steps in if the issuer of `wanted` fails, or the reason why it
+    /// cannot. Returns `None` if the issuer has no `fallback`.
     #[doc(hidden)]
-    pub fn fallback_source(&self, wanted: &Wanted) -> Option<Source> {
+    pub fn fallback_source(&self, wanted: &Wanted) -> Option<Result<Source, String>> {
         let issuer = self.acme.issuers.get(&wanted.issuer_name)?;
-        source(self.acme.fallback_of(issuer)?, &wanted.hosts).ok()
+        let exists = self.acme.issuers.contains_key(issuer.fallback.as_ref()?);
+        Some(match self.acme.fallback_of(issuer) {
+            Some(fallback) => source(fallback, &wanted.hosts),
+            None if exists => {
+                Err("it has the same `server`; name an issuer of another CA".to_owned())
+            }
+            None => Err("it does not exist".to_owned()),
+        })
     }
 
     /// Returns the certificate that expires first among those that serve the hosts of `wanted`, or
