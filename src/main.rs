@@ -12,7 +12,7 @@ use raftgate::ctl::{
 };
 use raftgate::server::Recovery;
 use raftgate::{admin, observe, server};
-use raftgate_base::config::{AcmeConfig, Configuration};
+use raftgate_base::config::{Configuration, LaterSections};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -59,10 +59,10 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
     let path = arguments.node.config.clone();
     let overrides = arguments.overrides();
     let is_standalone = NodeConfig::is_absent(path.as_deref(), &overrides);
-    let (latest_acme, acme) = tokio::sync::watch::channel(AcmeConfig::default());
+    let (sender, later) = tokio::sync::watch::channel(LaterSections::default());
     let reread = Arc::new(move || {
         let configuration = Configuration::load(path.as_deref(), overrides.clone())?;
-        latest_acme.send_replace(configuration.acme);
+        sender.send_replace(configuration.later);
         Ok(configuration.node)
     });
     let config = reread()?;
@@ -95,7 +95,7 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
                 () = stdin_closed => {}
             }
         };
-        server::run_program(config, acme, reread, shutdown, announce).await
+        server::run_program(config, later, reread, shutdown, announce).await
     });
     // Limit the wait, because a task that is blocked on a stuck disk may never finish.
     runtime.shutdown_timeout(STOP_TIMEOUT);

@@ -13,6 +13,13 @@ within() {
     done
 }
 
+# Usage: prints TEXT COMMAND...
+prints() {
+    local text
+    text=$("${@:2}" 2>&1) || true
+    grep -qF -- "$1" <<< "$text" || { echo "expected \"$1\" from ${*:2}: $text"; return 1; }
+}
+
 # Usage: write_node N. Nodes 1 to $FOUNDERS found the cluster, and the others join it, with EPHEMERAL=1 without an ID.
 # $TOP_KEYS, $CLUSTER_KEYS, $ADMIN_KEYS and $LISTENER_KEYS are added to their tables. $NODE_HOST replaces the node's address.
 write_node() {

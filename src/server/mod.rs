@@ -47,7 +47,7 @@ use raftgate_admin::{
     self as admin, AdminState, AuditFile, Callers, Phase, Secured, ServingOptions,
 };
 use raftgate_base::config::{
-    AcmeConfig, ConfigError, ListenerConfig, NodeConfig, OnStorageFailure,
+    AcmeConfig, ConfigError, LaterSections, ListenerConfig, NodeConfig, OnStorageFailure,
 };
 use raftgate_base::descriptors;
 use raftgate_base::limits::Limits;
@@ -114,15 +114,15 @@ pub async fn run_announced(
     shutdown: impl Future<Output = ()>,
     announce: impl FnOnce(&NodeConfig),
 ) -> Result<(), ServerError> {
-    let (_, acme) = watch::channel(AcmeConfig::default());
-    run_program(config, acme, reread, shutdown, announce).await
+    let (_, later) = watch::channel(LaterSections::default());
+    run_program(config, later, reread, shutdown, announce).await
 }
 
-/// Like [`run_announced`], with the latest `acme` section, which [`NodeConfig`] lacks.
+/// Like [`run_announced`], with the sections that `reread` has last read, but cannot return.
 #[doc(hidden)]
 pub async fn run_program(
     config: NodeConfig,
-    acme: watch::Receiver<AcmeConfig>,
+    later: watch::Receiver<LaterSections>,
     reread: Reread,
     shutdown: impl Future<Output = ()>,
     announce: impl FnOnce(&NodeConfig),
@@ -131,7 +131,7 @@ pub async fn run_program(
     let mut hangups = signals::hangups()?;
     let rotations = signals::Rotations::new()?;
     let mut shutdown = pin!(shutdown);
-    let Some(mut server) = Server::start(config, acme, &mut shutdown).await? else {
+    let Some(mut server) = Server::start(config, later, &mut shutdown).await? else {
         return Ok(());
     };
     server.sinks.reopen_on(rotations);
@@ -167,6 +167,9 @@ fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
 /// A node whose admin API and Raft are running. Its proxy starts once there is a table.
 struct Server {
     config: NodeConfig,
+    /// The later sections as last read, which a refused reload does not apply.
+    later: watch::Receiver<LaterSections>,
+    acme: watch::Sender<AcmeConfig>,
     node: Node,
     live: Arc<Live>,
     metrics: Metrics,
@@ -199,7 +202,7 @@ impl Server {
     /// Returns `None` if `shutdown` completes while the node is waiting for its address.
     async fn start(
         config: NodeConfig,
-        acme: watch::Receiver<AcmeConfig>,
+        later: watch::Receiver<LaterSections>,
         shutdown: impl Future<Output = ()>,
     ) -> Result<Option<Server>, ServerError> {
         let metrics = Metrics::new();
@@ -275,7 +278,8 @@ impl Server {
             metrics: metrics.clone(),
         };
         let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
-        let controllers = start_controllers(&node, &live, &metrics, acme)?;
+        let acme = watch::Sender::new(later.borrow().acme.clone());
+        let controllers = start_controllers(&node, &live, &metrics, acme.subscribe())?;
         tasks.spawn(series::maintain(
             node.clone(),
             Arc::clone(&live),
@@ -283,6 +287,7 @@ impl Server {
         ));
         let phase = watch::Sender::new(Phase::Starting);
         let endpoints = Arc::new(EndpointRegistry::new());
+        reload::apply_local(&later.borrow().local, &live, &endpoints);
         let issuer_keys = Arc::new(IssuerKeys::default());
         if let Some(source) = callers.oidc_keys() {
             issuer_keys.pin(source.clone());
@@ -326,6 +331,8 @@ impl Server {
         let proxy = None;
         Ok(Some(Server {
             config,
+            later,
+            acme,
             node,
             live,
             metrics,

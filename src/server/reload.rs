@@ -1,4 +1,4 @@
-//! Updates the listeners and the admin tokens from the configuration on SIGHUP.
+//! Updates the listeners, the admin tokens, `[files]` and `[acme]` from the configuration on SIGHUP.
 //!
 //! The steps that can fail (reading, validating, binding) come first, so that an error changes
 //! nothing. Then new listeners start, changed listeners apply their options to new connections, and
@@ -12,9 +12,11 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use raftgate_base::config::{ConfigError, NodeConfig};
+use raftgate_base::config::{ConfigError, LocalConfig, NodeConfig};
 use raftgate_model::Timestamp;
 use raftgate_proxy::BoundListener;
+use raftgate_table::table::Live;
+use raftgate_upstream::upstream::EndpointRegistry;
 use thiserror::Error;
 use tokio::task;
 use tracing::{error, info, warn};
@@ -40,6 +42,12 @@ enum ReloadError {
     /// The task that reads the configuration panicked.
     #[error("failed to read the configuration: {0}")]
     Read(#[from] task::JoinError),
+}
+
+/// Passes the node's directories and sockets to the proxy.
+pub(super) fn apply_local(local: &LocalConfig, live: &Live, endpoints: &EndpointRegistry) {
+    endpoints.allow_sockets(local.sockets.clone());
+    live.set_local_config(local.clone());
 }
 
 impl Server {
@@ -120,6 +128,9 @@ impl Server {
                 self.listeners.extend(added);
             }
         }
+        let later = self.later.borrow().clone();
+        apply_local(&later.local, &self.live, &self.endpoints);
+        self.acme.send_replace(later.acme);
         self.sites = sites;
         self.addresses.listeners = by_name(&self.sites);
         self.admin_listeners

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::CommandFactory as _;
 use raftgate_ctl::Arguments;
 use raftgate_model::Kind;
+use raftgate_model::schema::respell::respelled;
 use raftgate_model::schema::walk::secrets;
 use raftgate_testing::in_repository;
 use serde_json::Value;
@@ -279,6 +280,7 @@ fn examples_parse() {
                         *secret = "x".repeat(32).into();
                     }
                 }
+                let spec = respelled(kind.info().spec(), &spec).unwrap_or(spec);
                 let errors = (kind.info().validate)(&spec).err();
                 let errors = errors.filter(|_| !is_elided);
                 assert!(errors.is_none(), "{}:{line}: {errors:?}", page.display());

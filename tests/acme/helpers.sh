@@ -9,13 +9,6 @@ FRONT=https://127.0.0.1:14001/dir
 KEY=c2VjcmV0IG9mIHRoZSB6b25lIGZvciB0aGUgdGVzdHM=
 . "$HERE/../cluster.sh"
 
-# Usage: prints TEXT COMMAND...
-prints() {
-    local text
-    text=$("${@:2}" 2>&1) || true
-    grep -qF -- "$1" <<< "$text" || { echo "expected \"$1\" from ${*:2}: $text"; return 1; }
-}
-
 start_dns() {
     for zone in test delegated; do
         printf '$TTL 1\n@ SOA ns.test. ns.test. 1 60 60 600 1\n@ NS ns.test.\n' > $zone.zone

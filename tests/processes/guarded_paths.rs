@@ -27,7 +27,10 @@ async fn get(address: &str, path: &str) -> Option<String> {
 }
 
 async fn cluster_with_pages() -> Cluster {
-    let cluster = Cluster::start_single("escaped_slashes = \"keep\"\n").await;
+    let cluster = Cluster::start_single(
+        "escaped_slashes = \"keep\"\n[[listener]]\nname = \"plain\"\naddress = \"127.0.0.1:0\"\n",
+    )
+    .await;
     cluster.write("site/ROOT/admin/x.txt", "protected page");
     cluster.write("site/ROOT/public/y.txt", "open page");
     cluster
@@ -77,10 +80,17 @@ async fn check(cluster: &Cluster, server: &str, known: &str) {
         "admin%3B",
         "admin/",
     ];
-    for rules in [
+    let addresses = std::fs::read(cluster.nodes[0].data_dir().join("addresses.json")).unwrap();
+    let addresses: serde_json::Value = serde_json::from_slice(&addresses).unwrap();
+    let without_setting = addresses["listeners"]["plain"].as_str().unwrap();
+    let tables = [
         [guarded("/"), open("/public")],
         [open("/"), guarded("/admin")],
-    ] {
+    ];
+    for (mut rules, is_preserved) in iproduct!(tables, [true, false]) {
+        for rule in &mut rules {
+            rule["preservePath"] = is_preserved.into();
+        }
         cluster
             .put(0, "/v1/routes/r", &json!({"rules": rules}))
             .await;
@@ -93,8 +103,10 @@ async fn check(cluster: &Cluster, server: &str, known: &str) {
         for (start, name, end) in
             iproduct!(starts, names, ["/x.txt", "/x.txt/", "%2Fx.txt", "/x.txt;v"])
         {
-            let response = get(&proxy, &format!("{start}{name}{end}")).await.unwrap();
-            assert!(!response.contains("protected page"), "{start}{name}{end}");
+            for proxy in [&proxy, without_setting] {
+                let response = get(proxy, &format!("{start}{name}{end}")).await.unwrap();
+                assert!(!response.contains("protected page"), "{start}{name}{end}");
+            }
         }
     }
     assert!(

@@ -105,7 +105,7 @@ pub(super) async fn print_endpoints(client: &Client, name: &str) -> anyhow::Resu
         return Ok(false);
     };
     if service.endpoints.is_empty() {
-        out("no endpoints");
+        out(service.files.as_deref().unwrap_or("no endpoints"));
     }
     if let Some(problem) = &service.discovery_problem {
         out(format!(

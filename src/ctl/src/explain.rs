@@ -242,7 +242,11 @@ fn service_line(service: &ReferencedService, share: &str) -> String {
         );
     }
     let endpoints = match service.endpoints.as_deref() {
-        None | Some([]) => "no endpoints".to_owned(),
+        None | Some([]) => service
+            .files
+            .as_deref()
+            .unwrap_or("no endpoints")
+            .to_owned(),
         Some(endpoints) => endpoints.iter().map(endpoint_summary).join(", "),
     };
     let protocol = match service.protocol.as_deref() {

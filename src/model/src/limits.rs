@@ -29,11 +29,15 @@ use std::time::Duration;
 /// | 18 | ephemeral nodes; learners exchange status and counts with one voter |
 /// | 19 | a scope's `limits`; an account's `subjectPatterns` and `selectable`; a share of the history for each team; session cookies that are named after their match; replicated slow starts |
 /// | 20 | an issuer's `keyType`, `fallback`, `dns.cloudflare`, `dns.route53` and `dns.followAliases` |
+/// | 21 | a service's `files`, `hostHeader` and Unix sockets; a rule's `timeouts.idle` and `preservePath`; `QueryModifier`; `cookies` and `location` in a response modifier; header modifiers in a policy |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    21
+    22
 } else {
-    20
+    21
 };
+
+/// The feature level required for files, Unix sockets, and the other settings that replace nginx.
+pub const APPLICATIONS_LEVEL: u32 = 21;
 
 /// The feature level required for an issuer's key type and fallback, and for DNS providers.
 pub const PROVIDERS_LEVEL: u32 = 20;

@@ -11,6 +11,7 @@
 use std::borrow::Cow;
 
 use http::Method;
+use percent_encoding::percent_decode_str;
 use thiserror::Error;
 
 /// How an escaped `/` or `\` is handled. Backends disagree on whether these separate path elements.
@@ -119,6 +120,61 @@ pub fn normalize(path: &str, slashes: EscapedSlashes) -> Result<Cow<'_, str>, Pa
         }
     }
     Ok(Cow::Owned(normal))
+}
+
+/// The reason why a rule with `preservePath` refuses a path for which [`has_dot_segment`] is true.
+pub const PRESERVED_DOTS: &str =
+    "the path has a dot segment, which a rule with preservePath refuses";
+
+/// Returns true if a backend could read a part of `path` as `.` or `..`.
+pub fn has_dot_segment(path: &str) -> bool {
+    let decoded = percent_decode_str(path).decode_utf8_lossy();
+    let mut segments = decoded.split(['/', '\\']);
+    segments.any(|segment| matches!(segment.split(';').next(), Some("." | "..")))
+}
+
+/// The reason why a path with an escaped slash or a backslash is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SlashRefusal {
+    /// The listener refuses all of them.
+    Listener,
+    /// The path has a backslash.
+    Backslash,
+    /// The decoded path has a dot segment.
+    DotSegment,
+    /// The decoded path belongs to another route, service or guard.
+    Elsewhere,
+}
+
+impl SlashRefusal {
+    /// Returns the text for the client, which names the cause and the setting.
+    pub fn detail(self) -> &'static str {
+        match self {
+            SlashRefusal::Listener => {
+                "the path has an escaped slash or a backslash, and the listener has escaped_slashes = refuse"
+            }
+            SlashRefusal::Backslash => {
+                "the path has a backslash, which needs escaped_slashes = keep"
+            }
+            SlashRefusal::DotSegment => {
+                "with %2F decoded, the path has a dot segment, which needs escaped_slashes = keep"
+            }
+            SlashRefusal::Elsewhere => {
+                "with %2F decoded, the path reaches another route, service or guard, which needs \
+                 escaped_slashes = keep"
+            }
+        }
+    }
+}
+
+/// Checks a path that was normalised with [`EscapedSlashes::Keep`] for a listener without that
+/// setting. The table must still check where the decoded path leads.
+pub fn check_slashes(normal: &str) -> Result<(), SlashRefusal> {
+    match normal {
+        _ if normal.contains("%5C") => Err(SlashRefusal::Backslash),
+        _ if has_dot_segment(normal) => Err(SlashRefusal::DotSegment),
+        _ => Ok(()),
+    }
 }
 
 /// Returns true if a path is definitely normalised: it contains no escapes, needs no escaping, and

@@ -21,6 +21,7 @@
 
 mod connection;
 mod exchange;
+mod files;
 mod framing;
 mod listener;
 mod message;

@@ -14,12 +14,14 @@ use super::reads::only_local;
 use super::target::Segments;
 use crate::Shared;
 use crate::api;
-use crate::model::spec::{Endpoint, Instance, InstanceStatus};
+use crate::model::spec::{Endpoint, Fallback, Instance, InstanceStatus};
 use crate::model::{Kind, Name, Revision, State as Resources};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now, system_time, time};
-use crate::table::{Service, has_instances, instances_of, missing_instances, registrations_of};
+use crate::table::{
+    Service, Snapshot, has_instances, instances_of, missing_instances, registrations_of,
+};
 use crate::upstream::{EndpointStatus, Exclusion};
 
 /// `GET /v1/services/{service}/endpoints?nodes=`
@@ -98,6 +100,7 @@ pub(super) fn view(
         }
     };
     let body = api::ServiceEndpoints {
+        files: files(&table, &found.id.name),
         service,
         node_id: shared.admin.cluster.status().node_id,
         at: time(now()),
@@ -108,6 +111,17 @@ pub(super) fn view(
         panic: is_panic(found, &statuses),
     };
     Ok((table.revision, body))
+}
+
+/// Describes the directory and the fallback of a service with `files`.
+pub(super) fn files(table: &Snapshot, service: &Name) -> Option<String> {
+    let files = table.service_options(service)?.files.as_ref()?;
+    let fallback = match &files.fallback {
+        Some(Fallback::File(path)) => format!(", or else /{path}"),
+        Some(Fallback::Service(name)) => format!(", or else service {name}"),
+        None => String::new(),
+    };
+    Some(format!("files in {}/{}{fallback}", files.root, files.path))
 }
 
 /// Explains why a service has no endpoints from its registry. If the state contains no instances,

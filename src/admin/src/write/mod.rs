@@ -19,6 +19,7 @@ pub(super) mod admission;
 pub(super) mod content;
 #[cfg(test)]
 mod corpus;
+mod fallbacks;
 mod first_reports;
 pub(super) mod growth;
 pub(super) mod offline;
@@ -257,7 +258,10 @@ pub(crate) async fn propose(
 ) -> Result<Outcome, Problem> {
     call.trail.proposal(&body);
     let cluster = &shared.admin.cluster;
-    let command = command(call, body, cluster.state().feature_level());
+    let state = cluster.state();
+    fallbacks::check(&state, &body)?;
+    let command = command(call, body, state.feature_level());
+    drop(state);
     let _turn = growth::admit(shared, call, &command).await?;
     let outcome = cluster.propose(command, call.deadline).await;
     let outcome = outcome.map_err(|error| not_proposed(&error))?;
@@ -318,11 +322,9 @@ pub(crate) async fn dry_run(
         .iter()
         .map(crate::model::Operation::byte_count)
         .sum();
-    let command = command(
-        call,
-        CommandBody::Transaction(transaction),
-        state.feature_level(),
-    );
+    let body = CommandBody::Transaction(transaction);
+    fallbacks::check(&state, &body)?;
+    let command = command(call, body, state.feature_level());
     if let Some(reason) = command.body.refused_at(state.feature_level()) {
         return Err(Problem::conflict(reason));
     }

@@ -21,6 +21,9 @@ pub struct ServiceEndpoints {
     pub endpoints_version: u64,
     /// The reason why the service has no endpoints from its registry, if that is the case.
     pub discovery_problem: Option<String>,
+    /// The directory and the fallback, if the service has `files`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
     /// The endpoints. A hostname appears once for each of its IP addresses.
     pub endpoints: Vec<Endpoint>,
     /// The time until which the service's circuit breaker is open, or null if it is closed.

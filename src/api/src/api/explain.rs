@@ -169,6 +169,9 @@ pub struct ReferencedService {
     pub endpoints: Option<Vec<EndpointHealth>>,
     /// The service's protocol, or null if the service does not exist.
     pub protocol: Option<String>,
+    /// The directory and the fallback, if the service has `files`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
     /// The certificate that the gateway presents to the endpoints, if any.
     pub client_certificate: Option<ClientCertificate>,
     /// The time until which the service's circuit breaker is open, or null if it is closed.

@@ -35,6 +35,8 @@ pub(super) struct NodeFile {
     pub(super) secrets: SecretsFile,
     #[serde(default)]
     pub(super) acme: AcmeFile,
+    #[serde(default)]
+    pub(super) files: FilesFile,
     pub(super) on_storage_failure: Option<StorageFailureChoice>,
     pub(super) log: Option<String>,
 }
@@ -172,6 +174,13 @@ pub(super) struct AcmeFile {
     pub(super) no_proxy: Vec<String>,
     pub(super) cloudflare: BTreeMap<String, CredentialsFile>,
     pub(super) route53: BTreeMap<String, CredentialsFile>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct FilesFile {
+    pub(super) roots: BTreeMap<String, PathBuf>,
+    pub(super) sockets: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]

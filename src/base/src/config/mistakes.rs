@@ -9,7 +9,7 @@ use crate::model::spelling::suggestion;
 use crate::model::typography;
 
 /// The top-level sections.
-pub(super) const SECTIONS: [&str; 7] = [
+pub(super) const SECTIONS: [&str; 8] = [
     "cluster",
     "admin",
     "listener",
@@ -17,6 +17,7 @@ pub(super) const SECTIONS: [&str; 7] = [
     "tracing",
     "secrets",
     "acme",
+    "files",
 ];
 
 const ONE_LISTENER: &str = "a node can have several listeners, so each needs double brackets: \

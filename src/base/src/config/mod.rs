@@ -19,6 +19,7 @@ mod admin;
 mod differences;
 mod file;
 mod listener_tls;
+mod local;
 mod mistakes;
 mod service_links;
 mod source;
@@ -37,6 +38,7 @@ use thiserror::Error;
 
 pub use acme::{AcmeConfig, OutboundProxy, ProviderCredentials};
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
+pub use local::LocalConfig;
 pub use source::{Overrides, gives_key};
 
 pub use crate::model::path::EscapedSlashes;
@@ -88,8 +90,17 @@ pub struct NodeConfig {
 pub struct Configuration {
     /// The keys that the library's [`NodeConfig`] has.
     pub node: NodeConfig,
+    /// The other keys.
+    pub later: LaterSections,
+}
+
+/// The sections that [`NodeConfig`] lacks. A reload replaces all of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LaterSections {
     /// The `acme` section.
     pub acme: AcmeConfig,
+    /// The `files` section.
+    pub local: LocalConfig,
 }
 
 impl Configuration {
@@ -279,7 +290,8 @@ pub struct ListenerConfig {
     pub trusted_proxies: Vec<IpNet>,
     /// The grace period for in-flight requests at shutdown. Default 30 s.
     pub drain_timeout: Duration,
-    /// The handling of `%2F` and `%5C` in paths. Default `"refuse"`.
+    /// The handling of `%2F` and `%5C` in paths. Without the key it is `Refuse`, but the program
+    /// then forwards a `%2F` that is safe.
     pub escaped_slashes: EscapedSlashes,
     /// The maximum size of a request's headers, from 4 KiB to 1 MiB. Default 64 KiB.
     pub header_bytes_max: usize,

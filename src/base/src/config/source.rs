@@ -11,7 +11,9 @@ use toml::{Table, Value};
 
 use super::file::NodeFile;
 use super::mistakes::{self, SECTIONS};
-use super::{ConfigError, Configuration, NodeConfig, acme, service_links, validate};
+use super::{
+    ConfigError, Configuration, LaterSections, NodeConfig, acme, local, service_links, validate,
+};
 
 /// The prefix of all configuration variables.
 const PREFIX: &str = "RAFTGATE_";
@@ -153,7 +155,7 @@ fn merge(
             .map_err(|message| ConfigError::key(path.join("."), message))?;
         origins.remove(&key);
     }
-    resolve(root).map_err(|error| match error {
+    resolve(root, path).map_err(|error| match error {
         ConfigError::Key {
             key,
             message,
@@ -406,7 +408,7 @@ fn set_listener(root: &mut Table, path: &[String], value: Value) -> Result<Strin
     Ok(format!("listener[{index}].{}", key.join(".")))
 }
 
-fn resolve(root: Table) -> Result<Configuration, ConfigError> {
+fn resolve(root: Table, own_file: Option<&Path>) -> Result<Configuration, ConfigError> {
     let mut file: NodeFile =
         serde_path_to_error::deserialize(Value::Table(root)).map_err(|error| {
             let path = error.path().to_string();
@@ -424,8 +426,13 @@ fn resolve(root: Table) -> Result<Configuration, ConfigError> {
             };
             ConfigError::key(key, message)
         })?;
+    let acme = acme::resolve(std::mem::take(&mut file.acme))?;
+    let files = std::mem::take(&mut file.files);
+    let default_slashes = local::default_slashes(&file.listener);
+    let node = validate::resolve(file)?;
+    let local = local::resolve(files, &default_slashes, (&node, &acme), own_file)?;
     Ok(Configuration {
-        acme: acme::resolve(std::mem::take(&mut file.acme))?,
-        node: validate::resolve(file)?,
+        node,
+        later: LaterSections { acme, local },
     })
 }

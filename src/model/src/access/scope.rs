@@ -13,6 +13,7 @@ use thiserror::Error;
 use super::options::{ScopeOptions, add_fields};
 use super::spec::error;
 use crate::kinds::policy::networks::parse_network;
+use crate::kinds::service::options::{check_socket, relative, socket_path};
 use crate::path::{self, EscapedSlashes};
 use crate::schema::walk::{Visit, walk};
 use crate::schema::{Reach, Type};
@@ -36,7 +37,8 @@ pub struct Scope {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<String>,
     /// The resources of others to which it may refer, such as `Policy/login`. An entry such as
-    /// `Discovery/consul/orders` allows one name in a registry.
+    /// `Discovery/consul/orders` allows one name in a registry, `Files/www/shop` a directory,
+    /// and `Socket/run/shop.sock` a Unix socket.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub r#use: Vec<String>,
 }
@@ -202,7 +204,13 @@ impl Scope {
         match field.and_then(|field| field.reach) {
             None if field.is_some() => Err(unreadable()),
             None | Some(Reach::Harmless | Reach::MatchedHost | Reach::PastGuards) => Ok(()),
-            Some(Reach::Endpoint) => self.check_address(text),
+            Some(Reach::Endpoint) => match (text_of("root"), socket_path(text)) {
+                (Some(root), _) => self.check_directory(root, text_of("path").unwrap_or_default()),
+                (None, Some(path)) => {
+                    self.check_entry(&format!("Socket{path}"), |it, own| it == own)
+                }
+                (None, None) => self.check_address(text),
+            },
             Some(Reach::Cluster(effect)) => Err(ScopeError(format!(
                 "only an account without a scope may set this field, because {effect}"
             ))),
@@ -211,6 +219,20 @@ impl Scope {
                 text_of("service").unwrap_or(key.name.as_str()),
             ),
         }
+    }
+
+    fn check_directory(&self, root: &str, path: &str) -> Checked {
+        let path = relative(path).map_err(|_| unreadable())?;
+        self.check_entry(
+            format!("Files/{root}/{path}").trim_end_matches('/'),
+            is_below,
+        )
+    }
+
+    /// Checks that `entry` is allowed by one of the scope's entries in `use`.
+    fn check_entry(&self, entry: &str, is_allowed: fn(&str, &str) -> bool) -> Checked {
+        let is_listed = self.r#use.iter().any(|own| is_allowed(entry, own));
+        require(is_listed, || format!("`scope.use` lacks {entry:?}"))
     }
 
     fn check_reference(&self, kind: Kind, name: &str, visit: &Visit<'_, '_>) -> Checked {
@@ -242,7 +264,12 @@ impl Scope {
                 shared.get_or_insert_with(|| name.to_owned());
             }
             let reach = visit.owner.and_then(|(field, _)| field.reach);
-            if reach == Some(Reach::PastGuards) || (refers_to(Kind::Policy) && self.owns(name)) {
+            // The routes to a team's service could change the requests that reach its fallback.
+            let is_fallback = kind == Kind::Service && refers_to(Kind::Service);
+            if is_fallback
+                || reach == Some(Reach::PastGuards)
+                || (refers_to(Kind::Policy) && self.owns(name))
+            {
                 change.get_or_insert_with(|| visit.pointer());
             }
         });
@@ -339,7 +366,19 @@ fn host_entry(text: &str) -> Result<String, String> {
 }
 
 fn use_entry(text: &str) -> Result<String, String> {
-    let expected = "must be KIND/NAME, such as \"Policy/login\", or Discovery/REGISTRY/NAME";
+    let expected = "must be KIND/NAME, such as \"Policy/login\", or Discovery/REGISTRY/NAME, Files/ROOT/PATH or Socket/PATH";
+    match text.split_once('/') {
+        Some((kind, path)) if kind.eq_ignore_ascii_case("files") => {
+            let path = relative(path)?;
+            Name::new(path.split('/').next().unwrap_or_default()).map_err(|it| it.to_string())?;
+            return Ok(format!("Files/{path}"));
+        }
+        Some((kind, path)) if kind.eq_ignore_ascii_case("socket") => {
+            let path = format!("/{}", path.trim_start_matches('/'));
+            return check_socket(&path).map(|()| format!("Socket{path}"));
+        }
+        _ => {}
+    }
     let mut parts = text.splitn(3, '/');
     let kind = parts.next().and_then(Kind::from_typed).ok_or(expected)?;
     let name = Name::new(parts.next().ok_or(expected)?).map_err(|error| error.to_string())?;

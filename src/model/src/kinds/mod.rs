@@ -89,11 +89,19 @@ pub struct KindInfo {
 /// The parser of a kind of route. All of them produce the same typed spec.
 pub type RouteReader = fn(&Document<'_>) -> Result<Parsed<RouteSpec>, Vec<FieldError>>;
 
+/// Like [`RouteReader`], with the fields that [`RouteSpec`] lacks.
+pub type SettingsReader =
+    fn(&Document<'_>) -> Result<Parsed<crate::spec::RouteSettings>, Vec<FieldError>>;
+
 /// The part that a kind plays in a request.
 #[derive(Debug)]
 enum Role {
     /// Matches requests.
-    Route { read: RouteReader, is_grpc: bool },
+    Route {
+        read: RouteReader,
+        read_all: SettingsReader,
+        is_grpc: bool,
+    },
     /// Receives requests.
     Backend,
     /// Only configures how requests are handled.
@@ -210,6 +218,15 @@ impl Kind {
     pub fn route_reader(self) -> Option<RouteReader> {
         match self.info().role {
             Role::Route { read, .. } => Some(read),
+            Role::Backend | Role::Setting => None,
+        }
+    }
+
+    /// Returns the parser of all fields, if the kind is a route.
+    #[doc(hidden)]
+    pub fn settings_reader(self) -> Option<SettingsReader> {
+        match self.info().role {
+            Role::Route { read_all, .. } => Some(read_all),
             Role::Backend | Role::Setting => None,
         }
     }

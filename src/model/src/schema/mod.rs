@@ -126,7 +126,7 @@ pub enum Reach {
     Harmless,
     /// The route takes the requests for this host.
     MatchedHost,
-    /// The gateway connects to this address.
+    /// The gateway connects to this address, or reads this directory.
     Endpoint,
     /// The gateway connects to the addresses that a registry has for this name.
     Registry,

@@ -1,5 +1,6 @@
 //! Connection and stream timeouts, which are checked on each worker tick.
 
+use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
 use super::{ClientConnection, Phase, Protocol, REST_AFTER};
@@ -22,6 +23,12 @@ fn idle_limit(
 }
 
 impl ClientConnection {
+    /// Replaces the listener's `stream_idle_timeout` for the current exchange and its tunnel.
+    pub(in super::super) fn set_idle_timeout(&self, timeout: Duration) {
+        let millis = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        self.idle_millis.set(NonZeroU32::new(millis));
+    }
+
     /// Closes the connection or stream if a timeout has expired.
     ///
     /// A stalled exchange is notified first, so that it can still send an error response. An idle
@@ -65,7 +72,10 @@ impl ClientConnection {
             Phase::Head => options.header_read_timeout,
             // Each stream has its own deadlines.
             Phase::Exchange if self.streams.get() > 0 => return,
-            Phase::Exchange => options.stream_idle_timeout,
+            Phase::Exchange => match self.idle_millis.get() {
+                Some(millis) => Duration::from_millis(millis.get().into()),
+                None => options.stream_idle_timeout,
+            },
             Phase::Ending => return,
         };
         if inactive_for < limit {

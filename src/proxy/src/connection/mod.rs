@@ -26,6 +26,7 @@ pub(super) mod tunnel;
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -118,6 +119,8 @@ pub(super) struct ClientConnection {
     /// The time of the last activity while idle or in an exchange. In other phases, the time at
     /// which the phase started.
     since: Cell<Instant>,
+    /// The milliseconds that replace the listener's `stream_idle_timeout` for this exchange.
+    idle_millis: Cell<Option<NonZeroU32>>,
     is_stalled: Cell<bool>,
     /// Whether the connection has been idle long enough to free its buffers (HTTP/1.1 only).
     should_rest: Cell<bool>,
@@ -167,6 +170,7 @@ impl ClientConnection {
             phase: Cell::new(Phase::Idle),
             streams: Cell::new(0),
             abandoned: Cell::new(0),
+            idle_millis: Cell::new(None),
             is_stalled: Cell::new(false),
             should_rest: Cell::new(false),
             is_flushed: Cell::new(true),
@@ -241,6 +245,7 @@ impl ClientConnection {
 
     pub(super) fn begin_exchange(&self) {
         self.enter(Phase::Exchange);
+        self.idle_millis.set(None);
         self.has_response_started.set(false);
         if let Some(min_rate) = &self.min_rate {
             min_rate.begin();

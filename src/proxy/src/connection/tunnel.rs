@@ -21,7 +21,7 @@ pub(crate) struct Tunnel {
 
 impl Tunnel {
     /// Copies bytes between `client` and the backend. Stops if the tunnel is idle for the
-    /// listener's `stream_idle_timeout`.
+    /// rule's `timeouts.idle`, or else the listener's `stream_idle_timeout`.
     pub(crate) async fn run<C>(self: Box<Self>, connection: &ClientConnection, client: C)
     where
         C: AsyncRead + AsyncWrite + Unpin,

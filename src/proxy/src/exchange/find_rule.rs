@@ -13,6 +13,7 @@ use crate::message::cors::Sharing;
 use crate::message::error::ProxyError;
 use crate::message::filter;
 use crate::message::overrides::{overrides_path, remove_where};
+use crate::model::path::{PRESERVED_DOTS, SlashRefusal, has_dot_segment};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Filter, RequestRedirect};
 use crate::table::{Matched, RequestView};
@@ -49,6 +50,12 @@ pub(super) fn find_rule(
             matched.rule.route
         )));
     }
+    if admitted.has_checked_slash && matched.leads_elsewhere(&request) {
+        return Err(ProxyError::escaped_slash(SlashRefusal::Elsewhere));
+    }
+    if matched.rule.rule.timeouts.is_some() || !matched.rule.rule.filters.is_empty() {
+        apply_options(connection, &matched, head.uri.path())?;
+    }
     if matched.is_on_guarded_host(request.host) {
         if matched.bypass(&request).is_some() {
             return Err(ProxyError::ambiguous_path());
@@ -56,6 +63,25 @@ pub(super) fn find_rule(
         remove_where(&mut head.headers, overrides_path);
     }
     Ok(matched)
+}
+
+/// Sets the exchange's idle timeout, and checks a path that the rule forwards as it was `sent`.
+fn apply_options(
+    connection: &ClientConnection,
+    matched: &Matched,
+    sent: &str,
+) -> Result<(), ProxyError> {
+    let options = matched.rule.options();
+    let timeouts = matched.rule.rule.timeouts();
+    let longest = timeouts.request.max(timeouts.backend_request);
+    let longest = longest.filter(|it| *it > connection.listener().options.stream_idle_timeout);
+    if let Some(timeout) = options.and_then(|it| it.idle_timeout).or(longest) {
+        connection.set_idle_timeout(timeout);
+    }
+    match options.is_some_and(|it| it.preserves_path) && has_dot_segment(sent) {
+        true => Err(ProxyError::bad_request(PRESERVED_DOTS)),
+        false => Ok(()),
+    }
 }
 
 /// Builds the response for a redirect filter on the rule or on the chosen backend. `of_backend`
@@ -76,9 +102,7 @@ pub(super) fn redirected(
     let client = ClientOrigin::of(&head.headers, connection.secured().is_some());
     let location = matched.location(redirect, &client, path, head.uri.query());
     let mut reply = Reply::redirect(redirect.status_code, location)?;
-    for filters in [&*matched.rule.rule.filters, of_backend] {
-        request.modify_response(filters, reply.head.headers_mut());
-    }
+    request.modify_own_response(of_backend, reply.head.headers_mut());
     Ok(reply)
 }
 

@@ -7,6 +7,7 @@
 //! | `policies` | authenticate and authorize the client | `external_auth`; `credentials` and `identity` change the headers |
 //! | `prepare` | choose the backend, apply filters | `backend`, `session`, `first_report`, `variables`, `mirror` |
 //! | `forward` | choose an endpoint, send | `retry`, `outcome`; `overload` for services with limits |
+//! | `serve_file` | find and read a file, instead of `forward` | |
 //! | `respond` | apply response filters, show an error page | `body`, `compressed_body` |
 //! | `exchange_record` | count, log and trace the exchange | `counters`, `trace` |
 //!
@@ -20,6 +21,7 @@ pub(super) mod forward;
 mod policies;
 pub(super) mod prepare;
 pub(super) mod respond;
+mod serve_file;
 
 use std::convert::Infallible;
 use std::rc::Rc;
@@ -42,6 +44,7 @@ use self::prepare::prepare;
 use self::prepare::variables::Variables;
 use self::respond::body::ResponseBody;
 use self::respond::{Content, Reply, error_response, respond, show_error_page, trailers_after};
+use self::serve_file::{follow_fallbacks, serve_file};
 use super::connection::tunnel::Tunnel;
 use super::connection::{ClientConnection, Protocol};
 use super::listener::ListenerOptions;
@@ -115,6 +118,7 @@ pub(super) async fn serve(
         Content::Backend { body, .. } => {
             response_headers.compression(&mut head, body.size_hint().exact())
         }
+        Content::File(body) => response_headers.compression(&mut head, body.size_hint().exact()),
         Content::Whole(_) | Content::Tunnel(_) => None,
     };
     response_headers.write(head.headers_mut());
@@ -158,6 +162,7 @@ pub(super) async fn serve(
             record,
         )
         .compressed(coding),
+        Content::File(body) => ResponseBody::file(body, record).compressed(coding),
         Content::Tunnel(upstream) => {
             connection.set_tunnel(Tunnel { upstream, record });
             ResponseBody::none()
@@ -209,11 +214,22 @@ async fn run<'c>(
         return Ok(reply);
     }
 
-    let backend = choose_backend(connection, &head.headers, &matched, record);
-    let service = backend.as_ref().ok().map(|backend| &*backend.service);
+    let mut backend = choose_backend(connection, &head.headers, &matched, record);
+    if let Ok(chosen) = &mut backend
+        && chosen.fallback().is_some()
+        && let Err(error) = Box::pin(follow_fallbacks(routed, &head, chosen, record)).await
+    {
+        backend = Err(error);
+    }
     let mut caller = None;
-    if policies::apply(&matched, service, present) {
-        let enforced = enforce(routed, &mut head, service, response_headers, record);
+    if policies::apply(&matched, backend.as_ref().ok(), present) {
+        let enforced = enforce(
+            routed,
+            &mut head,
+            backend.as_mut().ok(),
+            response_headers,
+            record,
+        );
         match Box::pin(enforced).await? {
             Enforced::Passes(identified) => caller = Some(identified),
             Enforced::Responds(reply) => return Ok(reply),
@@ -230,11 +246,24 @@ async fn run<'c>(
     if backend.service.awaits_registry {
         Box::pin(backend.await_first_report(routed)).await;
     }
+    let files = backend
+        .files()
+        .map(|files| Box::new((files, head.uri.clone())));
     let request = (head, body);
     let prepared = prepare(routed, request, present, upgrade, &backend, caller, record)?;
     let (mut request, sending) = (prepared.request, prepared.options);
+    if let Some(files) = files {
+        return Box::pin(serve_file(
+            routed,
+            &backend,
+            files.0,
+            request.map(drop),
+            &files.1,
+        ))
+        .await;
+    }
     if let Some(sub_path) = &mut backend.sub_path {
-        sub_path.send(request.headers_mut());
+        sub_path.send(request.headers_mut())?;
     }
 
     let rule = &matched.rule.rule;

@@ -195,6 +195,17 @@ fn has_word(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
 
 /// Returns the offered coding with the highest weight, or the first one if several are tied.
 fn best(offered: &[ContentCoding], headers: &HeaderMap) -> Option<ContentCoding> {
+    accepted(offered, |it| it.as_str(), headers)
+        .first()
+        .copied()
+}
+
+/// Returns the offered codings that the client accepts, by falling weight.
+pub(crate) fn accepted<T: Copy>(
+    offered: &[T],
+    name_of: fn(&T) -> &str,
+    headers: &HeaderMap,
+) -> Vec<T> {
     let values = headers
         .get_all(ACCEPT_ENCODING)
         .iter()
@@ -216,14 +227,10 @@ fn best(offered: &[ContentCoding], headers: &HeaderMap) -> Option<ContentCoding>
         .iter()
         .find(|(name, _)| name.eq_ignore_ascii_case("identity"))
         .map_or(0, |(_, weight)| *weight);
-    let mut found: Option<(ContentCoding, u16)> = None;
-    for coding in offered {
-        let weight = weight(coding.as_str());
-        if weight > 0 && weight >= plain && found.is_none_or(|(_, best)| weight > best) {
-            found = Some((*coding, weight));
-        }
-    }
-    found.map(|(coding, _)| coding)
+    let mut found = offered.to_vec();
+    found.retain(|it| weight(name_of(it)) >= plain.max(1));
+    found.sort_by_key(|it| std::cmp::Reverse(weight(name_of(it))));
+    found
 }
 
 /// Parses a member of `Accept` or `Accept-Encoding` into its name and its weight in thousandths.

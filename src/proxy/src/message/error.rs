@@ -8,14 +8,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{
-    ALLOW, CONNECTION, CONTENT_TYPE, RETRY_AFTER, SEC_WEBSOCKET_VERSION, WWW_AUTHENTICATE,
+    ALLOW, CONNECTION, CONTENT_RANGE, CONTENT_TYPE, RETRY_AFTER, SEC_WEBSOCKET_VERSION,
+    WWW_AUTHENTICATE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
 use super::framing_error::FramingError;
+use crate::model::path::SlashRefusal;
 use crate::model::{MethodRefusal, Name, Revision};
 use crate::policy::Reason;
-use crate::upstream::{NoEndpoint, Refused, SendFailure, TlsProblem};
+use crate::upstream::{MissingSocket, NoEndpoint, Refused, SendFailure, TlsProblem};
 
 const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
 const PROBLEM: HeaderValue = HeaderValue::from_static("application/problem+json");
@@ -141,6 +143,53 @@ impl ProxyError {
         let detail =
             "the path is ambiguous: check its letter case, slashes, parameters and escapes";
         ProxyError::new(StatusCode::BAD_REQUEST, "http_request_error", detail)
+    }
+
+    /// Returns 400 for an escaped slash or a backslash that the listener does not forward.
+    pub(crate) fn escaped_slash(refusal: SlashRefusal) -> ProxyError {
+        ProxyError::bad_request(refusal.detail())
+    }
+
+    /// Returns 502 for a WebDAV request whose `Destination` the backend does not serve (RFC 4918
+    /// §9.8.5).
+    pub(crate) fn foreign_destination() -> ProxyError {
+        let detail = "the Destination is outside the path of this application";
+        ProxyError::new(StatusCode::BAD_GATEWAY, "http_request_denied", detail)
+    }
+
+    /// Returns an error of a service with `files`.
+    pub(crate) fn of_file(status: StatusCode, detail: &'static str) -> ProxyError {
+        ProxyError::new(status, "proxy_internal_response", detail)
+    }
+
+    /// Returns 405 for a request that would change a file.
+    pub(crate) fn file_method() -> ProxyError {
+        ProxyError {
+            help: vec![(ALLOW, HeaderValue::from_static("GET, HEAD"))],
+            ..ProxyError::of_file(StatusCode::METHOD_NOT_ALLOWED, "files can only be read")
+        }
+    }
+
+    /// Returns 416 for a range that starts after the end of a file.
+    pub(crate) fn file_range(size: u64) -> ProxyError {
+        let range = HeaderValue::try_from(format!("bytes */{size}"));
+        ProxyError {
+            help: Vec::from_iter(range.ok().map(|range| (CONTENT_RANGE, range))),
+            ..ProxyError::of_file(
+                StatusCode::RANGE_NOT_SATISFIABLE,
+                "the range is outside the file",
+            )
+        }
+    }
+
+    /// Returns 503 for a service whose files this node cannot read.
+    pub(crate) fn no_files(name: &Name, cause: &str) -> ProxyError {
+        let detail = format!("service {name}: {cause}");
+        ProxyError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "destination_unavailable",
+            detail,
+        )
     }
 
     /// Returns 404 for a host that no listener on the address accepts.
@@ -405,6 +454,11 @@ impl ProxyError {
                 "connection_limit_reached",
                 "the maxConnections limit has been reached",
             ),
+            SendFailure::Connect { source, .. } if MissingSocket::is_cause_of(source) => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "destination_unavailable",
+                "this node lacks the socket, or `files.sockets` does not list it",
+            ),
             SendFailure::Connect { .. } => (
                 StatusCode::BAD_GATEWAY,
                 "destination_unavailable",
@@ -526,7 +580,9 @@ impl ProxyError {
         let mut headers = self.fields();
         headers.insert(CONTENT_TYPE, PROBLEM);
         match self.status {
-            StatusCode::METHOD_NOT_ALLOWED => drop(headers.insert(ALLOW, METHODS)),
+            StatusCode::METHOD_NOT_ALLOWED => {
+                headers.entry(ALLOW).or_insert(METHODS);
+            }
             StatusCode::SERVICE_UNAVAILABLE => {
                 headers
                     .entry(RETRY_AFTER)

@@ -4,6 +4,7 @@
 pub(super) mod authority;
 pub(super) mod compression;
 pub(super) mod cors;
+pub(super) mod edits;
 pub(super) mod error;
 pub(super) mod error_page;
 pub(super) mod filter;
@@ -12,6 +13,7 @@ pub(super) mod grpc;
 pub(super) mod header_set;
 pub(super) mod headers;
 pub(super) mod overrides;
+pub(super) mod query;
 pub(super) mod rate_limit;
 pub(super) mod security_headers;
 pub(super) mod sub_path;

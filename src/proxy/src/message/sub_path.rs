@@ -1,14 +1,17 @@
 //! Lets an application run under a path prefix that a rewrite replaces.
 
-use http::header::{ACCEPT, CONTENT_LOCATION, HOST, LOCATION, SET_COOKIE};
+use http::header::{ACCEPT, CONTENT_LOCATION, HOST, LINK, LOCATION, REFRESH, SET_COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, request};
 use itertools::Itertools as _;
 
+use super::error::ProxyError;
 use super::error_page::prefers_html;
 use crate::model::client_info::X_FORWARDED_HOST;
+use crate::model::path::{EscapedSlashes, has_dot_segment, normalize};
 use crate::model::spec::{Filter, PathModifier, UrlRewrite};
 use crate::table::{Matched, Service};
 
+const DESTINATION: HeaderName = HeaderName::from_static("destination");
 const X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
 /// A rewrite with `sendPrefix` or `restorePrefix`. Both prefixes lack their last slash.
@@ -75,11 +78,21 @@ impl SubPath {
     }
 
     /// Completes the backend's request, after all filters have run.
-    pub(crate) fn send(&mut self, headers: &mut HeaderMap) {
+    pub(crate) fn send(&mut self, headers: &mut HeaderMap) -> Result<(), ProxyError> {
         self.public_host = headers.get(X_FORWARDED_HOST).cloned();
         self.internal_host = headers.get(HOST).cloned();
+        if self.restores
+            && let Some(url) = headers.get(DESTINATION)
+        {
+            let url = url.to_str().ok().and_then(|url| self.internal_url(url));
+            let url = url.and_then(|url| HeaderValue::try_from(url).ok());
+            headers.insert(
+                DESTINATION,
+                url.ok_or_else(ProxyError::foreign_destination)?,
+            );
+        }
         if !self.sends || self.public.is_empty() {
-            return;
+            return Ok(());
         }
         // Only a trusted proxy's value is still there.
         let outer = headers
@@ -90,6 +103,26 @@ impl SubPath {
         if let Ok(prefix) = HeaderValue::from_str(sent) {
             headers.insert(X_FORWARDED_PREFIX, prefix);
         }
+        Ok(())
+    }
+
+    /// Maps a client's URL to the backend's. Returns `None` if it is outside the prefix.
+    fn internal_url(&self, url: &str) -> Option<String> {
+        let (mut origin, mut target) = (String::new(), url);
+        if let Some((scheme, rest)) = url.split_once("://").filter(|_| !url.starts_with('/')) {
+            let host;
+            (host, target) = rest.split_at(rest.find('/')?);
+            let [public, internal] =
+                [&self.public_host, &self.internal_host].map(|it| it.as_ref()?.to_str().ok());
+            is_same_host(public?, host).then_some(())?;
+            origin = format!("{scheme}://{}", internal?);
+        }
+        let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
+        let path = normalize(path, EscapedSlashes::Keep)
+            .ok()
+            .filter(|it| !has_dot_segment(it))?;
+        let path = [&self.internal, after_prefix(&path, &self.public)?].concat();
+        Some(format!("{origin}/{}{query}", path.trim_start_matches('/')))
     }
 
     /// Maps the URLs and cookie paths of a backend's response to those that clients use.
@@ -102,6 +135,8 @@ impl SubPath {
             let text = || str::from_utf8(value.as_bytes()).ok();
             let restored = match *name {
                 LOCATION | CONTENT_LOCATION => text().and_then(|url| self.public_url(url, service)),
+                REFRESH => text().and_then(|refresh| self.public_refresh(refresh, service)),
+                LINK => text().map(|links| self.public_links(links, service)),
                 SET_COOKIE => text().and_then(|cookie| self.public_cookie(cookie)),
                 _ => None,
             };
@@ -109,6 +144,49 @@ impl SubPath {
                 *value = restored;
             }
         }
+    }
+
+    /// Maps the URL in a value such as `5; url='/next'`.
+    fn public_refresh(&self, refresh: &str, service: &Service) -> Option<String> {
+        let rest = refresh.split_once([';', ','])?.1.trim_start();
+        let named = rest
+            .split_once('=')
+            .filter(|(name, _)| name.trim().eq_ignore_ascii_case("url"));
+        let rest = named
+            .map_or(rest, |(_, url)| url)
+            .trim_start_matches([' ', '"', '\'']);
+        let url = rest.trim_end_matches([' ', '"', '\'']);
+        let before = &refresh[..refresh.len() - rest.len()];
+        Some([before, &self.public_url(url, service)?, &rest[url.len()..]].concat())
+    }
+
+    /// Maps each URL in angle brackets, except inside a quoted parameter.
+    fn public_links(&self, links: &str, service: &Service) -> String {
+        let mut mapped = String::new();
+        let mut rest = links;
+        let mut is_quoted = false;
+        while let Some(next) = rest.chars().next() {
+            if next == '<' && !rest.contains('>') {
+                return mapped + rest;
+            }
+            let url = rest
+                .strip_prefix('<')
+                .filter(|_| !is_quoted)
+                .and_then(|it| it.split_once('>'));
+            if let Some((url, after)) = url {
+                mapped.extend([
+                    "<",
+                    self.public_url(url, service).as_deref().unwrap_or(url),
+                    ">",
+                ]);
+                rest = after;
+                continue;
+            }
+            is_quoted ^= next == '"' && !mapped.ends_with('\\');
+            mapped.push(next);
+            rest = &rest[next.len_utf8()..];
+        }
+        mapped
     }
 
     fn public_url(&self, url: &str, service: &Service) -> Option<String> {

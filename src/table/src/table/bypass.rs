@@ -139,6 +139,28 @@ impl Matched {
         direct.or_else(|| self.bypass(request))
     }
 
+    /// Returns a guard that applies to at least one request for `other`, but not to every request
+    /// for this rule.
+    pub(super) fn lacking_guard(&self, other: &CompiledRule, listener: &str) -> Option<Name> {
+        let snapshot = &self.snapshot;
+        let own_chains = snapshot.policy_chains(&self.rule, listener);
+        let is_passed = |name: &Name| {
+            own_chains.iter().all(|chain| {
+                chain
+                    .iter()
+                    .any(|own| own.name == *name && own.can_refuse())
+            })
+        };
+        let others = snapshot
+            .policy_chains(other, listener)
+            .into_iter()
+            .flatten();
+        others
+            .filter(|attached| attached.can_refuse())
+            .map(|attached| attached.name)
+            .find(|name| !is_passed(name))
+    }
+
     fn rewrites_path(&self) -> bool {
         let rule = &self.rule.rule;
         let mut filters = rule.filters.iter().chain(
@@ -232,7 +254,7 @@ impl Search<'_> {
         let policy = if rule.is_unservable {
             None
         } else {
-            Some(self.lacking_guard(rule)?)
+            Some(self.matched.lacking_guard(rule, self.request.listener)?)
         };
         Some(Bypass::Guarded {
             path: path.to_owned(),
@@ -253,28 +275,6 @@ impl Search<'_> {
         by_host
             .then_with(|| compare_paths(&other.route_match().path, own_path))
             .is_lt()
-    }
-
-    /// Returns a guard that applies to at least one request for `other`, but not to every request
-    /// for this rule.
-    fn lacking_guard(&self, other: &CompiledRule) -> Option<Name> {
-        let snapshot = &self.matched.snapshot;
-        let own_chains = snapshot.policy_chains(&self.matched.rule, self.request.listener);
-        let is_passed = |name: &Name| {
-            own_chains.iter().all(|chain| {
-                chain
-                    .iter()
-                    .any(|own| own.name == *name && own.can_refuse())
-            })
-        };
-        let others = snapshot
-            .policy_chains(other, self.request.listener)
-            .into_iter()
-            .flatten();
-        others
-            .filter(|attached| attached.can_refuse())
-            .map(|attached| attached.name)
-            .find(|name| !is_passed(name))
     }
 }
 

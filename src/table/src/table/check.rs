@@ -55,7 +55,12 @@ impl Snapshot {
         }
         match compiled {
             Compiled::Nothing | Compiled::Discovery => Ok(()),
-            Compiled::Policy(policy) => match self.policy(&policy.name) {
+            Compiled::Policy(policy, modifiers)
+                if self.policies.modifiers.get(&policy.name) != modifiers.as_ref() =>
+            {
+                Err("the policy's header modifiers differ")
+            }
+            Compiled::Policy(policy, _) => match self.policy(&policy.name) {
                 Some(present) if *present == policy => Ok(()),
                 _ => Err("the policy is missing or differs from its resource"),
             },
@@ -74,7 +79,13 @@ impl Snapshot {
                 Some(present) if *present == issuer => Ok(()),
                 _ => Err("the issuer is missing or differs from its resource"),
             },
-            Compiled::Service(service) => match self.service(&resource.key.name) {
+            Compiled::Service(service, options)
+                if self.service(&service.id.name).is_some()
+                    && self.service_options(&service.id.name) != options.as_ref() =>
+            {
+                Err("the service's options differ")
+            }
+            Compiled::Service(service, _) => match self.service(&resource.key.name) {
                 Some(present) if *present == with_endpoints(&service, state) => Ok(()),
                 Some(_) => Err("the service differs from its resource"),
                 None => Err("the service is missing"),

@@ -22,13 +22,16 @@ use super::certificates::compile_certificate;
 use super::consumers::Consumer;
 use super::generated::set_backends;
 use super::index::key::ANY_HOST;
-use super::index::rule::{CompiledRoute, CompiledRule, Scope, Service, ServiceId, UsualCounter};
+use super::index::rule::{
+    CompiledRoute, CompiledRule, Scope, Service, ServiceId, Unusual, UsualCounter,
+};
 use super::policies::Policy;
-use crate::model::kinds::RouteReader;
+use crate::model::kinds::SettingsReader;
 use crate::model::spec::{
-    Document, FieldError, Filter, MostlyOne, PathMatch, PathMatchType, PolicyRef, RouteMatch,
-    RouteSpec, Rule, parse_consumer, parse_discovery, parse_issuer_settings, parse_policy,
-    parse_route, parse_service,
+    Document, FieldError, Filter, HeaderModifier, MostlyOne, PathMatch, PathMatchType,
+    PolicyModifiers, PolicyRef, RouteMatch, RouteSettings, Rule, ServiceOptions, parse_consumer,
+    parse_discovery, parse_issuer_settings, parse_policy_settings, parse_route,
+    parse_service_settings,
 };
 use crate::model::{Kind, Name, Resource};
 use crate::secrets::Keyring;
@@ -37,13 +40,13 @@ use crate::secrets::Keyring;
 #[derive(Debug)]
 pub(super) enum Compiled {
     Route(Arc<CompiledRoute>),
-    Service(Arc<Service>),
+    Service(Arc<Service>, Option<Arc<ServiceOptions>>),
     /// The chain that a `Certificate` contains, and the certificate that it requests.
     Certificate(Option<Certificate>, Option<Arc<Request>>),
     AcmeIssuer(Arc<Issuer>),
     /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
-    Policy(Arc<Policy>),
+    Policy(Arc<Policy>, Option<Arc<PolicyModifiers>>),
     Consumer(Arc<Consumer>),
     Nothing,
 }
@@ -108,7 +111,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             Some(format!("kind {code} is not known to this version").into()),
         );
     }
-    if let Some(read) = resource.key.kind.route_reader() {
+    if let Some(read) = resource.key.kind.settings_reader() {
         return compile_any_route(resource, read);
     }
     let document: Value = match serde_json::from_slice(&resource.spec) {
@@ -116,20 +119,24 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         Err(error) => return not_json(&error),
     };
     match resource.key.kind {
-        Kind::Service => match parse_service(&document) {
+        Kind::Service => match parse_service_settings(&document) {
             Ok(parsed) => {
+                let (spec, options) = parsed.spec;
                 let id = ServiceId {
                     name: resource.key.name.clone(),
                     created_revision: resource.created_revision,
                 };
                 (
-                    Compiled::Service(Arc::new(Service {
-                        id,
-                        spec: parsed.spec,
-                        all_endpoints: None,
-                        held: Box::default(),
-                        awaits_registry: false,
-                    })),
+                    Compiled::Service(
+                        Arc::new(Service {
+                            id,
+                            spec,
+                            all_endpoints: None,
+                            held: Box::default(),
+                            awaits_registry: false,
+                        }),
+                        unless_default(options),
+                    ),
                     None,
                 )
             }
@@ -147,15 +154,19 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             Ok(_) => (Compiled::Discovery, None),
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
-        Kind::Policy => match parse_policy(&document) {
+        Kind::Policy => match parse_policy_settings(&document) {
             Ok(parsed) => {
+                let (spec, modifiers) = parsed.spec;
                 let mut policy = Policy {
                     name: resource.key.name.clone(),
                     created_revision: resource.created_revision,
-                    spec: parsed.spec,
+                    spec,
                 };
                 let reason = policy.open_secrets(keyring).err();
-                (Compiled::Policy(Arc::new(policy)), reason.map(Arc::from))
+                (
+                    Compiled::Policy(Arc::new(policy), unless_default(modifiers)),
+                    reason.map(Arc::from),
+                )
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
@@ -181,6 +192,10 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
     }
 }
 
+fn unless_default<T: Default + PartialEq>(value: T) -> Option<Arc<T>> {
+    (value != T::default()).then(|| Arc::new(value))
+}
+
 fn not_json(error: &serde_json::Error) -> Compilation {
     (
         Compiled::Nothing,
@@ -188,14 +203,14 @@ fn not_json(error: &serde_json::Error) -> Compilation {
     )
 }
 
-fn compile_any_route(resource: &Resource, read: RouteReader) -> Compilation {
+fn compile_any_route(resource: &Resource, read: SettingsReader) -> Compilation {
     let document: Document<'_> = match serde_json::from_slice(&resource.spec) {
         Ok(document) => document,
         Err(error) => return not_json(&error),
     };
     match read(&document) {
         Ok(mut parsed) => {
-            set_backends(resource, &mut parsed.spec);
+            set_backends(resource, &mut parsed.spec.spec);
             (
                 Compiled::Route(Arc::new(compile_route(resource, parsed.spec))),
                 None,
@@ -206,8 +221,16 @@ fn compile_any_route(resource: &Resource, read: RouteReader) -> Compilation {
 }
 
 /// Compiles a route from its parsed spec.
-pub(super) fn compile_route(resource: &Resource, spec: RouteSpec) -> CompiledRoute {
-    let scope = scope(spec.hostnames, spec.listeners, None);
+pub(super) fn compile_route(resource: &Resource, settings: RouteSettings) -> CompiledRoute {
+    let RouteSettings { mut spec, options } = settings;
+    for index in options.keys() {
+        let rule = spec.rules.get_mut(*index as usize);
+        if let Some(rule) = rule.filter(|rule| rule.filters.is_empty()) {
+            rule.filters = [Filter::ResponseHeaderModifier(HeaderModifier::default())].into();
+        }
+    }
+    let unusual = (!options.is_empty()).then(|| Unusual::Options(options));
+    let scope = scope(spec.hostnames, spec.listeners, unusual);
     let policies = spec.policies;
     let rules = spec
         .rules
@@ -264,7 +287,7 @@ fn unreadable_route(resource: &Resource, reason: String) -> Compilation {
     let scope = scope(
         outline.spec.hostnames,
         outline.spec.listeners,
-        Some(Box::from(reason.as_str())),
+        Some(Unusual::Unservable(reason.clone())),
     );
     let empty = Vec::new();
     let rules = document
@@ -316,7 +339,7 @@ fn every_path() -> RouteMatch {
 fn scope(
     mut hostnames: Vec<String>,
     listeners: Vec<String>,
-    unservable: Option<Box<str>>,
+    unusual: Option<Unusual>,
 ) -> Arc<Scope> {
     if hostnames.is_empty() {
         hostnames.push(ANY_HOST.to_owned());
@@ -328,7 +351,7 @@ fn scope(
     Arc::new(Scope {
         hostnames,
         listeners,
-        unservable,
+        unusual: unusual.map(Box::new),
     })
 }
 
@@ -349,7 +372,7 @@ fn compiled_rule(
         rule_index,
         rule,
         guessed,
-        is_unservable: scope.unservable.is_some(),
+        is_unservable: matches!(scope.unusual.as_deref(), Some(Unusual::Unservable(_))),
         has_policies,
         is_grpc: resource.key.kind.is_grpc(),
         scope: Arc::clone(scope),

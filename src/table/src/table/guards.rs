@@ -42,15 +42,13 @@ pub(super) struct Guards {
 }
 
 impl Guards {
+    /// Creates an index for the `services` that may have policies.
     pub(super) fn new<'s>(
         services: impl Iterator<Item = &'s Arc<Service>>,
         covers_all_rules: bool,
     ) -> Guards {
-        let with_policies = services.filter(|service| !service.spec.policies.is_empty());
         Guards {
-            services: with_policies
-                .map(|service| service.id.name.clone())
-                .collect(),
+            services: services.map(|service| service.id.name.clone()).collect(),
             covers_all_rules,
             is_stale: false,
             hosts: Hosts::default(),
@@ -65,9 +63,9 @@ impl Guards {
         self.is_stale
     }
 
+    /// Records a service that may have policies.
     pub(super) fn note_service(&mut self, service: &Service) {
-        self.is_stale |=
-            !service.spec.policies.is_empty() && !self.services.contains(&service.id.name);
+        self.is_stale |= !self.services.contains(&service.id.name);
     }
 
     pub(super) fn note_listener_guard(&mut self) {

@@ -52,15 +52,19 @@ fn pairs(route: &CompiledRoute) -> impl Iterator<Item = (&Name, &HeaderName)> {
     route.rules.iter().flat_map(|compiled| {
         let rule = &compiled.rule;
         rule.backend_refs.iter().flat_map(|backend| {
-            let templates = rule
-                .filters
-                .iter()
-                .chain(&backend.filters)
-                .flat_map(templates);
-            let identifying = templates.filter(|it| it.parts.iter().any(names_caller));
-            identifying.map(|template| (&backend.name, &template.name))
+            let filters = rule.filters.iter().chain(&backend.filters);
+            filters
+                .flat_map(identity_headers)
+                .map(|header| (&backend.name, header))
         })
     })
+}
+
+/// Returns the request headers in which a filter names the caller.
+pub(super) fn identity_headers(filter: &Filter) -> impl Iterator<Item = &HeaderName> {
+    let templates = templates(filter).iter();
+    let identifying = templates.filter(|it| it.parts.iter().any(names_caller));
+    identifying.map(|template| &template.name)
 }
 
 fn templates(filter: &Filter) -> &[HeaderTemplate] {

@@ -8,6 +8,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
 use super::snapshot::Snapshot;
+use crate::config::LocalConfig;
 use crate::model::{Endpoints, Published, Revision, State};
 use crate::secrets::Keyring;
 
@@ -39,6 +40,7 @@ pub struct Live {
     diverged: Mutex<Option<Arc<str>>>,
     /// The endpoints that this node discovered itself. If set, they replace the replicated ones.
     local_endpoints: watch::Sender<Option<Endpoints>>,
+    local_config: ArcSwap<LocalConfig>,
 }
 
 impl Live {
@@ -59,12 +61,25 @@ impl Live {
             publications: Mutex::default(),
             diverged: Mutex::default(),
             local_endpoints: watch::Sender::new(None),
+            local_config: ArcSwap::default(),
         }
     }
 
     /// Returns the current snapshot.
     pub fn load(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
+    }
+
+    /// Returns the directories, sockets and other settings that only this node has.
+    #[doc(hidden)]
+    pub fn local_config(&self) -> Arc<LocalConfig> {
+        self.local_config.load_full()
+    }
+
+    /// Replaces the settings of [`Live::local_config`].
+    #[doc(hidden)]
+    pub fn set_local_config(&self, config: LocalConfig) {
+        self.local_config.store(Arc::new(config));
     }
 
     /// Returns the keyring that the tables use to decrypt secrets.

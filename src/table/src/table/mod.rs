@@ -38,6 +38,8 @@
 //! | `policies`, `consumers` | finds the policies and the consumer of a request |
 //! | `acme` | joins issued certificates with the resources that request them |
 //! | `guards`, `bypass` | refuses other spellings of a guarded path |
+//! | `slashes` | refuses a `%2F` that a backend could read as another route's path |
+//! | `services` | has the later settings of services, and follows their fallbacks |
 //! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |
 //!
@@ -66,6 +68,8 @@ mod policies;
 mod preflight;
 mod request;
 pub mod rewrite;
+mod services;
+mod slashes;
 mod snapshot;
 mod teams;
 
@@ -87,4 +91,5 @@ pub use live::{Live, PUBLICATIONS_MAX, Publication};
 pub use monitored::MonitoredServices;
 pub use policies::{AttachedPolicy, Attachment, Policy};
 pub use request::{Captures, Matched};
+pub use services::FALLBACK_CHAIN_MAX;
 pub use snapshot::{Counts, Snapshot};

@@ -9,10 +9,11 @@ use std::sync::Arc;
 use http::HeaderName;
 use imbl::OrdMap;
 
+use super::identity_templates::identity_headers;
 use super::index::rule::{CompiledRule, Service};
 use super::request::Matched;
 use super::snapshot::Snapshot;
-use crate::model::spec::{Filter, KeySource, PolicyRef, PolicySpec, Secret};
+use crate::model::spec::{Filter, KeySource, PolicyModifiers, PolicyRef, PolicySpec, Secret};
 use crate::model::{Kind, Name, Revision};
 use crate::secrets::{Keyring, SecretLocation};
 
@@ -154,13 +155,24 @@ pub(super) struct Policies {
     of_listeners: OrdMap<Name, Arc<Policy>>,
     /// The policies that have identity headers.
     identifying: OrdMap<Name, Arc<Policy>>,
+    /// The header modifiers of the policies that have any.
+    pub(super) modifiers: OrdMap<Name, Arc<PolicyModifiers>>,
+    /// The headers in which each policy's templates name the caller.
+    templates: OrdMap<Name, Vec<HeaderName>>,
     /// The number of policies with an `authentication` section.
     authenticating: usize,
 }
 
 impl Policies {
-    pub(super) fn insert(&mut self, policy: Arc<Policy>) {
+    pub(super) fn insert(&mut self, policy: Arc<Policy>, modifiers: Option<Arc<PolicyModifiers>>) {
         self.remove(&policy.name);
+        if let Some(modifiers) = modifiers {
+            let headers =
+                Vec::from_iter(modifiers.filters.iter().flat_map(identity_headers).cloned());
+            self.templates
+                .extend((!headers.is_empty()).then(|| (policy.name.clone(), headers)));
+            self.modifiers.insert(policy.name.clone(), modifiers);
+        }
         self.authenticating += usize::from(policy.spec.authentication.is_some());
         if !policy.spec.listeners.is_empty() {
             self.of_listeners
@@ -180,6 +192,8 @@ impl Policies {
         self.authenticating -= usize::from(policy.spec.authentication.is_some());
         self.of_listeners.remove(name);
         self.identifying.remove(name);
+        self.modifiers.remove(name);
+        self.templates.remove(name);
     }
 
     pub(super) fn guard_listeners(&self) -> bool {
@@ -230,7 +244,7 @@ impl Snapshot {
     #[inline]
     pub fn identifies_callers_to(&self, service: &Service) -> bool {
         (!self.policies.identifying.is_empty() && self.identity_policies(service).next().is_some())
-            || (!self.guards.identity_templates.is_empty()
+            || (!(self.guards.identity_templates.is_empty() && self.policies.templates.is_empty())
                 && self.identity_templates(service).next().is_some())
     }
 
@@ -240,7 +254,38 @@ impl Snapshot {
         &'a self,
         service: &'a Service,
     ) -> impl Iterator<Item = &'a HeaderName> {
-        self.guards.identity_templates.of(&service.id.name)
+        let name = &service.id.name;
+        let services = [name].into_iter().chain(self.fronts_of(name));
+        let of_rules = services.flat_map(|name| self.guards.identity_templates.of(name));
+        let applies = |policy: &Name| {
+            let is_of_listener = self.policies.of_listeners.contains_key(policy);
+            is_of_listener
+                || service.spec.policies.contains(policy)
+                || self.precedes(policy, service)
+        };
+        let of_policies = self
+            .policies
+            .templates
+            .iter()
+            .filter(move |(name, _)| applies(name));
+        of_rules.chain(of_policies.flat_map(|(_, headers)| headers))
+    }
+
+    /// Returns true if some requests for `service` pass `policy`, although the service does not name it.
+    fn precedes(&self, policy: &Name, service: &Service) -> bool {
+        self.any_front(&service.id.name, &|name| {
+            let front = || self.service(name).filter(|_| *name != service.id.name);
+            self.guards.protect(name, policy)
+                || front().is_some_and(|it| it.spec.policies.contains(policy))
+        })
+    }
+
+    /// Returns the header modifiers of a policy, if it applies and has any.
+    #[doc(hidden)]
+    pub fn modifiers_of(&self, attached: &AttachedPolicy) -> Option<&Arc<PolicyModifiers>> {
+        attached
+            .spec()
+            .and(self.policies.modifiers.get(&attached.name))
     }
 
     /// Returns the policies that have identity headers and are named by any rule for `service`.
@@ -252,7 +297,7 @@ impl Snapshot {
         service: &'a Service,
     ) -> impl Iterator<Item = &'a Arc<Policy>> {
         let policies = self.policies.identifying.values();
-        policies.filter(|policy| self.guards.protect(&service.id.name, &policy.name))
+        policies.filter(|policy| self.precedes(&policy.name, service))
     }
 
     /// Returns a rule's policies, as one chain for each service that receives a share of the
@@ -270,7 +315,11 @@ impl Snapshot {
             .filter(|backend| backend.weight > 0 || rule.rule.session_persistence().is_some());
         let services = backends.filter_map(|backend| self.service(&backend.name));
         let chains: Vec<_> = services
-            .map(|service| self.policy_chain(rule, listener, Some(service)))
+            .flat_map(|first| {
+                let passed: Vec<_> = self.with_fallbacks(first).collect();
+                (1..=passed.len())
+                    .map(move |count| self.policy_chain_through(rule, listener, &passed[..count]))
+            })
             .collect();
         if chains.is_empty() {
             vec![self.policy_chain(rule, listener, None)]
@@ -296,6 +345,17 @@ impl Snapshot {
         rule: &CompiledRule,
         listener: &str,
         service: Option<&Service>,
+    ) -> Vec<AttachedPolicy> {
+        self.policy_chain_through(rule, listener, service.as_slice())
+    }
+
+    /// Works like [`Snapshot::policy_chain`] for a request that passes several services.
+    #[doc(hidden)]
+    pub fn policy_chain_through(
+        &self,
+        rule: &CompiledRule,
+        listener: &str,
+        services: &[&Service],
     ) -> Vec<AttachedPolicy> {
         let mut attached: Vec<AttachedPolicy> = Vec::new();
         let switches = switched_off(rule);
@@ -330,8 +390,8 @@ impl Snapshot {
                 },
             );
         }
-        service
-            .into_iter()
+        services
+            .iter()
             .flat_map(|service| &service.spec.policies)
             .for_each(|name| add(name, Attachment::Service));
         self.listener_policies(listener)

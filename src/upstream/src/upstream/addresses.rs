@@ -8,6 +8,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
+use super::endpoint::socket::Socket;
 use super::monitor::host_name::{HostName, HostNames};
 use crate::model::spec;
 
@@ -40,6 +41,7 @@ pub(super) enum Target {
     /// A host name and port, resolved for each connection. Used if the first lookup is pending or
     /// found nothing, or if the name resolves to both loopback addresses.
     Name(Arc<HostName>, u16),
+    Socket(Socket),
 }
 
 /// An endpoint after name resolution, without any connections yet.
@@ -51,9 +53,9 @@ pub(super) struct ResolvedEndpoint {
     pub(super) priority: u32,
 }
 
-/// Splits `address` into host name and port. Returns `None` for an IP address.
+/// Splits `address` into host name and port. Returns `None` for an IP address or a socket.
 pub(super) fn host_of(address: &str) -> Option<(&str, u16)> {
-    if address.parse::<SocketAddr>().is_ok() {
+    if address.parse::<SocketAddr>().is_ok() || spec::socket_path(address).is_some() {
         return None;
     }
     let (host, port) = address.rsplit_once(':')?;
@@ -87,6 +89,13 @@ pub(super) fn resolve(
                         .collect(),
                     None => vec![(id(None), Target::Name(name, port))],
                 }
+            }
+            (Err(_), None) if let Some(path) = spec::socket_path(&endpoint.address) => {
+                let socket = Socket {
+                    path: path.into(),
+                    allowed: names.sockets.subscribe(),
+                };
+                vec![(id(None), Target::Socket(socket))]
             }
             // The spec parser rejects such addresses.
             (Err(_), None) => Vec::new(),

@@ -52,6 +52,7 @@ pub(super) fn censor(report: &mut api::Explanation, principal: &Principal, scope
     for target in backends.chain(report.mirrors.iter_mut().map(|it| &mut it.target)) {
         if !scope.owns(&target.service) {
             target.endpoints = None;
+            target.files = target.files.take().map(|_| "files".to_owned());
             target.client_certificate = None;
         }
     }

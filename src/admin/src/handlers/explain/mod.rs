@@ -18,14 +18,18 @@ use axum::response::Response;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
 use serde_json::Value;
 
-use super::endpoints::endpoint;
+use super::endpoints::{endpoint, files};
 use crate::Shared;
 use crate::access::Principal;
 use crate::api::openapi::Right;
 use crate::api::{self, field_names};
 use crate::cluster::Listener;
+use crate::config::LocalConfig;
 use crate::model::client_info::{self, ClientInfo};
-use crate::model::path::{escaped_for_clients, is_whole_server, normalize};
+use crate::model::path::{
+    EscapedSlashes, PRESERVED_DOTS, PathError, SlashRefusal, check_slashes, escaped_for_clients,
+    has_dot_segment, is_whole_server, normalize,
+};
 use crate::model::redirect::HttpsRedirect;
 use crate::model::spec::{FieldError, Filter};
 use crate::model::{MethodRefusal, Name, Revision, hostname};
@@ -49,8 +53,12 @@ pub(crate) async fn post(
     let (parts, body) = request.into_parts();
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
     let (question, _share) = received.json().await?;
-    let question =
-        Question::read(&question, &shared.admin.listeners()).map_err(Problem::invalid)?;
+    let question = Question::read(
+        &question,
+        &shared.admin.listeners(),
+        &shared.admin.live.local_config(),
+    )
+    .map_err(Problem::invalid)?;
     if let Some(scope) = &call.principal.scope {
         scope.check_request(&question.host, &question.path)?;
     }
@@ -70,13 +78,13 @@ pub(crate) async fn post(
         .outcome
         .as_ref()
         .and_then(|_| snapshot.find(&view));
-    let bypass = matched.as_ref().and_then(|matched| matched.bypass(&view));
+    let bypass = matched.as_ref().and_then(|it| question.path_refusal(it));
     let is_preflight = matched
         .as_ref()
         .is_some_and(|matched| matched.responds_to_preflight(&view));
     let grpc = refusal.is_none() && is_grpc(view.method, view.headers);
     let refusal = refusal.map(|(status, detail)| (status, detail.to_owned()));
-    let refusal = refusal.or(bypass.map(|bypass| (StatusCode::BAD_REQUEST, bypass.to_string())));
+    let refusal = refusal.or(bypass.map(|bypass| (StatusCode::BAD_REQUEST, bypass)));
     let mut report = api::Explanation {
         revision: explanation.revision,
         request: api::ExplainedRequest {
@@ -220,7 +228,12 @@ async fn policies(
         .iter()
         .find(|backend| backend.weight > 0);
     let service = service.and_then(|backend| snapshot.service(&backend.name));
-    let chain = matched.policies(&question.listener, service.map(|service| &**service));
+    let passed = Vec::from_iter(
+        service
+            .into_iter()
+            .flat_map(|it| snapshot.with_fallbacks(it)),
+    );
+    let chain = snapshot.policy_chain_through(&matched.rule, &question.listener, &passed);
     let policy_request = policy::Question {
         method: &question.method,
         headers: &question.headers,
@@ -238,9 +251,17 @@ async fn policies(
         let from = match attached.from {
             Attachment::Rule(filter) => format!("filter {filter} of the rule"),
             Attachment::Route => "route".to_owned(),
-            Attachment::Service => service.map_or_else(String::new, |service| {
-                format!("service {}", service.id.name)
-            }),
+            Attachment::Service => {
+                let index = passed
+                    .iter()
+                    .position(|it| it.spec.policies.contains(&attached.name))?;
+                let condition = if index > 0 {
+                    ", if the file is missing"
+                } else {
+                    ""
+                };
+                format!("service {}{condition}", passed[index].id.name)
+            }
             Attachment::Listener => format!("listener {}", question.listener),
         };
         Some(api::PolicyStep {
@@ -278,6 +299,7 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
         exists: service.is_some(),
         endpoints,
         protocol: service.map(|service| service.spec.protocol.as_str().to_owned()),
+        files: files(snapshot, name),
         client_certificate,
         breaker_open_until: open_until.map(system_time),
     }
@@ -293,6 +315,10 @@ struct Question {
     redirect_to_https: Option<HttpsRedirect>,
     host: String,
     path: String,
+    /// Whether the path has a `%2F` that is forwarded only if its decoded form is safe.
+    has_checked_slash: bool,
+    /// Whether the path had a dot segment before it was normalised.
+    has_dot_segment: bool,
     query: Option<String>,
     method: Method,
     headers: HeaderMap,
@@ -303,12 +329,20 @@ struct Question {
 }
 
 impl Question {
-    fn read(body: &Value, listeners: &[Listener]) -> Result<Question, Vec<FieldError>> {
+    fn read(
+        body: &Value,
+        listeners: &[Listener],
+        local: &LocalConfig,
+    ) -> Result<Question, Vec<FieldError>> {
         let fields = Fields::read(body, "", field_names::<api::ExplainRequest>())?;
-        Question::of(&fields, listeners).map_err(|error| vec![error])
+        Question::of(&fields, listeners, local).map_err(|error| vec![error])
     }
 
-    fn of(fields: &Fields<'_>, listeners: &[Listener]) -> Result<Question, FieldError> {
+    fn of(
+        fields: &Fields<'_>,
+        listeners: &[Listener],
+        local: &LocalConfig,
+    ) -> Result<Question, FieldError> {
         let method = fields
             .get("method")
             .map_or(Ok("GET"), |_| fields.string("method"))?;
@@ -340,11 +374,18 @@ impl Question {
         let taking = taking(named, listeners, &host);
         let listener = taking.unwrap_or(named);
         set_forwarding_headers(&mut headers, listener, source(fields)?)?;
+        let normal = normalize(uri.path(), listener.escaped_slashes);
+        let has_checked_slash =
+            normal == Err(PathError::EscapedSlash) && local.checks_slashes.contains(&listener.name);
         let path = match is_whole_server(&method, uri.path()) {
-            true => Cow::Borrowed("*"),
-            false => normalize(uri.path(), listener.escaped_slashes)
-                .map_err(|error| at("/url", error.to_string()))?,
+            true => Ok(Cow::Borrowed("*")),
+            false if has_checked_slash => normalize(uri.path(), EscapedSlashes::Keep),
+            false => normal,
         };
+        let path = path.map_err(|error| at("/url", error.to_string()))?;
+        if has_checked_slash {
+            check_slashes(&path).map_err(|refusal| at("/url", refusal.detail()))?;
+        }
         Ok(Question {
             listener: listener.name.clone(),
             is_accepted: taking.is_some(),
@@ -352,6 +393,8 @@ impl Question {
             redirect_to_https: listener.redirect_to_https,
             host,
             path: path.into_owned(),
+            has_checked_slash,
+            has_dot_segment: has_dot_segment(uri.path()),
             query: uri.query().map(str::to_owned),
             method,
             headers,
@@ -368,6 +411,19 @@ impl Question {
             StatusCode::NOT_FOUND,
             "no listener on this address accepts the host",
         )))
+    }
+
+    /// Returns the reason why the proxy refuses the path for the rule that it matches.
+    fn path_refusal(&self, matched: &Matched) -> Option<String> {
+        let view = self.view();
+        let is_preserved = matched.rule.options().is_some_and(|it| it.preserves_path);
+        match matched.bypass(&view) {
+            Some(bypass) => Some(bypass.to_string()),
+            None if self.has_checked_slash && matched.leads_elsewhere(&view) => {
+                Some(SlashRefusal::Elsewhere.detail().to_owned())
+            }
+            None => (is_preserved && self.has_dot_segment).then(|| PRESERVED_DOTS.to_owned()),
+        }
     }
 
     fn view(&self) -> RequestView<'_> {

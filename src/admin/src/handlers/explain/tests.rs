@@ -26,6 +26,7 @@ fn read(body: Value) -> Result<Question, Vec<FieldError>> {
             &shared[..],
         ]
         .concat(),
+        &LocalConfig::default(),
     )
 }
 

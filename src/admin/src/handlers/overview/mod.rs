@@ -6,6 +6,7 @@
 
 pub(crate) mod audit;
 mod cluster_problems;
+mod local_problems;
 pub(crate) mod members;
 mod problems;
 pub(super) mod report;

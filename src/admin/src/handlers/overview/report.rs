@@ -55,6 +55,11 @@ impl NodeReport {
         });
         let mut problems = node_problems(shared);
         problems.extend(serving_problems(shared, &table));
+        problems.extend(
+            super::local_problems::of(&shared.admin.live, &table)
+                .into_iter()
+                .take(LISTED_MAX),
+        );
         NodeReport {
             traffic: shared.admin.metrics.traffic_at(now()).recent(),
             excluded: excluded.take(LISTED_MAX).collect(),

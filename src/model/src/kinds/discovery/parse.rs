@@ -277,7 +277,11 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
                 field.fail(report, "is filled in by the registry");
             }
         }
-        service(&spec, report)?;
+        if let Some(field) = spec.peek("files") {
+            field.fail(report, "cannot be combined with endpoints from a registry");
+        }
+        let parsed = service(&spec, report);
+        crate::kinds::service::options::parse(&spec, parsed.as_ref(), report)?;
     }
     Some(RouteTemplate {
         include: if object.get("include").is_some() {

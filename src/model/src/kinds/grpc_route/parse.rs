@@ -15,10 +15,10 @@ use crate::kinds::route::session;
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::spec::Pattern;
-use crate::spec::{Filter, PathMatch, PathMatchType, RouteMatch, RouteSpec, Rule};
+use crate::spec::{Filter, PathMatch, PathMatchType, RouteMatch, RouteSettings, Rule};
 
 /// Parses a `GRPCRoute` spec.
-pub(crate) fn grpc_route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSpec> {
+pub(crate) fn grpc_route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSettings> {
     spec_of(cursor, rule, report)
 }
 
@@ -28,11 +28,12 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         .get("name")
         .and_then(|field| rule_name(&field, seen, report));
     let matches = rule_matches(&object, grpc_match, seen, report);
-    let mut filters = if has_known_filters(&object, report) {
+    let (mut filters, options) = if has_known_filters(&object, report) {
         filters::of_rule(&object, None, report)
     } else {
-        Vec::new()
+        Default::default()
     };
+    seen.keep(options);
     let backends = object.list("backendRefs", report);
     if backends.is_empty() && !seen.may_respond(&filters) {
         report.warn(

@@ -2,10 +2,10 @@
 
 use serde_json::json;
 
-use super::error_pages;
 use super::jwt::SignatureAlgorithm;
 use super::parse::CODINGS;
 use super::parse::jwt::ENCODINGS;
+use super::{error_pages, modifiers};
 use crate::Kind;
 use crate::kinds::route::fields::{backend, cors, method};
 use crate::kinds::route::parse::matches::METHODS;
@@ -87,6 +87,8 @@ pub(super) fn spec() -> Type {
         )
         .harmless(),
         error_pages::field(),
+        modifiers::request_field(),
+        modifiers::response_field(),
     ])
 }
 

@@ -5,6 +5,7 @@ pub(crate) mod error_pages;
 pub(super) mod fields;
 pub(crate) mod jwk;
 pub(crate) mod jwt;
+pub(crate) mod modifiers;
 pub(crate) mod networks;
 pub(super) mod parse;
 pub(crate) mod shared_secret;
@@ -12,6 +13,7 @@ pub(crate) mod spec;
 
 use serde_json::{Map, Value};
 
+use self::modifiers::PolicyModifiers;
 use self::spec::PolicySpec;
 use super::columns::{Column, joined, names, off, or_dash};
 use super::{Declaration, KindInfo, Role};
@@ -40,7 +42,17 @@ pub(super) static KIND: KindInfo = KindInfo {
 
 /// Parses a `Policy` spec, or returns up to 64 errors.
 pub fn parse_policy(document: &Value) -> Result<Parsed<PolicySpec>, Vec<FieldError>> {
-    cursor::parse(KIND.spec(), &document.into(), parse::policy)
+    parse_policy_settings(document).map(|parsed| parsed.map(|(spec, _)| spec))
+}
+
+/// Works like [`parse_policy`], and also returns the sections that [`PolicySpec`] lacks.
+pub fn parse_policy_settings(
+    document: &Value,
+) -> Result<Parsed<(PolicySpec, PolicyModifiers)>, Vec<FieldError>> {
+    cursor::parse(KIND.spec(), &document.into(), |cursor, report| {
+        let spec = parse::policy(cursor, report);
+        spec.zip(Some(modifiers::parse(cursor, report)))
+    })
 }
 
 /// Returns true if a top-level field with this name is a section, which has an effect of its own.

@@ -5,12 +5,13 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 
 use super::parse::cors::ENTRY_BYTES_MAX;
+use super::parse::edits::{edit_fields, query_fields};
 use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SCHEMES, TYPES};
 use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
 use super::parse::rewrite::inserts_groups;
 use super::session;
 use crate::kinds::policy;
-use crate::limits::{BACKEND_REDIRECT_LEVEL, EDGE_LEVEL, POLICY_LEVEL};
+use crate::limits::{APPLICATIONS_LEVEL, BACKEND_REDIRECT_LEVEL, EDGE_LEVEL, POLICY_LEVEL};
 use crate::schema::{Field, Reach, Type};
 use crate::{Kind, units};
 
@@ -55,6 +56,14 @@ pub(super) fn spec() -> Type {
         Field::new("timeouts", timeouts(), "The time limits of a request.").harmless(),
         Field::new("retry", retry(), "Settings for repeating a failed request.").harmless(),
         Field::new("limits", limits(), "The limits on the size of a request.").harmless(),
+        Field::new(
+            "preservePath",
+            Type::Bool,
+            "If `true`, the backend gets the path as the client sent it, and a dot segment gets 400.",
+        )
+        .or(false)
+        .reach(Reach::PastGuards)
+        .since(APPLICATIONS_LEVEL),
     ];
     let rules = parts.rules(own_fields);
     let rules = Field::new("rules", rules, RULES).harmless().or([json!({})]);
@@ -145,6 +154,7 @@ impl RuleParts {
         });
         let names = allowed.clone().map(|(name, filter, _)| match filter {
             FilterType::Policy => (*name, POLICY_LEVEL),
+            FilterType::QueryModifier => (*name, APPLICATIONS_LEVEL),
             FilterType::RequestRedirect if is_of_backend => (*name, BACKEND_REDIRECT_LEVEL),
             _ => (*name, 0),
         });
@@ -160,6 +170,7 @@ impl RuleParts {
             match filter {
                 FilterType::RequestHeaderModifier
                 | FilterType::UrlRewrite
+                | FilterType::QueryModifier
                 | FilterType::RequestMirror => field.reach(Reach::PastGuards),
                 FilterType::ResponseHeaderModifier
                 | FilterType::RequestRedirect
@@ -176,8 +187,14 @@ impl RuleParts {
 
     fn settings(&self, filter: FilterType) -> (Type, &'static str) {
         match filter {
-            FilterType::RequestHeaderModifier => (modifier(), "Changes request headers."),
-            FilterType::ResponseHeaderModifier => (modifier(), "Changes response headers."),
+            FilterType::RequestHeaderModifier => (modifier([]), "Changes request headers."),
+            FilterType::QueryModifier => (
+                query_fields(),
+                "Changes the query that is sent to the backend.",
+            ),
+            FilterType::ResponseHeaderModifier => {
+                (modifier(edit_fields()), "Changes response headers.")
+            }
             FilterType::RequestRedirect => (
                 redirect(),
                 "Redirects the client. Omitted parts of the URL are taken from the request.",
@@ -282,7 +299,8 @@ pub(crate) fn header() -> Type {
     ])
 }
 
-fn modifier() -> Type {
+/// Returns the type of a header modifier, with `more` fields.
+pub(crate) fn modifier(more: impl IntoIterator<Item = Field>) -> Type {
     let header = Type::object([
         Field::required("name", HEADER_NAME, "The header's name.").harmless(),
         Field::new("value", HEADER_VALUE, "The header's value.")
@@ -297,7 +315,7 @@ fn modifier() -> Type {
         .confidential()
         .since(EDGE_LEVEL),
     ]);
-    Type::object([
+    let lists = [
         Field::new(
             "set",
             header.clone().list(ENTRIES_MAX),
@@ -316,7 +334,8 @@ fn modifier() -> Type {
             "The names of the headers to remove.",
         )
         .harmless(),
-    ])
+    ];
+    Type::object(lists.into_iter().chain(more))
 }
 
 fn new_hostname() -> Field {
@@ -491,6 +510,14 @@ fn timeouts() -> Type {
             "backendRequest",
             "The time limit for each attempt; `0s` means none.",
         ),
+        Field::new(
+            "idle",
+            Type::duration("100ms", "168h"),
+            "The time without a byte after which a request or tunnel ends. Defaults to the longest \
+             of the other two and the listener's `stream_idle_timeout`.",
+        )
+        .harmless()
+        .since(APPLICATIONS_LEVEL),
     ])
 }
 

@@ -1,6 +1,5 @@
 //! Declares the fields of a `Service`, of its TLS settings, and of a registration.
 
-use super::balancing;
 use super::health_check::PassiveCheck;
 use super::parse::PROTOCOLS;
 use super::parse::health_check::TYPES;
@@ -8,11 +7,13 @@ use super::parse::registration::STATUSES;
 use super::parse::tls::VERSIONS;
 use super::schemes::remove_schemes;
 use super::spec::Protocol;
+use super::{balancing, options};
 use crate::Kind;
 use crate::kinds::route::fields::{WEIGHT, header};
 use crate::kinds::{discovery, policy};
 use crate::limits::{
-    DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, HEALTH_CHECK_LEVEL, OVERLOAD_LEVEL, TLS_LEVEL,
+    APPLICATIONS_LEVEL, DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, HEALTH_CHECK_LEVEL, OVERLOAD_LEVEL,
+    TLS_LEVEL,
 };
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Reach, Type};
@@ -51,6 +52,8 @@ pub(crate) fn spec() -> Type {
         )
         .harmless()
         .since(TLS_LEVEL),
+        options::host_header_field(),
+        options::files_field(),
         Field::new(
             "loadBalancing",
             balancing::declaration(),
@@ -105,9 +108,10 @@ fn endpoint() -> Type {
             "address",
             Type::Address,
             "The endpoint's address. A URL such as `http://web:8080` is also accepted if its \
-             scheme agrees with `protocol`.",
+             scheme agrees with `protocol`, and so is a socket such as `unix:/run/app.sock`.",
         )
-        .reach(Reach::Endpoint),
+        .reach(Reach::Endpoint)
+        .since_if((options::is_socket, "unix:"), APPLICATIONS_LEVEL),
         weight(),
         // The range is the same as in SRV records.
         Field::new(

@@ -4,6 +4,7 @@
 pub(crate) mod balancing;
 pub(super) mod fields;
 pub(crate) mod health_check;
+pub(crate) mod options;
 pub(crate) mod overload;
 pub(crate) mod parse;
 pub(crate) mod registration;
@@ -15,6 +16,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
+use self::options::ServiceOptions;
 use self::registration::Registration;
 use self::spec::{Protocol, ServiceSpec};
 use super::columns::{Column, names, or_dash};
@@ -49,7 +51,18 @@ pub static REGISTRATION: LazyLock<Type> = LazyLock::new(fields::registration);
 
 /// Parses a `Service` spec, or returns up to 64 errors.
 pub fn parse_service(document: &Value) -> Result<Parsed<ServiceSpec>, Vec<FieldError>> {
-    cursor::parse(KIND.spec(), &document.into(), parse::service)
+    parse_service_settings(document).map(|parsed| parsed.map(|(spec, _)| spec))
+}
+
+/// Works like [`parse_service`], and also returns the fields that [`ServiceSpec`] lacks.
+pub fn parse_service_settings(
+    document: &Value,
+) -> Result<Parsed<(ServiceSpec, ServiceOptions)>, Vec<FieldError>> {
+    cursor::parse(KIND.spec(), &document.into(), |cursor, report| {
+        let spec = parse::service(cursor, report);
+        let options = options::parse(cursor, spec.as_ref(), report);
+        spec.zip(options)
+    })
 }
 
 /// Parses an endpoint's registration request, or returns up to 64 errors.
@@ -69,6 +82,10 @@ fn protocol(spec: &Value) -> String {
 }
 
 fn endpoints(spec: &Value) -> String {
+    if let Some(root) = spec["files"]["root"].as_str() {
+        let path = spec["files"]["path"].as_str().unwrap_or_default();
+        return format!("files in {root}/{}", path.trim_matches('/'));
+    }
     let listed = names(&spec["endpoints"], "/address");
     let source = spec["discovery"]["source"].as_str();
     let registry = source.map(|source| format!("from {source}"));

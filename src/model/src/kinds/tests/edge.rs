@@ -206,7 +206,7 @@ fn an_error_lists_only_supported_values() {
         let (kind, spec) = rule(&json!({"filters": [{"type": name}]}));
         let message = &(kind.info().validate)(&spec).unwrap_err()[0].message;
         assert!(
-            message.ends_with("CORS, RequestMirror, Policy"),
+            message.ends_with("CORS, RequestMirror, Policy, QueryModifier"),
             "{message}"
         );
     }

@@ -21,7 +21,7 @@ use crate::message::header_set::HeaderSet;
 use crate::message::headers;
 use crate::model::MethodRefusal;
 use crate::model::client_info::{self, ClientInfo};
-use crate::model::path::{self, PathError};
+use crate::model::path::{self, EscapedSlashes, PathError, SlashRefusal};
 use crate::upstream::ClientBody;
 
 /// The listener, host and path of a request that passed validation.
@@ -30,6 +30,8 @@ pub(crate) struct Admitted<'c> {
     pub(super) options: &'c ListenerOptions,
     pub(super) authority: Authority,
     pub(super) path: NormalPath,
+    /// Whether the path has a `%2F` that may be forwarded only if its decoded form is safe.
+    pub(super) has_checked_slash: bool,
 }
 
 pub(super) fn admit<'c>(
@@ -61,29 +63,56 @@ pub(super) fn admit<'c>(
     {
         return Err(ProxyError::misdirected());
     }
+    let mut has_checked_slash = false;
     let path = match uri.path() {
         "*" => None,
         path => match path::normalize(path, options.escaped_slashes) {
             Ok(Cow::Borrowed(_)) => None,
             Ok(Cow::Owned(normal)) => Some(normal),
-            // Over HTTP/1.1, the framing guard has already escaped these bytes.
-            Err(PathError::Byte(0x80..)) => {
-                path::normalize(&path::escaped_for_clients(path), options.escaped_slashes)
-                    .ok()
-                    .map(Cow::into_owned)
-            }
-            Err(_) => {
-                return Err(ProxyError::bad_request(
-                    "the path is not valid, or contains an escaped slash",
-                ));
-            }
+            Err(_) => Some(unusual_path(
+                connection,
+                options,
+                path,
+                &mut has_checked_slash,
+            )?),
         },
     };
     Ok(Admitted {
         options,
         authority,
         path: NormalPath(path),
+        has_checked_slash,
     })
+}
+
+/// Normalises a path with bytes outside ASCII or with an escaped slash.
+#[cold]
+fn unusual_path(
+    connection: &ClientConnection,
+    options: &ListenerOptions,
+    path: &str,
+    has_checked_slash: &mut bool,
+) -> Result<String, ProxyError> {
+    // Over HTTP/1.1, the framing guard has already escaped these bytes.
+    let path = path::escaped_for_clients(path);
+    let invalid = |_| ProxyError::bad_request("the path is not valid");
+    match path::normalize(&path, options.escaped_slashes) {
+        Err(PathError::EscapedSlash) => {}
+        result => return result.map(Cow::into_owned).map_err(invalid),
+    }
+    if !connection
+        .worker()
+        .live
+        .local_config()
+        .checks_slashes
+        .contains(&options.name)
+    {
+        return Err(ProxyError::escaped_slash(SlashRefusal::Listener));
+    }
+    let normal = path::normalize(&path, EscapedSlashes::Keep).map_err(invalid)?;
+    path::check_slashes(&normal).map_err(ProxyError::escaped_slash)?;
+    *has_checked_slash = true;
+    Ok(normal.into_owned())
 }
 
 /// Counts a framing error in an HTTP/2 request and converts it to a [`ProxyError`]. Over HTTP/1.1,

@@ -16,7 +16,7 @@ use http::{Request, Response, StatusCode};
 use self::outcome::{ClientInfluence, Outcome, had_enough_time, judge_response};
 use self::retry::{Decision, FailedRequest, Next, Retries};
 use super::exchange_record::ExchangeRecord;
-use super::prepare::backend::Backend;
+use super::prepare::backend::{Backend, set_host};
 use crate::connection::ClientConnection;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
@@ -80,6 +80,9 @@ pub(super) async fn forward(
         };
         let endpoint = endpoint.map_err(|none| ProxyError::no_endpoint(&service.id.name, none))?;
         record.note_try(endpoint.address());
+        if backend.names_endpoint() {
+            set_host(request.headers_mut(), &endpoint);
+        }
         let reuse = match may_reuse {
             // The body may become too large to replay, so avoid idle connections, which the backend
             // may close just as the request arrives.
@@ -301,7 +304,9 @@ impl Attempts<'_> {
 
     /// Returns true if an attempt has passed a deadline that the service's owner did not choose.
     fn is_guests_timeout(&self, deadline: Option<Instant>) -> bool {
-        deadline.is_some_and(|it| it <= Instant::now()) && self.backend.guest().is_some()
+        let is_late = deadline.is_some_and(|it| it <= Instant::now());
+        let is_idle = self.connection.is_stalled() && self.backend.has_idle_timeout();
+        (is_late || is_idle) && self.backend.guest().is_some()
     }
 
     /// Records the outcome of an attempt. The circuit breaker counts only the last attempt's

@@ -23,6 +23,7 @@ use crate::connection::ClientConnection;
 use crate::exchange::admit::Admitted;
 use crate::exchange::forward::outcome::{is_provoked, note_status};
 use crate::exchange::forward::overload;
+use crate::exchange::prepare::backend::{names_endpoint, set_host};
 use crate::exchange::prepare::first_report::await_first_report;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
@@ -143,7 +144,11 @@ impl AuthServices<'_> {
                 };
             let request = self.request(settings, hidden);
             *is_excused = request.is_none();
-            let request = request.ok_or("the request to the authorization service is not valid")?;
+            let mut request =
+                request.ok_or("the request to the authorization service is not valid")?;
+            if names_endpoint(self.matched, service, [&[], &[]]) {
+                set_host(request.headers_mut(), &endpoint);
+            }
             let error = match timeout_at(
                 deadline,
                 connection.send(&endpoint, Box::new(request), |_| {}),

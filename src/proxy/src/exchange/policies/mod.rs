@@ -16,6 +16,7 @@ use self::external_auth::AuthServices;
 use self::identity::CallerHeaders;
 use super::Routed;
 use super::exchange_record::ExchangeRecord;
+use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
 use super::respond::{Content, Reply};
 use crate::message::compression::{CompressionOffer, offer_strong_tags};
@@ -28,7 +29,7 @@ use crate::message::security_headers::SecurityAdvice;
 use crate::model::client_info::X_FORWARDED_PROTO;
 use crate::model::spec::{ContentCoding, ErrorPage, FixedResponse, PolicySpec};
 use crate::policy::{LimitState, Passed, Question, Reason, client_address, decide};
-use crate::table::{AttachedPolicy, Matched, Service, is_grpc};
+use crate::table::{AttachedPolicy, Matched, is_grpc};
 
 /// The headers that a rule and its policies add to every response, including the gateway's own.
 #[derive(Debug, Default)]
@@ -124,12 +125,15 @@ pub(super) fn note_response_headers(
 
 /// Returns true if a request has policies, or could bring headers that only policies may set.
 #[inline]
-pub(super) fn apply(matched: &Matched, service: Option<&Service>, present: HeaderSet) -> bool {
+pub(super) fn apply(matched: &Matched, backend: Option<&Backend<'_>>, present: HeaderSet) -> bool {
     let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
-    let is_protected = |service: &Service| {
-        !service.spec.policies.is_empty() || matched.snapshot.identifies_callers_to(service)
+    let is_protected = |backend: &Backend<'_>| {
+        let service = &backend.service;
+        !service.spec.policies.is_empty()
+            || !backend.passed().is_empty()
+            || matched.snapshot.identifies_callers_to(service)
     };
-    is_claimed || matched.has_policies() || service.is_some_and(is_protected)
+    is_claimed || matched.has_policies() || backend.is_some_and(is_protected)
 }
 
 /// The result of enforcing the policies.
@@ -144,7 +148,7 @@ pub(super) enum Enforced {
 pub(super) async fn enforce(
     routed: Routed<'_>,
     head: &mut request::Parts,
-    service: Option<&Service>,
+    backend: Option<&mut Backend<'_>>,
     response_headers: &mut ResponseHeaders,
     record: &mut ExchangeRecord,
 ) -> Result<Enforced, ProxyError> {
@@ -153,7 +157,16 @@ pub(super) async fn enforce(
         admitted,
         matched,
     } = routed;
-    let chain = matched.policies(&admitted.options.name, service);
+    let service = backend.as_ref().map(|it| &*it.service);
+    let chain = match backend.as_ref().map_or(&[][..], |it| it.passed()) {
+        [] => matched.policies(&admitted.options.name, service),
+        passed => {
+            let services = Vec::from_iter(passed.iter().map(|it| &**it).chain(service));
+            matched
+                .snapshot
+                .policy_chain_through(&matched.rule, &admitted.options.name, &services)
+        }
+    };
     response_headers.take(&chain, head);
     if response_headers.compression.is_some() {
         offer_strong_tags(&mut head.headers);
@@ -226,6 +239,9 @@ pub(super) async fn enforce(
     }
     hide(&hidden, &mut head.headers, &mut head.uri);
     caller_headers.accept(callers, claim_headers, &mut head.headers);
+    if let Some(backend) = backend {
+        backend.add_modifiers(&chain);
+    }
     Ok(Enforced::Passes(Box::new(caller_headers)))
 }
 
@@ -257,6 +273,6 @@ fn fixed(response: &FixedResponse, request: &Variables<'_>) -> Reply {
     if let Some(wait) = response.retry_after {
         headers.insert(RETRY_AFTER, HeaderValue::from(wait.as_secs()));
     }
-    request.modify_response(&request.matched.rule.rule.filters, headers);
+    request.modify_own_response(&[], headers);
     reply
 }

@@ -3,7 +3,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use http::{HeaderMap, StatusCode};
+use http::header::HOST;
+use http::{HeaderMap, HeaderValue, StatusCode};
 
 use super::first_report::await_first_report;
 use super::session::Session;
@@ -17,8 +18,9 @@ use crate::message::error::ProxyError;
 use crate::message::filter;
 use crate::message::sub_path::SubPath;
 use crate::model::Name;
-use crate::model::spec::{BackendRef, Filter};
-use crate::table::{Certificate, Matched, Service};
+use crate::model::spec::{BackendRef, Files, Filter, HeaderEdits, PolicyModifiers, ServiceOptions};
+use crate::table::{AttachedPolicy, Attachment, Certificate, FALLBACK_CHAIN_MAX, Matched, Service};
+use crate::upstream::Endpoint;
 use crate::upstream::balance::{choose, stable_hash};
 
 /// The backend chosen for a request.
@@ -38,9 +40,102 @@ pub(crate) struct Backend<'a> {
     pub(crate) key: Option<u64>,
     /// The path below which the backend is published, if a filter adapts its responses to that.
     pub(crate) sub_path: Option<Box<SubPath>>,
+    /// The service's later settings.
+    options: Option<&'a ServiceOptions>,
+    rare: Option<Box<Rare<'a>>>,
 }
 
-impl Backend<'_> {
+/// The facts that few requests have.
+#[derive(Default)]
+struct Rare<'a> {
+    /// The services that lacked the file, and so passed the request on.
+    passed: Vec<Arc<Service>>,
+    /// The header modifiers of the policies, closest last.
+    modifiers: Vec<&'a PolicyModifiers>,
+    /// The query after the rule's `QueryModifier`.
+    query: Option<String>,
+}
+
+impl<'a> Backend<'a> {
+    pub(crate) fn files(&self) -> Option<&'a Files> {
+        self.options?.files.as_ref()
+    }
+
+    /// Returns the name of the service that gets the requests for missing files.
+    pub(crate) fn fallback(&self) -> Option<&'a Name> {
+        self.options?.fallback_service()
+    }
+
+    /// Returns the services before this one, whose policies apply too.
+    pub(crate) fn passed(&self) -> &[Arc<Service>] {
+        self.rare.as_ref().map_or(&[], |it| &it.passed)
+    }
+
+    pub(crate) fn has_idle_timeout(&self) -> bool {
+        self.matched
+            .rule
+            .options()
+            .is_some_and(|it| it.idle_timeout.is_some())
+    }
+
+    /// Returns the query that replaces the client's.
+    pub(crate) fn query(&self) -> Option<&str> {
+        self.rare.as_ref()?.query.as_deref()
+    }
+
+    /// Returns the edits of response headers, in the order in which they apply.
+    pub(crate) fn edits(&self) -> impl Iterator<Item = &HeaderEdits> {
+        let of_policies = self
+            .rare
+            .iter()
+            .flat_map(|it| &it.modifiers)
+            .map(|it| &it.edits);
+        of_policies.chain(self.matched.rule.options().map(|it| &it.edits))
+    }
+
+    /// Returns true if each attempt must have its endpoint's address as `Host`.
+    pub(crate) fn names_endpoint(&self) -> bool {
+        self.options.is_some() && names_endpoint(self.matched, &self.service, self.all_filters())
+    }
+
+    /// Passes the request to the service `name`.
+    pub(crate) fn fall_back(
+        &mut self,
+        name: &Name,
+        record: &mut ExchangeRecord,
+    ) -> Result<(), ProxyError> {
+        let passed = &mut self.rare.get_or_insert_default().passed;
+        passed.push(Arc::clone(&self.service));
+        if passed.len() == FALLBACK_CHAIN_MAX {
+            return Err(ProxyError::configuration(format!(
+                "service {name}: the fallbacks form a cycle, or have more than {FALLBACK_CHAIN_MAX} services"
+            )));
+        }
+        (self.service, self.certificate) = service(self.matched, name, record)?;
+        self.options = self.matched.snapshot.service_options(name).map(|it| &**it);
+        self.session = None;
+        Ok(())
+    }
+
+    /// Puts the header modifiers of policies before the filters. Those of a service's policies come
+    /// after the rule's filters, so that no mirror gets them.
+    pub(crate) fn add_modifiers(&mut self, chain: &[AttachedPolicy]) {
+        for attached in chain {
+            let Some(modifiers) = self.matched.snapshot.modifiers_of(attached) else {
+                continue;
+            };
+            let filters = match attached.from {
+                Attachment::Service => self.filters.to_mut(),
+                _ => self.rule_filters.to_mut(),
+            };
+            filters.splice(..0, modifiers.filters.iter().cloned());
+            self.rare
+                .get_or_insert_default()
+                .modifiers
+                .insert(0, modifiers);
+        }
+    }
+
     pub(crate) fn speaks_http2(&self) -> bool {
         self.service.spec.protocol.carries_grpc()
     }
@@ -71,6 +166,9 @@ impl Backend<'_> {
     ) -> Result<Option<Reply>, ProxyError> {
         if let Some(redirect) = filter::redirect(&self.filters) {
             return redirected(variables, redirect, &self.filters).map(Some);
+        }
+        if let Some(query) = variables.modified_query() {
+            self.rare.get_or_insert_default().query = Some(query);
         }
         variables.fill_templates(&mut self.rule_filters);
         variables.fill_templates(&mut self.filters);
@@ -129,6 +227,28 @@ pub(crate) fn choose_backend<'a>(
             matched.rule.route
         )));
     };
+    let (service, certificate) = service(matched, name, record)?;
+    Ok(Backend {
+        matched,
+        certificate,
+        service,
+        rule_filters: Cow::Borrowed(&rule.filters),
+        filters: Cow::Borrowed(filters),
+        session,
+        key: None,
+        sub_path: None,
+        options: matched.snapshot.service_options(name).map(|it| &**it),
+        rare: None,
+    })
+}
+
+/// Returns a service that can receive the request, and its client certificate.
+#[inline]
+fn service(
+    matched: &Matched,
+    name: &Name,
+    record: &mut ExchangeRecord,
+) -> Result<(Arc<Service>, Option<Arc<Certificate>>), ProxyError> {
     let service = matched
         .snapshot
         .service(name)
@@ -142,14 +262,26 @@ pub(crate) fn choose_backend<'a>(
         .snapshot
         .client_certificate(&service)
         .map_err(|missing| ProxyError::missing_certificate(name, missing))?;
-    Ok(Backend {
-        matched,
-        certificate: certificate.cloned(),
-        service,
-        rule_filters: Cow::Borrowed(&rule.filters),
-        filters: Cow::Borrowed(filters),
-        session,
-        key: None,
-        sub_path: None,
-    })
+    let certificate = certificate.cloned();
+    Ok((service, certificate))
+}
+
+/// Returns true if a service has `hostHeader: Endpoint`, and none of `filters` sets the host.
+pub(crate) fn names_endpoint(
+    matched: &Matched,
+    service: &Service,
+    filters: [&[Filter]; 2],
+) -> bool {
+    let sets_host = |filters: &[Filter]| {
+        filter::url_rewrite(filters).is_some_and(|it| it.hostname.is_some())
+            || filter::names_request_field(filters, &HOST)
+    };
+    let options = matched.snapshot.service_options(&service.id.name);
+    options.is_some_and(|it| it.sends_endpoint_host) && !filters.into_iter().any(sets_host)
+}
+
+pub(crate) fn set_host(headers: &mut HeaderMap, endpoint: &Endpoint) {
+    if let Ok(host) = HeaderValue::from_str(endpoint.authority()) {
+        headers.insert(HOST, host);
+    }
 }

@@ -21,6 +21,7 @@ use http_body_util::BodyExt;
 use hyper::body::Body;
 use tokio::task::JoinSet;
 
+use super::backend::{names_endpoint, set_host};
 use crate::exchange::policies::identity::CallerHeaders;
 use crate::model::Name;
 use crate::model::spec::{Filter, RequestMirror, Timeouts};
@@ -75,6 +76,15 @@ pub(crate) fn is_before_others(filters: &[Filter]) -> bool {
     first.is_some_and(|first| filters[first..].iter().any(changes_request))
 }
 
+/// Returns true if the mirror after the `earlier` filters gets the modified query.
+pub(super) fn follows_query(matched: &Matched, earlier: &[Filter]) -> bool {
+    let mirrors = earlier
+        .iter()
+        .filter(|it| matches!(it, Filter::RequestMirror(_)));
+    let modifier = matched.rule.options().and_then(|it| it.query.as_ref());
+    modifier.is_some_and(|it| it.mirrors_before <= mirrors.count())
+}
+
 fn changes_request(filter: &Filter) -> bool {
     matches!(
         filter,
@@ -102,7 +112,7 @@ pub(super) fn send_copies(
     before: impl Fn(usize) -> Option<request::Parts>,
     body: &mut RequestBody,
 ) {
-    let filters = &matched.rule.rule.filters;
+    let filters = source.filters;
     for (place, filter) in filters.iter().enumerate() {
         let Filter::RequestMirror(mirror) = filter else {
             continue;
@@ -162,6 +172,9 @@ fn begin(
     *request.headers_mut() = head.headers.clone();
     if let Some(caller) = source.caller {
         caller.withhold_from(service, source.filters, request.headers_mut());
+    }
+    if names_endpoint(matched, service, [source.filters, &[]]) {
+        set_host(request.headers_mut(), &endpoint);
     }
     if matched.rule.is_grpc() {
         request

@@ -13,7 +13,6 @@ use http::header::{CONNECTION, EXPECT, TE, TRAILER};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version, request};
 use hyper::body::Body;
-use percent_encoding::percent_decode_str;
 
 use self::backend::Backend;
 use super::Routed;
@@ -26,6 +25,7 @@ use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
 use crate::message::{filter, grpc, headers};
 use crate::model::client_info::is_consumer_claim;
+use crate::model::path::has_dot_segment;
 use crate::model::spec::Filter;
 use crate::table::rewrite;
 use crate::table::{Matched, is_grpc};
@@ -81,6 +81,9 @@ pub(super) fn prepare(
     let (target, body) = {
         let filters = &*backend.rule_filters;
         let untouched = mirror::is_before_others(filters).then(|| head.clone());
+        if let Some(query) = backend.query() {
+            head.uri = with_query(&head.uri, query)?;
+        }
         let target = apply_rule_filters(filters, &mut head, &admitted.path, matched)?;
         let is_ours = |name: &HeaderName| {
             caller.as_ref().is_some_and(|caller| caller.are_about(name))
@@ -99,12 +102,11 @@ pub(super) fn prepare(
         // A request with an optional upgrade is still mirrored, without the upgrade.
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) {
             let before = |place| {
-                filtered_copy(
-                    filters.get(..place)?,
-                    untouched.clone()?,
-                    &admitted.path,
-                    matched,
-                )
+                let (earlier, mut copy) = (filters.get(..place)?, untouched.clone()?);
+                if mirror::follows_query(matched, earlier) {
+                    copy.uri = target.clone();
+                }
+                filtered_copy(earlier, copy, &admitted.path, matched)
             };
             let source = mirror::Source {
                 head: &head,
@@ -187,7 +189,9 @@ fn apply_rule_filters(
     matched: &Matched,
 ) -> Result<Uri, ProxyError> {
     let by_rule = apply(filters, &mut head.headers, path.of(&head.uri), matched)?;
-    let sent_on = target(&head.uri, by_rule.or(path.0.as_deref().map(Cow::Borrowed)))?;
+    let is_normalised = |_: &&str| !matched.rule.options().is_some_and(|it| it.preserves_path);
+    let normal = path.0.as_deref().filter(is_normalised);
+    let sent_on = target(&head.uri, by_rule.or(normal.map(Cow::Borrowed)))?;
     head.version = Version::HTTP_11;
     Ok(std::mem::replace(&mut head.uri, sent_on))
 }
@@ -281,6 +285,15 @@ fn apply<'a>(
     }
     filter::modify_request(filters, headers)
         .map_err(|_| ProxyError::configuration("the rewritten host is not valid"))?;
+    rewritten_path(filters, path, matched)
+}
+
+/// Returns the new path if `filters` rewrite it.
+pub(super) fn rewritten_path<'a>(
+    filters: &'a [Filter],
+    path: &str,
+    matched: &Matched,
+) -> Result<Option<Cow<'a, str>>, ProxyError> {
     let modifier = filter::url_rewrite(filters).and_then(|rewrite| rewrite.path.as_ref());
     let rewritten = modifier.map(|modifier| {
         rewrite::modified_path(
@@ -298,11 +311,13 @@ fn apply<'a>(
     }
 }
 
-/// Returns true if a backend could read a part of `path` as `.` or `..`.
-fn has_dot_segment(path: &str) -> bool {
-    let decoded = percent_decode_str(path).decode_utf8_lossy();
-    let mut segments = decoded.split(['/', '\\']);
-    segments.any(|segment| matches!(segment.split(';').next(), Some("." | "..")))
+/// Returns `uri` in origin form with another query, or with none if `query` is empty.
+fn with_query(uri: &Uri, query: &str) -> Result<Uri, ProxyError> {
+    let target = match uri.path() {
+        path if query.is_empty() || path == "*" => path.to_owned(),
+        path => format!("{path}?{query}"),
+    };
+    Uri::try_from(target).map_err(|_| ProxyError::bad_request("the modified query is too long"))
 }
 
 /// Returns the origin-form target for the backend. The query is unchanged.

@@ -12,7 +12,7 @@ use crate::connection::ClientConnection;
 use crate::exchange::admit::Admitted;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::policies::identity::CallerHeaders;
-use crate::message::filter;
+use crate::message::{edits, filter, query};
 use crate::model::Timestamp;
 use crate::model::spec::{self, Filter, HeaderModifier, HeaderTemplate, TemplatePart, Variable};
 use crate::policy::{client_address, cookie_values, parameter_value};
@@ -106,11 +106,55 @@ impl<'a> Variables<'a> {
         }
     }
 
-    /// Applies the response filters to a response that the gateway builds itself.
-    pub(crate) fn modify_response(&self, filters: &[Filter], headers: &mut HeaderMap) {
-        let mut filters = Cow::Borrowed(filters);
-        self.fill_templates(&mut filters);
-        filter::modify_response(&filters, headers);
+    /// Applies the response modifiers of the policies, the rule and the backend to a response that
+    /// the gateway builds itself.
+    pub(crate) fn modify_own_response(&self, of_backend: &[Filter], headers: &mut HeaderMap) {
+        let matched = self.matched;
+        let chain = matched
+            .has_policies()
+            .then(|| matched.policies(&self.admitted.options.name, None));
+        let modifiers = chain
+            .iter()
+            .flatten()
+            .rev()
+            .filter_map(|it| matched.snapshot.modifiers_of(it));
+        let of_policies = modifiers.clone().map(|it| &it.filters[..]);
+        for filters in of_policies.chain([&*matched.rule.rule.filters, of_backend]) {
+            let mut filters = Cow::Borrowed(filters);
+            self.fill_templates(&mut filters);
+            filter::modify_response(&filters, headers);
+        }
+        for edit in modifiers
+            .map(|it| &it.edits)
+            .chain(matched.rule.options().map(|it| &it.edits))
+        {
+            edits::apply(edit, headers);
+        }
+    }
+
+    /// Returns the query after the rule's `QueryModifier`, if it has one.
+    pub(crate) fn modified_query(&self) -> Option<String> {
+        let modifier = self.matched.rule.options()?.query.as_ref()?;
+        let old = self.head.uri.query().unwrap_or_default();
+        Some(query::modified(old, modifier, |parameter| {
+            let mut bytes = Vec::new();
+            for part in &parameter.parts {
+                match part {
+                    TemplatePart::Text(text) => bytes.extend_from_slice(text.as_bytes()),
+                    // The backend must read a `+` in the copy as it would in the original.
+                    TemplatePart::Variable(Variable::Query(name)) => {
+                        bytes.extend(query::decoded(
+                            old.split('&').find_map(|it| parameter_value(it, name))?,
+                        ));
+                    }
+                    TemplatePart::Variable(variable) => {
+                        bytes.extend_from_slice(&self.get(variable)?)
+                    }
+                }
+                (bytes.len() <= VALUE_BYTES_MAX).then_some(())?;
+            }
+            Some(bytes)
+        }))
     }
 
     fn fill(&self, modifier: &mut HeaderModifier, recipient: Recipient) {

@@ -11,6 +11,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::compressed_body::CompressedBody;
 use crate::exchange::exchange_record::ExchangeRecord;
+use crate::files::body::FileBody;
 use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
@@ -32,6 +33,9 @@ pub(crate) enum BodyError {
     /// The backend aborted the body.
     #[error("the response body was truncated")]
     Broken(#[source] ExchangeError),
+    /// A file became shorter, or its disk failed.
+    #[error("the file could not be read")]
+    File(#[source] std::io::Error),
     /// Compression failed.
     #[error("the response could not be compressed")]
     Compression(#[source] std::io::Error),
@@ -55,9 +59,43 @@ pub(crate) struct ResponseBody {
 enum Source {
     Nothing,
     Whole(Bytes),
-    Backend(UpstreamBody),
+    Streamed(Streamed),
     Compressed(Box<CompressedBody>),
     Failed(BodyError),
+}
+
+/// A body that arrives in parts.
+#[derive(Debug)]
+pub(super) enum Streamed {
+    Backend(UpstreamBody),
+    File(FileBody),
+}
+
+impl Streamed {
+    #[inline]
+    pub(super) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        match self {
+            Streamed::Backend(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::Broken),
+            Streamed::File(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::File),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        match self {
+            Streamed::Backend(body) => body.is_end_stream(),
+            Streamed::File(body) => body.is_end_stream(),
+        }
+    }
+
+    pub(super) fn size_hint(&self) -> SizeHint {
+        match self {
+            Streamed::Backend(body) => body.size_hint(),
+            Streamed::File(body) => body.size_hint(),
+        }
+    }
 }
 
 /// The number of bytes sent since the task last yielded.
@@ -123,7 +161,7 @@ impl ResponseBody {
         }
         let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
         ResponseBody {
-            source: Source::Backend(body),
+            source: Source::Streamed(Streamed::Backend(body)),
             trailers,
             deadline,
             turn: Turn(0),
@@ -131,11 +169,20 @@ impl ResponseBody {
         }
     }
 
-    /// Compresses a backend's body with `coding`, if given.
+    /// Creates a body that streams from a file.
+    pub(crate) fn file(body: FileBody, record: Box<ExchangeRecord>) -> ResponseBody {
+        let mut whole = ResponseBody::whole(Bytes::new(), record);
+        if !body.is_end_stream() {
+            whole.source = Source::Streamed(Streamed::File(body));
+        }
+        whole
+    }
+
+    /// Compresses a streamed body with `coding`, if given.
     pub(crate) fn compressed(mut self, coding: Option<ContentCoding>) -> ResponseBody {
         let Some(coding) = coding else { return self };
         self.source = match self.source {
-            Source::Backend(body) => match CompressedBody::new(body, coding) {
+            Source::Streamed(body) => match CompressedBody::new(body, coding) {
                 Ok(body) => Source::Compressed(Box::new(body)),
                 Err(error) => Source::Failed(BodyError::Compression(error)),
             },
@@ -163,7 +210,7 @@ impl ResponseBody {
         if let Some(record) = &mut self.record {
             record.note_error(match error {
                 BodyError::Broken(_) => "http_response_incomplete",
-                BodyError::Compression(_) => "proxy_internal_error",
+                BodyError::File(_) | BodyError::Compression(_) => "proxy_internal_error",
                 BodyError::Deadline => "http_response_timeout",
             });
             if let BodyError::Broken(source) = &error {
@@ -201,7 +248,7 @@ impl Body for ResponseBody {
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
         match &mut this.source {
-            Source::Backend(_) | Source::Compressed(_) => {}
+            Source::Streamed(_) | Source::Compressed(_) => {}
             Source::Nothing => return Poll::Ready(None),
             Source::Whole(bytes) => {
                 let bytes = std::mem::take(bytes);
@@ -219,7 +266,7 @@ impl Body for ResponseBody {
         }
         ready!(this.turn.poll(cx));
         let polled = match &mut this.source {
-            Source::Backend(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::Broken),
+            Source::Streamed(body) => body.poll_frame(cx),
             Source::Compressed(body) => Pin::new(body).poll_frame(cx),
             Source::Nothing | Source::Whole(_) | Source::Failed(_) => Poll::Ready(None),
         };
@@ -231,7 +278,7 @@ impl Body for ResponseBody {
             Poll::Ready(Some(Err(error))) => this.fail(error, cx),
             Poll::Ready(Some(Ok(mut frame))) => {
                 let is_last = match &this.source {
-                    Source::Backend(body) => body.is_end_stream(),
+                    Source::Streamed(body) => body.is_end_stream(),
                     Source::Compressed(body) => body.is_end_stream(),
                     Source::Nothing | Source::Whole(_) | Source::Failed(_) => true,
                 };
@@ -282,7 +329,7 @@ impl Body for ResponseBody {
         match &self.source {
             Source::Nothing => SizeHint::with_exact(0),
             Source::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Source::Backend(body) => body.size_hint(),
+            Source::Streamed(body) => body.size_hint(),
             Source::Compressed(_) | Source::Failed(_) => SizeHint::default(),
         }
     }

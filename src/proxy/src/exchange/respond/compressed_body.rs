@@ -11,9 +11,8 @@ use flate2::write::ZlibEncoder;
 use http_body::{Body, Frame, SizeHint};
 use zstd::stream::write::Encoder as ZstdEncoder;
 
-use super::body::BodyError;
+use super::body::{BodyError, Streamed};
 use crate::model::spec::ContentCoding;
-use crate::upstream::UpstreamBody;
 
 /// The fastest compression level, as used by other gateways. gzip also uses its fastest level.
 const ZSTD_LEVEL: i32 = 1;
@@ -38,7 +37,7 @@ thread_local! {
 /// A response body that is compressed while it streams.
 #[derive(Debug)]
 pub(crate) struct CompressedBody {
-    body: UpstreamBody,
+    body: Streamed,
     /// The encoder, or `None` once it has finished.
     encoder: Option<Encoder>,
     /// Whether the encoder has received input since the last flush.
@@ -113,7 +112,7 @@ impl Encoder {
 
 impl CompressedBody {
     /// Wraps `body` in an encoder. Fails if the encoder cannot be created.
-    pub(crate) fn new(body: UpstreamBody, coding: ContentCoding) -> io::Result<CompressedBody> {
+    pub(crate) fn new(body: Streamed, coding: ContentCoding) -> io::Result<CompressedBody> {
         let encoder = Encoder::new(coding, body.size_hint().exact())?;
         Ok(CompressedBody {
             body,
@@ -149,7 +148,7 @@ impl Body for CompressedBody {
             let Some(encoder) = &mut this.encoder else {
                 return this.end();
             };
-            let frame = match Pin::new(&mut this.body).poll_frame(cx) {
+            let frame = match this.body.poll_frame(cx) {
                 Poll::Pending if !this.needs_flush => return Poll::Pending,
                 Poll::Pending => {
                     this.needs_flush = false;
@@ -160,7 +159,7 @@ impl Body for CompressedBody {
                 }
                 Poll::Ready(None) => return this.end(),
                 Poll::Ready(Some(Err(error))) => {
-                    return Poll::Ready(Some(Err(BodyError::Broken(error))));
+                    return Poll::Ready(Some(Err(error)));
                 }
                 Poll::Ready(Some(Ok(frame))) => frame,
             };

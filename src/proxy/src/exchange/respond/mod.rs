@@ -9,19 +9,20 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use http::header::{CONNECTION, CONTENT_LENGTH, LOCATION, TRAILER, UPGRADE};
-use http::{HeaderValue, Response, StatusCode, Version};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, Version};
 use hyper::body::Body;
 
 use super::exchange_record::ExchangeRecord;
 use super::forward::Forwarded;
 use super::prepare::backend::Backend;
 use crate::connection::{ClientConnection, Protocol};
+use crate::files::body::FileBody;
 use crate::listener::ListenerOptions;
 use crate::message::error::ProxyError;
 use crate::message::error_page::{self, Source};
 use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
-use crate::message::{grpc, headers};
+use crate::message::{edits, grpc, headers};
 use crate::model::spec::{ErrorPage, Filter};
 use crate::upstream::{Switched, UpstreamBody};
 use crate::wire::Trailers;
@@ -76,7 +77,7 @@ pub(super) fn show_error_page(
 ) {
     let source = match &reply.content {
         _ if record.has_error() => Source::Gateway,
-        Content::Backend { .. } => Source::Backend,
+        Content::Backend { .. } | Content::File(_) => Source::Backend,
         Content::Whole(body) if body.is_empty() => Source::Policy,
         Content::Whole(_) | Content::Tunnel(_) => return,
     };
@@ -136,6 +137,7 @@ pub(super) enum Content {
         body: UpstreamBody,
         deadline: Option<Instant>,
     },
+    File(FileBody),
     Tunnel(Switched),
 }
 
@@ -156,7 +158,7 @@ impl Content {
         match self {
             Content::Tunnel(_) => false,
             _ if connection.is_ending() => true,
-            Content::Whole(_) => leaves_rest || is_chunked,
+            Content::Whole(_) | Content::File(_) => leaves_rest || is_chunked,
             // The backend may still read the rest of the request while it sends a successful
             // response of unknown length. Over HTTP/1.0, the end of such a response can be
             // signalled only by closing the connection (RFC 9112 §6.3).
@@ -189,10 +191,20 @@ pub(super) fn respond(
         takes_trailers,
         upgrade,
     );
+    if !backend.is_plain()
+        && let Ok(reply) = &mut reply
+    {
+        edit_response(backend, reply.head.headers_mut());
+    }
     if let (Some(session), Ok(reply)) = (&backend.session, &mut reply) {
         session.write(&backend.service.id.name, reply.head.headers_mut());
     }
     reply
+}
+
+/// Applies the `cookies` and `location` of the policies and the rule.
+pub(super) fn edit_response(backend: &Backend<'_>, headers: &mut HeaderMap) {
+    backend.edits().for_each(|edit| edits::apply(edit, headers));
 }
 
 /// Converts the backend's response for the client. The headers are moved, not copied.

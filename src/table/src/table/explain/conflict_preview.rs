@@ -194,6 +194,6 @@ impl Snapshot {
             updated_at: Timestamp(0),
             spec: Bytes::new(),
         };
-        Arc::new(compile_route(&resource, spec))
+        Arc::new(compile_route(&resource, spec.into()))
     }
 }

@@ -1,13 +1,14 @@
 //! Compiled rules, routes and services, and the precedence of candidates.
 
 use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use itertools::Itertools as _;
 use smol_str::SmolStr;
 
 use super::key::ANY_HOST;
-use crate::model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, ServiceSpec};
+use crate::model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, RuleOptions, ServiceSpec};
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::observe::RequestMetrics;
 
@@ -32,7 +33,7 @@ pub struct CompiledRule {
     /// Whether the route is a `GRPCRoute`, which handles only gRPC requests. The flag is stored
     /// here so that requests do not have to read the scope.
     pub(crate) is_grpc: bool,
-    /// Whether `scope.unservable` is set. The flag is stored here so that requests do not have to
+    /// Whether the route is [`Unusual::Unservable`]. The flag is stored here so that requests do not have to
     /// read the scope.
     pub(crate) is_unservable: bool,
     /// Whether the rule or its route names any policies.
@@ -107,10 +108,23 @@ impl CompiledRule {
     /// Returns the compilation error if this node cannot compile the rule's route. Such a rule has
     /// no filters or backends, and its requests get a 500 response.
     pub fn unservable(&self) -> Option<&str> {
-        if self.is_unservable {
-            self.scope.unservable.as_deref()
-        } else {
-            None
+        match self
+            .is_unservable
+            .then(|| self.scope.unusual.as_deref())??
+        {
+            Unusual::Unservable(reason) => Some(reason),
+            Unusual::Options(_) => None,
+        }
+    }
+
+    /// Returns the rule's later settings. A rule that has any also has a filter, so that other
+    /// requests do not have to read the scope.
+    #[doc(hidden)]
+    #[inline]
+    pub fn options(&self) -> Option<&RuleOptions> {
+        match (!self.rule.filters.is_empty()).then(|| self.scope.unusual.as_deref())?? {
+            Unusual::Options(options) => options.get(&self.rule_index),
+            Unusual::Unservable(_) => None,
         }
     }
 }
@@ -122,8 +136,16 @@ pub(crate) struct Scope {
     pub(crate) hostnames: Box<[SmolStr]>,
     /// The listeners that the route is bound to. An empty list means all listeners.
     pub(crate) listeners: Box<[Box<str>]>,
+    pub(crate) unusual: Option<Box<Unusual>>,
+}
+
+/// The facts that few routes have.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Unusual {
     /// The compilation error, if this node cannot serve the route.
-    pub(crate) unservable: Option<Box<str>>,
+    Unservable(String),
+    /// The later settings of rules, by their index.
+    Options(BTreeMap<u32, RuleOptions>),
 }
 
 /// A route's compiled rules, with the key that is needed to remove them again.
@@ -146,7 +168,7 @@ impl CompiledRoute {
         listeners.map(|listener| (listener.as_ref(), self.key.clone()))
     }
 
-    /// Returns true if both routes have the same hostnames, listeners, age and compilation error.
+    /// Returns true if both routes have the same hostnames, listeners, age, options and compilation error.
     pub(crate) fn claims_same(&self, other: &CompiledRoute) -> bool {
         match (self.rules.first(), other.rules.first()) {
             (Some(one), Some(other)) => {

@@ -27,6 +27,7 @@ use super::index::rule::{Candidate, CompiledRule, Service};
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
 use super::request::Matched;
+use super::services::AllOptions;
 use super::teams::Teams;
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
@@ -60,6 +61,7 @@ pub struct Snapshot {
     /// The conflict state, which determines the active routes.
     pub(super) conflicts: RouteConflicts,
     services: TextMap<Name, Arc<Service>>,
+    pub(super) service_options: AllOptions,
     monitored: MonitoredServices,
     pub(super) discovering: DiscoveringServices,
     /// The `Discovery` resources that this node can read.
@@ -121,6 +123,7 @@ impl Snapshot {
             routes: Routes::default(),
             conflicts: RouteConflicts::default(),
             services: text_map(),
+            service_options: AllOptions::default(),
             monitored: MonitoredServices::default(),
             discovering: DiscoveringServices::default(),
             discoveries: OrdSet::new(),

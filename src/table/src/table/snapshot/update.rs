@@ -19,7 +19,11 @@ impl Snapshot {
         if !self.guards.is_stale() {
             return;
         }
-        let mut guards = Guards::new(self.services.values(), self.policies.guard_listeners());
+        let services = self
+            .services
+            .values()
+            .filter(|it| self.may_add_policies(it));
+        let mut guards = Guards::new(services, self.policies.guard_listeners());
         for route in self
             .routes
             .values()
@@ -60,8 +64,13 @@ impl Snapshot {
         }
         match compiled {
             Compiled::Route(route) => return Some(route),
-            Compiled::Service(service) => {
-                self.guards.note_service(&service);
+            Compiled::Service(service, options) => {
+                if let Some(options) = options {
+                    self.service_options.insert(&resource.key.name, options);
+                }
+                if self.may_add_policies(&service) {
+                    self.guards.note_service(&service);
+                }
                 self.monitored.set(&service);
                 self.discovering.add(&service);
                 if service.spec.slow_start().is_some() {
@@ -81,11 +90,11 @@ impl Snapshot {
             Compiled::Discovery => {
                 self.discoveries.insert(resource.key.name.clone());
             }
-            Compiled::Policy(policy) => {
+            Compiled::Policy(policy, modifiers) => {
                 if policy.guards_listeners() {
                     self.guards.note_listener_guard();
                 }
-                self.policies.insert(policy);
+                self.policies.insert(policy, modifiers);
             }
             Compiled::Consumer(consumer) => {
                 self.consumers.remove(&consumer.name);
@@ -216,6 +225,7 @@ impl Snapshot {
                 }
             }
             Kind::Service => {
+                self.service_options.remove(&key.name);
                 self.monitored.remove(&key.name);
                 self.slowly_starting.remove(&key.name);
                 if let Some(service) = self.services.remove(&key.name) {

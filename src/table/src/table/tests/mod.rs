@@ -90,7 +90,7 @@ fn compiled(route: &TestRoute) -> Arc<CompiledRoute> {
         updated_at: Timestamp(0),
         spec,
     };
-    Arc::new(compile_route(&resource, route.spec.clone()))
+    Arc::new(compile_route(&resource, route.spec.clone().into()))
 }
 
 fn add(snapshot: &mut Snapshot, route: &TestRoute) {

@@ -99,11 +99,17 @@ impl Endpoint {
         })
     }
 
-    /// Opens a TCP connection.
+    /// Opens a connection without TLS.
     pub(in crate::upstream) async fn connect(&self) -> Result<TcpStream, SendFailure> {
         let stream = match &self.target {
             Target::Address(address) => self.connect_to(*address).await,
             Target::Name(name, port) => self.connect_by_name(name, *port).await?,
+            Target::Socket(socket) => {
+                return socket
+                    .connect()
+                    .await
+                    .map_err(|source| self.not_connected(source));
+            }
         };
         let stream = stream.map_err(|source| self.not_connected(source))?;
         stream
@@ -169,7 +175,9 @@ impl Endpoint {
         let address = self.label.clone();
         match &self.target {
             Target::Name(name, _) if name.is_pending() => SendFailure::ResolveTimeout { address },
-            Target::Name(..) | Target::Address(_) => SendFailure::ConnectTimeout { address },
+            Target::Name(..) | Target::Address(_) | Target::Socket(_) => {
+                SendFailure::ConnectTimeout { address }
+            }
         }
     }
 

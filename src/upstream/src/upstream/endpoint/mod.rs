@@ -3,6 +3,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `connect` | opens connections, over TCP or TLS |
+//! | `socket` | connects to a Unix socket |
 //! | `counted_stream` | counts a connection as long as it is open |
 //! | `connection` | sends a request over an idle, new or shared connection |
 //! | `idle` | limits the idle HTTP/1.1 connections of a worker |
@@ -17,6 +18,7 @@ pub(super) mod idle;
 pub(super) mod pending_connections;
 mod pool;
 pub(super) mod response_body;
+pub(super) mod socket;
 pub(super) mod wait_queue;
 
 use std::cell::{Cell, RefCell};
@@ -139,6 +141,17 @@ impl Endpoint {
     /// Returns `host:port` as written in the service's spec.
     pub fn address(&self) -> &str {
         &self.id.address
+    }
+
+    /// Returns the `Host` that names the endpoint itself, without a default port.
+    #[doc(hidden)]
+    pub fn authority(&self) -> &str {
+        let address = self.address();
+        let default_port = if self.is_secured() { ":443" } else { ":80" };
+        match self.target {
+            Target::Socket(_) => "localhost",
+            _ => address.strip_suffix(default_port).unwrap_or(address),
+        }
     }
 
     /// Returns a number that identifies the endpoint on all nodes.

@@ -15,7 +15,7 @@ use tokio::task::spawn_local;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::model::spec::{ActiveCheck, CheckRequest, HeaderValue};
+use crate::model::spec::{ActiveCheck, CheckRequest, HeaderValue, socket_path};
 use crate::pb::health::{self, ServingStatus};
 use crate::upstream::endpoint::Endpoint;
 
@@ -125,7 +125,7 @@ fn request(
     let host_header = headers.remove(HOST);
     let host = host
         .or_else(|| host_header.as_ref()?.to_str().ok())
-        .unwrap_or(endpoint.address());
+        .unwrap_or(socket_path(endpoint.address()).map_or(endpoint.address(), |_| "localhost"));
     let builder = headers.iter().fold(
         Request::builder().method(method),
         |builder, (name, value)| builder.header(name, value),

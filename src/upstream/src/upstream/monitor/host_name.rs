@@ -4,7 +4,7 @@
 //! while it is in use ([`super::follow()`]). Workers read the addresses, and use a single counter
 //! to detect changes to any name.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -69,6 +69,8 @@ pub(in crate::upstream) struct HostNames {
     changes: watch::Sender<u64>,
     /// Sends new names to the monitor.
     new: mpsc::UnboundedSender<Weak<HostName>>,
+    /// The paths of the Unix sockets that may be endpoints.
+    pub(in crate::upstream) sockets: watch::Sender<BTreeSet<String>>,
 }
 
 impl HostNames {
@@ -78,6 +80,7 @@ impl HostNames {
             known: Mutex::default(),
             changes: watch::Sender::new(0),
             new,
+            sockets: watch::Sender::default(),
         }
     }
 

@@ -366,6 +366,6 @@ fn at_port(target: Target, port: Option<u16>) -> Target {
     match (target, port) {
         (Target::Address(address), Some(port)) => Target::Address((address.ip(), port).into()),
         (Target::Name(name, _), Some(port)) => Target::Name(name, port),
-        (target, None) => target,
+        (target, None) | (target @ Target::Socket(_), _) => target,
     }
 }

@@ -67,6 +67,12 @@ impl EndpointRegistry {
         }
     }
 
+    /// Sets the paths of the Unix sockets to which new connections may be opened.
+    #[doc(hidden)]
+    pub fn allow_sockets(&self, paths: std::collections::BTreeSet<String>) {
+        self.names.sockets.send_replace(paths);
+    }
+
     /// Returns true while a newly started node is waiting for its first health checks.
     pub fn awaits_first_checks(&self) -> bool {
         self.first_round

@@ -147,6 +147,7 @@ impl Secured {
     pub(in crate::upstream) fn new(client: &Arc<TlsClient>, address: &str) -> Secured {
         let host = match &client.identity.tls.hostname {
             Some(hostname) => hostname,
+            None if crate::model::spec::socket_path(address).is_some() => "localhost",
             None => host_of(address),
         };
         Secured {

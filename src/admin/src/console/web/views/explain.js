@@ -50,7 +50,8 @@ function policyStep({ policy, section, verdict }) {
 
 /** @param {Api['Backend'][]} backends */
 function backendStep(backends) {
-  const states = backends.map(({ service, exists, endpoints, weight }) => {
+  const states = backends.map(({ service, exists, endpoints, files, weight }) => {
+    if (files) return { isWhole: true, text: `${service} serves the ${files}` };
     const healthy = endpoints?.filter((endpoint) => endpoint.healthy).length;
     const health = !exists ? 'does not exist' : endpoints ? `has ${healthy} of ${endpoints.length} endpoints` : 'exists';
     return { isWhole: exists && healthy !== 0 && healthy === endpoints?.length, text: `${service} ${backends.length > 1 ? `(weight ${weight}) ` : ''}${health}` };

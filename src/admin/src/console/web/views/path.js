@@ -160,6 +160,7 @@ function drawing(path, served) {
   const backends = new Map(rules.flatMap(({ rule }) => rule.backends.map((backend) => [backend.service, backend])));
   const endpointsFor = (/** @type {string} */ service) => {
     const { data, error } = endpointsOf(service);
+    if (data?.latest.files) return [box(ENDPOINTS, [note(data.latest.files)], 'neutral')];
     return error?.status === 403 ? [box(ENDPOINTS, [[icon('lock'), note('Outside your scope')]], 'neutral')] : endpointBoxes(data?.endpoints);
   };
   const services = [...backends.values()].map((backend, index) => ({

@@ -34,6 +34,7 @@ function endpointTable({ latest, endpoints }) {
     views.map((view) => view.breakerOpenUntil && banner('bad', `The breaker on node ${view.nodeId} is open until ${clock(view.breakerOpenUntil, true)}.`)),
     views.map((view) => view.panic && banner('warning', `Too few endpoints are healthy on node ${view.nodeId}, so it also uses unhealthy ones.`)),
   ];
+  if (latest.files) return empty('server', 'This service needs no endpoints', `It serves the ${latest.files}.`);
   if (!endpoints.length) return [warnings, empty('server', 'This service has no endpoints', 'Its requests get 503.')];
   const any = (/** @type {Endpoint} */ endpoint) => [...endpoint.readings.values()][0];
   const faultsFirst = endpoints.toSorted((one, other) => Number(one.tone === 'good') - Number(other.tone === 'good'));

@@ -3,9 +3,10 @@
 use http::{HeaderName, HeaderValue as FieldValue, StatusCode};
 
 use super::matches::header_name;
-use super::{cors, mirror, rewrite};
+use super::{cors, edits, mirror, rewrite};
 use crate::hostname;
 use crate::kinds::policy::parse as policy;
+use crate::kinds::route::options::{HeaderEdits, QueryModifier, RuleOptions};
 use crate::kinds::route::variable::template_parts;
 use crate::schema::cursor::{Cursor, Object, Pointer};
 use crate::schema::report::Report;
@@ -62,10 +63,11 @@ pub(crate) enum FilterType {
     Cors,
     RequestMirror,
     Policy,
+    QueryModifier,
 }
 
 /// Each filter type with its name in documents and the field that contains its settings.
-pub(crate) const TYPES: [(&str, FilterType, &str); 7] = [
+pub(crate) const TYPES: [(&str, FilterType, &str); 8] = [
     (
         "RequestHeaderModifier",
         FilterType::RequestHeaderModifier,
@@ -85,6 +87,7 @@ pub(crate) const TYPES: [(&str, FilterType, &str); 7] = [
     ("CORS", FilterType::Cors, "cors"),
     ("RequestMirror", FilterType::RequestMirror, "requestMirror"),
     ("Policy", FilterType::Policy, "policy"),
+    ("QueryModifier", FilterType::QueryModifier, "queryModifier"),
 ];
 
 /// The filter types allowed on a backend. These change the backend's request or response, or
@@ -101,7 +104,7 @@ pub(crate) fn of_rule(
     rule: &Object<'_>,
     matches: Option<&[RouteMatch]>,
     report: &mut Report,
-) -> Vec<Filter> {
+) -> (Vec<Filter>, RuleOptions) {
     filters(rule, matches, None, report)
 }
 
@@ -111,7 +114,7 @@ pub(crate) fn of_backend(
     matches: Option<&[RouteMatch]>,
     report: &mut Report,
 ) -> Vec<Filter> {
-    filters(backend, matches, Some(&BACKEND_FILTER_TYPES), report)
+    filters(backend, matches, Some(&BACKEND_FILTER_TYPES), report).0
 }
 
 /// Parses the filters of `owner`. If `allowed` is given, other filter types are errors.
@@ -120,9 +123,10 @@ fn filters(
     matches: Option<&[RouteMatch]>,
     allowed: Option<&[FilterType]>,
     report: &mut Report,
-) -> Vec<Filter> {
+) -> (Vec<Filter>, RuleOptions) {
+    let mut options = RuleOptions::default();
     let mut seen: Vec<(FilterType, Pointer)> = Vec::new();
-    let mut filters = Vec::new();
+    let mut filters: Vec<Filter> = Vec::new();
     for cursor in owner.list("filters", report) {
         let Some((filter_type, settings)) = settings_of(&cursor, report) else {
             continue;
@@ -140,11 +144,17 @@ fn filters(
             }
         }
         seen.push((filter_type, cursor.path()));
-        filters.extend(match filter_type {
+        let filter = match filter_type {
             FilterType::RequestHeaderModifier => {
                 modifier(&settings, true, matches, report).map(Filter::RequestHeaderModifier)
             }
             FilterType::ResponseHeaderModifier => {
+                options.edits = edits::edits(&settings, report);
+                if allowed.is_some() && options.edits != HeaderEdits::default() {
+                    let problem = "`cookies` and `location` apply to the whole rule: move them to \
+                                   the rule's `filters`";
+                    settings.fail(report, problem);
+                }
                 modifier(&settings, false, matches, report).map(Filter::ResponseHeaderModifier)
             }
             FilterType::RequestRedirect => {
@@ -160,19 +170,31 @@ fn filters(
                 mirror::request_mirror(&settings, report).map(Filter::RequestMirror)
             }
             FilterType::Policy => policy::reference(&settings, report).map(Filter::Policy),
-        });
+            FilterType::QueryModifier => {
+                let is_mirror = |it: &&Filter| matches!(it, Filter::RequestMirror(_));
+                options.query = edits::query(&settings, matches, report).map(|it| QueryModifier {
+                    mirrors_before: filters.iter().filter(is_mirror).count(),
+                    ..it
+                });
+                Some(Filter::RequestHeaderModifier(HeaderModifier::default()))
+            }
+        };
+        filters.extend(filter);
     }
-    filters
+    (filters, options)
 }
 
 /// Returns an error message if the two filter types cannot be in the same list.
 fn conflict(one: FilterType, other: FilterType) -> Option<&'static str> {
-    use FilterType::{Policy, RequestMirror, RequestRedirect, UrlRewrite};
+    use FilterType::{Policy, QueryModifier, RequestMirror, RequestRedirect, UrlRewrite};
     match (one, other) {
         (RequestMirror, RequestMirror) | (Policy, Policy) => None,
         (RequestRedirect, UrlRewrite) | (UrlRewrite, RequestRedirect) => {
             Some("RequestRedirect and URLRewrite cannot be combined")
         }
+        (RequestRedirect, QueryModifier) | (QueryModifier, RequestRedirect) => Some(
+            "RequestRedirect and QueryModifier cannot be combined, because a redirect keeps the query",
+        ),
         (RequestRedirect, RequestMirror) | (RequestMirror, RequestRedirect) => Some(
             "RequestRedirect and RequestMirror cannot be combined, because a redirected request \
              is not mirrored",
@@ -196,7 +218,7 @@ fn settings_of<'a>(cursor: &Cursor<'a>, report: &mut Report) -> Option<(FilterTy
         .map(|settings| (filter_type, settings))
 }
 
-fn modifier(
+pub(crate) fn modifier(
     cursor: &Cursor<'_>,
     is_request: bool,
     matches: Option<&[RouteMatch]>,
@@ -266,19 +288,27 @@ fn header_template(
     }
     let read = |text: &str| {
         FieldValue::from_str(text).map_err(|_| CONTROL_CHARACTERS)?;
-        let parts = template_parts(text)?;
-        for part in &parts {
-            if let TemplatePart::Variable(Variable::Capture(name)) = part {
-                rewrite::check_capture(name, matches)?;
-            }
-        }
-        Ok::<_, String>(parts)
+        parts_of(text, matches)
     };
     Some(HeaderTemplate {
         parts: field.read(read, report)?,
         name: name?,
         is_added,
     })
+}
+
+/// Parses a template, whose captures must be in all of `matches`.
+pub(super) fn parts_of(
+    text: &str,
+    matches: Option<&[RouteMatch]>,
+) -> Result<Vec<TemplatePart>, String> {
+    let parts = template_parts(text)?;
+    for part in &parts {
+        if let TemplatePart::Variable(Variable::Capture(name)) = part {
+            rewrite::check_capture(name, matches)?;
+        }
+    }
+    Ok(parts)
 }
 
 pub(crate) fn header_value(

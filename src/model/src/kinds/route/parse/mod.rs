@@ -1,6 +1,7 @@
 //! Parses routes and their rules.
 
 pub(crate) mod cors;
+pub(crate) mod edits;
 pub(crate) mod filters;
 pub(crate) mod lookalikes;
 pub(crate) mod matches;
@@ -10,6 +11,7 @@ pub(crate) mod rewrite;
 
 use std::collections::BTreeMap;
 
+use super::options::{RouteSettings, RuleOptions};
 use super::session;
 use crate::Name;
 use crate::kinds::policy::parse as policy;
@@ -33,9 +35,19 @@ pub(crate) struct SeenInRoute {
     match_count: usize,
     matches: BTreeMap<String, Pointer>,
     names: BTreeMap<Name, Pointer>,
+    /// The index of the current rule.
+    index: u32,
+    options: BTreeMap<u32, RuleOptions>,
 }
 
 impl SeenInRoute {
+    /// Keeps the options of the current rule, if it has any.
+    pub(crate) fn keep(&mut self, options: RuleOptions) {
+        if options != RuleOptions::default() {
+            self.options.insert(self.index, options);
+        }
+    }
+
     /// Returns true if a policy may respond to the requests of a rule with these filters.
     pub(crate) fn may_respond(&self, filters: &[Filter]) -> bool {
         let is_policy = |filter: &Filter| matches!(filter, Filter::Policy(_));
@@ -44,7 +56,7 @@ impl SeenInRoute {
 }
 
 /// Parses a `Route` spec.
-pub(crate) fn route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSpec> {
+pub(crate) fn route(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteSettings> {
     spec_of(cursor, rule, report)
 }
 
@@ -53,7 +65,7 @@ pub(crate) fn spec_of(
     cursor: &Cursor<'_>,
     rule: fn(&Cursor<'_>, &mut SeenInRoute, &mut Report) -> Option<Rule>,
     report: &mut Report,
-) -> Option<RouteSpec> {
+) -> Option<RouteSettings> {
     let object = cursor.object(report)?;
     let hostnames = distinct(
         object.list("hostnames", report),
@@ -78,7 +90,11 @@ pub(crate) fn spec_of(
     };
     let rules = rule_fields
         .iter()
-        .filter_map(|field| rule(field, &mut seen, report))
+        .zip(0..)
+        .filter_map(|(field, index)| {
+            seen.index = index;
+            rule(field, &mut seen, report)
+        })
         .collect();
     if seen.match_count > ROUTE_MATCHES_MAX {
         field.fail(
@@ -89,11 +105,15 @@ pub(crate) fn spec_of(
             ),
         );
     }
-    Some(RouteSpec {
+    let spec = RouteSpec {
         hostnames,
         listeners,
         policies,
         rules,
+    };
+    Some(RouteSettings {
+        spec,
+        options: seen.options,
     })
 }
 
@@ -122,7 +142,7 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
         .get("name")
         .and_then(|field| rule_name(&field, seen, report));
     let matches = rule_matches(&object, matches::route_match, seen, report);
-    let mut filters = filters::of_rule(&object, matches.as_deref(), report);
+    let (mut filters, mut options) = filters::of_rule(&object, matches.as_deref(), report);
     let backends = object.list("backendRefs", report);
     let is_redirect = filters
         .iter()
@@ -146,6 +166,11 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
     let backend_refs = backend_refs(cursor, &backends, "500", backend_filters, report);
     filters.extend(session::of_rule(&object, &backend_refs, report));
     let timeouts = object.optional("timeouts", |field| timeouts(field, report).map(Box::new));
+    let idle = object.get("timeouts").and_then(|it| it.peek("idle"));
+    options.idle_timeout = idle.and_then(|field| field.duration(report));
+    let of_backends = backend_refs.iter().flat_map(|backend| &backend.filters);
+    options.preserves_path = preserves_path(&object, filters.iter().chain(of_backends), report);
+    seen.keep(options);
     let retry = object.optional("retry", |field| retry::retry(field, report).map(Box::new))?;
     let limits = object.optional("limits", |field| limits(field, report).map(Box::new));
     let rule = Rule {
@@ -159,6 +184,24 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
     };
     cors::check_rule(&rule, cursor.path(), report);
     Some(rule)
+}
+
+fn preserves_path<'f>(
+    rule: &Object<'_>,
+    mut filters: impl Iterator<Item = &'f Filter>,
+    report: &mut Report,
+) -> bool {
+    let field = rule.get("preservePath");
+    let Some(field) = field.filter(|it| it.boolean(report) == Some(true)) else {
+        return false;
+    };
+    if filters.any(|it| matches!(it, Filter::UrlRewrite(rewrite) if rewrite.path.is_some())) {
+        field.fail(
+            report,
+            "cannot be combined with a URLRewrite of the path: remove one of them",
+        );
+    }
+    true
 }
 
 fn limits(cursor: &Cursor<'_>, report: &mut Report) -> Option<RuleLimits> {

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::balancing;
+use super::options::{check_socket, socket_path};
 use super::schemes::split_url;
 use crate::kinds::{discovery, policy};
 use crate::schema::cursor::{Cursor, Object, Pointer};
@@ -126,6 +127,9 @@ fn endpoints(
 
 /// Parses an endpoint's address, and explains a URL whose scheme contradicts `protocol`.
 fn address(text: &str, protocol: Option<Protocol>) -> Result<String, String> {
+    if let Some(path) = socket_path(text) {
+        return check_socket(path).map(|()| text.to_owned());
+    }
     match split_url(text).zip(protocol) {
         Some(((is_tls, _), protocol)) if is_tls != protocol.is_over_tls() => Err(format!(
             "the scheme contradicts `protocol` {}, which applies to all endpoints: change one of \

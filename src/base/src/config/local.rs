@@ -1,0 +1,121 @@
+//! The `files` section: the directories and sockets of this machine that resources may use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path, PathBuf};
+
+use super::file::{FilesFile, ListenerFile};
+use super::validate::Checked;
+use super::{AcmeConfig, ConfigError, NodeConfig};
+use crate::model::Name;
+
+/// The settings of the proxy that the released configuration types lack.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalConfig {
+    /// The directories from which services may serve files, by name.
+    pub roots: BTreeMap<Name, PathBuf>,
+    /// The paths of the Unix sockets that may be endpoints.
+    pub sockets: BTreeSet<String>,
+    /// The listeners without `escaped_slashes`, which forward `%2F` if that is safe.
+    pub checks_slashes: BTreeSet<String>,
+}
+
+/// Returns for each listener whether it lacks `escaped_slashes`.
+pub(super) fn default_slashes(listeners: &[ListenerFile]) -> Vec<bool> {
+    listeners
+        .iter()
+        .map(|it| it.escaped_slashes.is_none())
+        .collect()
+}
+
+/// Validates the section. `own_file` is the configuration file, which may contain tokens.
+pub(super) fn resolve(
+    file: FilesFile,
+    default_slashes: &[bool],
+    (node, acme): (&NodeConfig, &AcmeConfig),
+    own_file: Option<&Path>,
+) -> Checked<LocalConfig> {
+    let mut roots = BTreeMap::new();
+    for (name, path) in file.roots {
+        let fail = |problem: String| ConfigError::key(format!("files.roots.{name}"), problem);
+        let root = real(&path);
+        let mut private = private_paths(node, acme, own_file);
+        if let Some((description, _)) =
+            private.find(|(_, path)| real(path).starts_with(&root) || root.starts_with(real(path)))
+        {
+            return Err(fail(format!(
+                "overlaps {description}, which clients could download; choose another directory"
+            )));
+        }
+        roots.insert(Name::new(&name).map_err(|it| fail(it.to_string()))?, path);
+    }
+    let socket = |text: String| {
+        let path = text.trim_start_matches("unix:");
+        let mut parts = path.split('/');
+        match parts.next() == Some("")
+            && parts.all(|it| !matches!(it, "" | "." | ".."))
+            && !path.is_empty()
+        {
+            true => Ok(path.to_owned()),
+            false => Err(ConfigError::key(
+                "files.sockets",
+                format!("{text:?} must be a plain absolute path, such as /run/app.sock"),
+            )),
+        }
+    };
+    let listeners = node.listeners.iter().enumerate();
+    let listeners = listeners.filter(|(index, _)| default_slashes.get(*index).is_none_or(|it| *it));
+    Ok(LocalConfig {
+        roots,
+        sockets: file
+            .sockets
+            .into_iter()
+            .map(socket)
+            .collect::<Checked<_>>()?,
+        checks_slashes: listeners.map(|(_, it)| it.name.clone()).collect(),
+    })
+}
+
+/// Returns the node's data and secrets, each with its description.
+fn private_paths<'a>(
+    node: &'a NodeConfig,
+    acme: &'a AcmeConfig,
+    own_file: Option<&'a Path>,
+) -> impl Iterator<Item = (&'static str, &'a Path)> {
+    let secrets = node
+        .secrets
+        .key_file
+        .iter()
+        .chain(&node.secrets.previous_key_files);
+    let credentials = acme.cloudflare.values().chain(acme.route53.values());
+    [
+        ("`data_dir`", Some(node.data_dir.as_path())),
+        (
+            "`cluster.tls.key`",
+            node.cluster.tls.as_ref().map(|it| it.key.as_path()),
+        ),
+        (
+            "`admin.tls.key`",
+            node.admin.tls.as_ref().map(|it| it.key.as_path()),
+        ),
+        ("the configuration file", own_file),
+        ("/proc", Some(Path::new("/proc"))),
+    ]
+    .into_iter()
+    .filter_map(|(description, path)| Some((description, path?)))
+    .chain(secrets.map(|path| ("a key file in `secrets`", path.as_path())))
+    .chain(credentials.map(|it| ("a file in `acme`", it.file.as_path())))
+}
+
+/// Returns an absolute path without links. Its last parts need not exist yet.
+fn real(path: &Path) -> PathBuf {
+    let absolute = std::path::absolute(path).unwrap_or_else(|_| PathBuf::from("/"));
+    let mut real = PathBuf::new();
+    for part in absolute.components() {
+        match part {
+            Component::ParentDir => drop(real.pop()),
+            part => real.push(part),
+        }
+        real = real.canonicalize().unwrap_or(real);
+    }
+    real
+}

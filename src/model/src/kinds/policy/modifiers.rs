@@ -1,0 +1,55 @@
+//! The sections of a `Policy` that change headers, as the filters of the same names do.
+
+use crate::kinds::route::fields::modifier as modifier_fields;
+use crate::kinds::route::parse::edits::{edit_fields, edits};
+use crate::kinds::route::parse::filters::modifier;
+use crate::limits::APPLICATIONS_LEVEL;
+use crate::schema::cursor::Cursor;
+use crate::schema::report::Report;
+use crate::schema::{Field, Reach};
+use crate::spec::{Filter, HeaderEdits};
+
+/// The header modifiers of a policy, which the released `PolicySpec` lacks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PolicyModifiers {
+    /// The modifiers, as filters.
+    pub filters: Vec<Filter>,
+    /// The edits of the response modifier.
+    pub edits: HeaderEdits,
+}
+
+pub(super) fn request_field() -> Field {
+    let doc = "Changes request headers, as the filter of this name does.";
+    Field::new("requestHeaderModifier", modifier_fields([]), doc)
+        .reach(Reach::PastGuards)
+        .since(APPLICATIONS_LEVEL)
+}
+
+pub(super) fn response_field() -> Field {
+    let doc = "Changes response headers, as the filter of this name does.";
+    Field::new(
+        "responseHeaderModifier",
+        modifier_fields(edit_fields()),
+        doc,
+    )
+    .harmless()
+    .since(APPLICATIONS_LEVEL)
+}
+
+pub(super) fn parse(policy: &Cursor<'_>, report: &mut Report) -> PolicyModifiers {
+    let mut modifiers = PolicyModifiers::default();
+    if let Some(field) = policy.peek("requestHeaderModifier") {
+        let parsed = modifier(&field, true, None, report);
+        modifiers
+            .filters
+            .extend(parsed.map(Filter::RequestHeaderModifier));
+    }
+    if let Some(field) = policy.peek("responseHeaderModifier") {
+        let parsed = modifier(&field, false, None, report);
+        modifiers
+            .filters
+            .extend(parsed.map(Filter::ResponseHeaderModifier));
+        modifiers.edits = edits(&field, report);
+    }
+    modifiers
+}

@@ -1,0 +1,242 @@
+//! The settings of a service from feature level 21, which the released `ServiceSpec` lacks.
+
+use serde_json::{Map, Value, json};
+
+use crate::limits::APPLICATIONS_LEVEL;
+use crate::schema::cursor::{Cursor, Object};
+use crate::schema::document::Document;
+use crate::schema::report::Report;
+use crate::schema::{Field, Reach, Type};
+use crate::spec::ServiceSpec;
+use crate::{Kind, Name};
+
+/// The longest path in a `sockaddr_un`.
+const SOCKET_BYTES_MAX: usize = 107;
+const HOST_HEADERS: [(&str, bool); 2] = [("Client", false), ("Endpoint", true)];
+/// The fields that describe servers, which a service with `files` does not have.
+const OF_SERVERS: [&str; 10] = [
+    "endpoints",
+    "discovery",
+    "protocol",
+    "tls",
+    "hostHeader",
+    "loadBalancing",
+    "connectTimeout",
+    "healthCheck",
+    "limits",
+    "breaker",
+];
+
+/// The later settings of a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ServiceOptions {
+    /// The directory that the service serves in place of endpoints.
+    pub files: Option<Files>,
+    /// Whether `Host` is the address of the chosen endpoint.
+    pub sends_endpoint_host: bool,
+    /// Whether an endpoint is a Unix socket.
+    pub has_sockets: bool,
+}
+
+/// A directory on each node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Files {
+    /// The name of an entry in the node's `files.roots`.
+    pub root: Name,
+    /// The directory below the root, without outer slashes. It is empty for the root itself.
+    pub path: String,
+    /// The file that stands for its directory, or an empty string.
+    pub index: String,
+    /// The response if a file does not exist.
+    pub fallback: Option<Fallback>,
+}
+
+/// The response for a file that does not exist.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fallback {
+    /// Another file, relative to the service's directory.
+    File(String),
+    /// The response of another service.
+    Service(Name),
+}
+
+impl ServiceOptions {
+    /// Returns the service that receives the requests for missing files.
+    pub fn fallback_service(&self) -> Option<&Name> {
+        match self.files.as_ref()?.fallback.as_ref()? {
+            Fallback::Service(name) => Some(name),
+            Fallback::File(_) => None,
+        }
+    }
+}
+
+/// Returns the path of an endpoint's address, if that is a Unix socket.
+pub fn socket_path(address: &str) -> Option<&str> {
+    address
+        .strip_prefix("unix:")
+        .filter(|path| path.starts_with('/'))
+}
+
+pub(super) fn is_socket(address: &Document<'_>) -> bool {
+    address.as_str().and_then(socket_path).is_some()
+}
+
+/// Checks that a socket's path has only one spelling, because lists of sockets compare it as text.
+pub(crate) fn check_socket(path: &str) -> Result<(), String> {
+    if path.len() > SOCKET_BYTES_MAX {
+        return Err(format!(
+            "a socket's path must have at most {SOCKET_BYTES_MAX} bytes"
+        ));
+    }
+    match relative(path) {
+        Ok(plain) if path.strip_prefix('/') == Some(&plain) && !plain.is_empty() => Ok(()),
+        _ => Err("a socket must have a plain absolute path, as in unix:/run/app.sock".to_owned()),
+    }
+}
+
+/// Returns a path without outer slashes.
+pub(crate) fn relative(text: &str) -> Result<String, &'static str> {
+    let path = text.trim_matches('/');
+    let is_plain = |part: &str| {
+        !matches!(part, "" | "." | "..") && !part.contains(|c: char| c.is_control() || c == '\\')
+    };
+    match path.is_empty() || path.split('/').all(is_plain) {
+        true => Ok(path.to_owned()),
+        false => Err("must be a path without `.`, `..`, `//` and backslashes"),
+    }
+}
+
+pub(super) fn host_header_field() -> Field {
+    Field::new(
+        "hostHeader",
+        Type::choice(&HOST_HEADERS),
+        "The `Host` that an endpoint gets: the client's, or its own address. A filter's host wins.",
+    )
+    .harmless()
+    .or("Client")
+    .since(APPLICATIONS_LEVEL)
+}
+
+pub(super) fn files_field() -> Field {
+    let path = |name, doc| Field::new(name, Type::Text(0..=1024), doc).harmless();
+    let service = Type::reference(
+        Kind::Service,
+        "requests for missing files get 500 until it does",
+    );
+    let fallback = Type::object([
+        path("file", "The file to serve, such as `/index.html`."),
+        Field::new("service", service, "The service that gets the request."),
+    ])
+    .shorthand("file")
+    .respelled_by(name_service);
+    let files = Type::object([
+        Field::required("root", Type::Name, "A name in the nodes' `files.roots`.").harmless(),
+        path(
+            "path",
+            "The directory below the root. Defaults to the root itself.",
+        ),
+        path(
+            "index",
+            "The file that stands for its directory. An empty string means none.",
+        )
+        .or("index.html"),
+        Field::new(
+            "fallback",
+            fallback,
+            "The response for a missing file, instead of 404. A string is a file if it starts with \
+             `/`, and otherwise a service.",
+        )
+        .harmless(),
+    ]);
+    Field::new(
+        "files",
+        files,
+        "A directory on each node, instead of endpoints.",
+    )
+    .reach(Reach::Endpoint)
+    .since(APPLICATIONS_LEVEL)
+}
+
+/// Reads a fallback without a leading slash as a service.
+fn name_service(fallback: &mut Map<String, Value>) {
+    let text = fallback.get("file").and_then(Value::as_str);
+    if let Some(name) = text.filter(|it| !it.starts_with('/') && fallback.len() == 1) {
+        *fallback = Map::from_iter([("service".to_owned(), json!(name))]);
+    }
+}
+
+pub(crate) fn parse(
+    cursor: &Cursor<'_>,
+    spec: Option<&ServiceSpec>,
+    report: &mut Report,
+) -> Option<ServiceOptions> {
+    // The parser of the older fields reports unknown ones.
+    let object = cursor.object(&mut Report::default())?;
+    let files = object.optional("files", |field| {
+        for other in OF_SERVERS.into_iter().filter_map(|name| object.get(name)) {
+            other.fail(
+                report,
+                "cannot be combined with `files`; use another service as `files.fallback`",
+            );
+        }
+        files(&field.object(report)?, report)
+    });
+    let sends_endpoint_host = object.choice("hostHeader", &HOST_HEADERS, report);
+    let spec = spec?;
+    let has_sockets = spec
+        .endpoints
+        .iter()
+        .any(|it| socket_path(&it.address).is_some());
+    if has_sockets
+        && spec
+            .health_check()
+            .active
+            .as_ref()
+            .is_some_and(|it| it.port.is_some())
+    {
+        report.error(
+            "/healthCheck/active/port",
+            "cannot be combined with a Unix socket",
+        );
+    }
+    Some(ServiceOptions {
+        files: files?,
+        sends_endpoint_host: sends_endpoint_host?,
+        has_sockets,
+    })
+}
+
+fn files(object: &Object<'_>, report: &mut Report) -> Option<Files> {
+    let root = object
+        .require("root", report)
+        .and_then(|field| field.name(report));
+    let path = object.optional("path", |field| field.read(relative, report));
+    let name = |text: &str| match relative(text) {
+        Ok(name) if !text.contains('/') => Ok(name),
+        _ => Err("must be a file's name, without a directory"),
+    };
+    let index = object.read("index", name, report);
+    let fallback = object.optional("fallback", |field| fallback(field, report));
+    Some(Files {
+        root: root?,
+        path: path?.unwrap_or_default(),
+        index: index?,
+        fallback: fallback?,
+    })
+}
+
+fn fallback(cursor: &Cursor<'_>, report: &mut Report) -> Option<Fallback> {
+    let object = cursor.object(report)?;
+    let file = |text: &str| match text.starts_with('/') && !text.ends_with('/') {
+        true => relative(text),
+        false => Err("must be a file's path that starts with `/`, such as /index.html"),
+    };
+    match (object.get("file"), object.get("service")) {
+        (Some(field), None) => field.read(file, report).map(Fallback::File),
+        (None, Some(field)) => field.name(report).map(Fallback::Service),
+        _ => {
+            cursor.fail(report, "must have either `file` or `service`");
+            None
+        }
+    }
+}

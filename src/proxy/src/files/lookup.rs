@@ -1,0 +1,338 @@
+//! Turns a request's path into an open file.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use percent_encoding::percent_decode_str;
+use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, openat2};
+use rustix::io::Errno;
+
+use super::disk::{Disk, Handle, blocking};
+use crate::descriptors;
+use crate::model::spec::{Fallback, Files};
+
+/// The content codings of precompressed files, each with its suffix.
+pub(crate) const CODINGS: [(&str, &str); 3] = [("br", ".br"), ("zstd", ".zst"), ("gzip", ".gz")];
+/// The kernel gives up on a link with `..` if anything is renamed meanwhile.
+const RACES_MAX: usize = 8;
+
+/// A request for a file.
+#[derive(Debug, Clone)]
+pub(crate) struct Lookup {
+    pub(crate) root: PathBuf,
+    pub(crate) files: Files,
+    /// The decoded path without outer slashes, or `None` if no file may have it.
+    path: Option<Vec<u8>>,
+    /// Whether the path ends with a slash, so that it cannot be a file's.
+    is_directory: bool,
+    /// The entries of [`CODINGS`] that the client accepts, best first.
+    pub(crate) codings: Vec<(&'static str, &'static str)>,
+}
+
+/// The result of a [`Lookup`].
+#[derive(Debug)]
+pub(crate) enum Found {
+    /// A file, or the fallback file.
+    File(Opened),
+    /// A directory, with its index if it has one.
+    Directory(Option<Opened>),
+    Nothing,
+}
+
+/// A file that can be served.
+#[derive(Debug)]
+pub(crate) struct Opened {
+    pub(crate) handle: Arc<Handle>,
+    pub(crate) stat: Stat,
+    pub(crate) media_type: &'static str,
+    /// The content coding, if the file is a precompressed copy.
+    pub(crate) coding: Option<&'static str>,
+}
+
+/// The reason why a lookup has no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LookupError {
+    #[error("this node cannot open its directory: {0}")]
+    Directory(Errno),
+    #[error("this node cannot open the file: {0}")]
+    File(Errno),
+    #[error(transparent)]
+    Thread(#[from] io::Error),
+}
+
+/// Decodes a path. Returns `None` if a part is hidden or has an escaped slash, because guards have
+/// not seen that slash as a separator.
+fn decoded(path: &str) -> Option<Vec<u8>> {
+    let mut plain = Vec::with_capacity(path.len());
+    for part in path
+        .strip_prefix('/')?
+        .split('/')
+        .filter(|part| !part.is_empty())
+    {
+        let name: Vec<u8> = percent_decode_str(part).collect();
+        let is_hidden = name.starts_with(b".") && name != b".well-known";
+        if is_hidden || name.contains(&b'/') || name.contains(&0) {
+            return None;
+        }
+        plain.extend((!plain.is_empty()).then_some(b'/'));
+        plain.extend(name);
+    }
+    Some(plain)
+}
+
+impl Lookup {
+    pub(crate) fn new(root: PathBuf, files: &Files, path: &str) -> Lookup {
+        Lookup {
+            root,
+            files: files.clone(),
+            path: decoded(path),
+            is_directory: path.ends_with('/'),
+            codings: Vec::new(),
+        }
+    }
+
+    pub(crate) async fn run(&self) -> Result<Found, LookupError> {
+        let disk = Disk::of_root(&self.root);
+        if disk != Disk::Remote
+            && let Ok((found, _)) = self.search(Some(disk))
+        {
+            return Ok(found);
+        }
+        let copy = self.clone();
+        let (found, disk) = blocking(&self.root, move || copy.search(None)).await??;
+        disk.note(&self.root);
+        Ok(found)
+    }
+
+    /// Returns the result and the root's file system. If that is `known`, fails instead of blocking.
+    fn search(&self, known: Option<Disk>) -> Result<(Found, Disk), LookupError> {
+        let (of_root, below) = match known {
+            None => (ResolveFlags::empty(), ResolveFlags::BENEATH),
+            // tmpfs does not cache the names of missing files.
+            Some(Disk::Memory) => (
+                ResolveFlags::CACHED,
+                ResolveFlags::BENEATH | ResolveFlags::NO_XDEV,
+            ),
+            Some(_) => (
+                ResolveFlags::CACHED,
+                ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | ResolveFlags::CACHED,
+            ),
+        };
+        let as_directory = OFlags::PATH | OFlags::DIRECTORY;
+        let root = self.root.as_os_str().as_encoded_bytes();
+        let mut directory =
+            open(CWD, root, as_directory, of_root).map_err(LookupError::Directory)?;
+        let disk = known.unwrap_or_else(|| Disk::of(&directory));
+        if !self.files.path.is_empty() {
+            let opened = open(&directory, self.files.path.as_bytes(), as_directory, below);
+            directory = opened.map_err(LookupError::Directory)?;
+        }
+        let search = Search {
+            lookup: self,
+            directory,
+            below,
+            known,
+        };
+        Ok((search.find().map_err(LookupError::File)?, disk))
+    }
+}
+
+fn open(
+    at: impl AsFd,
+    path: &[u8],
+    flags: OFlags,
+    resolve: ResolveFlags,
+) -> Result<OwnedFd, Errno> {
+    let resolve = resolve | ResolveFlags::NO_MAGICLINKS;
+    let attempt = || openat2(&at, path, flags | OFlags::CLOEXEC, Mode::empty(), resolve);
+    let retries = if resolve.contains(ResolveFlags::CACHED) {
+        0
+    } else {
+        RACES_MAX
+    };
+    let mut attempts = std::iter::repeat_with(attempt).take(retries);
+    attempts
+        .find(|it| !matches!(it, Err(Errno::AGAIN)))
+        .unwrap_or_else(attempt)
+}
+
+struct Search<'a> {
+    lookup: &'a Lookup,
+    directory: OwnedFd,
+    below: ResolveFlags,
+    known: Option<Disk>,
+}
+
+impl Search<'_> {
+    fn find(&self) -> Result<Found, Errno> {
+        let Lookup {
+            files,
+            is_directory,
+            ..
+        } = self.lookup;
+        let Some(path) = self.lookup.path.as_deref() else {
+            return Ok(Found::Nothing);
+        };
+        let name = if path.is_empty() { b"." } else { path };
+        match self.open(name)? {
+            Some(entry @ (_, _, FileType::RegularFile)) if !is_directory => {
+                return self.best(path, entry).map(Found::File);
+            }
+            Some((_, _, FileType::Directory)) => {
+                let index = self.file(&[name, b"/", files.index.as_bytes()].concat())?;
+                if index.is_some() || files.fallback.is_none() {
+                    return Ok(Found::Directory(index));
+                }
+            }
+            _ => {}
+        }
+        match &files.fallback {
+            Some(Fallback::File(path)) => Ok(self
+                .file(path.as_bytes())?
+                .map_or(Found::Nothing, Found::File)),
+            _ => Ok(Found::Nothing),
+        }
+    }
+
+    /// Opens an entry of any type. A link that leaves the directory counts as missing.
+    fn open(&self, path: &[u8]) -> Result<Option<(OwnedFd, Stat, FileType)>, Errno> {
+        // Opening a FIFO would otherwise wait for a writer.
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY;
+        let file = match open(&self.directory, path, flags, self.below) {
+            Ok(file) if descriptors::is_kept(&file) => return Err(Errno::MFILE),
+            Ok(file) => file,
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG | Errno::NXIO) => {
+                return Ok(None);
+            }
+            Err(Errno::XDEV) if self.known.is_none() => return Ok(None),
+            Err(error) => return Err(error),
+        };
+        let stat = fstat(&file)?;
+        Ok(Some((file, stat, FileType::from_raw_mode(stat.st_mode))))
+    }
+
+    fn file(&self, path: &[u8]) -> Result<Option<Opened>, Errno> {
+        let entry = self.open(path)?.filter(|it| it.2 == FileType::RegularFile);
+        entry.map(|entry| self.best(path, entry)).transpose()
+    }
+
+    /// Returns the best precompressed copy of a file, or else the file.
+    fn best(&self, path: &[u8], mut entry: (OwnedFd, Stat, FileType)) -> Result<Opened, Errno> {
+        let mut coding = None;
+        for (name, suffix) in &self.lookup.codings {
+            match self.open(&[path, suffix.as_bytes()].concat()) {
+                Ok(Some(copy @ (_, _, FileType::RegularFile))) => {
+                    (entry, coding) = (copy, Some(*name));
+                    break;
+                }
+                Ok(_) | Err(Errno::ACCESS) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let (file, stat, _) = entry;
+        let disk = self.known.unwrap_or_else(|| Disk::of(&file));
+        let extension = path
+            .rsplit(|byte| *byte == b'.')
+            .next()
+            .filter(|it| it.len() < path.len());
+        let extension = extension
+            .and_then(|it| str::from_utf8(it).ok())
+            .unwrap_or_default();
+        let media_type = mime_guess::from_ext(extension).first_raw();
+        Ok(Opened {
+            handle: Arc::new(Handle::new(file, disk)),
+            stat,
+            media_type: media_type.unwrap_or("application/octet-stream"),
+            coding,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+    use crate::model::Name;
+
+    #[tokio::test]
+    async fn no_path_reads_outside_the_directory() {
+        let top = tempfile::tempdir().unwrap();
+        let at = |path: &str| top.path().join(path);
+        for directory in ["root/site/a/a", "root/site/.git", "root/other"] {
+            fs::create_dir_all(at(directory)).unwrap();
+        }
+        for secret in [
+            "x",
+            "index.html",
+            "root/x",
+            "root/other/x",
+            "root/site/.git/x",
+            "root/site/.x",
+        ] {
+            fs::write(at(secret), "secret").unwrap();
+        }
+        for public in ["root/site/x", "root/site/a/x", "root/site/a/a/index.html"] {
+            fs::write(at(public), "public").unwrap();
+        }
+        for (link, target) in [
+            ("up", "..".into()),
+            ("out", at("root/other")),
+            ("in", "a".into()),
+            ("loop", "loop".into()),
+            ("x.gz", "../x".into()),
+            ("a/index.html", "../../x".into()),
+            ("a/up", "../../other".into()),
+        ] {
+            symlink::<PathBuf, _>(target, at("root/site").join(link)).unwrap();
+        }
+        let files = Files {
+            root: Name::new("root").unwrap(),
+            path: "site".to_owned(),
+            index: "index.html".to_owned(),
+            fallback: None,
+        };
+        let parts = [
+            "a",
+            "x",
+            "x",
+            "up",
+            "out",
+            "in",
+            "loop",
+            "other",
+            "site",
+            "..",
+            ".",
+            "%2e%2e",
+            "..%2F",
+            "%2F",
+            "\\",
+            "%00",
+            "",
+            ".git",
+            "%2egit",
+            ".x",
+            ".well-known",
+            "index.html",
+        ];
+        let mut rng = fastrand::Rng::with_seed(1);
+        let mut served = 0;
+        for _ in 0..20_000 {
+            let chosen = (0..rng.usize(1..5)).map(|_| format!("/{}", rng.choice(parts).unwrap()));
+            let path: String = chosen.collect();
+            let mut lookup = Lookup::new(at("root"), &files, &path);
+            lookup.codings = CODINGS.into();
+            if let Found::File(file) | Found::Directory(Some(file)) = lookup.run().await.unwrap() {
+                let mut content = [0; 6];
+                file.handle.read(&mut content, 0).unwrap();
+                assert_eq!(&content, b"public", "{path}");
+                served += 1;
+            }
+        }
+        assert!(served > 100, "{served}");
+    }
+}

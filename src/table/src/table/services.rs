@@ -1,0 +1,96 @@
+//! The later settings of services, and the chains that their fallbacks form.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use super::{Service, Snapshot};
+use crate::model::Name;
+use crate::model::spec::ServiceOptions;
+
+/// The maximum number of services that one request passes. It also ends a cycle.
+pub const FALLBACK_CHAIN_MAX: usize = 4;
+
+/// The options of the services that have any. Cloning takes O(1) time.
+#[derive(Debug, Clone, Default)]
+pub(super) struct AllOptions {
+    by_service: OrdMap<Name, Arc<ServiceOptions>>,
+    /// The services that have each service as their fallback.
+    fronts: OrdMap<Name, OrdSet<Name>>,
+}
+
+impl AllOptions {
+    pub(super) fn insert(&mut self, name: &Name, options: Arc<ServiceOptions>) {
+        if let Some(fallback) = options.fallback_service() {
+            self.fronts
+                .entry(fallback.clone())
+                .or_default()
+                .insert(name.clone());
+        }
+        self.by_service.insert(name.clone(), options);
+    }
+
+    pub(super) fn remove(&mut self, name: &Name) {
+        let options = self.by_service.remove(name);
+        if let Some(fallback) = options.as_ref().and_then(|it| it.fallback_service()) {
+            let rest = self
+                .fronts
+                .remove(fallback)
+                .unwrap_or_default()
+                .without(name);
+            self.fronts
+                .extend((!rest.is_empty()).then(|| (fallback.clone(), rest)));
+        }
+    }
+}
+
+impl Snapshot {
+    /// Returns the later settings of a service, if it has any.
+    #[doc(hidden)]
+    #[inline]
+    pub fn service_options(&self, name: &Name) -> Option<&Arc<ServiceOptions>> {
+        let all = &self.service_options.by_service;
+        (!all.is_empty()).then(|| all.get(name))?
+    }
+
+    /// Returns the services that have later settings.
+    #[doc(hidden)]
+    pub fn services_with_options(&self) -> impl Iterator<Item = (&Name, &Arc<ServiceOptions>)> {
+        self.service_options.by_service.iter()
+    }
+
+    /// Returns true if the requests for a service may meet policies that their rule does not name.
+    pub(super) fn may_add_policies(&self, service: &Service) -> bool {
+        let options = self.service_options(&service.id.name);
+        !service.spec.policies.is_empty()
+            || options.is_some_and(|it| it.fallback_service().is_some())
+    }
+
+    /// Returns a service and those to which it can pass a request, in order.
+    #[doc(hidden)]
+    pub fn with_fallbacks<'a>(&'a self, first: &'a Service) -> impl Iterator<Item = &'a Service> {
+        let next = |service: &&Service| {
+            let name = self.service_options(&service.id.name)?.fallback_service()?;
+            self.service(name).map(|it| &**it)
+        };
+        std::iter::successors(Some(first), next).take(FALLBACK_CHAIN_MAX)
+    }
+
+    /// Returns true if `test` accepts the service or one that can pass requests to it.
+    pub(super) fn any_front(&self, name: &Name, test: &dyn Fn(&Name) -> bool) -> bool {
+        test(name) || self.fronts_of(name).into_iter().any(test)
+    }
+
+    /// Returns the services that can pass requests to a service.
+    pub(super) fn fronts_of<'a>(&'a self, name: &Name) -> Vec<&'a Name> {
+        let direct = |name: &Name| self.service_options.fronts.get(name).into_iter().flatten();
+        let mut fronts: Vec<&Name> = direct(name).collect();
+        // Each service has one fallback, so only a cycle through `name` repeats a service.
+        let mut index = 0;
+        while let Some(&front) = fronts.get(index) {
+            fronts.extend(direct(front).filter(|_| front != name));
+            index += 1;
+        }
+        fronts
+    }
+}

@@ -1,0 +1,84 @@
+# Files from disk, their fallbacks, and the rights to use them.
+start_gateway
+start_echo
+mkdir -p release/shop/{docs,empty,.well-known,.git} release/other
+(cd release/shop
+    echo home > index.html; echo docs > docs/index.html; echo known > .well-known/x; echo secret > .git/x; echo secret > ../other/x; echo 'ü b' > 'ü b.txt'
+    seq 2000 > app.js; seq 2000 > big.css; gzip -k app.js docs/index.html; echo brotli > app.js.br; echo zstd > app.js.zst; touch nothing.txt; mkfifo fifo
+    ln -s ../other out; ln -s docs in)
+put Service site '{files: {root: www, path: shop}}'
+put Route site '{rules: [{backendRefs: [site]}, {matches: [{path: /static}], backendRefs: [site], filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]}]}'
+body() { curl -s --compressed "${@:2}" "$GATEWAY$1"; }
+is home body /
+is docs body /in/
+is known body /.well-known/x
+is 'ü b' body /%C3%BC%20b.txt --http2-prior-knowledge
+is 0 header Content-Length /nothing.txt
+is 'text/javascript; charset=utf-8' header Content-Type /app.js -H 'Accept-Encoding: br'
+is "$(stat -c %s release/shop/app.js)" header Content-Length /app.js -I
+for path in /.git/x /%2egit/x /out/x /docs%2Findex.html /fifo /app.js/ /empty/ /missing; do is 404 status $path; done
+is 'GET, HEAD' header Allow / -d x
+for pair in '/docs?a /docs/?a' '//docs /docs/' '/static/docs /static/docs/' '/static /static/'; do is "${pair#* }" header Location "${pair% *}" -r 0-1; done
+for pair in 'gzip,br=br' 'zstd=zstd' 'br;q=0,gzip=gzip' 'deflate='; do is "${pair##*=}" header Content-Encoding /app.js -I -H "Accept-Encoding: ${pair%=*}"; done
+is gzip header Content-Encoding /docs/ -I -H 'Accept-Encoding: gzip'
+tag=$(header ETag /app.js)
+test "$tag" != "$(header ETag /app.js -H 'Accept-Encoding: br')"
+is 304 status /app.js -H "If-None-Match: $tag"
+is 304 status /app.js -H "If-Modified-Since: $(header Last-Modified /app.js)"
+is 2 body /app.js -r 2-3 -H "If-Range: $tag"
+prints 'content-range: bytes */' get /app.js -r 99999-
+put Policy small '{listeners: ["*"], compression: {}}'
+is gzip header Content-Encoding /big.css -I -H 'Accept-Encoding: gzip'
+is "$(seq 2000)" body /big.css
+
+# A deploy swaps the root's link. A copy keeps its tag, and other content of the same size and time does not.
+cp -r release next; echo HOME > next/shop/index.html; touch -r release/shop/index.html next/shop/index.html; touch -d yesterday next/shop/app.js
+old=$(header ETag /)
+ln -sfn next www
+is HOME body / -H "If-None-Match: $old"
+is "$tag" header ETag /app.js
+
+put Service site '{files: {root: www, path: shop, fallback: /index.html}}'
+is HOME body /deep/link
+is 404 status /.git/x
+put Policy login '{authentication: {basic: {}}}'
+put Service app '{endpoints: ["127.0.0.1:9001"]}'
+put Service site '{files: {root: www, path: shop, fallback: app}}'
+is docs body /docs/
+for path in /missing /.git/x /empty; do is $path header Seen-Target $path; done
+is /app.js header Seen-Target /app.js -d x
+put Service app '{endpoints: ["127.0.0.1:9001"], policies: [login]}'
+is '200 401' echo "$(status /app.js) $(status /missing)"
+prints 'files in www/shop, or else service app' raftgate explain $GATEWAY/a
+prints 'form a cycle' put Service app '{files: {root: www, fallback: site}}'
+prints 'cannot be combined with `files`' put Service app '{files: {root: www}, endpoints: ["127.0.0.1:9001"]}'
+prints 'without `.`, `..`' put Service app '{files: {root: www, path: ../data1}}'
+
+# The node's file decides what exists.
+put Service site '{files: {root: more}}'
+put Service docker '{endpoints: ["unix:/run/other.sock"]}'
+put Route docker '{rules: [{matches: [{path: /docker}], backendRefs: [docker]}]}'
+is '503 503' echo "$(status /) $(status /docker)"
+prints 'needs `files.roots.more`' raftgate status
+prints 'needs /run/other.sock' raftgate status
+sed -i "s|roots = {|roots = {more = '$PWD/later', |" node1.toml
+kill -HUP "${node_pids[1]}"
+within 10 prints 'lacks its directory' raftgate status
+is 503 status /
+ln -s next/shop later
+is HOME body /
+for root in . data1/x /; do
+    sed "s|more = '[^']*'|more = '$root'|" node1.toml > bad.toml
+    prints 'files.roots.more`: overlaps' raftgate check bad.toml
+done
+prints "only a Service's own" raftgate endpoint set app one --address "unix:$PWD/app.sock"
+
+RAFTGATE_TOKEN=$(raftgate access init)
+export RAFTGATE_TOKEN
+raftgate account set shop --role editor --prefix shop- --use Files/www/shop --use Socket/run/shop.sock --use Service/app
+RAFTGATE_TOKEN=$(raftgate token create shop)
+put Service shop-a '{files: {root: www, path: shop/docs}}'
+put Service shop-b '{endpoints: ["unix:/run/shop.sock"]}'
+for path in '' shopping other; do prints 'lacks "Files/www' put Service shop-a "{files: {root: www, path: '$path'}}"; done
+prints 'lacks "Socket/run/other.sock"' put Service shop-b '{endpoints: ["unix:/run/other.sock"]}'
+prints 'shared Service' put Service shop-a '{files: {root: www, path: shop, fallback: app}}'
