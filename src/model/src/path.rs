@@ -160,8 +160,8 @@ impl SlashRefusal {
                 "with %2F decoded, the path has a dot segment, which needs escaped_slashes = keep"
             }
             SlashRefusal::Elsewhere => {
-                "with %2F decoded, the path reaches another route, service or guard, which needs \
-                 escaped_slashes = keep"
+                "with %2F decoded, the path reaches another route, service or guard; \
+                 escaped_slashes = keep allows all but the guard"
             }
         }
     }

@@ -40,6 +40,7 @@ is "$tag" header ETag /app.js
 
 put Service site '{files: {root: www, path: shop, fallback: /index.html}}'
 is HOME body /deep/link
+is HOME body /deep/a%2Fb
 is 404 status /.git/x
 put Policy login '{authentication: {basic: {}}}'
 put Service app '{endpoints: ["127.0.0.1:9001"]}'
@@ -47,6 +48,10 @@ put Service site '{files: {root: www, path: shop, fallback: app}}'
 is docs body /docs/
 for path in /missing /.git/x /empty; do is $path header Seen-Target $path; done
 is /app.js header Seen-Target /app.js -d x
+put Route gitlab '{hostnames: [gitlab], rules: [{backendRefs: [site]}, {matches: [{path: /api/g/p}], backendRefs: [app]},
+    {matches: [{path: {type: Exact, value: /docs/}}], backendRefs: [site], filters: [{type: Policy, policy: login}]}]}'
+is /api/g%2Fp header Seen-Target /api/g%2Fp -H 'Host: gitlab'
+is 400 status /docs/index.html -H 'Host: gitlab'
 put Service app '{endpoints: ["127.0.0.1:9001"], policies: [login]}'
 is '200 401' echo "$(status /app.js) $(status /missing)"
 prints 'files in www/shop, or else service app' raftgate explain $GATEWAY/a
@@ -67,6 +72,16 @@ within 10 prints 'lacks its directory' raftgate status
 is 503 status /
 ln -s next/shop later
 is HOME body /
+python3 -c 'import http.server as h, socketserver as s
+class Kept(h.BaseHTTPRequestHandler):
+    protocol_version, client_address, log_message = "HTTP/1.1", None, print
+    def do_GET(self): self.send_response(204); self.end_headers()
+s.ThreadingUnixStreamServer("app.sock", Kept).serve_forever()' > socket.log &
+put Service docker "{endpoints: ['unix:$PWD/app.sock']}"
+within 10 is 204 status /docker
+sed -i 's|sockets = [^]]*|sockets = [|' node1.toml
+kill -HUP "${node_pids[1]}"
+within 5 is '503 503' eval 'echo $(status /docker) $(status /docker)'
 for root in . data1/x /; do
     sed "s|more = '[^']*'|more = '$root'|" node1.toml > bad.toml
     prints 'files.roots.more`: overlaps' raftgate check bad.toml

@@ -92,6 +92,9 @@ pub(super) fn explain_key(path: &str, message: &str) -> String {
             format!("{message}; write an IP address and a port, such as \"127.0.0.1:8080\"")
         }
         "a string" | "path string" => format!("{message}; write one value in quotes"),
+        "a map" if key == "roots" => {
+            format!("{found}; write a table, such as {{ www = \"/srv/www\" }}")
+        }
         "a map" => format!("{found}; write a table, such as {{ 1 = \"HOST:PORT\" }}"),
         "a sequence" if key != "listener" => {
             format!("{found}; write a list in brackets, such as [\"a\", \"b\"]")

@@ -408,7 +408,7 @@ pub struct RouteArguments {
     /// Path prefix, or a template if it contains `{...}`; defaults to `/` for a new route
     #[arg(long)]
     pub path: Option<String>,
-    /// Service name, or a backend address. An address becomes the only endpoint of a service named
+    /// Service name, or a backend address (HOST:PORT, unix:/PATH). An address becomes the only endpoint of a service named
     /// after the route. Required for a new route. Repeat it with weights to split the requests:
     /// `--to v1=90 --to v2=10`
     #[arg(long, value_name = "SERVICE[=WEIGHT]|HOST:PORT", value_delimiter = ',')]

@@ -374,7 +374,10 @@ fn use_entry(text: &str) -> Result<String, String> {
             return Ok(format!("Files/{path}"));
         }
         Some((kind, path)) if kind.eq_ignore_ascii_case("socket") => {
-            let path = format!("/{}", path.trim_start_matches('/'));
+            let path = format!(
+                "/{}",
+                path.trim_start_matches("unix:").trim_start_matches('/')
+            );
             return check_socket(&path).map(|()| format!("Socket{path}"));
         }
         _ => {}

@@ -87,9 +87,11 @@ fn well_formed(text: &str) -> Result<(), String> {
 /// Parses `host:port`, `ip:port` or `[ip6]:port` and returns its canonical spelling.
 pub(crate) fn address(text: &str) -> Result<String, String> {
     let shape = || "an address must be host:port, ip:port or [ip6]:port".to_owned();
-    if text.contains("unix:") && text.contains('/') {
+    if text.contains("unix:") && (text.contains('/') || text.ends_with(".sock")) {
         return Err(
-            "only a Service's own `endpoints` can have a socket, as unix:/run/app.sock".to_owned(),
+            "a socket must be written as unix:/run/app.sock, and only a Service's own `endpoints` \
+             can have one"
+                .to_owned(),
         );
     }
     if let Some((scheme, rest)) = text.split_once("://") {

@@ -21,6 +21,7 @@ use crate::message::compression::accepted;
 use crate::message::error::ProxyError;
 use crate::message::filter;
 use crate::model::spec::Files;
+use crate::table::RequestView;
 
 fn reads(method: &Method) -> bool {
     [Method::GET, Method::HEAD].contains(method)
@@ -107,6 +108,7 @@ pub(super) async fn serve_file(
         lookup.codings = accepted(&CODINGS, |(name, _)| name, request.headers());
     }
     let path = routed.admitted.path.of(target);
+    check_index(routed, backend, &request, path, &files.index)?;
     let mut reply = match from_disk(routed, backend, lookup.run()).await? {
         Found::Directory(_) if !path.ends_with('/') => {
             // Browsers would read a second slash as the start of another host.
@@ -131,6 +133,40 @@ pub(super) async fn serve_file(
     }
     edit_response(backend, reply.head.headers_mut());
     Ok(reply)
+}
+
+/// Refuses a directory or its index if only the other one is guarded.
+fn check_index(
+    routed: Routed<'_>,
+    backend: &Backend<'_>,
+    request: &Request<()>,
+    path: &str,
+    index: &str,
+) -> Result<(), ProxyError> {
+    let host = routed.admitted.authority.host();
+    if !routed.matched.is_on_guarded_host(host) {
+        return Ok(());
+    }
+    let alias = match path.strip_suffix(index) {
+        Some(directory) if directory.ends_with('/') => directory.to_owned(),
+        _ if path.ends_with('/') => [path, index].concat(),
+        _ => return Ok(()),
+    };
+    let alias = RequestView {
+        listener: &routed.admitted.options.name,
+        host,
+        path: &alias,
+        query: request.uri().query(),
+        method: request.method(),
+        headers: request.headers(),
+    };
+    match routed
+        .matched
+        .has_guarded_alias(&alias, &backend.service.id.name)
+    {
+        true => Err(ProxyError::ambiguous_path()),
+        false => Ok(()),
+    }
 }
 
 fn reply(request: &Request<()>, file: Opened, tag: &str) -> Result<Reply, ProxyError> {

@@ -1,5 +1,6 @@
 //! Turns a request's path into an open file.
 
+use std::borrow::Cow;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
@@ -25,6 +26,8 @@ pub(crate) struct Lookup {
     pub(crate) files: Files,
     /// The decoded path without outer slashes, or `None` if no file may have it.
     path: Option<Vec<u8>>,
+    /// Whether a part of the path is hidden, so that not even the fallback file is served.
+    is_hidden: bool,
     /// Whether the path ends with a slash, so that it cannot be a file's.
     is_directory: bool,
     /// The entries of [`CODINGS`] that the client accepts, best first.
@@ -62,6 +65,10 @@ pub(crate) enum LookupError {
     Thread(#[from] io::Error),
 }
 
+fn is_hidden(name: &[u8]) -> bool {
+    name.starts_with(b".") && name != b".well-known"
+}
+
 /// Decodes a path. Returns `None` if a part is hidden or has an escaped slash, because guards have
 /// not seen that slash as a separator.
 fn decoded(path: &str) -> Option<Vec<u8>> {
@@ -72,8 +79,7 @@ fn decoded(path: &str) -> Option<Vec<u8>> {
         .filter(|part| !part.is_empty())
     {
         let name: Vec<u8> = percent_decode_str(part).collect();
-        let is_hidden = name.starts_with(b".") && name != b".well-known";
-        if is_hidden || name.contains(&b'/') || name.contains(&0) {
+        if is_hidden(&name) || name.contains(&b'/') || name.contains(&0) {
             return None;
         }
         plain.extend((!plain.is_empty()).then_some(b'/'));
@@ -84,7 +90,9 @@ fn decoded(path: &str) -> Option<Vec<u8>> {
 
 impl Lookup {
     pub(crate) fn new(root: PathBuf, files: &Files, path: &str) -> Lookup {
+        let whole = Cow::from(percent_decode_str(path));
         Lookup {
+            is_hidden: whole.split(|byte| *byte == b'/').any(is_hidden),
             root,
             files: files.clone(),
             path: decoded(path),
@@ -173,7 +181,7 @@ impl Search<'_> {
             ..
         } = self.lookup;
         let Some(path) = self.lookup.path.as_deref() else {
-            return Ok(Found::Nothing);
+            return self.fallback();
         };
         let name = if path.is_empty() { b"." } else { path };
         match self.open(name)? {
@@ -188,8 +196,12 @@ impl Search<'_> {
             }
             _ => {}
         }
-        match &files.fallback {
-            Some(Fallback::File(path)) => Ok(self
+        self.fallback()
+    }
+
+    fn fallback(&self) -> Result<Found, Errno> {
+        match &self.lookup.files.fallback {
+            Some(Fallback::File(path)) if !self.lookup.is_hidden => Ok(self
                 .file(path.as_bytes())?
                 .map_or(Found::Nothing, Found::File)),
             _ => Ok(Found::Nothing),
@@ -240,6 +252,8 @@ impl Search<'_> {
         let extension = extension
             .and_then(|it| str::from_utf8(it).ok())
             .unwrap_or_default();
+        // The library has the obsolete type for modules (RFC 9239).
+        let extension = if extension == "mjs" { "js" } else { extension };
         let media_type = mime_guess::from_ext(extension).first_raw();
         Ok(Opened {
             handle: Arc::new(Handle::new(file, disk)),

@@ -139,6 +139,22 @@ impl Matched {
         direct.or_else(|| self.bypass(request))
     }
 
+    /// Returns true if `alias`, which names the same file of `service`, has an exact match with a guard
+    /// that this rule lacks.
+    #[doc(hidden)]
+    pub fn has_guarded_alias(&self, alias: &RequestView<'_>, service: &Name) -> bool {
+        self.snapshot.winner(alias).is_some_and(|other| {
+            other.pattern().0 == PathMatchType::Exact
+                && other
+                    .rule
+                    .rule
+                    .backend_refs
+                    .iter()
+                    .any(|it| it.name == *service)
+                && self.lacking_guard(&other.rule, alias.listener).is_some()
+        })
+    }
+
     /// Returns a guard that applies to at least one request for `other`, but not to every request
     /// for this rule.
     pub(super) fn lacking_guard(&self, other: &CompiledRule, listener: &str) -> Option<Name> {

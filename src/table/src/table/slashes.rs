@@ -7,29 +7,40 @@ use super::{CompiledRule, Matched};
 use crate::model::Name;
 use crate::model::folding::readings;
 
-fn services(rule: &CompiledRule) -> BTreeSet<&Name> {
-    rule.rule.backend_refs.iter().map(|it| &it.name).collect()
-}
-
 impl Matched {
     /// Returns true if another route, service or guard has a reading of the request's path.
     #[doc(hidden)]
     pub fn leads_elsewhere(&self, request: &RequestView<'_>) -> bool {
+        readings(request.path).is_none() || self.foreign_reading(request).is_some()
+    }
+
+    /// Returns such a reading, with the rule that it reaches.
+    #[doc(hidden)]
+    pub fn foreign_reading(&self, request: &RequestView<'_>) -> Option<(String, &CompiledRule)> {
         let own = &*self.rule;
-        let is_foreign = |other: &CompiledRule| {
+        let is_foreign = |other: &&CompiledRule| {
             (&other.route, other.is_grpc) != (&own.route, own.is_grpc)
-                || services(other) != services(own)
+                || self.last_services(other) != self.last_services(own)
                 || (other.rule_index != own.rule_index
                     && self.lacking_guard(other, request.listener).is_some())
         };
-        let leads_elsewhere = |path: &str| {
-            let view = RequestView { path, ..*request };
-            self.snapshot.rule_for(&view).is_some_and(is_foreign)
-        };
-        let Some(readings) = readings(request.path) else {
-            return true;
-        };
+        let readings = readings(request.path).filter(|_| !own.rule.backend_refs.is_empty())?;
         let mut decoded = readings.iter().filter(|it| !it.path.contains("%2F"));
-        !own.rule.backend_refs.is_empty() && decoded.any(|it| leads_elsewhere(&it.path))
+        decoded.find_map(|reading| {
+            let path = &*reading.path;
+            let rule = self.snapshot.rule_for(&RequestView { path, ..*request });
+            Some((path.to_owned(), rule.filter(is_foreign)?))
+        })
+    }
+
+    /// Returns the services at the end of a rule's fallbacks, because no file's name has a slash.
+    fn last_services<'a>(&'a self, rule: &'a CompiledRule) -> BTreeSet<&'a Name> {
+        let last = |name: &'a Name| {
+            let first = self.snapshot.service(name);
+            let last = first.and_then(|it| self.snapshot.with_fallbacks(it).last());
+            last.map_or(name, |it| &it.id.name)
+        };
+        let backends = rule.rule.backend_refs.iter();
+        backends.map(|it| last(&it.name)).collect()
     }
 }

@@ -420,7 +420,11 @@ impl Question {
         match matched.bypass(&view) {
             Some(bypass) => Some(bypass.to_string()),
             None if self.has_checked_slash && matched.leads_elsewhere(&view) => {
-                Some(SlashRefusal::Elsewhere.detail().to_owned())
+                let reading = matched.foreign_reading(&view).map(|(path, other)| {
+                    let index = other.rule_index;
+                    format!(" ({path} reaches rule {index} of route {})", other.route)
+                });
+                Some(SlashRefusal::Elsewhere.detail().to_owned() + &reading.unwrap_or_default())
             }
             None => (is_preserved && self.has_dot_segment).then(|| PRESERVED_DOTS.to_owned()),
         }

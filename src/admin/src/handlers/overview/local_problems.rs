@@ -21,7 +21,7 @@ type Need = (Name, PathBuf, String);
 
 fn alert(service: &Name, problem: &str) -> Alert {
     let text = format!("Service {service} {problem}");
-    let alert = Rule::ResourceNotServed.warning(text, "Its requests get 503 there.");
+    let alert = Rule::ResourceNotServed.warning(text, "Its requests get 503.");
     alert.about(Kind::Service, service.as_str())
 }
 
@@ -38,10 +38,7 @@ pub(super) fn of(live: &Live, table: &Snapshot) -> Vec<Alert> {
                     root.join(&files.path),
                     format!("its directory in {key}"),
                 )),
-                None => alerts.push(alert(
-                    name,
-                    &format!("needs {key} in the node's configuration"),
-                )),
+                None => alerts.push(alert(name, &format!("needs {key}"))),
             }
         }
         let endpoints = table
@@ -51,10 +48,7 @@ pub(super) fn of(live: &Live, table: &Snapshot) -> Vec<Alert> {
         for path in endpoints.filter_map(|it| socket_path(&it.address)) {
             match config.sockets.contains(path) {
                 true => needs.push((name.clone(), path.into(), format!("the socket {path}"))),
-                false => alerts.push(alert(
-                    name,
-                    &format!("needs {path} in the node's `files.sockets`"),
-                )),
+                false => alerts.push(alert(name, &format!("needs {path} in `files.sockets`"))),
             }
         }
     }

@@ -141,6 +141,11 @@ fn problems(
             merged.nodes.push(*id);
         }
     }
+    for alert in reported.values_mut() {
+        if alert.resource.is_some() && alert.nodes.len() < reports.received.len() {
+            alert.text = format!("{} on {}", alert.text, node_list(&alert.nodes));
+        }
+    }
     problems.extend(reported.into_values());
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(resource_problems::of_certificates(state, &table));

@@ -77,7 +77,7 @@ pub fn parse_registration(document: &Value) -> Result<Parsed<Registration>, Vec<
 }
 
 fn protocol(spec: &Value) -> String {
-    let protocol = spec["protocol"].as_str();
+    let protocol = spec["protocol"].as_str().or(spec.get("files").map(|_| "-"));
     protocol.unwrap_or(Protocol::default().as_str()).to_owned()
 }
 

@@ -207,9 +207,11 @@ pub(crate) fn parse(
 }
 
 fn files(object: &Object<'_>, report: &mut Report) -> Option<Files> {
-    let root = object
-        .require("root", report)
-        .and_then(|field| field.name(report));
+    let root = |text: &str| match text.contains('/') {
+        true => Err("must be a name in the nodes' `files.roots`, not a path".to_owned()),
+        false => Name::new(text).map_err(|error| error.to_string()),
+    };
+    let root = object.read("root", root, report);
     let path = object.optional("path", |field| field.read(relative, report));
     let name = |text: &str| match relative(text) {
         Ok(name) if !text.contains('/') => Ok(name),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::task::{spawn_local, yield_now};
 
 use super::{Endpoint, IDLE_MAX};
+use crate::upstream::addresses::Target;
 use crate::upstream::http1::{Http1, IdleInput};
 
 /// How long connection reuse is suspended after an endpoint sends bytes beyond the end of a
@@ -16,6 +17,12 @@ const NO_REUSE_PERIOD: Duration = Duration::from_secs(60);
 impl Endpoint {
     /// Drops the connections that were idle for too long or were closed by the backend.
     pub(in crate::upstream) fn sweep(&self, now: Instant) {
+        if matches!(&self.target, Target::Socket(socket) if !socket.is_allowed()) {
+            // Busy connections must not return to the pool either.
+            self.distrusted_since.set(Some(now));
+            self.budget.remove(self.idle.take().len());
+            self.shared.release_all();
+        }
         let mut idle = self.idle.borrow_mut();
         let before = idle.len();
         idle.retain_mut(|(since, connection)| {

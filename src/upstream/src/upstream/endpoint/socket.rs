@@ -39,11 +39,15 @@ pub(in crate::upstream) struct Socket {
 }
 
 impl Socket {
+    pub(super) fn is_allowed(&self) -> bool {
+        self.allowed.borrow().contains(&*self.path)
+    }
+
     /// Returns the connection as a `TcpStream`, whose reads and writes work on any stream socket. The
     /// protocols therefore need no second type.
     pub(super) async fn connect(&self) -> io::Result<TcpStream> {
         loop {
-            if !self.allowed.borrow().contains(&*self.path) {
+            if !self.is_allowed() {
                 return Err(io::Error::other(MissingSocket::NotListed));
             }
             let error = match UnixStream::connect(&*self.path).await {
