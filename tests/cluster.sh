@@ -20,8 +20,19 @@ prints() {
     grep -qF -- "$1" <<< "$text" || { echo "expected \"$1\" from ${*:2}: $text"; return 1; }
 }
 
+# Usage: is EXPECTED COMMAND...
+is() {
+    local text
+    text=$("${@:2}")
+    test "$text" = "$1" || { echo "expected \"$1\" from ${*:2}: $text"; return 1; }
+}
+
+# Usage: put KIND NAME SPEC_IN_YAML
+put() { raftgate apply --wait -f - <<< "{kind: $1, name: $2, spec: $3}"; }
+
 # Usage: write_node N. Nodes 1 to $FOUNDERS found the cluster, and the others join it, with EPHEMERAL=1 without an ID.
 # $TOP_KEYS, $CLUSTER_KEYS, $ADMIN_KEYS and $LISTENER_KEYS are added to their tables. $NODE_HOST replaces the node's address.
+# With $ALLOWED_PORTS, the node has `[listener_resources]` instead of a listener.
 write_node() {
     local host=${NODE_HOST:-$SUBNET.$1} id="node_id = $1" members= peers= origin founder
     for founder in $(seq "$FOUNDERS"); do
@@ -35,6 +46,8 @@ write_node() {
     else
         origin="join = \"$SUBNET.1:$PEER_PORT\""
     fi
+    local listener="[[listener]]"$'\n'"address = \"$host:$PROXY_PORT\""
+    [ -z "${ALLOWED_PORTS:-}" ] || listener="[listener_resources]"$'\n'"address = \"$host\""$'\n'"allowed_ports = [$ALLOWED_PORTS]"
     cat > "node$1.toml" <<END
 $id
 data_dir = "data$1"
@@ -46,8 +59,7 @@ ${CLUSTER_KEYS:-}
 [admin]
 address = "$host:$ADMIN_PORT"
 ${ADMIN_KEYS:-}
-[[listener]]
-address = "$host:$PROXY_PORT"
+$listener
 ${LISTENER_KEYS:-}
 END
 }

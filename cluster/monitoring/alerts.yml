@@ -81,6 +81,13 @@ groups:
         annotations:
           summary: "The breaker of service {{ $labels.service }} is open"
           remedy: docs/services.md#limits
+      - alert: RaftgateListenerFailed
+        expr: raftgate_listener_failed > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Listener {{ $labels.listener }} is {{ $labels.state }} on {{ $labels.instance }}"
+          remedy: docs/listeners.md#states
       - alert: RaftgateResourceNotServed
         expr: raftgate_table_not_compiled > 0
         for: 1m

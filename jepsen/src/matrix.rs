@@ -142,7 +142,7 @@ impl fmt::Display for Totals {
 }
 
 /// The workloads. Each is also run with `none` and with `mix`.
-const WORKLOADS: [&str; 10] = [
+const WORKLOADS: [&str; 11] = [
     "register",
     "txn",
     "set",
@@ -153,6 +153,7 @@ const WORKLOADS: [&str; 10] = [
     "limits",
     "tokens",
     "ephemeral",
+    "listeners",
 ];
 
 /// The number of columns in the table of tests.

@@ -21,8 +21,8 @@ pub(crate) const TIME_MAX: u64 = 24 * 3600;
 /// The parameters of one test.
 #[derive(Debug, Clone, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub(crate) struct Request {
-    /// The workload: register, txn, set, watch, traffic, membership, endpoints, limits, tokens
-    /// or ephemeral.
+    /// The workload: register, txn, set, watch, traffic, membership, endpoints, limits, tokens,
+    /// ephemeral or listeners.
     #[arg(long, default_value = "register", value_parser = |text: &str| workload(text).map(|_| text.to_owned()))]
     pub(crate) workload: String,
     /// The faults to inject, separated by commas. `none` injects nothing, and `mix` runs two to
@@ -158,6 +158,7 @@ pub(crate) fn workload(name: &str) -> Result<Workload, String> {
         ("limits", Workload::Limits),
         ("tokens", Workload::Tokens),
         ("ephemeral", Workload::Ephemeral),
+        ("listeners", Workload::Listeners),
     ];
     let found = known
         .iter()

@@ -307,6 +307,7 @@ async fn set_up(
         Workload::Endpoints => workload::endpoints::set_up(cluster).await?,
         Workload::Limits => workload::limits::set_up(cluster).await?,
         Workload::Tokens => workload::tokens::set_up(cluster).await?,
+        Workload::Listeners => workload::listeners::set_up(cluster).await?,
         _ => {}
     }
     let changes = match workload {
@@ -330,6 +331,7 @@ async fn set_up(
         endpoints: Arc::default(),
         limits: Arc::default(),
         tokens: Arc::default(),
+        listeners: Arc::default(),
         stop,
     };
     Ok(match workload::initial_writes(&context).await? {
@@ -390,6 +392,9 @@ async fn conclude(
         }
         if context.workload == Workload::Ephemeral {
             wrong.extend(workload::ephemeral::conclude(context).await);
+        }
+        if context.workload == Workload::Listeners {
+            wrong.extend(workload::listeners::conclude(context).await);
         }
         played.invariant = match context.workload {
             Workload::Limits => Some(workload::limits::conclude(context).await?),

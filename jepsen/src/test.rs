@@ -28,6 +28,7 @@ pub(crate) enum Workload {
     Limits,
     Tokens,
     Ephemeral,
+    Listeners,
 }
 
 /// The output of the checkers.

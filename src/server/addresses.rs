@@ -4,11 +4,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::iter::once;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::sync::Arc;
 
 use raftgate_base::config::{ListenerConfig, NodeConfig};
-use raftgate_proxy::{self as proxy, BindError, BoundListener, ListenerOptions, Tls};
+use raftgate_model::spec::ListenerRole;
+use raftgate_proxy::{self as proxy, BindError, BoundListener, ListenerOptions, ProxyHandle, Tls};
+use raftgate_table::table::OpenListener;
 use serde::Serialize;
 use tokio::net::TcpListener;
 
@@ -26,12 +30,15 @@ pub(super) struct Bound {
 
 impl Bound {
     /// Binds all addresses. An error names the configuration key of the address that failed.
-    pub(super) async fn take(config: &NodeConfig) -> Result<Bound, ServerError> {
+    pub(super) async fn take(
+        config: &NodeConfig,
+        roles: &[ListenerRole],
+    ) -> Result<Bound, ServerError> {
         let peer = listen("cluster.peer_address", config.cluster.peer_address).await?;
         let admin = listen("admin.address", config.admin.address).await?;
         let mut sites = Vec::new();
         let mut listeners = Vec::new();
-        for group in Group::all(&config.listeners) {
+        for group in Group::all(&config.listeners, roles) {
             let (site, bound) = group.bind(config.workers)?;
             sites.push(site);
             listeners.push(bound);
@@ -63,12 +70,24 @@ pub(super) struct Group {
     indexes: Vec<usize>,
     /// Whether the address is `[::]:P` and another listener uses `0.0.0.0:P`.
     is_ipv6_only: bool,
+    /// The listeners. Those for HTTP come first, because the first one's options apply to connections.
     pub(super) listeners: Vec<ListenerConfig>,
+    pub(super) roles: Vec<OpenListener>,
+}
+
+/// Describes a listener for the proxy and the admin API.
+pub(super) fn described(listener: &ListenerConfig, role: ListenerRole) -> OpenListener {
+    OpenListener::new(
+        &listener.name,
+        listener.address,
+        listener.hostname.clone(),
+        role,
+    )
 }
 
 impl Group {
     /// Groups listeners by address. Each listener with port 0 forms its own group.
-    pub(super) fn all(listeners: &[ListenerConfig]) -> Vec<Group> {
+    pub(super) fn all(listeners: &[ListenerConfig], roles: &[ListenerRole]) -> Vec<Group> {
         let mut groups: Vec<Group> = Vec::new();
         let has_ipv4 = |port| {
             listeners
@@ -82,22 +101,38 @@ impl Group {
             let is_shared = |group: &&mut Group| {
                 listener.address.port() != 0 && group.address() == listener.address
             };
+            let role = roles.get(index).cloned().unwrap_or_default();
             match groups.iter_mut().find(is_shared) {
-                Some(group) => {
-                    group.indexes.push(index);
-                    group.listeners.push(listener.clone());
-                }
+                Some(group) => group.add(index, listener.clone(), role),
                 None => groups.push(Group {
-                    indexes: vec![index],
                     is_ipv6_only: is_ipv6_only(listener.address),
-                    listeners: vec![listener.clone()],
+                    ..Group::of(index, listener.clone(), role)
                 }),
             }
         }
         groups
     }
 
-    fn address(&self) -> SocketAddr {
+    pub(super) fn of(index: usize, listener: ListenerConfig, role: ListenerRole) -> Group {
+        Group {
+            indexes: vec![index],
+            is_ipv6_only: false,
+            roles: vec![described(&listener, role)],
+            listeners: vec![listener],
+        }
+    }
+
+    pub(super) fn add(&mut self, index: usize, listener: ListenerConfig, role: ListenerRole) {
+        let at = match role.stream {
+            Some(_) => self.roles.len(),
+            None => self.roles.partition_point(|it| it.role.stream.is_none()),
+        };
+        self.indexes.insert(at, index);
+        self.roles.insert(at, described(&listener, role));
+        self.listeners.insert(at, listener);
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
         self.listeners[0].address
     }
 
@@ -116,12 +151,30 @@ impl Group {
     ///
     /// Fails if a listener's TLS settings are invalid.
     pub(super) fn options(&self) -> Result<(ListenerOptions, Vec<ListenerOptions>), ServerError> {
-        let first = options(self.indexes[0], &self.listeners[0])?;
-        let rest = self.indexes.iter().zip(&self.listeners).skip(1);
-        let sharing = rest
-            .map(|(index, listener)| options(*index, listener))
-            .collect::<Result<_, _>>()?;
-        Ok((first, sharing))
+        let of = |at: usize| options(self.indexes[at], &self.listeners[at], &self.roles[at].role);
+        let sharing = (1..self.listeners.len()).map(of);
+        Ok((of(0)?, sharing.collect::<Result<_, _>>()?))
+    }
+
+    /// Returns the site that replaces `old`. Unchanged TLS settings keep their session tickets.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a listener's TLS settings are invalid.
+    pub(super) fn replacing(self, old: &Site) -> Result<Site, ServerError> {
+        let (mut first, mut sharing) = self.options()?;
+        for new in once(&mut first).chain(&mut sharing) {
+            let mut all = once(&old.options.0).chain(&old.options.1);
+            if let Some(same) = all.find(|it| it.name == new.name && it.tls == new.tls) {
+                new.tls.clone_from(&same.tls);
+            }
+        }
+        Ok(Site {
+            address: old.address,
+            listeners: self.listeners,
+            roles: self.roles.into(),
+            options: (first, sharing),
+        })
     }
 
     /// Binds the address.
@@ -153,9 +206,12 @@ impl Group {
             .1
             .iter()
             .for_each(|options| bound.share(options.clone()));
+        let roles: Arc<[OpenListener]> = self.roles.into();
+        bound.set_roles(Arc::clone(&roles));
         Ok((
             Site {
                 address: bound.address(),
+                roles,
                 listeners: self.listeners,
                 options,
             },
@@ -170,12 +226,22 @@ pub(super) struct Site {
     /// The address with its actual port.
     pub(super) address: SocketAddr,
     pub(super) listeners: Vec<ListenerConfig>,
+    pub(super) roles: Arc<[OpenListener]>,
     /// The first listener's options, which apply to connections, and the other listeners' options.
     pub(super) options: (ListenerOptions, Vec<ListenerOptions>),
 }
 
+impl Site {
+    /// Makes new connections use this site's options.
+    pub(super) fn apply(&self, proxy: &mut ProxyHandle) {
+        proxy.set_with_roles(self.address, &self.options.0, &self.options.1, &self.roles);
+    }
+}
+
 /// Returns the actual address of each listener by name.
-pub(super) fn by_name(sites: &[Site]) -> BTreeMap<String, SocketAddr> {
+pub(super) fn by_name<'a>(
+    sites: impl IntoIterator<Item = &'a Site>,
+) -> BTreeMap<String, SocketAddr> {
     let named = |site: &Site| {
         let address = site.address;
         site.listeners
@@ -183,7 +249,7 @@ pub(super) fn by_name(sites: &[Site]) -> BTreeMap<String, SocketAddr> {
             .map(|listener| (listener.name.clone(), address))
             .collect::<Vec<_>>()
     };
-    sites.iter().flat_map(named).collect()
+    sites.into_iter().flat_map(named).collect()
 }
 
 /// The addresses that a node listens on.
@@ -226,11 +292,15 @@ pub(super) fn trusted_proxies(config: &ListenerConfig) -> Vec<(IpAddr, u8)> {
         .collect()
 }
 
-fn options(index: usize, config: &ListenerConfig) -> Result<ListenerOptions, ServerError> {
+fn options(
+    index: usize,
+    config: &ListenerConfig,
+    role: &ListenerRole,
+) -> Result<ListenerOptions, ServerError> {
     let tls = config
         .tls
         .as_ref()
-        .map(|tls| Tls::new(tls, config.http2))
+        .map(|tls| Tls::with_role(tls, config.http2, role))
         .transpose();
     let tls = tls.map_err(|source| ServerError::Tls {
         key: format!("listener[{index}].tls.{}", source.key()),

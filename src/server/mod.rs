@@ -17,7 +17,8 @@
 //! calls or requests cannot cause an election.
 //!
 //! SIGHUP reloads the configuration and updates the listeners and tokens ([`reload`]). All other settings keep
-//! their startup values.
+//! their startup values. The table's `Listener` resources open further ports
+//! ([`listener_resources`]).
 //!
 //! Shutdown proceeds in reverse order. The node reports that it is not ready, rejects admin writes,
 //! hands over leadership and waits for `shutdown_delay`. It then drains the proxy while continuing
@@ -31,6 +32,8 @@ mod cold_start;
 mod control_threads;
 mod error;
 mod huge_pages;
+mod listener_plan;
+mod listener_resources;
 mod preflight;
 mod recovery;
 mod reload;
@@ -169,6 +172,9 @@ struct Server {
     config: NodeConfig,
     /// The later sections as last read, which a refused reload does not apply.
     later: watch::Receiver<LaterSections>,
+    /// The later sections that are in effect.
+    applied: LaterSections,
+    resources: listener_resources::Resources,
     acme: watch::Sender<AcmeConfig>,
     node: Node,
     live: Arc<Live>,
@@ -210,7 +216,8 @@ impl Server {
         logging::count_dropped(&metrics.log_dropped);
         let certificates = Certificates::load(&config, &metrics).await?;
         let node_id = certificates.node_id(&config)?;
-        let bound = Bound::take(&config).await?;
+        let applied = later.borrow().clone();
+        let bound = Bound::take(&config, &applied.roles).await?;
         let addresses = bound.addresses()?;
         let keyring = keyring(&config)?;
         let callers = Callers::of(&config.admin)?;
@@ -278,7 +285,7 @@ impl Server {
             metrics: metrics.clone(),
         };
         let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
-        let acme = watch::Sender::new(later.borrow().acme.clone());
+        let acme = watch::Sender::new(applied.acme.clone());
         let controllers = start_controllers(&node, &live, &metrics, acme.subscribe())?;
         tasks.spawn(series::maintain(
             node.clone(),
@@ -287,7 +294,7 @@ impl Server {
         ));
         let phase = watch::Sender::new(Phase::Starting);
         let endpoints = Arc::new(EndpointRegistry::new());
-        reload::apply_local(&later.borrow().local, &live, &endpoints);
+        reload::apply_local(&applied.local, &live, &endpoints);
         let issuer_keys = Arc::new(IssuerKeys::default());
         if let Some(source) = callers.oidc_keys() {
             issuer_keys.pin(source.clone());
@@ -332,6 +339,8 @@ impl Server {
         Ok(Some(Server {
             config,
             later,
+            applied,
+            resources: listener_resources::Resources::default(),
             acme,
             node,
             live,
@@ -368,6 +377,7 @@ impl Server {
     ) -> Result<(), ServerError> {
         let mut no_cluster = self.node.bootstrap_failed();
         let mut storage_failed = self.node.storage_failed();
+        self.open_resources().await;
         let node = self.node.clone();
         let mut has_table = pin!(cold_start::wait(&node, self.config.cold_start_wait));
         loop {
@@ -382,7 +392,8 @@ impl Server {
         // live.
         listen(&self.listeners)?;
         self.publish_first().await;
-        self.start_proxy()?;
+        let mut published = self.live.published();
+        self.start_proxy().await?;
         announce(&self.config);
         let mut has_storage = true;
         loop {
@@ -392,6 +403,8 @@ impl Server {
                     has_storage = false;
                     self.storage_failed(reason)?;
                 }
+                Ok(()) = published.changed() => self.follow_table().await,
+                () = self.resources.retry_due() => self.open_resources().await,
                 Some(()) = hangups.recv() => self.reload(reread).await,
             }
         }
@@ -409,7 +422,7 @@ impl Server {
         }
     }
 
-    fn start_proxy(&mut self) -> Result<(), ServerError> {
+    async fn start_proxy(&mut self) -> Result<(), ServerError> {
         self.metrics.node_id.set(self.node.node_id().cast_signed());
         let sinks = self
             .sinks
@@ -425,6 +438,7 @@ impl Server {
             workers: self.config.workers,
         };
         self.proxy = Some(Proxy::start(options)?);
+        self.open_resources().await;
         self.phase.send_replace(Phase::Serving);
         let revision = self.live.load().revision;
         let addresses = &self.addresses;

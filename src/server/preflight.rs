@@ -23,7 +23,7 @@ pub async fn check_files(config: &NodeConfig) -> Result<(), ServerError> {
     super::storage::check_unused(config)?;
     keyring(config)?;
     Callers::of(&config.admin)?;
-    Group::all(&config.listeners)
+    Group::all(&config.listeners, &[])
         .iter()
         .try_for_each(|group| group.options().map(drop))
 }

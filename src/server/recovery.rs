@@ -233,7 +233,7 @@ pub fn restore(
         .filter(|(key, _)| key.kind == Kind::Certificate);
     let unopened = unopened.map(|(key, reason)| format!("{key} will not be served: {reason}"));
     let has_secrets = |kind: &Kind| kind.info().has_secrets(Protection::Sealed);
-    let others = Kind::SERVED
+    let others = Kind::ALL
         .into_iter()
         .filter(|kind| has_secrets(kind) && *kind != Kind::Certificate)
         .flat_map(|kind| backup.state().resources_after(kind, None));

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use raftgate_base::config::{ConfigError, LocalConfig, NodeConfig};
+use raftgate_base::config::{ConfigError, LocalConfig};
 use raftgate_model::Timestamp;
 use raftgate_proxy::BoundListener;
 use raftgate_table::table::Live;
@@ -21,8 +21,8 @@ use thiserror::Error;
 use tokio::task;
 use tracing::{error, info, warn};
 
-use super::addresses::{Group, Site, by_name};
-use super::{Reread, Server, ServerError, explain, listen};
+use super::addresses::{Group, Site};
+use super::{Reread, Server, ServerError, listen};
 
 /// The reason that a reloaded configuration is rejected.
 #[derive(Debug, Error)]
@@ -68,6 +68,7 @@ impl Server {
                 "refused"
             }
         };
+        self.open_resources().await;
         self.metrics
             .config_reloads
             .with_label_values(&[result])
@@ -85,25 +86,28 @@ impl Server {
         if self.callers.would_lose_all(&config.admin.tokens) && !self.has_admin_account() {
             return Err(ReloadError::NoCredential);
         }
+        let later = self.later.borrow().clone();
+        let file = Group::all(&config.listeners, &later.roles);
+        let mut groups = file.clone();
+        for group in &mut groups {
+            self.aim_redirects(&mut group.listeners, &file);
+            group.options()?;
+        }
+        if let Some(proxy) = &mut self.proxy {
+            self.resources.make_room(proxy, &config.listeners).await;
+        }
         let Changes {
             sites,
             added,
             changed,
             gone,
-        } = Changes::of(&self.sites, &config)?;
+        } = Changes::of(&self.sites, groups, self.config.workers)?;
         let counts = (added.len(), changed.len(), gone.len());
         match &mut self.proxy {
             Some(proxy) => {
                 listen(&added)?;
                 added.into_iter().for_each(|bound| proxy.listen(bound));
-                for Site {
-                    address,
-                    options: (first, sharing),
-                    ..
-                } in &changed
-                {
-                    proxy.set(*address, first, sharing);
-                }
+                changed.iter().for_each(|site| site.apply(proxy));
                 for site in gone {
                     proxy.close(site.address).await;
                 }
@@ -114,6 +118,7 @@ impl Server {
                 for Site {
                     address,
                     options: (first, sharing),
+                    roles,
                     ..
                 } in changed
                 {
@@ -121,23 +126,17 @@ impl Server {
                         .listeners
                         .iter_mut()
                         .find(|bound| bound.address() == address);
-                    bound
-                        .into_iter()
-                        .for_each(|bound| bound.set(first.clone(), sharing.clone()));
+                    if let Some(bound) = bound {
+                        bound.set(first, sharing);
+                        bound.set_roles(roles);
+                    }
                 }
                 self.listeners.extend(added);
             }
         }
-        let later = self.later.borrow().clone();
-        apply_local(&later.local, &self.live, &self.endpoints);
-        self.acme.send_replace(later.acme);
+        self.acme.send_replace(later.acme.clone());
+        self.applied = later;
         self.sites = sites;
-        self.addresses.listeners = by_name(&self.sites);
-        self.admin_listeners
-            .send_replace(config.listeners.iter().map(explain).collect());
-        if let Err(error) = self.addresses.write(&self.config.data_dir) {
-            warn!(%error, "failed to update addresses.json in the data directory");
-        }
         if self.config.admin.tokens != config.admin.tokens {
             self.callers.set_tokens(&config.admin.tokens);
             self.config.admin.tokens = config.admin.tokens.clone();
@@ -180,29 +179,24 @@ struct Changes {
 
 impl Changes {
     /// Computes the changes, binding new addresses and loading TLS files.
-    fn of(present: &[Site], config: &NodeConfig) -> Result<Changes, ServerError> {
+    fn of(present: &[Site], groups: Vec<Group>, workers: usize) -> Result<Changes, ServerError> {
         let mut changes = Changes {
             sites: Vec::new(),
             added: Vec::new(),
             changed: Vec::new(),
             gone: Vec::new(),
         };
-        let groups = Group::all(&config.listeners);
         let is_gone = |site: &&Site| !groups.iter().any(|group| group.is_of(site));
         changes.gone = present.iter().filter(is_gone).cloned().collect();
         for group in groups {
             let Some(site) = present.iter().find(|site| group.is_of(site)) else {
-                let (site, bound) = group.bind(config.workers)?;
+                let (site, bound) = group.bind(workers)?;
                 changes.added.push(bound);
                 changes.sites.push(site);
                 continue;
             };
-            let new = Site {
-                address: site.address,
-                options: group.options()?,
-                listeners: group.listeners,
-            };
-            if new.options != site.options {
+            let new = group.replacing(site)?;
+            if new.options != site.options || new.roles != site.roles {
                 changes.changed.push(new.clone());
             }
             changes.sites.push(new);

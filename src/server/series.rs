@@ -42,5 +42,6 @@ fn sweep(state: &State, table: &Snapshot, metrics: &Metrics) {
     let is_route =
         |name: &str| generated.contains(name) || Kind::routes().any(|kind| exists(kind, name));
     metrics.free_routes(Instant::now(), is_route);
+    metrics.free_streams(|name| exists(Kind::TCP_ROUTE, name) || exists(Kind::TLS_ROUTE, name));
     metrics.free_consumers(|name| exists(Kind::Consumer, name));
 }

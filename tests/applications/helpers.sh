@@ -21,20 +21,10 @@ start_echo() {
     put Service echo '{endpoints: ["127.0.0.1:9001"]}'
 }
 
-# Usage: put KIND NAME SPEC_IN_YAML
-put() { raftgate apply --wait -f - <<< "{kind: $1, name: $2, spec: $3}"; }
-
 # Usage: get PATH [OPTION...]. Prints the response with its headers.
 get() { curl -sig --path-as-is --max-time 20 "${@:2}" "$GATEWAY$1" | tr -d '\r'; }
 
 # Usage: header NAME PATH [OPTION...]
 header() { get "${@:2}" | sed -n "1,/^$/s/^$1: //Ip"; }
-
-# Usage: is EXPECTED COMMAND...
-is() {
-    local text
-    text=$("${@:2}")
-    test "$text" = "$1" || { echo "expected \"$1\" from ${*:2}: $text"; return 1; }
-}
 
 status() { get "$@" | sed -n '1s/^[^ ]* \([0-9]*\).*/\1/p'; }

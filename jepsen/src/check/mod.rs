@@ -210,8 +210,8 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         Workload::Watch => "I10",
         Workload::Traffic => "I7",
         Workload::Membership => report::MEMBERSHIP,
-        // This verdict covers the endpoints, and fails if no endpoint list was checked.
-        Workload::Endpoints => report::FINAL,
+        // This verdict covers the endpoints and the listeners, and fails if none was checked.
+        Workload::Endpoints | Workload::Listeners => report::FINAL,
         Workload::Limits => report::LIMITS,
         Workload::Tokens => report::TOKENS,
         Workload::Ephemeral => ephemeral::EPHEMERAL,

@@ -9,6 +9,7 @@ mod drive;
 pub(crate) mod endpoints;
 pub(crate) mod ephemeral;
 pub(crate) mod limits;
+pub(crate) mod listeners;
 pub(crate) mod membership;
 mod register;
 mod set;
@@ -69,6 +70,8 @@ pub(crate) struct TestContext {
     pub(crate) limits: Arc<Mutex<Vec<Sample>>>,
     /// The calls and revocations of the `tokens` workload.
     pub(crate) tokens: Arc<Mutex<TokenLog>>,
+    /// The observations of the `listeners` workload.
+    pub(crate) listeners: Arc<Mutex<listeners::ListenerLog>>,
     /// The signal that tells the clients to stop.
     pub(crate) stop: watch::Receiver<bool>,
 }
@@ -143,7 +146,7 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
             Workload::Traffic if index < context.nodes => {
                 clients.spawn(traffic::write_at(context, client, choice, index + 1))
             }
-            Workload::Traffic | Workload::Limits | Workload::Tokens => {
+            Workload::Traffic | Workload::Limits | Workload::Tokens | Workload::Listeners => {
                 clients.spawn(traffic::write(context, client, choice))
             }
         };
@@ -165,6 +168,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     }
     if context.workload == Workload::Limits {
         limits::start(context, &mut clients)?;
+    }
+    if context.workload == Workload::Listeners {
+        listeners::start(context, &mut clients);
     }
     if context.workload == Workload::Tokens {
         tokens::start(context, &mut clients)?;

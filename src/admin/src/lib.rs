@@ -28,6 +28,7 @@ mod calls;
 mod cluster;
 mod console;
 mod handlers;
+mod listeners;
 mod protocol;
 mod server;
 mod write;
@@ -102,13 +103,6 @@ pub struct AdminState {
     pub listeners: Receiver<Arc<[Listener]>>,
     /// The serving state of the proxy.
     pub phase: Receiver<Phase>,
-}
-
-impl AdminState {
-    /// Returns the current listeners.
-    fn listeners(&self) -> Arc<[Listener]> {
-        Arc::clone(&self.listeners.borrow())
-    }
 }
 
 /// The number of blocking threads that the admin API needs so that no task has to wait for a

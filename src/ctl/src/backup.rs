@@ -47,7 +47,7 @@ pub(super) async fn run(client: &Client, file: &Path, local: bool) -> anyhow::Re
 /// omitted if its query fails, as it may on an older node.
 async fn kinds_with_encrypted_secrets(client: &Client) -> Vec<&'static str> {
     let mut plurals = Vec::new();
-    for kind in Kind::SERVED {
+    for kind in Kind::ALL {
         if !kind.info().has_secrets(Protection::Sealed) {
             continue;
         }

@@ -71,7 +71,7 @@ fn with_candidates(command: clap::Command, top: &str) -> clap::Command {
 }
 
 fn kinds() -> impl Iterator<Item = CompletionCandidate> {
-    Kind::SERVED
+    Kind::ALL
         .into_iter()
         .map(|kind| CompletionCandidate::new(kind.as_str().to_ascii_lowercase()))
 }

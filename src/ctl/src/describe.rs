@@ -39,7 +39,7 @@ pub fn describe(arguments: &DescribeArguments) -> anyhow::Result<()> {
 
 fn kind_lines() -> Vec<String> {
     let mut lines = Vec::new();
-    for info in Kind::SERVED.map(Kind::info) {
+    for info in Kind::ALL.map(Kind::info) {
         let other_names = [&info.plural].into_iter().chain(info.aliases).join(", ");
         lines.push(format!("{} ({other_names})", styled(STRONG, info.name)));
         lines.extend(wrapped(info.doc, 4));
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn only_a_recursive_description_has_nested_fields() {
-        for kind in Kind::SERVED {
+        for kind in Kind::ALL {
             let spec = kind.info().spec();
             let count = |is_recursive| {
                 let text = described(kind.as_str(), is_recursive);

@@ -64,16 +64,17 @@ pub(super) async fn explain(
     let Some(explanation) = print_or_parse::<Explanation>(response, output)? else {
         return Ok(());
     };
+    let method = explanation.stream.as_deref().or(request.method.as_deref());
     out(format!(
         "{} {} at listener {}, at revision {}",
-        request.method.as_deref().unwrap_or("GET"),
+        method.unwrap_or("GET"),
         request.url,
         explanation.request.listener,
         explanation.revision
     ));
     if let Some(handshake) = &explanation.tls {
         out(handshake_line(handshake, &explanation.request.host));
-    } else if request.url.starts_with("https://") {
+    } else if request.url.starts_with("https://") && explanation.refused.is_none() {
         out(styled(
             WARN,
             "this node reports no HTTPS listener for the URL",
@@ -135,6 +136,20 @@ fn handshake_line(handshake: &Handshake, host: &str) -> String {
 
 /// Describes how the proxy handles the request.
 fn verdict(explanation: &Explanation) -> String {
+    if explanation.stream.is_some() {
+        return match &explanation.outcome {
+            Some(it) => format!(
+                "{} {} {}",
+                styled(GOOD, "handled by"),
+                it.kind,
+                styled(STRONG, &it.route)
+            ),
+            None => format!(
+                "{}: the proxy closes the connection",
+                styled(BAD, "no route matches")
+            ),
+        };
+    }
     if let Some(Refusal { status, detail }) = &explanation.refused {
         let summary = match explanation.outcome {
             None => "no rule is tried",

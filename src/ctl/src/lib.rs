@@ -36,6 +36,7 @@ mod kubernetes;
 mod node_warning;
 mod overview;
 mod pages;
+mod ports;
 mod print;
 mod prompt;
 mod reading;

@@ -10,6 +10,7 @@ use super::certificate_states::print_states;
 use super::client::Client;
 use super::endpoint::print_endpoints;
 use super::pages::Pages;
+use super::ports::print_ports;
 use super::print::{STRONG, ignore_broken_pipe, or_dash, out, print_or_parse, styled, table};
 use super::registries::print_registries;
 use super::stored::{find_at, segment};
@@ -58,6 +59,8 @@ pub(super) async fn get(
                 print_endpoints(client, name).await?;
             } else if kind == Kind::Discovery {
                 print_registries(client, Some(name)).await?;
+            } else if kind == Kind::LISTENER {
+                print_ports(client, Some(name)).await?;
             }
         }
         return Ok(());
@@ -80,10 +83,10 @@ pub(super) async fn get(
     })
     .await;
     ignore_broken_pipe(printed.and_then(|()| pages.end()))?;
-    if kind.plural() == "discoveries" && output == Output::Table {
-        print_registries(client, None).await
-    } else {
-        Ok(())
+    match (kind, output) {
+        (Kind::Discovery, Output::Table) => print_registries(client, None).await,
+        (Kind::LISTENER, Output::Table) => print_ports(client, None).await,
+        _ => Ok(()),
     }
 }
 
@@ -108,7 +111,7 @@ pub(super) async fn get_all(client: &Client, local: bool, output: Output) -> any
     let mut pages = Pages::new(output, &[]);
     let mut last = None;
     // Routes come first.
-    let mut kinds = Kind::SERVED;
+    let mut kinds = Kind::ALL;
     kinds.sort_by_key(|kind| !kind.is_route());
     let printed = async {
         for kind in kinds {

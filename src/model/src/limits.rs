@@ -30,11 +30,15 @@ use std::time::Duration;
 /// | 19 | a scope's `limits`; an account's `subjectPatterns` and `selectable`; a share of the history for each team; session cookies that are named after their match; replicated slow starts |
 /// | 20 | an issuer's `keyType`, `fallback`, `dns.cloudflare`, `dns.route53` and `dns.followAliases` |
 /// | 21 | a service's `files`, `hostHeader` and Unix sockets; a rule's `timeouts.idle` and `preservePath`; `QueryModifier`; `cookies` and `location` in a response modifier; header modifiers in a policy |
+/// | 22 | `Listener`, `TCPRoute` and `TLSRoute`; a service's `protocol: tcp` and `proxyProtocol`; more than 32 `listeners` in a route |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    22
+    23
 } else {
-    21
+    22
 };
+
+/// The feature level required for listeners as resources, and for TCP and TLS routes.
+pub const LISTENERS_LEVEL: u32 = 22;
 
 /// The feature level required for files, Unix sockets, and the other settings that replace nginx.
 pub const APPLICATIONS_LEVEL: u32 = 21;

@@ -12,7 +12,7 @@ use super::{Kind, Name, Resource, ResourceKey, State};
 pub struct Selection {
     /// Sorted. No prefix starts with another, so their ranges of names do not overlap.
     prefixes: Vec<String>,
-    /// In the order of [`Kind::SERVED`].
+    /// In the order of [`Kind::ALL`].
     kinds: Vec<Kind>,
 }
 
@@ -21,7 +21,7 @@ impl Default for Selection {
     fn default() -> Selection {
         Selection {
             prefixes: vec![String::new()],
-            kinds: Kind::SERVED.into(),
+            kinds: Kind::ALL.into(),
         }
     }
 }

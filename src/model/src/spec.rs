@@ -20,6 +20,8 @@ pub use super::kinds::discovery::instance::{Instance, InstanceStatus};
 pub use super::kinds::discovery::parse_discovery;
 pub use super::kinds::discovery::spec::*;
 pub use super::kinds::grpc_route::{parse_grpc_route, read_grpc_route};
+pub use super::kinds::listener::parse_listener;
+pub use super::kinds::listener::spec::*;
 pub use super::kinds::policy::compression::{Compression, ContentCoding};
 pub use super::kinds::policy::error_pages::ErrorPage;
 pub use super::kinds::policy::jwk::{Jwk, JwkError, KeyMaterial};
@@ -40,7 +42,9 @@ pub use super::kinds::route::variable::{HeaderTemplate, TemplatePart, Variable};
 pub use super::kinds::route::{parse_route, read_route};
 pub use super::kinds::service::balancing::{BalancingPolicy, LoadBalancing};
 pub use super::kinds::service::health_check::*;
-pub use super::kinds::service::options::{Fallback, Files, ServiceOptions, socket_path};
+pub use super::kinds::service::options::{
+    Fallback, Files, ProxyVersion, ServiceOptions, socket_path,
+};
 pub use super::kinds::service::overload::{BreakerPolicy, Limits, OverloadPolicy};
 pub use super::kinds::service::parse::tls::check_bundle;
 pub use super::kinds::service::registration::Registration;
@@ -50,6 +54,7 @@ pub use super::kinds::service::tls::{Authorities, ServiceTls, TlsVersion};
 pub use super::kinds::service::{
     REGISTRATION, parse_registration, parse_service, parse_service_settings,
 };
+pub use super::kinds::stream_route::parse_stream_route;
 pub use super::schema::document::{Document, Fields, canonical};
 pub use super::schema::duration::{format_duration, parse_duration};
 pub use super::schema::host::hostname_or_wildcard;

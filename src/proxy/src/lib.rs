@@ -13,6 +13,7 @@
 //! | `tls` | TLS handshakes with clients | certificates, client certificates |
 //! | `framing` | rejects ambiguous HTTP/1.1 requests before hyper reads them (RFC 9112) | the checks for malformed requests |
 //! | `connection` | runs hyper (HTTP/1.1) or h2 (HTTP/2) with deadlines, and tunnels | timeouts, flood protection |
+//! | `stream` | passes on the connections of TCP and TLS routes | their policies, log and metrics |
 //! | `exchange` | the phases of one request; read `exchange::run` | a step in the life of a request |
 //! | `message` | headers, paths, redirects, CORS, gRPC status, error responses | a filter |
 //!
@@ -26,6 +27,7 @@ mod framing;
 mod listener;
 mod message;
 mod publisher;
+mod stream;
 mod tls;
 mod worker;
 

@@ -26,7 +26,7 @@ put Route git "{rules: [$(to /git echo), $(to /git/same/x echo), $(to /git/other
 put Route foreign "{rules: [$(to /git/foreign/x echo)]}"
 is /git/a%2Fb header Seen-Target /git/a%2Fb
 is 200 status /git/same%2Fx
-for path in other%2Fx guarded%2Fx foreign%2Fx %2Fforeign/x; do prints 'another route, service or guard, which needs escaped_slashes' get /git/$path; done
+for path in other%2Fx guarded%2Fx foreign%2Fx %2Fforeign/x; do prints 'another route, service or guard; escaped_slashes' get /git/$path; done
 prints 'dot segment' get /git/..%2Fplain
 prints backslash get /git/a%5Cb
 GATEWAY=http://127.0.1.1:8082 prints 'escaped_slashes = refuse' get /git/a%2Fb

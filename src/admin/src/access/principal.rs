@@ -186,7 +186,7 @@ impl Principal {
     /// The result does not depend on whether those resources exist.
     pub(crate) fn censor(&self, message: &str) -> String {
         static NAMED: LazyLock<Regex> = LazyLock::new(|| {
-            let kinds = Kind::SERVED.map(Kind::as_str).join("|");
+            let kinds = Kind::ALL.map(Kind::as_str).join("|");
             let pattern =
                 format!(r#"(?:; did you mean|\b(?<kind>(?i:{kinds}))) "(?<name>[^"]*)"\??"#);
             Regex::new(&pattern).expect("a valid pattern")

@@ -114,6 +114,15 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Traffic>(200, "The traffic.")
             .fails(&[404]),
         group
+            .call(
+                Method::GET,
+                "/v1/ports",
+                crate::handlers::overview::ports::get,
+                "getPorts",
+                "Read the state of the listeners on all members",
+            )
+            .returns::<api::Ports>(200, "The failures of each member."),
+        group
             .needing(Right::Write)
             .call(
                 Method::GET,

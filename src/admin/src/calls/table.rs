@@ -20,7 +20,7 @@ const WRITTEN: &str = "The write was applied, changed nothing, or was a dry run.
 const CURRENT: &str = "The client's copy is current.";
 
 pub(super) fn entries() -> Vec<Entry> {
-    let mut entries: Vec<Entry> = Kind::SERVED.into_iter().flat_map(of_kind).collect();
+    let mut entries: Vec<Entry> = Kind::ALL.into_iter().flat_map(of_kind).collect();
     for calls in [
         configuration,
         history,

@@ -66,7 +66,7 @@ fn stream_config(state: State, selection: Selection, detail: Detail, format: For
         selection,
         detail,
         format,
-        kinds: Kind::SERVED.into(),
+        kinds: Kind::ALL.into(),
         after: None,
         has_items: false,
     };

@@ -13,8 +13,8 @@ use bytes::{Buf as _, Bytes};
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 
-use crate::cluster::Listener;
 use crate::documents::{self, Form, ReadError, ResourceLocation, Sink};
+use crate::listeners::Listener;
 use crate::model::access::Scope;
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::spec::FieldError;

@@ -17,7 +17,8 @@ use super::registries;
 use crate::Shared;
 use crate::access::accounts::{Refresh, authenticate};
 use crate::api::Readiness;
-use crate::cluster::{Listener, Phase};
+use crate::cluster::Phase;
+use crate::listeners::Listener;
 use crate::model::{Kind, Name};
 use crate::protocol::render::json_at;
 use crate::raft::ClusterStatus;
@@ -71,6 +72,10 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> R
         "a TLS listener has no certificate",
         without_certificate(&shared.admin.listeners(), &table).collect(),
     );
+    let node = shared.admin.node_listeners();
+    let failed = node.failures.iter().take(EXCLUDED_MAX);
+    let failed = failed.map(|(name, it)| format!("listener {name} is not served: {}", it.reason));
+    add("a listener is not served by this node", failed.collect());
     add(
         "a certificate is not served by this node",
         not_compiled(&table, Kind::Certificate, "is not served by")
@@ -176,6 +181,9 @@ fn without_certificate(listeners: &[Listener], table: &Snapshot) -> impl Iterato
         .filter(|hostname| !hostname.starts_with('*'))
     {
         _ if !listener.tls => false,
+        host if let names @ [_, ..] = &listener.open.role.certificates[..] => {
+            table.certificate_among(names, host).is_none()
+        }
         Some(host) => table.certificate_for(Some(host)).is_none(),
         None => !table.has_certificates(),
     };
@@ -330,14 +338,16 @@ mod tests {
 
     #[test]
     fn warns_about_a_listener_without_a_certificate() {
-        let listener = |name: &str, hostname: Option<&str>, tls| Listener {
-            name: name.to_owned(),
-            address: SocketAddr::from(([127, 0, 0, 1], 443)),
-            hostname: hostname.map(str::to_owned),
-            tls,
-            redirect_to_https: None,
-            trusted_proxies: Vec::new(),
-            escaped_slashes: EscapedSlashes::Refuse,
+        let listener = |name: &str, hostname: Option<&str>, tls| {
+            Listener::from(crate::Listener {
+                name: name.to_owned(),
+                address: SocketAddr::from(([127, 0, 0, 1], 443)),
+                hostname: hostname.map(str::to_owned),
+                tls,
+                redirect_to_https: None,
+                trusted_proxies: Vec::new(),
+                escaped_slashes: EscapedSlashes::Refuse,
+            })
         };
         let listeners = [
             listener("plain", None, false),

@@ -120,6 +120,7 @@ async fn plan(
 ) -> Result<Plan, Problem> {
     let table = shared.admin.live.load();
     let listeners = shared.admin.listeners();
+    let node = shared.admin.node_listeners();
     let client = Arc::clone(&call.principal);
     offload(usize::MAX, move || {
         let present = Present {
@@ -127,7 +128,7 @@ async fn plan(
             table: &table,
             listeners: &listeners,
         };
-        target.plan(&present, &client, dangling)
+        target.plan(&present, &node, &client, dangling)
     })
     .await
 }

@@ -22,7 +22,9 @@ use crate::model::limits::{RESTORE_LEVEL, TRANSACTION_OPERATIONS_MAX};
 use crate::model::spec::FieldError;
 use crate::model::{Change, Operation, ResourceKey, Revision, State, Version};
 use crate::protocol::problem::Problem;
+use crate::table::NodeListeners;
 use crate::table::RouteOutline;
+use crate::write::claims::Claims;
 use crate::write::content::{Fields, at, gone, kind_at, name_at};
 use crate::write::scoped::{check_displaced, check_replaced};
 use crate::write::warnings::Warnings;
@@ -86,6 +88,7 @@ impl Target {
     pub(super) fn plan(
         &self,
         present: &Present<'_>,
+        node: &NodeListeners,
         client: &Principal,
         mut dangling: Option<Vec<String>>,
     ) -> Result<Plan, Problem> {
@@ -124,7 +127,7 @@ impl Target {
         };
         let operations: Vec<Operation> = changes.into_iter().map(operation).collect();
         if let Some(scope) = &client.scope {
-            check_scope(scope, present, &operations)?;
+            check_scope(scope, present, node, &operations)?;
         }
         let is_changed = |key: &ResourceKey| {
             let found = operations.binary_search_by(|operation| operation.key().cmp(key));
@@ -232,8 +235,14 @@ fn of_revision(
 fn check_scope(
     scope: &Scope,
     present: &Present<'_>,
+    node: &NodeListeners,
     operations: &[Operation],
 ) -> Result<(), Problem> {
+    let claims = Claims {
+        scope,
+        table: present.table,
+        node,
+    };
     let mut routes = Vec::new();
     let mut removed = Vec::new();
     for operation in operations {
@@ -242,6 +251,7 @@ fn check_scope(
         match operation.spec() {
             Some(spec) => {
                 scope.check_document(key, spec)?;
+                claims.check_document(key, spec)?;
                 routes.extend(RouteOutline::of_document(key, spec));
             }
             None => removed.push(key.clone()),

@@ -12,7 +12,7 @@ use super::target::Segments;
 use crate::Shared;
 use crate::access::Principal;
 use crate::api;
-use crate::cluster::Listener;
+use crate::listeners::Listener;
 use crate::model::secret_text::HIDDEN;
 use crate::model::spec::{BackendRef, Filter, PolicySpec, RouteMatch, format_duration};
 use crate::model::{Kind, Name, ResourceKey, hostname};
@@ -49,7 +49,7 @@ pub(crate) async fn get(
     };
     let listeners = view.listeners.iter().map(|listener| api::PathListener {
         name: listener.name.clone(),
-        port: listener.address.port(),
+        port: listener.open.port(),
         tls: listener.tls,
     });
     let hostnames = rules.iter().take(1).flat_map(|rule| rule.hostnames());
@@ -68,7 +68,7 @@ fn serves(listener: &Listener, rule: &CompiledRule) -> bool {
         let mut hosts = rule.hostnames().peekable();
         hosts.peek().is_none() || hosts.any(|host| hostname::intersect(own, host))
     });
-    shares_host && rule.is_bound_to(&listener.name)
+    shares_host && listener.open.serves(rule.listeners())
 }
 
 /// The table as one client may see it.

@@ -47,7 +47,7 @@ pub(crate) async fn kinds(Shares(shared): Shares<Arc<Shared>>) -> Response {
             traffic: kind.has_traffic(),
         }
     };
-    let items = Kind::SERVED.map(describe).into();
+    let items = Kind::ALL.map(describe).into();
     let revision = shared.admin.cluster.state().revision();
     json_at(StatusCode::OK, revision, &api::Kinds { items })
 }
@@ -174,7 +174,7 @@ impl Search {
     fn page(&self, state: &State) -> Page<SearchHit> {
         let deadline = Instant::now() + SCAN_TIME_MAX;
         let after = self.after.as_ref();
-        let kinds = Kind::SERVED.into_iter();
+        let kinds = Kind::ALL.into_iter();
         let kinds = kinds.skip_while(|kind| after.is_some_and(|after| after.kind != *kind));
         let resources = kinds.flat_map(|kind| {
             let name = after.filter(|it| it.kind == kind).map(|it| &it.name);

@@ -108,7 +108,7 @@ impl Parameters {
 
 fn kind(text: &str) -> Result<Kind, Problem> {
     Kind::from_typed(text).ok_or_else(|| {
-        let names = Kind::SERVED.map(Kind::as_str).join(", ");
+        let names = Kind::ALL.map(Kind::as_str).join(", ");
         Problem::malformed(format!(
             "query parameter \"kind\" must be one of {names}, not {text:?}"
         ))

@@ -35,7 +35,7 @@ async fn every_described_response_of_every_call_occurs() {
     let api = Api::with_keys(&[1]);
     raise(&api, FEATURE_LEVEL_MAX);
     let any_tag = [("if-none-match", "*")];
-    for kind in Kind::SERVED {
+    for kind in Kind::ALL {
         let path = format!("/v1/{}/a", kind.plural());
         let spec = example(kind);
         let created = api.put(&path, &spec).await;
@@ -60,10 +60,7 @@ async fn every_described_response_of_every_call_occurs() {
         ("PUT /v1/services/a/endpoints/1?wait=live", registration),
         ("POST /v1/transactions", json!({"operations": operations})),
         ("PUT /v1/config", api.get("/v1/config").await.body),
-        (
-            "POST /v1/rollback",
-            json!({"toRevision": Kind::SERVED.len()}),
-        ),
+        ("POST /v1/rollback", json!({"toRevision": Kind::ALL.len()})),
         ("POST /v1/cluster/members", json!({"peerAddress": "h:1"})),
         ("PATCH /v1/cluster/members/4", json!({"role": "voter"})),
         ("POST /v1/cluster/leader", json!({"id": 4})),

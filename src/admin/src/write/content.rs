@@ -194,7 +194,7 @@ pub(crate) fn check_limits(operations: &[Operation]) -> Result<(), Problem> {
 /// Parses a kind, reporting errors at `path`.
 pub(crate) fn kind_at(text: &str, path: &str) -> Result<Kind, FieldError> {
     text.parse().map_err(|()| {
-        let known = Kind::SERVED.map(Kind::as_str).join(", ");
+        let known = Kind::ALL.map(Kind::as_str).join(", ");
         at(
             path,
             format!("unknown kind {text:?}; valid kinds are {known}"),

@@ -141,7 +141,7 @@ fn the_schemas_accept_every_stored_document() {
     let sealer = sealer();
     let mut schemas = boon::Schemas::new();
     let mut compiler = boon::Compiler::new();
-    let by_kind = BTreeMap::from(Kind::SERVED.map(|kind| {
+    let by_kind = BTreeMap::from(Kind::ALL.map(|kind| {
         let url = format!("http://localhost/{kind}");
         compiler.add_resource(&url, spec_schema(kind)).unwrap();
         (kind, compiler.compile(&url, &mut schemas).unwrap())

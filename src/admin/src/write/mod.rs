@@ -5,9 +5,9 @@
 //! |---|---|
 //! | turn a request's documents into operations | `content`; `offline` without a cluster |
 //! | validate each spec, and protect its secrets | `admission`, and the checks below it |
-//! | check a scoped write against the current configuration | `scoped`; `growth` for its limits |
+//! | check a scoped write against the current configuration | `scoped` and `claims`; `growth` for its limits |
 //! | warn about effects across resources | `warnings`, with one module for each subject |
-//! | propose, and wait | this module; `first_reports` waits for registries |
+//! | propose, and wait | this module; `first_reports` waits for registries, and `ports` for listeners |
 //! | respond | `write_result` |
 //!
 //! Only this module decides how a failed write is reported. A rejection is deterministic and final,
@@ -16,6 +16,7 @@
 //! whenever it is safe to do so.
 
 pub(super) mod admission;
+pub(super) mod claims;
 pub(super) mod content;
 #[cfg(test)]
 mod corpus;
@@ -23,6 +24,7 @@ mod fallbacks;
 mod first_reports;
 pub(super) mod growth;
 pub(super) mod offline;
+mod ports;
 pub(super) mod scoped;
 pub(super) mod warnings;
 pub(super) mod write_result;
@@ -237,7 +239,9 @@ pub(crate) async fn await_live(
     let deadline = call.deadline;
     let has_table = || shared.admin.live.load().published_at().is_some();
     if options.wait_live {
-        let (members, warnings) = first_reports::await_with_instances(shared, call, revision).await;
+        let (mut members, mut warnings) =
+            first_reports::await_with_instances(shared, call, revision).await;
+        warnings.extend(ports::await_all(shared, call, &result, &mut members).await);
         return result
             .with_served(Served::By(members))
             .with_warnings(warnings);
@@ -247,7 +251,8 @@ pub(crate) async fn await_live(
     } else {
         Served::NotHere
     };
-    result.with_served(served)
+    let warnings = ports::await_here(shared, call, &result).await;
+    result.with_served(served).with_warnings(warnings)
 }
 
 /// Proposes `body` on behalf of the client.

@@ -142,6 +142,12 @@ impl WriteResult {
         }
     }
 
+    /// Returns false if the write has certainly changed no resource of this kind.
+    pub(crate) fn may_change(&self, kind: crate::model::Kind) -> bool {
+        let mut changed = self.results.iter().filter(|it| it.is_changed);
+        self.uploaded.is_some() || changed.any(|it| it.item.key.kind == kind)
+    }
+
     /// Sets the number of changes that a dry run omits.
     pub(crate) fn with_omitted(self, omitted: usize) -> WriteResult {
         WriteResult { omitted, ..self }

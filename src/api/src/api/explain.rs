@@ -16,7 +16,8 @@ pub struct ExplainRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = &"GET")]
     pub method: Option<String>,
-    /// The URL, or only its path and query if `headers` has a `Host`.
+    /// The URL, or only its path and query if `headers` has a `Host`. `tcp://HOST:PORT` and
+    /// `tls://NAME:PORT` describe a connection.
     #[schemars(example = &"http://shop.example.com/orders?page=2")]
     pub url: String,
     /// The request's headers, by name.
@@ -81,6 +82,9 @@ pub struct Explanation {
     pub tls: Option<Handshake>,
     /// The redirect with which the rule responds, or the listener if `outcome` is null.
     pub redirect: Option<Redirect>,
+    /// `TCP`, `Passthrough` or `Terminate`, if the listener passes on whole connections.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream: Option<String>,
 }
 
 /// The certificate that a listener presents for a host.
@@ -126,7 +130,7 @@ pub struct ExplainedRequest {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Candidate {
-    /// The route's kind: `Route` or `GRPCRoute`.
+    /// The route's kind: `Route`, `GRPCRoute`, `TCPRoute` or `TLSRoute`.
     pub kind: String,
     /// The route's name.
     pub route: String,

@@ -20,6 +20,7 @@ mod explain;
 mod node;
 pub mod openapi;
 mod overview;
+mod ports;
 mod problem;
 mod resources;
 mod revisions;
@@ -41,6 +42,7 @@ pub use self::endpoints::*;
 pub use self::explain::*;
 pub use self::node::*;
 pub use self::overview::*;
+pub use self::ports::*;
 pub use self::problem::*;
 pub use self::resources::*;
 pub use self::revisions::*;
@@ -54,7 +56,7 @@ pub type JsonObject = serde_json::Map<String, serde_json::Value>;
 
 /// Returns the schema of a kind's name.
 pub(crate) fn kind_schema(_: &mut SchemaGenerator) -> Schema {
-    json_schema!({"type": "string", "enum": Kind::SERVED.map(Kind::as_str)})
+    json_schema!({"type": "string", "enum": Kind::ALL.map(Kind::as_str)})
 }
 
 /// Returns the JSON names of a struct's fields, in the order of their declaration.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::{ConfigError, ListenerConfig, NodeConfig};
+use crate::model::spec::{ListenerRole, StreamMode};
 
 /// Rejects unencrypted peer traffic and an unencrypted or unauthenticated admin API. The check
 /// applies only to non-loopback addresses and is skipped if `insecure` is set.
@@ -40,7 +41,10 @@ pub(super) fn check_exposure(config: &NodeConfig) -> Result<(), ConfigError> {
 }
 
 /// Rejects addresses that are used more than once, except by listeners that can share a socket.
-pub(super) fn check_address_conflicts(config: &NodeConfig) -> Result<(), ConfigError> {
+pub(super) fn check_address_conflicts(
+    config: &NodeConfig,
+    roles: &[ListenerRole],
+) -> Result<(), ConfigError> {
     let mut seen: BTreeMap<SocketAddr, &str> = BTreeMap::new();
     let fixed = [
         ("cluster.peer_address", config.cluster.peer_address),
@@ -67,7 +71,12 @@ pub(super) fn check_address_conflicts(config: &NodeConfig) -> Result<(), ConfigE
             .enumerate()
             .filter(|(_, other)| shares_socket(listener, other));
         earlier.try_for_each(|(other_index, other)| {
-            check_shared_address(index, listener, other_index, other)
+            check_shared_address(
+                index,
+                (listener, &roles[index]),
+                other_index,
+                (other, &roles[other_index]),
+            )
         })?;
     }
     Ok(())
@@ -78,79 +87,89 @@ fn shares_socket(listener: &ListenerConfig, other: &ListenerConfig) -> bool {
     listener.address == other.address && listener.address.port() != 0
 }
 
-/// Checks two listeners that share an address. They must have different hostnames and agree on
-/// every setting that applies before the host is known.
+type WithRole<'a> = (&'a ListenerConfig, &'a ListenerRole);
+
 fn check_shared_address(
     index: usize,
-    listener: &ListenerConfig,
+    listener: WithRole<'_>,
     other_index: usize,
-    other: &ListenerConfig,
+    other: WithRole<'_>,
 ) -> Result<(), ConfigError> {
-    if listener.hostname == other.hostname {
-        let message = format!(
-            "{} is already used by `listener[{other_index}].address` with the same `hostname`",
-            listener.address
-        );
-        return Err(ConfigError::key(
-            format!("listener[{index}].address"),
-            message,
-        ));
-    }
-    let agreements = [
-        (
-            "trusted_proxies",
-            listener.trusted_proxies == other.trusted_proxies,
+    let used = format!(
+        "{} is already used by `listener[{other_index}].address`",
+        listener.0.address
+    );
+    let (key, message) = match disagreement(listener, other) {
+        None => return Ok(()),
+        Some("hostname") => ("address", format!("{used} with the same `hostname`")),
+        Some("protocol") => (
+            "address",
+            format!("{used}, and a TCP listener cannot share it"),
         ),
-        ("tls", listener.tls.is_some() == other.tls.is_some()),
-        ("http2", listener.http2 == other.http2),
-        (
-            "proxy_protocol",
-            listener.proxy_protocol == other.proxy_protocol,
+        Some(key) => (
+            key,
+            format!(
+                "must be the same as in listener[{other_index}], because both use the same address"
+            ),
         ),
+    };
+    Err(ConfigError::key(
+        format!("listener[{index}].{key}"),
+        message,
+    ))
+}
+
+/// Returns the key because of which two listeners cannot share a socket. They must differ in
+/// `hostname` or protocol, and agree on every setting that applies before the host is known.
+pub fn disagreement(
+    (one, role): WithRole<'_>,
+    (other, other_role): WithRole<'_>,
+) -> Option<&'static str> {
+    let streams = [role.stream, other_role.stream];
+    let of_connections = [
+        ("protocol", !streams.contains(&Some(StreamMode::Tcp))),
+        (
+            "hostname",
+            one.hostname != other.hostname || role.stream.is_some() != other_role.stream.is_some(),
+        ),
+        ("tls", one.tls.is_some() == other.tls.is_some()),
+        ("proxy_protocol", one.proxy_protocol == other.proxy_protocol),
         (
             "connections_max",
-            listener.connections_max == other.connections_max,
+            one.connections_max == other.connections_max,
         ),
         (
             "connections_per_address_max",
-            listener.connections_per_address_max == other.connections_per_address_max,
-        ),
-        (
-            "header_bytes_max",
-            listener.header_bytes_max == other.header_bytes_max,
-        ),
-        (
-            "body_rate_min",
-            listener.body_rate_min == other.body_rate_min,
-        ),
-        (
-            "body_rate_window",
-            listener.body_rate_window == other.body_rate_window,
+            one.connections_per_address_max == other.connections_per_address_max,
         ),
         (
             "header_read_timeout",
-            listener.header_read_timeout == other.header_read_timeout,
+            one.header_read_timeout == other.header_read_timeout,
         ),
-        ("idle_timeout", listener.idle_timeout == other.idle_timeout),
+        ("drain_timeout", one.drain_timeout == other.drain_timeout),
+    ];
+    let of_requests = [
+        (
+            "trusted_proxies",
+            one.trusted_proxies == other.trusted_proxies,
+        ),
+        ("http2", one.http2 == other.http2),
+        (
+            "header_bytes_max",
+            one.header_bytes_max == other.header_bytes_max,
+        ),
+        ("body_rate_min", one.body_rate_min == other.body_rate_min),
+        (
+            "body_rate_window",
+            one.body_rate_window == other.body_rate_window,
+        ),
+        ("idle_timeout", one.idle_timeout == other.idle_timeout),
         (
             "stream_idle_timeout",
-            listener.stream_idle_timeout == other.stream_idle_timeout,
-        ),
-        (
-            "drain_timeout",
-            listener.drain_timeout == other.drain_timeout,
+            one.stream_idle_timeout == other.stream_idle_timeout,
         ),
     ];
-    match agreements.into_iter().find(|(_, agrees)| !agrees) {
-        None => Ok(()),
-        Some((key, _)) => {
-            let message = format!(
-                "must be the same as in listener[{other_index}], because both use the same address"
-            );
-            Err(ConfigError::key(
-                format!("listener[{index}].{key}"),
-                message,
-            ))
-        }
-    }
+    let of_requests = of_requests.into_iter().filter(|_| streams == [None, None]);
+    let mut agreements = of_connections.into_iter().chain(of_requests);
+    agreements.find_map(|(key, agrees)| (!agrees).then_some(key))
 }

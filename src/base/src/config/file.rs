@@ -21,6 +21,7 @@ pub(super) struct NodeFile {
     pub(super) admin: AdminFile,
     #[serde(default)]
     pub(super) listener: Vec<ListenerFile>,
+    pub(super) listener_resources: Option<ListenerResourcesFile>,
     #[serde(default)]
     pub(super) insecure: bool,
     pub(super) workers: Option<usize>,
@@ -143,6 +144,15 @@ pub(super) struct ListenerFile {
     pub(super) http2: Option<bool>,
     #[serde(default)]
     pub(super) proxy_protocol: bool,
+    pub(super) protocol: Option<String>,
+    pub(super) routes: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ListenerResourcesFile {
+    pub(super) address: String,
+    pub(super) allowed_ports: Vec<toml::Value>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -10,6 +10,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::{ClientAuth, ConfigError, ListenerConfig, ListenerTlsConfig, TlsVersion};
 use crate::model::redirect::HttpsRedirect;
+use crate::model::spec::ListenerRole;
 
 /// Resolves a listener's `redirect_to_https`. The port for `true` is set by [`aim_redirects`].
 pub(super) fn redirect(
@@ -32,9 +33,13 @@ pub(super) fn redirect(
 }
 
 /// Points the redirects without a port to the first HTTPS listener, if there is one.
-pub(super) fn aim_redirects(listeners: &mut [ListenerConfig]) {
-    let secured = listeners.iter().filter(|listener| listener.tls.is_some());
-    let Some(https) = secured.map(|it| it.address.port()).find(|port| *port != 0) else {
+pub(super) fn aim_redirects(listeners: &mut [ListenerConfig], roles: &[ListenerRole]) {
+    let all = listeners.iter().zip(roles);
+    let secured = all.filter(|(listener, role)| listener.tls.is_some() && role.stream.is_none());
+    let Some(https) = secured
+        .map(|(it, _)| it.address.port())
+        .find(|port| *port != 0)
+    else {
         return;
     };
     for listener in listeners {
@@ -59,6 +64,17 @@ pub(super) struct ListenerTlsSection {
     client_ca: Option<PathBuf>,
     client_auth: Option<ClientAuthChoice>,
     session_tickets: Option<bool>,
+    pub(super) mode: Option<String>,
+}
+
+impl ListenerTlsSection {
+    /// Returns true if a key other than `mode` is set.
+    pub(super) fn has_settings(&self) -> bool {
+        self.min_version.is_some()
+            || self.cipher_suites.is_some()
+            || self.client_ca.is_some()
+            || self.session_tickets.is_some()
+    }
 }
 
 /// Uses a custom visitor, because an untagged enum would not report which key is wrong.

@@ -18,6 +18,8 @@ mod addresses;
 mod admin;
 mod differences;
 mod file;
+mod listener_resources;
+mod listener_roles;
 mod listener_tls;
 mod local;
 mod mistakes;
@@ -37,12 +39,15 @@ use ipnet::IpNet;
 use thiserror::Error;
 
 pub use acme::{AcmeConfig, OutboundProxy, ProviderCredentials};
+pub use addresses::disagreement;
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
+pub use listener_resources::ListenerResources;
 pub use local::LocalConfig;
 pub use source::{Overrides, gives_key};
 
 pub use crate::model::path::EscapedSlashes;
 use crate::model::redirect::HttpsRedirect;
+use crate::model::spec::ListenerRole;
 
 /// A node's complete configuration. The file's keys have the same names as the fields, except that
 /// `listeners` is written `[[listener]]`.
@@ -57,7 +62,7 @@ pub struct NodeConfig {
     pub cluster: ClusterConfig,
     /// The admin API settings.
     pub admin: AdminConfig,
-    /// The proxy's listeners. Never empty.
+    /// The proxy's listeners. Empty only if the node has `listener_resources`.
     pub listeners: Vec<ListenerConfig>,
     /// Whether to allow unencrypted peer traffic, and an unencrypted or unauthenticated admin API,
     /// on non-loopback addresses. Default false.
@@ -101,6 +106,10 @@ pub struct LaterSections {
     pub acme: AcmeConfig,
     /// The `files` section.
     pub local: LocalConfig,
+    /// The `listener_resources` section.
+    pub listener_resources: Option<ListenerResources>,
+    /// The role of each `[[listener]]`, in the same order. A missing entry is the default.
+    pub roles: Vec<ListenerRole>,
 }
 
 impl Configuration {

@@ -14,6 +14,7 @@ use super::mistakes::{self, SECTIONS};
 use super::{
     ConfigError, Configuration, LaterSections, NodeConfig, acme, local, service_links, validate,
 };
+use super::{listener_resources, listener_roles};
 
 /// The prefix of all configuration variables.
 const PREFIX: &str = "RAFTGATE_";
@@ -429,10 +430,22 @@ fn resolve(root: Table, own_file: Option<&Path>) -> Result<Configuration, Config
     let acme = acme::resolve(std::mem::take(&mut file.acme))?;
     let files = std::mem::take(&mut file.files);
     let default_slashes = local::default_slashes(&file.listener);
-    let node = validate::resolve(file)?;
+    let listener_resources = file.listener_resources.as_ref();
+    let listener_resources = listener_resources
+        .map(listener_resources::resolve)
+        .transpose()?;
+    let listeners = file.listener.iter_mut().enumerate();
+    let roles = listeners.map(|(index, it)| listener_roles::resolve(index, it));
+    let roles = roles.collect::<Result<Vec<_>, _>>()?;
+    let node = validate::resolve(file, &roles)?;
     let local = local::resolve(files, &default_slashes, (&node, &acme), own_file)?;
     Ok(Configuration {
         node,
-        later: LaterSections { acme, local },
+        later: LaterSections {
+            acme,
+            local,
+            listener_resources,
+            roles,
+        },
     })
 }

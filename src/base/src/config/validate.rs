@@ -20,7 +20,7 @@ use super::{
 };
 use crate::model::hostname::to_ascii;
 use crate::model::limits::EPHEMERAL_TIMEOUT;
-use crate::model::spec::{canonical_network, hostname_or_wildcard};
+use crate::model::spec::{ListenerRole, canonical_network, hostname_or_wildcard};
 
 /// The maximum duration that any key accepts.
 const SPAN_MAX: Duration = Duration::from_secs(86_400);
@@ -31,7 +31,7 @@ const PREVIOUS_KEYS_MAX: usize = 16;
 pub(super) type Checked<T> = Result<T, ConfigError>;
 
 /// Runs every check that does not need other nodes.
-pub(super) fn resolve(file: NodeFile) -> Checked<NodeConfig> {
+pub(super) fn resolve(file: NodeFile, roles: &[ListenerRole]) -> Checked<NodeConfig> {
     if file.node_id == Some(0) {
         return Err(ConfigError::key("node_id", "must be at least 1"));
     }
@@ -52,7 +52,7 @@ pub(super) fn resolve(file: NodeFile) -> Checked<NodeConfig> {
         data_dir: file.data_dir,
         cluster: cluster(file.cluster, file.node_id)?,
         admin: super::admin::resolve(file.admin)?,
-        listeners: listeners(file.listener)?,
+        listeners: listeners(file.listener, roles, file.listener_resources.is_some())?,
         insecure: file.insecure,
         workers,
         cold_start_wait,
@@ -77,7 +77,7 @@ pub(super) fn resolve(file: NodeFile) -> Checked<NodeConfig> {
         log: file.log.unwrap_or_else(|| "info,openraft=warn".to_owned()),
     };
     check_exposure(&config)?;
-    check_address_conflicts(&config)?;
+    check_address_conflicts(&config, roles)?;
     Ok(config)
 }
 
@@ -318,11 +318,15 @@ fn members(file: BTreeMap<String, String>, node_id: Option<u64>) -> Checked<BTre
     Ok(members)
 }
 
-fn listeners(file: Vec<ListenerFile>) -> Checked<Vec<ListenerConfig>> {
-    if file.is_empty() {
+fn listeners(
+    file: Vec<ListenerFile>,
+    roles: &[ListenerRole],
+    has_resources: bool,
+) -> Checked<Vec<ListenerConfig>> {
+    if file.is_empty() && !has_resources {
         return Err(ConfigError::key(
             "listener",
-            "is missing; the proxy needs at least one [[listener]]",
+            "is missing; the proxy needs at least one [[listener]], or [listener_resources]",
         ));
     }
     let mut listeners: Vec<_> = file
@@ -330,7 +334,7 @@ fn listeners(file: Vec<ListenerFile>) -> Checked<Vec<ListenerConfig>> {
         .enumerate()
         .map(|(index, file)| listener(index, file))
         .collect::<Checked<_>>()?;
-    listener_tls::aim_redirects(&mut listeners);
+    listener_tls::aim_redirects(&mut listeners, roles);
     let mut names = BTreeSet::new();
     for (index, listener) in listeners.iter().enumerate() {
         if !names.insert(&listener.name) {

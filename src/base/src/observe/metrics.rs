@@ -100,6 +100,16 @@ families! {
     /// field, host, length, length_and_coding, coding, chunk, trailers, plain_http (HTTP on a TLS
     /// port), library (rejected by the HTTP library) or body_size (body too large).
     requests_refused: CounterVec = "raftgate_requests_refused_total" ["reason"];
+    /// Ended connections of TCP and TLS listeners. `result` is closed (normally), no_route,
+    /// refused (by a policy), no_backend, limited, connect_failed, broken, idle or drained.
+    streams: CounterVec = "raftgate_streams_total" ["kind", "route", "service", "result"];
+    /// Open connections of TCP and TLS routes.
+    streams_active: Gauge = "raftgate_streams_active";
+    /// Bytes that TCP and TLS routes have passed on. `direction` is to_backend or to_client.
+    stream_bytes: CounterVec = "raftgate_stream_bytes_total" ["kind", "route", "direction"];
+    /// 1 for each `Listener` resource that this node does not serve. `state` is PortUnavailable,
+    /// NotAllowed or Conflicted. A node without `listener_resources` has no series.
+    listener_failed: GaugeVec = "raftgate_listener_failed" ["listener", "state"];
     /// Open client connections.
     downstream_connections: Gauge = "raftgate_downstream_connections";
     /// Client connections closed before their first request. `reason` is per_address,

@@ -241,19 +241,27 @@ impl Metrics {
         for name in &deleted {
             self.counted_consumers.release(name);
         }
-        let families = self.policy_refusals.collect();
-        for series in families.iter().flat_map(|family| family.get_metric()) {
-            let labels: HashMap<&str, &str> = series
-                .get_label()
-                .iter()
-                .map(|label| (label.name(), label.value()))
-                .collect();
-            if labels
-                .get("consumer")
-                .is_some_and(|name| deleted.contains(*name))
-            {
-                let _ = self.policy_refusals.remove(&labels);
-            }
+        remove_where(&self.policy_refusals, "consumer", |name| {
+            deleted.contains(name)
+        });
+    }
+
+    /// Frees the series of deleted TCP and TLS routes.
+    #[doc(hidden)]
+    pub fn free_streams(&self, exists: impl Fn(&str) -> bool) {
+        for family in [&self.streams, &self.stream_bytes] {
+            remove_where(family, "route", |name| !name.is_empty() && !exists(name));
+        }
+    }
+}
+
+/// Removes the series whose value of `label` is deleted.
+fn remove_where(family: &CounterVec, label: &str, is_deleted: impl Fn(&str) -> bool) {
+    for series in family.collect().iter().flat_map(|it| it.get_metric()) {
+        let labels = series.get_label().iter().map(|it| (it.name(), it.value()));
+        let labels: HashMap<&str, &str> = labels.collect();
+        if labels.get(label).is_some_and(|name| is_deleted(name)) {
+            let _ = family.remove(&labels);
         }
     }
 }

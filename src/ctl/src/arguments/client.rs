@@ -451,15 +451,15 @@ fn kinds(text: &str) -> Result<Kinds, String> {
 /// Parses the name, plural or short name of a kind, ignoring case: `Service`, `services`, `svc`.
 pub(crate) fn kind(text: &str) -> Result<Kind, String> {
     Kind::from_typed(text).ok_or_else(|| {
-        let names = Kind::SERVED.map(Kind::as_str);
-        let plurals = Kind::SERVED.map(Kind::plural);
+        let names = Kind::ALL.map(Kind::as_str);
+        let plurals = Kind::ALL.map(Kind::plural);
         let close = suggestion(text, names.into_iter().chain(plurals));
         format!("expected {}{close}", kind_names())
     })
 }
 
 fn kind_names() -> String {
-    Kind::SERVED.map(Kind::as_str).join(", ")
+    Kind::ALL.map(Kind::as_str).join(", ")
 }
 
 /// Validates a revision (`7`) or a range of revisions (`3..7`).

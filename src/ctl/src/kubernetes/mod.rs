@@ -1,6 +1,6 @@
 //! Imports unmodified Kubernetes manifests.
 //!
-//! A Gateway API `HTTPRoute` becomes a `Route`, and a `GRPCRoute` becomes a `GRPCRoute`. Fields
+//! A Gateway API `HTTPRoute` becomes a `Route`, and the other routes keep their kinds. Fields
 //! that only matter inside Kubernetes are dropped. Each such field produces one warning, which
 //! gives the location of its first occurrence. A field that cannot be dropped without changing the
 //! routing causes an error. All other fields are passed to the node, which validates them against
@@ -36,10 +36,15 @@ type Fields = Map<String, Value>;
 const GROUP: &str = "gateway.networking.k8s.io";
 
 /// The version and kind of each supported document, and the resource kind that it becomes.
-const SUPPORTED_KINDS: [(&str, &str, &str); 3] = [
+const SUPPORTED_KINDS: [(&str, &str, &str); 8] = [
     ("v1", "HTTPRoute", "Route"),
     ("v1beta1", "HTTPRoute", "Route"),
     ("v1", "GRPCRoute", "GRPCRoute"),
+    ("v1", "TCPRoute", "TCPRoute"),
+    ("v1alpha2", "TCPRoute", "TCPRoute"),
+    ("v1", "TLSRoute", "TLSRoute"),
+    ("v1alpha2", "TLSRoute", "TLSRoute"),
+    ("v1alpha3", "TLSRoute", "TLSRoute"),
 ];
 
 /// Gateway API kinds that are skipped, because they do not affect routing here.
@@ -132,7 +137,7 @@ impl Kubernetes {
             }
             return Err(format!(
                 "/kind: {kind} of {version} is not supported; supported Kubernetes kinds are \
-                 HTTPRoute of {GROUP}/v1 and v1beta1, and GRPCRoute of {GROUP}/v1"
+                 HTTPRoute of {GROUP}/v1 and v1beta1, and GRPCRoute, TCPRoute and TLSRoute of {GROUP}/v1"
             ));
         };
         let mut metadata = object(&mut fields, "", "metadata")?.ok_or("/metadata is missing")?;
@@ -152,7 +157,13 @@ impl Kubernetes {
             self.others_count += 1;
             return Ok(None);
         };
-        let created = metadata.get("creationTimestamp").and_then(Value::as_str);
+        let is_stream = served
+            .parse()
+            .is_ok_and(crate::model::Kind::is_stream_route);
+        let created = metadata
+            .get("creationTimestamp")
+            .and_then(Value::as_str)
+            .filter(|_| !is_stream);
         if let Some(at) = created.and_then(|text| humantime::parse_rfc3339_weak(text).ok()) {
             self.conflicts.add(source_kind, &name, at, &spec);
         }

@@ -17,7 +17,7 @@ use crate::kinds::service::options::{check_socket, relative, socket_path};
 use crate::path::{self, EscapedSlashes};
 use crate::schema::walk::{Visit, walk};
 use crate::schema::{Reach, Type};
-use crate::spec::{Document, FieldError, PathMatchType, hostname_or_wildcard};
+use crate::spec::{Document, FieldError, PathMatchType, hostname_or_wildcard, parse_stream_route};
 use crate::{Kind, Name, ResourceKey, check_prefix, hostname};
 
 const ENTRIES_MAX: usize = 64;
@@ -38,7 +38,7 @@ pub struct Scope {
     pub networks: Vec<String>,
     /// The resources of others to which it may refer, such as `Policy/login`. An entry such as
     /// `Discovery/consul/orders` allows one name in a registry, `Files/www/shop` a directory,
-    /// and `Socket/run/shop.sock` a Unix socket.
+    /// and `Socket/run/shop.sock` a Unix socket. `Listener/db` allows a `Named` or TCP listener.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub r#use: Vec<String>,
 }
@@ -171,6 +171,13 @@ impl Scope {
         })
     }
 
+    /// Checks that the account may name a listener that has `routes: Named` or `protocol: TCP`.
+    #[doc(hidden)]
+    pub fn check_listener(&self, name: &str) -> Checked {
+        let checked = self.check_entry(&format!("{}/{name}", Kind::LISTENER), |it, own| it == own);
+        checked.map_err(|error| error.at("/listeners"))
+    }
+
     /// Checks that the account may route requests for this host and normalized path.
     pub fn check_request(&self, host: &str, path: &str) -> Checked {
         require(self.paths_of(host).any(|own| is_below(path, own)), || {
@@ -299,10 +306,18 @@ impl Scope {
 
     /// Checks the hosts and paths that a route matches. Other kinds match no requests.
     fn check_matches(&self, kind: Kind, spec: &Document<'_>) -> Checked {
-        let Some(read) = kind.route_reader() else {
-            return Ok(());
+        let route = match kind.route_reader() {
+            Some(read) => read(spec),
+            None if kind.is_stream_route() => parse_stream_route(kind, spec),
+            None => return Ok(()),
         };
-        let route = read(spec).map_err(|_| unreadable())?.spec;
+        let route = route.map_err(|_| unreadable())?.spec;
+        if kind == Kind::TCP_ROUTE {
+            return route
+                .listeners
+                .iter()
+                .try_for_each(|it| self.check_listener(it));
+        }
         let hostnames = &self.hostnames;
         require(!route.hostnames.is_empty(), || {
             format!("/hostnames: is required, and must be in `scope.hostnames` {hostnames:?}")
@@ -311,6 +326,9 @@ impl Scope {
         for host in route.hostnames.iter().filter(is_shared) {
             require(self.paths_of(host).next().is_some(), || {
                 format!("/hostnames: {host:?} is not in `scope.hostnames` {hostnames:?}")
+            })?;
+            require(kind != Kind::TLS_ROUTE, || {
+                format!("/hostnames: a TLSRoute needs all of {host:?} in `scope.hostnames`")
             })?;
             // A GRPCRoute deactivates the younger Routes of its hosts, whatever their paths are.
             require(!kind.is_grpc(), || {
@@ -385,7 +403,7 @@ fn use_entry(text: &str) -> Result<String, String> {
     let mut parts = text.splitn(3, '/');
     let kind = parts.next().and_then(Kind::from_typed).ok_or(expected)?;
     let name = Name::new(parts.next().ok_or(expected)?).map_err(|error| error.to_string())?;
-    if kind.info().if_deleted.is_none() {
+    if kind.info().if_deleted.is_none() && kind != Kind::LISTENER {
         return Err(format!("no resource can refer to a {kind}"));
     }
     match parts.next() {

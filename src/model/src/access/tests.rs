@@ -300,7 +300,7 @@ fn every_field_that_teams_write_has_a_rule_or_is_known_to_be_plain_text() {
         }
     }
     let mut undecided = Vec::new();
-    for kind in Kind::SERVED.map(Kind::info) {
+    for kind in Kind::ALL.map(Kind::info) {
         if kind.is_delegable {
             visit(kind.name, kind.spec(), &mut undecided);
         }

@@ -12,9 +12,11 @@ pub mod columns;
 pub(super) mod consumer;
 pub(super) mod discovery;
 pub(super) mod grpc_route;
+pub(super) mod listener;
 pub(super) mod policy;
 pub(super) mod route;
 pub(super) mod service;
+pub(super) mod stream_route;
 #[cfg(test)]
 mod tests;
 
@@ -53,7 +55,8 @@ pub enum Kind {
     Consumer,
     /// A certificate authority from which the cluster orders certificates.
     AcmeIssuer,
-    /// A kind from a later version, which is stored and passed on unchanged.
+    /// A kind without its own variant: one of the constants, such as [`Kind::LISTENER`], or a kind
+    /// from a later version, which is stored and passed on unchanged.
     Unknown(u16),
 }
 
@@ -174,7 +177,30 @@ impl KindInfo {
 }
 
 impl Kind {
-    /// The kinds that this version serves.
+    /// A port on which the nodes accept clients.
+    pub const LISTENER: Kind = Kind::Unknown(9);
+    /// A route for the connections of TCP listeners (Gateway API `TCPRoute`).
+    pub const TCP_ROUTE: Kind = Kind::Unknown(10);
+    /// A route for TLS connections, by server name (Gateway API `TLSRoute`).
+    pub const TLS_ROUTE: Kind = Kind::Unknown(11);
+
+    /// The kinds that this version serves. The list grows in later versions.
+    #[doc(hidden)]
+    pub const ALL: [Kind; 11] = [
+        Kind::Route,
+        Kind::Service,
+        Kind::GrpcRoute,
+        Kind::Certificate,
+        Kind::Discovery,
+        Kind::Policy,
+        Kind::Consumer,
+        Kind::AcmeIssuer,
+        Kind::LISTENER,
+        Kind::TCP_ROUTE,
+        Kind::TLS_ROUTE,
+    ];
+
+    /// The kinds that have their own variant.
     pub const SERVED: [Kind; 8] = [
         Kind::Route,
         Kind::Service,
@@ -197,6 +223,9 @@ impl Kind {
             Kind::Policy => &policy::KIND,
             Kind::Consumer => &consumer::KIND,
             Kind::AcmeIssuer => &acme_issuer::KIND,
+            Kind::LISTENER => &listener::KIND,
+            Kind::TCP_ROUTE => &stream_route::TCP_KIND,
+            Kind::TLS_ROUTE => &stream_route::TLS_KIND,
             Kind::Unknown(_) => &UNKNOWN,
         }
     }
@@ -204,13 +233,19 @@ impl Kind {
     /// Returns the kinds that match requests.
     #[doc(hidden)]
     pub fn routes() -> impl Iterator<Item = Kind> {
-        Kind::SERVED.into_iter().filter(|kind| kind.is_route())
+        Kind::ALL.into_iter().filter(|kind| kind.is_route())
     }
 
     /// Returns true if resources of this kind match requests.
     #[doc(hidden)]
     pub fn is_route(self) -> bool {
         self.route_reader().is_some()
+    }
+
+    /// Returns true if resources of this kind match whole connections.
+    #[doc(hidden)]
+    pub fn is_stream_route(self) -> bool {
+        matches!(self, Kind::TCP_ROUTE | Kind::TLS_ROUTE)
     }
 
     /// Returns the parser of the spec, if the kind is a route.
@@ -279,7 +314,7 @@ impl Kind {
     }
 
     fn find(is_wanted: impl Fn(&KindInfo) -> bool) -> Option<Kind> {
-        Kind::SERVED.into_iter().find(|kind| is_wanted(kind.info()))
+        Kind::ALL.into_iter().find(|kind| is_wanted(kind.info()))
     }
 }
 

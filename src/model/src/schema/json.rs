@@ -29,7 +29,7 @@ pub fn spec_schema(kind: Kind) -> Value {
 /// Returns the schema of the documents in a file for `raftgate apply`: a resource, a list of
 /// resources, or an object with such a list in `items`.
 pub fn file_schema() -> Value {
-    let spec_by_kind = Kind::SERVED.map(|kind| {
+    let spec_by_kind = Kind::ALL.map(|kind| {
         json!({
             "if": {"properties": {"kind": {"const": kind.as_str()}}, "required": ["kind"]},
             "then": {"properties": {"spec": {"$ref": format!("#/$defs/{kind}")}}},
@@ -38,7 +38,7 @@ pub fn file_schema() -> Value {
     let resource = json!({
         "type": "object",
         "properties": {
-            "kind": {"description": "The resource's kind.", "enum": Kind::SERVED.map(Kind::as_str)},
+            "kind": {"description": "The resource's kind.", "enum": Kind::ALL.map(Kind::as_str)},
             "name": described(name_schema(), "The resource's name, unique within its kind."),
             "spec": {"description": "The resource's settings.", "type": "object"},
             "revision": {"description": "Printed by `get`, and ignored."},
@@ -50,7 +50,7 @@ pub fn file_schema() -> Value {
         "allOf": spec_by_kind,
     });
     let mut definitions = Map::from_iter([("Resource".to_owned(), resource)]);
-    for kind in Kind::SERVED {
+    for kind in Kind::ALL {
         let spec = schema(kind.info().spec(), Use::File);
         definitions.insert(kind.to_string(), described(spec, kind.info().doc));
     }

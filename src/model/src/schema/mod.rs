@@ -124,7 +124,7 @@ pub struct Field {
 pub enum Reach {
     /// The field affects only the team's own requests, or the proxy contains its effect on others.
     Harmless,
-    /// The route takes the requests for this host.
+    /// The route takes the requests for this host, or of this listener.
     MatchedHost,
     /// The gateway connects to this address, or reads this directory.
     Endpoint,

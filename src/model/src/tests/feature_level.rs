@@ -12,7 +12,8 @@ fn an_unknown_kind_does_not_change_the_digest() {
             key: ResourceKey::new(kind, Name::new(name).expect("a good name")),
             spec: Bytes::from_static(b"{}"),
         };
-        let others = [Kind::Route, Kind::Service, Kind::Unknown(9)].map(|other| put_of(other, "a"));
+        let others =
+            [Kind::Route, Kind::Service, Kind::Unknown(99)].map(|other| put_of(other, "a"));
         state.apply(&change(
             0,
             others

@@ -351,7 +351,7 @@ fn preconditions_are_read_before_the_first_operation() {
 fn resources_are_listed_by_kind_after_a_name() {
     let mut state = State::default();
     let service = ResourceKey::new(Kind::Service, Name::new("0").expect("a good name"));
-    let unknown = ResourceKey::new(Kind::Unknown(9), Name::new("0").expect("a good name"));
+    let unknown = ResourceKey::new(Kind::Unknown(99), Name::new("0").expect("a good name"));
     let other = [service, unknown].map(|key| Operation::Put {
         key,
         spec: Bytes::from_static(b"1"),
@@ -375,7 +375,7 @@ fn resources_are_listed_by_kind_after_a_name() {
     assert_eq!(names(Kind::Route, Some("a")), ["b.c"]);
     assert_eq!(names(Kind::Service, None), ["0"]);
     assert_eq!(names(Kind::Service, Some("0")), Vec::<String>::new());
-    assert_eq!(names(Kind::Unknown(9), None), ["0"]);
+    assert_eq!(names(Kind::Unknown(99), None), ["0"]);
 }
 
 #[test]

@@ -30,6 +30,11 @@ where
     // Boxed because the future is large and an idle connection does not need it.
     while let Some(resting) = Box::pin(serve_until_rest(connection, framed)).await {
         framed = resting;
+        if let Some(tunnel) = connection.tunnel.take() {
+            let mut copying = Box::pin(tunnel.run(connection, framed.into_inner()));
+            connection.unless_closed(copying.as_mut()).await;
+            return;
+        }
         let waited = connection.unless_closed(pin!(framed.wait())).await;
         match waited {
             Some(Ok(())) => {}
@@ -39,8 +44,8 @@ where
     }
 }
 
-/// Serves requests until the connection has been idle for a while, then frees hyper's buffers and
-/// returns the socket. Returns `None` if the connection has ended.
+/// Serves requests until the connection has been idle for a while or is upgraded, then frees
+/// hyper's buffers and returns the socket. Returns `None` if the connection has ended.
 ///
 /// Rare paths are boxed to keep this future small.
 async fn serve_until_rest<I>(
@@ -117,8 +122,6 @@ where
         tracing::debug!(client = %connection.peer(), "the client sent data before the upgrade was accepted");
         return None;
     }
-    connection
-        .unless_closed(Box::pin(tunnel.run(connection, framed.into_inner())).as_mut())
-        .await;
-    None
+    connection.tunnel.replace(Some(tunnel));
+    Some(framed)
 }

@@ -13,6 +13,7 @@
 //! An HTTP/1.1 connection that is idle for half a second *rests*, meaning that it releases hyper's
 //! buffers until the next byte arrives (see `http1`).
 
+pub(super) mod copy;
 mod deadlines;
 mod framing_guard;
 mod http1;
@@ -208,6 +209,12 @@ impl ClientConnection {
     /// Returns true if the connection should close after the next response.
     pub(super) fn is_ending(&self) -> bool {
         self.worker().is_draining() || self.listener().is_ending()
+    }
+
+    /// Returns the time at which the connection's listener was removed, if it was.
+    pub(super) fn drained_since(&self) -> Option<Instant> {
+        let name = self.secured().and_then(|it| it.listener.as_deref());
+        self.listener().drained_since(name)
     }
 
     /// Returns the result of the TLS handshake, or `None` for cleartext.

@@ -1,4 +1,5 @@
-//! A connection that does not speak HTTP yet, because its TLS handshake is in progress.
+//! A connection that does not speak HTTP yet, because its TLS handshake is in progress, or that
+//! never will, because it belongs to a TCP or TLS route.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -8,8 +9,10 @@ use std::rc::Rc;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::super::framing::FramingError;
-use super::super::listener::Listener;
+use super::super::listener::{Listener, ListenerOptions};
+use super::super::tls::Secured;
 use super::super::worker::Worker;
+use super::copy::{End, Progress};
 use super::{ClientConnection, Peer, Phase, Protocol, Registration, lingering_close};
 
 /// A connection on which HTTP has not started yet. The worker's tick closes it after
@@ -31,6 +34,37 @@ impl Arrival {
         ));
         connection.enter(Phase::Head);
         Some(Arrival(Registration::new(&connection)))
+    }
+
+    /// Registers a connection that the listener `options` passes on as a whole.
+    pub(crate) fn of_stream(
+        worker: &Rc<Worker>,
+        listener: &Rc<Listener>,
+        options: &ListenerOptions,
+        address: IpAddr,
+    ) -> Option<Arrival> {
+        // This names the listener, so that the connection drains when that is removed.
+        let secured = Secured {
+            protocol: Protocol::Http1,
+            listener: Some(options.name.clone()),
+            client: None,
+        };
+        let peer = Peer::new(worker, listener, address, Some(secured))?;
+        let mut connection = ClientConnection::new(peer, Protocol::Http1, None);
+        connection.min_rate = None;
+        connection.enter(Phase::Exchange);
+        connection.set_idle_timeout(options.stream_idle_timeout);
+        Some(Arrival(Registration::new(&Rc::new(connection))))
+    }
+
+    /// Copies bytes until both sides have closed. Returns `None` if they were idle for too long.
+    pub(crate) async fn copy(
+        &self,
+        client: &mut dyn End,
+        backend: &mut dyn End,
+        progress: Progress<'_>,
+    ) -> Option<std::io::Result<()>> {
+        self.0.connection.copy(client, backend, progress).await
     }
 
     /// Returns the output of `future`, or `None` if the connection times out first.

@@ -26,7 +26,7 @@ pub(super) fn find_rule(
     admitted: &Admitted<'_>,
     record: &mut ExchangeRecord,
 ) -> Result<Matched, ProxyError> {
-    let listener = &admitted.options.name;
+    let listener = admitted.listener();
     let request = RequestView {
         listener,
         host: admitted.authority.host(),

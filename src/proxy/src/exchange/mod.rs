@@ -17,7 +17,7 @@
 pub(super) mod admit;
 pub(super) mod exchange_record;
 mod find_rule;
-pub(super) mod forward;
+pub(crate) mod forward;
 mod policies;
 pub(super) mod prepare;
 pub(super) mod respond;
@@ -195,7 +195,7 @@ async fn run<'c>(
         Box::pin(connection.worker().revision_waiters.wait(&head.headers)).await?;
     }
     remove_false_preflight(&mut head, &body);
-    set_client_headers(connection, &mut head, &admitted.authority, present);
+    set_client_headers(connection, &mut head, &admitted, present);
     if before_routes::applies(&head, &admitted)
         && let Some(reply) = before_routes::respond(connection, &head, &admitted)?
     {

@@ -153,7 +153,7 @@ fn check_index(
         _ => return Ok(()),
     };
     let alias = RequestView {
-        listener: &routed.admitted.options.name,
+        listener: routed.admitted.listener(),
         host,
         path: &alias,
         query: request.uri().query(),

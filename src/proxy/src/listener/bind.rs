@@ -14,7 +14,7 @@ use thiserror::Error;
 use super::connection_count::ConnectionCounts;
 use super::per_address_limit::PerAddressLimit;
 use super::{Listener, ListenerOptions};
-use crate::table::Live;
+use crate::table::{Live, OpenListener};
 
 /// The maximum number of connections waiting to be accepted on each socket.
 const BACKLOG: i32 = 1024;
@@ -25,6 +25,7 @@ const BACKLOG: i32 = 1024;
 pub struct BoundListener {
     pub(crate) options: ListenerOptions,
     pub(crate) sharing: Vec<ListenerOptions>,
+    pub(super) roles: Arc<[OpenListener]>,
     pub(crate) address: SocketAddr,
     pub(super) addresses: PerAddressLimit,
     pub(crate) loads: ConnectionCounts,
@@ -50,6 +51,13 @@ impl BoundListener {
     pub fn set(&mut self, options: ListenerOptions, sharing: Vec<ListenerOptions>) {
         self.options = options;
         self.sharing = sharing;
+    }
+
+    /// Sets the roles of all listeners on the address. An HTTP listener must come first, if there
+    /// is one.
+    #[doc(hidden)]
+    pub fn set_roles(&mut self, roles: Arc<[OpenListener]>) {
+        self.roles = roles;
     }
 
     /// Starts listening. The proxy does this when it starts to serve the listener, but calling this
@@ -147,6 +155,7 @@ fn bind_with(
             Ok(BoundListener {
                 options,
                 sharing: Vec::new(),
+                roles: Arc::default(),
                 address,
                 addresses,
                 loads,

@@ -8,10 +8,11 @@ pub(super) mod proxy_protocol;
 pub(super) mod slot;
 
 use std::cell::Cell;
+use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::rc::Rc;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use socket2::SockRef;
@@ -22,12 +23,14 @@ pub use self::bind::{BindError, BoundListener, bind, bind_ipv6_only};
 use self::connection_count::{ConnectionCounts, CountedConnection};
 pub use self::options::ListenerOptions;
 use self::per_address_limit::PerAddressLimit;
+use self::proxy_protocol::Ends;
 use self::slot::ListenerSlot;
 use super::worker::Worker;
-use super::{connection, tls};
+use super::{connection, stream, tls};
 use crate::descriptors;
 use crate::model::hostname;
-use crate::table::Live;
+use crate::model::spec::ListenerRole;
+use crate::table::{Live, OpenListener};
 
 /// The pause after a failed accept. Such a failure usually means that file descriptors have run
 /// out.
@@ -43,6 +46,12 @@ pub(super) struct Listener {
     /// The options that apply to whole connections.
     pub(super) options: ListenerOptions,
     sharing: Vec<ListenerOptions>,
+    /// The roles of all these listeners, or none if all have the default one.
+    pub(super) roles: Arc<[OpenListener]>,
+    /// Whether one of them is a TCP or TLS listener.
+    pub(super) has_streams: bool,
+    /// The times at which listeners were removed from an address that stays open.
+    removed: Arc<Mutex<HashMap<String, Instant>>>,
     pub(super) address: SocketAddr,
     addresses: PerAddressLimit,
     pub(super) loads: ConnectionCounts,
@@ -67,10 +76,13 @@ impl Listener {
         let address = bound.address;
         let addresses = bound.addresses.clone();
         let loads = bound.loads.clone();
-        let (is_replaced, drained) = Default::default();
+        let (is_replaced, drained, removed) = Default::default();
         Listener {
             options,
             sharing,
+            roles: unless_default(&bound.roles),
+            has_streams: has_streams(&bound.roles),
+            removed,
             address,
             addresses,
             loads,
@@ -86,8 +98,17 @@ impl Listener {
         &self,
         options: ListenerOptions,
         sharing: Vec<ListenerOptions>,
+        roles: &Arc<[OpenListener]>,
     ) -> Listener {
         self.is_replaced.set(true);
+        let mut removed = self.removed.lock().unwrap_or_else(PoisonError::into_inner);
+        removed.retain(|_, since| {
+            since.elapsed() < self.options.drain_timeout + Duration::from_secs(10)
+        });
+        removed.extend(self.all().map(|it| (it.name.clone(), Instant::now())));
+        for kept in std::iter::once(&options).chain(&sharing) {
+            removed.remove(&kept.name);
+        }
         let address = self.address;
         let addresses = self.addresses.clone();
         let loads = self.loads.clone();
@@ -97,6 +118,9 @@ impl Listener {
         Listener {
             options,
             sharing,
+            roles: unless_default(roles),
+            has_streams: has_streams(roles),
+            removed: Arc::clone(&self.removed),
             address,
             addresses,
             loads,
@@ -106,9 +130,31 @@ impl Listener {
         }
     }
 
-    /// Returns the time at which the drain started, if it has.
-    pub(super) fn drained_since(&self) -> Option<Instant> {
-        self.drained.get().copied()
+    /// Returns the time at which the address or the listener `name` began to drain, if it has.
+    pub(super) fn drained_since(&self, name: Option<&str>) -> Option<Instant> {
+        let removed = || {
+            self.removed
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .get(name?)
+                .copied()
+        };
+        self.drained.get().copied().or_else(removed)
+    }
+
+    fn all(&self) -> impl Iterator<Item = &ListenerOptions> {
+        std::iter::once(&self.options).chain(&self.sharing)
+    }
+
+    /// Returns the role of one of the listeners, unless all have the default one.
+    pub(super) fn role_of(&self, options: &ListenerOptions) -> Option<&OpenListener> {
+        self.roles.iter().find(|it| it.name() == options.name)
+    }
+
+    pub(super) fn options_of(&self, role: &OpenListener) -> &ListenerOptions {
+        self.all()
+            .find(|it| it.name == role.name())
+            .unwrap_or(&self.options)
     }
 
     /// Returns true if connections should close after their next response.
@@ -116,14 +162,19 @@ impl Listener {
         self.is_replaced.get() || self.drained.get().is_some()
     }
 
-    /// Returns the listener with the most specific hostname that matches `host`, if any. An empty
+    /// Returns the HTTP listener with the most specific hostname that matches `host`, if any. An empty
     /// host (a client without SNI) matches the listener without a hostname.
     pub(super) fn of_host(&self, host: &str) -> Option<&ListenerOptions> {
-        hostname::taking(
-            std::iter::once(&self.options).chain(&self.sharing),
-            |options| options.hostname.as_deref(),
-            host,
-        )
+        if self.has_streams {
+            return self.of_host_among_streams(host);
+        }
+        hostname::taking(self.all(), |options| options.hostname.as_deref(), host)
+    }
+
+    #[cold]
+    fn of_host_among_streams(&self, host: &str) -> Option<&ListenerOptions> {
+        let http = self.roles.iter().filter(|it| it.role.stream.is_none());
+        hostname::taking(http, |it| it.hostname.as_deref(), host).map(|it| self.options_of(it))
     }
 
     /// Returns true if the listener has reached its connection limit.
@@ -143,6 +194,17 @@ impl Listener {
             .unwrap_or(self.worker);
         self.loads.add_below(worker, self.options.connections_max)
     }
+}
+
+fn unless_default(roles: &Arc<[OpenListener]>) -> Arc<[OpenListener]> {
+    match roles.iter().all(|it| it.role == ListenerRole::default()) {
+        true => Arc::default(),
+        false => Arc::clone(roles),
+    }
+}
+
+fn has_streams(roles: &[OpenListener]) -> bool {
+    roles.iter().any(|it| it.role.stream.is_some())
 }
 
 /// A connection that one worker accepted and hands over to another.
@@ -293,7 +355,10 @@ fn begin(
         Rc::clone(worker),
         Rc::clone(listener),
         stream,
-        peer.ip().to_canonical(),
+        Ends {
+            client: peer,
+            server: None,
+        },
     );
     tokio::task::spawn_local(async move {
         serving.await;
@@ -302,15 +367,10 @@ fn begin(
 }
 
 /// Serves one connection, after reading the PROXY header and checking the per-address limit.
-async fn serve(
-    worker: Rc<Worker>,
-    listener: Rc<Listener>,
-    mut stream: TcpStream,
-    mut address: IpAddr,
-) {
+async fn serve(worker: Rc<Worker>, listener: Rc<Listener>, mut stream: TcpStream, mut ends: Ends) {
     if listener.options.proxy_protocol {
-        let reading = proxy_protocol::read_client(&mut stream, address);
-        address = match tokio::time::timeout(listener.options.header_read_timeout, reading).await {
+        let reading = proxy_protocol::read_ends(&mut stream, ends);
+        ends = match tokio::time::timeout(listener.options.header_read_timeout, reading).await {
             Ok(Ok(client)) => client,
             Ok(Err(error)) => {
                 worker
@@ -318,7 +378,7 @@ async fn serve(
                     .connections_refused
                     .with_label_values(&["proxy_protocol"])
                     .inc();
-                return tracing::debug!(listener = listener.options.name, peer = %address, error = &error as &dyn std::error::Error, "connection closed");
+                return tracing::debug!(listener = listener.options.name, peer = %ends.client, error = &error as &dyn std::error::Error, "connection closed");
             }
             Err(_) => {
                 return worker
@@ -329,6 +389,7 @@ async fn serve(
             }
         };
     }
+    let address = ends.client_ip();
     let admission = match listener.options.connections_per_address_max {
         None => None,
         Some(most) => match listener.addresses.admit(address, most) {
@@ -343,9 +404,12 @@ async fn serve(
         },
     };
     match listener.options.tls {
+        None if listener.has_streams => {
+            Box::pin(stream::serve_tcp(worker, listener, stream, ends)).await
+        }
         None => connection::serve(worker, listener, stream, address, None).await,
         // Boxed so that cleartext connections do not pay for the size of the TLS future.
-        Some(_) => Box::pin(tls::serve(worker, listener, stream, address)).await,
+        Some(_) => Box::pin(tls::serve(worker, listener, stream, ends)).await,
     }
     drop(admission);
 }

@@ -5,7 +5,7 @@
 //! be reachable only by the load balancer.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 
 use ppp::{v1, v2};
@@ -38,12 +38,50 @@ pub(crate) enum HeaderError {
     TooLong,
 }
 
-/// Reads the PROXY header without reading past it. Returns the client's address, or `peer` if the
-/// header contains no address.
-pub(crate) async fn read_client<I: AsyncRead + Unpin>(
+/// The addresses of a client's connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Ends {
+    pub(crate) client: SocketAddr,
+    /// The address to which the client connected, if that is not the gateway's socket.
+    pub(crate) server: Option<SocketAddr>,
+}
+
+impl Ends {
+    pub(crate) fn client_ip(&self) -> IpAddr {
+        self.client.ip().to_canonical()
+    }
+
+    fn of<T: Into<IpAddr>>(client: (T, u16), server: (T, u16)) -> Ends {
+        Ends {
+            client: client.into(),
+            server: Some(server.into()),
+        }
+    }
+}
+
+impl From<v1::IPv4> for Ends {
+    fn from(it: v1::IPv4) -> Ends {
+        Ends::of(
+            (it.source_address, it.source_port),
+            (it.destination_address, it.destination_port),
+        )
+    }
+}
+
+impl From<v1::IPv6> for Ends {
+    fn from(it: v1::IPv6) -> Ends {
+        Ends::of(
+            (it.source_address, it.source_port),
+            (it.destination_address, it.destination_port),
+        )
+    }
+}
+
+/// Reads the PROXY header without reading past it. Returns its addresses, or `peer` if it has none.
+pub(crate) async fn read_ends<I: AsyncRead + Unpin>(
     io: &mut I,
-    peer: IpAddr,
-) -> Result<IpAddr, HeaderError> {
+    peer: Ends,
+) -> Result<Ends, HeaderError> {
     let mut header = vec![0; V2_SIGNATURE.len()];
     io.read_exact(&mut header).await?;
     match header.as_slice() == V2_SIGNATURE {
@@ -55,8 +93,8 @@ pub(crate) async fn read_client<I: AsyncRead + Unpin>(
 async fn read_v1<I: AsyncRead + Unpin>(
     io: &mut I,
     mut header: Vec<u8>,
-    peer: IpAddr,
-) -> Result<IpAddr, HeaderError> {
+    peer: Ends,
+) -> Result<Ends, HeaderError> {
     if !header.starts_with(b"PROXY ") {
         return Err(HeaderError::Invalid);
     }
@@ -72,16 +110,16 @@ async fn read_v1<I: AsyncRead + Unpin>(
         v1::Addresses::Unknown => peer,
         // The library parses ports with Rust's integer parser, which wrongly accepts a sign.
         _ if text.contains('+') => return Err(HeaderError::Invalid),
-        v1::Addresses::Tcp4(addresses) => addresses.source_address.into(),
-        v1::Addresses::Tcp6(addresses) => IpAddr::V6(addresses.source_address).to_canonical(),
+        v1::Addresses::Tcp4(addresses) => addresses.into(),
+        v1::Addresses::Tcp6(addresses) => addresses.into(),
     })
 }
 
 async fn read_v2<I: AsyncRead + Unpin>(
     io: &mut I,
     mut header: Vec<u8>,
-    peer: IpAddr,
-) -> Result<IpAddr, HeaderError> {
+    peer: Ends,
+) -> Result<Ends, HeaderError> {
     header.resize(V2_BYTES_MIN, 0);
     io.read_exact(&mut header[V2_SIGNATURE.len()..]).await?;
     let rest = usize::from(u16::from_be_bytes([
@@ -104,8 +142,8 @@ async fn read_v2<I: AsyncRead + Unpin>(
         {
             return Err(HeaderError::Invalid);
         }
-        v2::Addresses::IPv4(addresses) => addresses.source_address.into(),
-        v2::Addresses::IPv6(addresses) => IpAddr::V6(addresses.source_address).to_canonical(),
+        v2::Addresses::IPv4(addresses) => addresses.into(),
+        v2::Addresses::IPv6(addresses) => addresses.into(),
         v2::Addresses::Unspecified | v2::Addresses::Unix(_) => peer,
     })
 }
@@ -155,10 +193,16 @@ mod tests {
     /// rejected.
     async fn read(bytes: &[u8]) -> Option<(String, usize)> {
         let mut rest = bytes;
-        let client = read_client(&mut rest, "192.0.2.9".parse().unwrap())
-            .await
-            .ok()?;
-        Some((client.to_string(), rest.len()))
+        let client = read_ends(
+            &mut rest,
+            Ends {
+                client: "192.0.2.9:1".parse().unwrap(),
+                server: None,
+            },
+        )
+        .await
+        .ok()?;
+        Some((client.client_ip().to_string(), rest.len()))
     }
 
     #[tokio::test]

@@ -4,12 +4,14 @@
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use tokio::sync::{Notify, oneshot};
 
 use super::connection_count::CountedConnection;
 use super::{Listener, ListenerOptions};
 use crate::observe::Counter;
+use crate::table::OpenListener;
 
 /// The state of one listening address in one worker.
 #[derive(Debug)]
@@ -38,8 +40,13 @@ impl ListenerSlot {
     }
 
     /// Replaces the options for new connections.
-    pub(crate) fn set(&self, options: ListenerOptions, sharing: Vec<ListenerOptions>) {
-        let replaced = self.listener().replaced_by(options, sharing);
+    pub(crate) fn set(
+        &self,
+        options: ListenerOptions,
+        sharing: Vec<ListenerOptions>,
+        roles: &Arc<[OpenListener]>,
+    ) {
+        let replaced = self.listener().replaced_by(options, sharing, roles);
         self.listener.replace(Rc::new(replaced));
         // Wake the tasks that are waiting for room, because the limit may have been raised.
         self.listener().loads.notify_changed();

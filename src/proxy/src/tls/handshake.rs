@@ -6,29 +6,31 @@
 //! bytes would lose the alert.
 
 use std::io;
-use std::net::IpAddr;
 use std::rc::Rc;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use http::StatusCode;
 use raftgate_base::tls::acme::{ALPN_ACME, challenge_config};
 use rustls::HandshakeKind;
-use rustls::server::{Acceptor, ServerConnection};
+use rustls::server::ServerConnection;
 use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
-use tokio_rustls::LazyConfigAcceptor;
-use tokio_rustls::server::TlsStream;
+use tokio_rustls::server::{StartHandshake, TlsStream};
 
 use super::super::connection::{self, Arrival, Protocol};
 use super::super::framing::FramingError;
-use super::super::listener::Listener;
+use super::super::listener::{Listener, ListenerOptions};
 use super::super::worker::Worker;
 use super::client::{certificate_of, element};
 use super::settings::ALPN_HTTP2;
-use super::{Secured, SecuredClient};
+use super::{Secured, SecuredClient, hello};
+use crate::connection::copy::End;
+use crate::listener::proxy_protocol::Ends;
+use crate::model::spec::StreamMode;
 use crate::observe::LogThrottle;
+use crate::stream::{self, Client};
 use crate::table::Snapshot;
 
 /// The server names for which a handshake has failed because there is no certificate.
@@ -101,23 +103,37 @@ impl Failure {
 /// A failed handshake, with the socket if it is still available.
 type Failed = (Failure, Option<TcpStream>);
 
-/// Serves one connection on a TLS listener.
+/// A connection whose listener is known.
+enum Opened<'a> {
+    Https(Box<TlsStream<TcpStream>>, Secured),
+    Stream(Box<dyn End>, Client<'a>),
+    /// An ACME challenge, or a connection that is already gone.
+    Done,
+}
+
+/// Serves one connection on a port with HTTPS or TLS listeners.
 pub(crate) async fn serve(
     worker: Rc<Worker>,
     listener: Rc<Listener>,
     stream: TcpStream,
-    address: IpAddr,
+    ends: Ends,
 ) {
+    let address = ends.client_ip();
     let Some(arrival) = Arrival::new(&worker, &listener, address) else {
         return;
     };
     let failures = &worker.metrics.tls_handshake_failures;
+    let sharing = Rc::clone(&listener);
     let (stream, secured) = match arrival
-        .in_time(Box::pin(run_handshake(&worker, &listener, stream)))
+        .in_time(Box::pin(run_handshake(&worker, &sharing, stream, ends)))
         .await
     {
-        Some(Ok(Some(handshake))) => handshake,
-        Some(Ok(None)) => return,
+        Some(Ok(Opened::Https(stream, secured))) => (*stream, secured),
+        Some(Ok(Opened::Stream(mut io, client))) => {
+            drop(arrival);
+            return Box::pin(stream::serve(&worker, &listener, &mut *io, client)).await;
+        }
+        Some(Ok(Opened::Done)) => return,
         Some(Err((failure, stream))) => {
             failures.with_label_values(&[failure.reason()]).inc();
             tracing::debug!(listener = listener.options.name, client = %address, error = &failure as &dyn std::error::Error, "TLS handshake failed");
@@ -133,32 +149,30 @@ pub(crate) async fn serve(
     connection::serve(worker, listener, stream, address, Some(secured)).await;
 }
 
-/// Runs the handshake. Returns `None` if it was an ACME challenge, which carries no requests.
-async fn run_handshake(
+/// Reads the ClientHello, selects the listener, and runs the handshake unless a backend does.
+async fn run_handshake<'a>(
     worker: &Worker,
-    listener: &Listener,
+    listener: &'a Listener,
     mut stream: TcpStream,
-) -> Result<Option<(TlsStream<TcpStream>, Secured)>, Failed> {
+    ends: Ends,
+) -> Result<Opened<'a>, Failed> {
     match first_byte(&mut stream).await {
         Ok(HANDSHAKE_RECORD) => {}
         Ok(b'A'..=b'Z') => return Err((Failure::PlainHttp, Some(stream))),
         Ok(_) => return Err((Failure::NotTls, Some(stream))),
         Err(error) => return Err((Failure::Closed(error), None)),
     }
-    let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), stream);
-    let mut start = match (&mut acceptor).await {
-        Ok(start) => start,
-        Err(error) => return Err((Failure::of(error), acceptor.take_io())),
+    let mut early = Vec::new();
+    let start = match hello::read(&mut stream, listener.has_streams.then_some(&mut early)).await {
+        Ok(accepted) => StartHandshake::from_parts(accepted, stream),
+        Err(error) => return Err((Failure::of(error), Some(stream))),
     };
     let name = start
         .client_hello()
         .server_name()
         .map(str::to_ascii_lowercase);
-    let is_challenge = start
-        .client_hello()
-        .alpn()
-        .is_some_and(|it| it.eq([ALPN_ACME]));
-    if let Some(host) = name.as_deref().filter(|_| is_challenge)
+    let host = name.as_deref().unwrap_or_default();
+    if only_protocol(&start) == Some(ALPN_ACME)
         && let Some(text) = worker.live.load().alpn_challenge(host)
         && let Some(config) = challenge_config(host, text)
     {
@@ -166,23 +180,70 @@ async fn run_handshake(
         let mut stream = handshake.map_err(|error| (Failure::of(error), None))?;
         // The CA has seen the certificate, so it does not matter how the connection ends.
         let _ = stream.shutdown().await;
-        return Ok(None);
+        return Ok(Opened::Done);
     }
-    let selected = listener.of_host(name.as_deref().unwrap_or_default());
+    if listener.has_streams
+        && let Some(role) = worker.live.load().stream_listener(&listener.roles, host)
+    {
+        let Some(mut client) = Client::new(role, &start.io, ends) else {
+            return Ok(Opened::Done);
+        };
+        host.clone_into(&mut client.host);
+        if role.role.stream == Some(StreamMode::Passthrough) {
+            client.early = early;
+            return Ok(Opened::Stream(Box::new(start.io), client));
+        }
+        let (stream, _) = terminate(worker, listener.options_of(role), start, name).await?;
+        return Ok(Opened::Stream(Box::new(stream), client));
+    }
+    let selected = listener.of_host(host);
+    if selected.is_none() && listener.has_streams {
+        return Err(unrecognized(start.io).await);
+    }
     // If no listener accepts the name, requests can only get 421 or 404, so any listener's settings
     // will do.
-    let Some(tls) = selected.unwrap_or(&listener.options).tls.as_ref() else {
+    let (stream, is_verified) =
+        terminate(worker, selected.unwrap_or(&listener.options), start, name).await?;
+    let mut secured = negotiated(
+        stream.get_ref().1,
+        selected.map(|options| options.name.clone()),
+    );
+    secured.client.take_if(|_| !is_verified);
+    Ok(Opened::Https(Box::new(stream), secured))
+}
+
+/// Returns the client's application protocol, if it offers exactly one.
+fn only_protocol(start: &StartHandshake<TcpStream>) -> Option<&[u8]> {
+    let mut protocols = start.accepted.client_hello().alpn()?;
+    protocols.next().filter(|_| protocols.next().is_none())
+}
+
+async fn unrecognized(mut stream: TcpStream) -> Failed {
+    // The connection closes whether or not the alert is delivered.
+    let _ = stream.write_all(&UNRECOGNIZED_NAME).await;
+    (Failure::NoCertificate, Some(stream))
+}
+
+/// Runs the handshake with a listener's settings. Also returns false if the client's certificate is invalid.
+async fn terminate(
+    worker: &Worker,
+    options: &ListenerOptions,
+    start: StartHandshake<TcpStream>,
+    name: Option<String>,
+) -> Result<(TlsStream<TcpStream>, bool), Failed> {
+    let Some(tls) = &options.tls else {
         return Err((Failure::NotTls, Some(start.io)));
     };
+    let role = tls.role();
     let has_certificate = |table: &Snapshot, host: Option<&str>| {
-        table.certificate_for(host).is_some()
+        table.certificate_among(&role.certificates, host).is_some()
             || host.is_some_and(|it| table.awaits_http_challenge(it))
     };
     if !has_certificate(&worker.live.load(), name.as_deref()) {
         if let Some(host) = name
             && let Some(count) = UNKNOWN_NAMES.note(host.clone(), Instant::now())
         {
-            let listener = &listener.options.name;
+            let listener = &options.name;
             tracing::warn!(
                 listener,
                 host,
@@ -190,29 +251,39 @@ async fn run_handshake(
                 "a TLS handshake failed, because no certificate covers the host"
             );
         }
-        // The connection closes whether or not the alert is delivered.
-        let _ = start.io.write_all(&UNRECOGNIZED_NAME).await;
-        return Err((Failure::NoCertificate, Some(start.io)));
+        return Err(unrecognized(start.io).await);
     }
-    let handshake = start.into_stream(tls.config()).into_fallible().await;
+    let mut config = tls.config();
+    // The gateway cannot know which of several protocols a backend speaks. Some clients, such as
+    // those of PostgreSQL, require their only one.
+    if let Some(protocol) =
+        only_protocol(&start).filter(|it| role.stream.is_some() && *it != ALPN_ACME)
+    {
+        Arc::make_mut(&mut config).alpn_protocols = vec![protocol.to_vec()];
+    }
+    let handshake = start.into_stream(config).into_fallible().await;
     let mut stream = handshake.map_err(|(error, stream)| (Failure::of(error), Some(stream)))?;
     let is_resumed = stream.get_ref().1.handshake_kind() == Some(HandshakeKind::Resumed);
-    if is_resumed && let Err(error) = tls.verify_again(stream.get_ref().1.peer_certificates()) {
+    let verified = match is_resumed || role.admits_unverified {
+        true => tls.verify_again(stream.get_ref().1.peer_certificates()),
+        false => Ok(()),
+    };
+    let is_verified = verified.is_ok();
+    if !role.admits_unverified
+        && let Err(error) = verified
+    {
         // The handshake is already complete, so reject the client by closing the session before any
         // request is read.
         let _ = stream.shutdown().await;
         return Err((Failure::Refused(error), Some(stream.into_inner().0)));
     }
+    let kind = if is_resumed { "resumed" } else { "full" };
     worker
         .metrics
         .tls_handshakes
-        .with_label_values(&[if is_resumed { "resumed" } else { "full" }])
+        .with_label_values(&[kind])
         .inc();
-    let secured = negotiated(
-        stream.get_ref().1,
-        selected.map(|options| options.name.clone()),
-    );
-    Ok(Some((stream, secured)))
+    Ok((stream, is_verified))
 }
 
 /// Returns the first byte without consuming it.

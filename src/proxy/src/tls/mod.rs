@@ -21,7 +21,9 @@
 //! no longer in demand.
 
 mod client;
+mod fallback;
 mod handshake;
+mod hello;
 mod settings;
 
 use http::HeaderValue;

@@ -16,8 +16,10 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{RootCertStore, ServerConfig, SupportedCipherSuite, SupportedProtocolVersion};
 use thiserror::Error;
 
+use super::fallback::AnyChain;
 use crate::config::{ClientAuth, ListenerTlsConfig, TlsVersion};
 use crate::model::pem::{self, PemError};
+use crate::model::spec::ListenerRole;
 use crate::table::Live;
 use raftgate_base::tls::acme::placeholder;
 
@@ -117,6 +119,7 @@ struct Origin {
     http2: bool,
     /// The certificates that were read from the client CA file.
     authorities: Vec<CertificateDer<'static>>,
+    role: ListenerRole,
 }
 
 /// Compares the settings and the loaded CAs. Session ticket keys are ignored.
@@ -144,6 +147,16 @@ impl Tls {
     /// Returns an error if the cipher suites are unknown or unusable, or the client CA file is
     /// unreadable or invalid.
     pub fn new(config: &ListenerTlsConfig, http2: bool) -> Result<Tls, TlsError> {
+        Tls::with_role(config, http2, &ListenerRole::default())
+    }
+
+    /// Works like [`Tls::new`], with the certificates and clients of `role`.
+    #[doc(hidden)]
+    pub fn with_role(
+        config: &ListenerTlsConfig,
+        http2: bool,
+        role: &ListenerRole,
+    ) -> Result<Tls, TlsError> {
         let mut provider = crypto::aws_lc_rs::default_provider();
         if !config.cipher_suites.is_empty() {
             provider.cipher_suites = config
@@ -162,10 +175,11 @@ impl Tls {
         // With this provider, the only possible error is that no suite matches the versions.
         let builder = builder.map_err(|_| TlsError::NoSuite(min_version))?;
         let mut authorities = Vec::new();
-        let clients = match &config.client_ca {
+        let of_resource = role.client_ca.as_ref().map(|_| Path::new("`tls.clientCA`"));
+        let clients = match config.client_ca.as_deref().or(of_resource) {
             None => None,
             Some(path) => {
-                authorities = read(path)?;
+                authorities = read(path, role.client_ca.as_deref())?;
                 Some(Clients {
                     verifier: verifier(&provider, path, &authorities, config.client_auth)?,
                     is_required: config.client_auth == ClientAuth::Require,
@@ -174,11 +188,15 @@ impl Tls {
         };
         let builder = match &clients {
             None => builder.with_no_client_auth(),
+            Some(clients) if role.admits_unverified => {
+                builder.with_client_cert_verifier(Arc::new(AnyChain(Arc::clone(&clients.verifier))))
+            }
             Some(clients) => builder.with_client_cert_verifier(Arc::clone(&clients.verifier)),
         };
         let mut server_config =
             builder.with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
         server_config.alpn_protocols = match http2 {
+            _ if role.stream.is_some() => Vec::new(),
             true => vec![ALPN_HTTP2.to_vec(), ALPN_HTTP1.to_vec()],
             false => vec![ALPN_HTTP1.to_vec()],
         };
@@ -195,6 +213,7 @@ impl Tls {
             config: config.clone(),
             http2,
             authorities,
+            role: role.clone(),
         });
         Ok(Tls {
             config: Arc::new(server_config),
@@ -207,7 +226,8 @@ impl Tls {
     /// no certificate.
     pub(crate) fn with_certificates_of(self, live: &Arc<Live>) -> Tls {
         let mut config = Arc::unwrap_or_clone(self.config);
-        config.cert_resolver = Arc::new(LiveCertificates(Arc::clone(live)));
+        config.cert_resolver =
+            Arc::new(LiveCertificates(Arc::clone(live), Arc::clone(&self.origin)));
         Tls {
             config: Arc::new(config),
             ..self
@@ -219,8 +239,13 @@ impl Tls {
         Arc::clone(&self.config)
     }
 
-    /// Re-verifies the client certificate of a resumed session, because the certificate may have
-    /// expired.
+    /// Returns the listener's certificates and clients.
+    pub(super) fn role(&self) -> &ListenerRole {
+        &self.origin.role
+    }
+
+    /// Verifies a client certificate after the handshake. That of a resumed session may have
+    /// expired, and with `InsecureFallback` none has been verified.
     ///
     /// # Errors
     ///
@@ -264,8 +289,10 @@ fn iana_name(suite: &SupportedCipherSuite) -> String {
         .map_or_else(|| name.to_owned(), |rest| format!("TLS_{rest}"))
 }
 
-fn read(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let text = fs::read(path).map_err(|source| TlsError::ClientCa {
+/// Reads the CAs from `text`, or else from the file.
+fn read(path: &Path, text: Option<&str>) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let text = text.map_or_else(|| fs::read(path), |text| Ok(text.into()));
+    let text = text.map_err(|source| TlsError::ClientCa {
         path: path.to_owned(),
         source,
     })?;
@@ -310,7 +337,7 @@ fn verifier(
 }
 
 /// A certificate resolver that uses the live table.
-struct LiveCertificates(Arc<Live>);
+struct LiveCertificates(Arc<Live>, Arc<Origin>);
 
 impl fmt::Debug for LiveCertificates {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -323,7 +350,7 @@ impl ResolvesServerCert for LiveCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let snapshot = self.0.load();
         let host = hello.server_name();
-        match snapshot.certificate_for(host) {
+        match snapshot.certificate_among(&self.1.role.certificates, host) {
             Some(certificate) => Some(Arc::clone(&certificate.key)),
             // A CDN may forward the CA's request over TLS.
             None => placeholder(host.filter(|host| snapshot.awaits_http_challenge(host))?),
@@ -354,5 +381,12 @@ mod tests {
             ..ListenerTlsConfig::default()
         };
         assert_eq!(Tls::new(&config, true).unwrap().origin.authorities.len(), 2);
+    }
+
+    #[test]
+    fn the_kind_lists_all_cipher_suites() {
+        let provider = crypto::aws_lc_rs::default_provider();
+        let names: Vec<String> = provider.cipher_suites.iter().map(iana_name).collect();
+        assert_eq!(names, crate::model::spec::CIPHER_SUITES);
     }
 }

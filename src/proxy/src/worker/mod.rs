@@ -25,7 +25,7 @@ use super::listener::slot::ListenerSlot;
 use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::Checks;
-use crate::table::Live;
+use crate::table::{Live, OpenListener};
 use crate::upstream::balance::Points;
 use crate::upstream::{EndpointRegistry, TlsClients, Upstreams};
 
@@ -71,7 +71,11 @@ pub(super) enum Command {
     Listen(Box<(Listener, std::net::TcpListener)>),
     /// Replace the listeners on an address for new connections. The first listener provides the
     /// connection-level options.
-    Set(SocketAddr, Box<(ListenerOptions, Vec<ListenerOptions>)>),
+    Set(
+        SocketAddr,
+        Box<(ListenerOptions, Vec<ListenerOptions>)>,
+        Arc<[OpenListener]>,
+    ),
     /// Stop accepting on the address, and drain its connections. The sender is dropped once the
     /// socket is closed.
     Close(SocketAddr, oneshot::Sender<()>),
@@ -264,7 +268,7 @@ impl Worker {
             }
             connection.leave();
             // If only the options changed, requests in flight have no drain deadline.
-            let Some(since) = listener.drained_since().or(draining_since) else {
+            let Some(since) = connection.drained_since().or(draining_since) else {
                 continue;
             };
             let drained_for = now.saturating_duration_since(since);
@@ -372,9 +376,9 @@ impl ListenerSlots {
     fn follow(&mut self, command: Command) {
         match command {
             Command::Listen(new) => self.listen(new.0, new.1),
-            Command::Set(address, new) => {
+            Command::Set(address, new, roles) => {
                 if let Some(slot) = self.all.get(&address) {
-                    slot.set(new.0, new.1);
+                    slot.set(new.0, new.1, &roles);
                 }
             }
             Command::Close(address, closed) => {

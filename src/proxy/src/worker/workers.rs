@@ -13,7 +13,7 @@ use crate::limits::Limits;
 use crate::listener::{BindError, BoundListener, ListenerOptions};
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::{Checks, IssuerKeys};
-use crate::table::Live;
+use crate::table::{Live, OpenListener};
 use crate::upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
 
 /// The options for starting a proxy.
@@ -154,6 +154,18 @@ impl ProxyHandle {
         options: &ListenerOptions,
         sharing: &[ListenerOptions],
     ) {
+        self.set_with_roles(address, options, sharing, &Arc::default());
+    }
+
+    /// Works like [`ProxyHandle::set`], with the roles of [`BoundListener::set_roles`].
+    #[doc(hidden)]
+    pub fn set_with_roles(
+        &mut self,
+        address: SocketAddr,
+        options: &ListenerOptions,
+        sharing: &[ListenerOptions],
+        roles: &Arc<[OpenListener]>,
+    ) {
         self.drain_timeout = self.drain_timeout.max(options.drain_timeout);
         for worker in self.workers.iter() {
             let with_certificates =
@@ -162,6 +174,7 @@ impl ProxyHandle {
             let _ = worker.send(Command::Set(
                 address,
                 Box::new((with_certificates(options), sharing)),
+                Arc::clone(roles),
             ));
         }
     }

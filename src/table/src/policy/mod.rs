@@ -25,6 +25,7 @@
 
 mod authentication;
 mod client;
+mod connections;
 mod credentials;
 mod explanation;
 mod guesses;
@@ -44,6 +45,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
 use self::authentication::{authenticate, query_credentials};
 pub use self::client::{ClientCertificate, client_address};
+pub use self::connections::{Closed, Connection, section_for_requests};
 pub use self::credentials::{cookie_value, cookie_values, parameter_value};
 pub use self::explanation::explain_with;
 pub use self::explanation::{Step, explain};

@@ -144,7 +144,7 @@ pub(super) fn best_at<'a>(
     best.map(|(_, certificate)| certificate)
 }
 
-fn now() -> Timestamp {
+pub(super) fn now() -> Timestamp {
     Timestamp::of(SystemTime::now())
 }
 

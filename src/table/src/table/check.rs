@@ -90,6 +90,14 @@ impl Snapshot {
                 Some(_) => Err("the service differs from its resource"),
                 None => Err("the service is missing"),
             },
+            Compiled::Listener(listener) => match self.listeners.get(&resource.key.name) {
+                Some(present) if *present == listener => Ok(()),
+                _ => Err("the listener is missing or differs from its resource"),
+            },
+            Compiled::Stream(route) => match self.streams.all.get(&resource.key) {
+                Some(present) if *present == route => Ok(()),
+                _ => Err("the route is missing or differs from its resource"),
+            },
             Compiled::Route(route) => match self.routes.get(&resource.key) {
                 Some(present) if *present == route => self.check_index(&route),
                 Some(_) => Err("the route differs from its resource"),

@@ -25,13 +25,14 @@ use super::index::key::ANY_HOST;
 use super::index::rule::{
     CompiledRoute, CompiledRule, Scope, Service, ServiceId, Unusual, UsualCounter,
 };
+use super::listeners::ListenerResource;
 use super::policies::Policy;
 use crate::model::kinds::SettingsReader;
 use crate::model::spec::{
-    Document, FieldError, Filter, HeaderModifier, MostlyOne, PathMatch, PathMatchType,
+    Document, FieldError, Filter, HeaderModifier, MostlyOne, Parsed, PathMatch, PathMatchType,
     PolicyModifiers, PolicyRef, RouteMatch, RouteSettings, Rule, ServiceOptions, parse_consumer,
-    parse_discovery, parse_issuer_settings, parse_policy_settings, parse_route,
-    parse_service_settings,
+    parse_discovery, parse_issuer_settings, parse_listener, parse_policy_settings, parse_route,
+    parse_service_settings, parse_stream_route,
 };
 use crate::model::{Kind, Name, Resource};
 use crate::secrets::Keyring;
@@ -48,6 +49,8 @@ pub(super) enum Compiled {
     Discovery,
     Policy(Arc<Policy>, Option<Arc<PolicyModifiers>>),
     Consumer(Arc<Consumer>),
+    Listener(Arc<ListenerResource>),
+    Stream(Arc<CompiledRoute>),
     Nothing,
 }
 
@@ -105,7 +108,9 @@ pub(super) fn run_in_parallel<A, B: Send>(
 
 /// Compiles a resource, using `keyring` to decrypt its secrets.
 pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
-    if let Kind::Unknown(code) = resource.key.kind {
+    if let Kind::Unknown(code) = resource.key.kind
+        && !Kind::ALL.contains(&resource.key.kind)
+    {
         return (
             Compiled::Nothing,
             Some(format!("kind {code} is not known to this version").into()),
@@ -183,6 +188,26 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                     None,
                 )
             }
+            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+        },
+        Kind::LISTENER => match parse_listener(&document) {
+            Ok(Parsed { spec, .. }) => {
+                let created_revision = resource.created_revision;
+                (
+                    Compiled::Listener(Arc::new(ListenerResource {
+                        created_revision,
+                        spec,
+                    })),
+                    None,
+                )
+            }
+            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+        },
+        kind if kind.is_stream_route() => match parse_stream_route(kind, &(&document).into()) {
+            Ok(parsed) => (
+                Compiled::Stream(Arc::new(compile_route(resource, parsed.spec.into()))),
+                None,
+            ),
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
         kind => (

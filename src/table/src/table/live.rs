@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
+use super::listeners::NodeListeners;
 use super::snapshot::Snapshot;
 use crate::config::LocalConfig;
 use crate::model::{Endpoints, Published, Revision, State};
@@ -41,6 +42,7 @@ pub struct Live {
     /// The endpoints that this node discovered itself. If set, they replace the replicated ones.
     local_endpoints: watch::Sender<Option<Endpoints>>,
     local_config: ArcSwap<LocalConfig>,
+    listeners: watch::Sender<(Option<Revision>, Arc<NodeListeners>)>,
 }
 
 impl Live {
@@ -62,6 +64,7 @@ impl Live {
             diverged: Mutex::default(),
             local_endpoints: watch::Sender::new(None),
             local_config: ArcSwap::default(),
+            listeners: watch::Sender::default(),
         }
     }
 
@@ -80,6 +83,13 @@ impl Live {
     #[doc(hidden)]
     pub fn set_local_config(&self, config: LocalConfig) {
         self.local_config.store(Arc::new(config));
+    }
+
+    /// Returns the channel for this node's listeners, and the revision that they follow. That is
+    /// `None` until the proxy runs.
+    #[doc(hidden)]
+    pub fn listeners(&self) -> &watch::Sender<(Option<Revision>, Arc<NodeListeners>)> {
+        &self.listeners
     }
 
     /// Returns the keyring that the tables use to decrypt secrets.

@@ -40,6 +40,7 @@
 //! | `guards`, `bypass` | refuses other spellings of a guarded path |
 //! | `slashes` | refuses a `%2F` that a backend could read as another route's path |
 //! | `services` | has the later settings of services, and follows their fallbacks |
+//! | `listeners`, `streams` | has the `Listener` resources; finds the TCP or TLS route of a connection |
 //! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |
 //!
@@ -62,6 +63,7 @@ mod generated;
 mod guards;
 mod identity_templates;
 mod index;
+mod listeners;
 mod live;
 mod monitored;
 mod policies;
@@ -71,6 +73,7 @@ pub mod rewrite;
 mod services;
 mod slashes;
 mod snapshot;
+mod streams;
 mod teams;
 
 #[cfg(test)]
@@ -87,6 +90,9 @@ pub use certificate::Certificate;
 pub use consumers::{Consumer, Consumers, Credential, credentials};
 pub use endpoints::{has_instances, instances_of, missing_instances, registrations_of};
 pub use explain::{CANDIDATES_MAX, CLOSEST_MAX, CandidateReport, Explanation, PassedOver};
+pub use listeners::{
+    ListenerFailure, ListenerResource, ListenerResources, NodeListeners, OpenListener,
+};
 pub use live::{Live, PUBLICATIONS_MAX, Publication};
 pub use monitored::MonitoredServices;
 pub use policies::{AttachedPolicy, Attachment, Policy};

@@ -11,6 +11,7 @@ use imbl::OrdMap;
 
 use super::identity_templates::identity_headers;
 use super::index::rule::{CompiledRule, Service};
+use super::listeners::unmarked;
 use super::request::Matched;
 use super::snapshot::Snapshot;
 use crate::model::spec::{Filter, KeySource, PolicyModifiers, PolicyRef, PolicySpec, Secret};
@@ -335,7 +336,7 @@ impl Snapshot {
         listener: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Policy>> {
         let policies = self.policies.of_listeners.values();
-        policies.filter(move |policy| policy.spec.holds_for_listener(listener))
+        policies.filter(move |policy| policy.spec.holds_for_listener(unmarked(listener)))
     }
 
     /// Returns the distinct policies of a rule for one listener and service.

@@ -82,6 +82,19 @@ impl Snapshot {
         guest.map(|team| &team.name)
     }
 
+    /// Returns the account of a team that can write `route`, but may not use `listener`.
+    #[doc(hidden)]
+    pub fn team_without(&self, listener: &str, route: &Name) -> Option<&Name> {
+        let mut owners = self
+            .teams
+            .all
+            .iter()
+            .filter(|it| it.is_editor && it.scope.owns(route.as_str()));
+        owners
+            .find(|it| it.scope.check_listener(listener).is_err())
+            .map(|it| &it.name)
+    }
+
     /// Returns the version of the accounts from which this snapshot was built.
     #[doc(hidden)]
     pub fn access_version(&self) -> u64 {

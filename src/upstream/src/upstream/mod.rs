@@ -48,6 +48,7 @@ pub use self::body::replay::{Keep, Replay};
 pub use self::endpoint::connection::Connection;
 pub use self::endpoint::response_body::UpstreamBody;
 pub use self::endpoint::socket::MissingSocket;
+pub use self::endpoint::stream::proxy_header;
 pub use self::endpoint::{Endpoint, Reuse};
 pub use self::monitor::health::{Exclusion, ExclusionReport};
 pub use body::{BodyError, BodyProgress, BodyState, RequestBody, Stream};

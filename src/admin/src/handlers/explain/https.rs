@@ -5,19 +5,25 @@ use itertools::Itertools as _;
 use super::Question;
 use crate::api;
 use crate::handlers::certificates::{expiry, validity};
+use crate::model::hostname::wildcard_of;
 use crate::model::redirect::{ClientOrigin, HttpsRedirect};
 use crate::model::secret_text::HIDDEN;
 use crate::model::spec::Filter;
 use crate::policy::parameter_value;
-use crate::table::{Matched, Snapshot};
+use crate::table::{Matched, OpenListener, Snapshot};
 
 /// Describes the certificate that an HTTPS listener presents.
-pub(super) fn handshake(snapshot: &Snapshot, question: &Question) -> api::Handshake {
-    let covering = snapshot.certificate_covering(&question.host);
-    let certificate = covering.or_else(|| snapshot.certificate_for(None));
+pub(super) fn handshake(
+    snapshot: &Snapshot,
+    listener: &OpenListener,
+    host: &str,
+) -> api::Handshake {
+    let certificate = snapshot.certificate_among(&listener.role.certificates, Some(host));
+    let wildcard = wildcard_of(host);
+    let mut hosts = certificate.iter().flat_map(|it| &it.hosts);
     api::Handshake {
-        certificate: certificate.map(|it| snapshot.name_of(it, &question.host).to_string()),
-        covers_host: covering.is_some(),
+        certificate: certificate.map(|it| snapshot.name_of(it, host).to_string()),
+        covers_host: hosts.any(|it| it == host || Some(it) == wildcard.as_ref()),
         state: certificate.map(|it| validity(it).to_owned()),
         expires_at: certificate.map(|it| expiry(it)),
     }

@@ -7,6 +7,7 @@
 
 mod censor;
 mod https;
+mod stream;
 
 use std::borrow::Cow;
 use std::net::{IpAddr, Ipv4Addr};
@@ -23,8 +24,8 @@ use crate::Shared;
 use crate::access::Principal;
 use crate::api::openapi::Right;
 use crate::api::{self, field_names};
-use crate::cluster::Listener;
 use crate::config::LocalConfig;
+use crate::listeners::Listener;
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{
     EscapedSlashes, PRESERVED_DOTS, PathError, SlashRefusal, check_slashes, escaped_for_clients,
@@ -38,11 +39,17 @@ use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, sorted, system_time};
-use crate::table::{Attachment, CandidateReport, Matched, RequestView, Snapshot, is_grpc};
+use crate::table::{
+    AttachedPolicy, Attachment, CandidateReport, Matched, OpenListener, RequestView, Service,
+    Snapshot, is_grpc,
+};
 use crate::write::content::{Fields, at, type_of};
 
 /// The client address to assume if `sourceAddress` is absent.
 const SOURCE_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+const PASSED_ON: &str =
+    "a TLS listener takes the new connections for this host; try the URL with tls://";
 
 /// `POST /v1/explain`
 pub(crate) async fn post(
@@ -53,6 +60,13 @@ pub(crate) async fn post(
     let (parts, body) = request.into_parts();
     let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
     let (question, _share) = received.json().await?;
+    if stream::is_asked(&question) {
+        let mut report = stream::explain(&shared, &call.principal, &question).await?;
+        if let Some(scope) = &call.principal.scope {
+            censor::censor(&mut report, &call.principal, scope);
+        }
+        return Ok(json_at(StatusCode::OK, report.revision, &report));
+    }
     let question = Question::read(
         &question,
         &shared.admin.listeners(),
@@ -64,7 +78,16 @@ pub(crate) async fn post(
     }
     let snapshot = snapshot_at(&shared, question.revision).await?;
     let view = question.view();
-    let refusal = question.refusal();
+    let node = shared.admin.node_listeners();
+    let sharing = node
+        .open
+        .iter()
+        .filter(|it| it.address == question.listener.address && it.address.port() != 0);
+    let sharing: Vec<_> = sharing.cloned().collect();
+    let is_passed_on = snapshot.stream_listener(&sharing, &question.host).is_some();
+    let refusal = is_passed_on
+        .then_some((StatusCode::MISDIRECTED_REQUEST, PASSED_ON))
+        .or(question.refusal());
     let mut explanation = snapshot.explain(&view);
     let redirect = https::listener_redirect(&snapshot, &question).filter(|_| refusal.is_none());
     if refusal.is_some() || redirect.is_some() {
@@ -88,7 +111,7 @@ pub(crate) async fn post(
     let mut report = api::Explanation {
         revision: explanation.revision,
         request: api::ExplainedRequest {
-            listener: view.listener.to_owned(),
+            listener: question.listener.name().to_owned(),
             host: view.host.to_owned(),
             path: view.path.to_owned(),
             method: view.method.to_string(),
@@ -102,7 +125,8 @@ pub(crate) async fn post(
         preflight: is_preflight,
         tls: question
             .is_secured
-            .then(|| https::handshake(&snapshot, &question)),
+            .then(|| https::handshake(&snapshot, &question.listener, &question.host))
+            .filter(|_| !is_passed_on),
         redirect,
         refused: refusal.map(|(status, detail)| api::Refusal {
             status: status.as_u16(),
@@ -233,7 +257,7 @@ async fn policies(
             .into_iter()
             .flat_map(|it| snapshot.with_fallbacks(it)),
     );
-    let chain = snapshot.policy_chain_through(&matched.rule, &question.listener, &passed);
+    let chain = snapshot.policy_chain_through(&matched.rule, question.listener.name(), &passed);
     let policy_request = policy::Question {
         method: &question.method,
         headers: &question.headers,
@@ -246,6 +270,16 @@ async fn policies(
     };
     let may_test = client.scope.is_none() && Right::Write.roles().contains(&client.role);
     let steps = policy::explain_with(&chain, &policy_request, &shared.checks, may_test).await;
+    policy_steps(steps, &chain, &passed, question.listener.name())
+}
+
+/// Describes the steps of the policies in `chain`, which belong to these services and this listener.
+fn policy_steps(
+    steps: Vec<policy::Step>,
+    chain: &[AttachedPolicy],
+    passed: &[&Service],
+    listener: &str,
+) -> Vec<api::PolicyStep> {
     let steps = steps.into_iter().filter_map(|step| {
         let attached = chain.get(step.policy)?;
         let from = match attached.from {
@@ -262,7 +296,7 @@ async fn policies(
                 };
                 format!("service {}{condition}", passed[index].id.name)
             }
-            Attachment::Listener => format!("listener {}", question.listener),
+            Attachment::Listener => format!("listener {listener}"),
         };
         Some(api::PolicyStep {
             policy: attached.name.to_string(),
@@ -298,7 +332,10 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
         service: name.to_string(),
         exists: service.is_some(),
         endpoints,
-        protocol: service.map(|service| service.spec.protocol.as_str().to_owned()),
+        protocol: service.map(|service| match snapshot.service_options(name) {
+            Some(options) if options.is_tcp => "tcp".to_owned(),
+            _ => service.spec.protocol.as_str().to_owned(),
+        }),
         files: files(snapshot, name),
         client_certificate,
         breaker_open_until: open_until.map(system_time),
@@ -308,7 +345,7 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
 /// The request to explain.
 #[derive(Debug)]
 struct Question {
-    listener: String,
+    listener: OpenListener,
     /// Whether any listener on the address accepts the host.
     is_accepted: bool,
     is_secured: bool,
@@ -366,7 +403,7 @@ impl Question {
         {
             return Err(at(
                 "/url",
-                format!("the URL scheme must be http or https, not {scheme}"),
+                format!("the URL scheme must be http, https, tcp or tls, not {scheme}"),
             ));
         }
         let named = listener(fields, &uri, listeners)?;
@@ -387,7 +424,7 @@ impl Question {
             check_slashes(&path).map_err(|refusal| at("/url", refusal.detail()))?;
         }
         Ok(Question {
-            listener: listener.name.clone(),
+            listener: listener.open.clone(),
             is_accepted: taking.is_some(),
             is_secured: listener.tls,
             redirect_to_https: listener.redirect_to_https,
@@ -432,7 +469,7 @@ impl Question {
 
     fn view(&self) -> RequestView<'_> {
         RequestView {
-            listener: &self.listener,
+            listener: self.listener.in_requests(),
             host: &self.host,
             path: &self.path,
             query: self.query.as_deref(),
@@ -491,6 +528,14 @@ fn set_forwarding_headers(
         version: Version::HTTP_11,
     };
     client_info::set_forwarded(headers, &authority, true, sender);
+    if let Some(port) = listener
+        .open
+        .role
+        .port
+        .filter(|_| !(is_trusted && makes_claims))
+    {
+        headers.insert(client_info::X_FORWARDED_PORT, port.into());
+    }
     Ok(())
 }
 
@@ -510,7 +555,7 @@ fn listener<'a>(
     let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
     let at_port = listeners
         .iter()
-        .filter(|listener| listener.address.port() == port);
+        .filter(|listener| listener.open.port() == port || listener.address.port() == port);
     let found = match given {
         Some(name) => listeners.iter().find(|listener| listener.name == name),
         None => at_port

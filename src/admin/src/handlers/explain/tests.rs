@@ -6,14 +6,16 @@ use super::*;
 use crate::model::path::EscapedSlashes;
 
 fn read(body: Value) -> Result<Question, Vec<FieldError>> {
-    let listener = |name: &str, port: u16, hostname: Option<&str>| Listener {
-        name: name.to_owned(),
-        address: ([127, 0, 0, 1], port).into(),
-        hostname: hostname.map(str::to_owned),
-        tls: name == "inner",
-        redirect_to_https: None,
-        trusted_proxies: vec![([10, 0, 0, 0].into(), 8)],
-        escaped_slashes: EscapedSlashes::Refuse,
+    let listener = |name: &str, port: u16, hostname: Option<&str>| {
+        Listener::from(crate::Listener {
+            name: name.to_owned(),
+            address: ([127, 0, 0, 1], port).into(),
+            hostname: hostname.map(str::to_owned),
+            tls: name == "inner",
+            redirect_to_https: None,
+            trusted_proxies: vec![([10, 0, 0, 0].into(), 8)],
+            escaped_slashes: EscapedSlashes::Refuse,
+        })
     };
     let shared = [
         listener("wild", 3, Some("*.example.com")),
@@ -44,14 +46,14 @@ fn parses_a_request_like_the_proxy() {
         ("shop.example", "/b", Some("x=1"))
     );
     assert_eq!(
-        (question.listener.as_str(), question.method),
+        (question.listener.name(), question.method),
         ("public", Method::GET)
     );
     assert_eq!(question.headers.get_all("x-a").iter().count(), 2);
     let question = read(json!({"url": "/b", "headers": {"Host": "A:1"}, "listener": "inner"}))
         .expect("a question");
     assert_eq!(
-        (question.host.as_str(), question.listener.as_str()),
+        (question.host.as_str(), question.listener.name()),
         ("a", "inner")
     );
     for (host, sent) in [("h.example.", "H.example.:80"), ("[::1]", "[::1]:8080")] {
@@ -64,7 +66,7 @@ fn parses_a_request_like_the_proxy() {
         );
     }
     let question = read(json!({"url": "http://a:2/"})).expect("a question");
-    assert_eq!(question.listener, "inner", "the one at the port");
+    assert_eq!(question.listener.name(), "inner", "the one at the port");
     let question = read(json!({"url": "/<a>?query=up{job=\"a\"}"})).expect("a question");
     assert_eq!(
         (question.path.as_str(), question.query.as_deref()),
@@ -132,7 +134,7 @@ fn the_most_specific_listener_on_the_address_gets_the_request() {
         let question = read(json!({"url": format!("http://{host}/"), "listener": "wild"}))
             .expect("a question");
         assert_eq!(
-            (question.listener.as_str(), question.is_accepted),
+            (question.listener.name(), question.is_accepted),
             (listener, is_accepted),
             "{host}"
         );

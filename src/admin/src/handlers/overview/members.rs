@@ -43,6 +43,8 @@ pub(crate) enum Query {
     /// Starts a tail if necessary, and requests its new entries and the number of skipped ones.
     PollTail(u64, TailFilter),
     EndTail(u64),
+    /// Requests the state of the `Listener` resources.
+    Ports,
 }
 
 impl Query {
@@ -61,6 +63,7 @@ impl Query {
                 text(&view.map_err(|problem| problem.detail().to_owned())?.1)
             }
             Query::Audit(limit) => text(&shared.audit.latest(limit)),
+            Query::Ports => text(&super::ports::of_this_node(shared)),
             Query::AuditGap => text(&shared.audit.gap()),
             Query::PollTail(id, filter) => {
                 let polled = metrics.tails.poll(id, filter, Instant::now());

@@ -8,6 +8,7 @@ pub(crate) mod audit;
 mod cluster_problems;
 mod local_problems;
 pub(crate) mod members;
+pub(crate) mod ports;
 mod problems;
 pub(super) mod report;
 mod resource_problems;

@@ -24,6 +24,7 @@ pub(super) enum Rule {
     EndpointExcluded,
     BreakerOpen,
     ResourceNotServed,
+    ListenerFailed,
     RegistryFailing,
     CertificateExpiring,
     CertificateNotRenewed,

@@ -54,6 +54,7 @@ impl NodeReport {
             since: system_time(report.since),
         });
         let mut problems = node_problems(shared);
+        problems.extend(super::ports::problems(shared));
         problems.extend(serving_problems(shared, &table));
         problems.extend(
             super::local_problems::of(&shared.admin.live, &table)

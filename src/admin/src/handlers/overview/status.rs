@@ -40,7 +40,7 @@ impl CountCache {
             *cache = (state.revision(), HashMap::new());
         }
         let count = |kind| selection.resources_after(state, kind, None).count();
-        let count_all = || Kind::SERVED.map(|it| (it.to_string(), count(it))).into();
+        let count_all = || Kind::ALL.map(|it| (it.to_string(), count(it))).into();
         let entry = cache.1.entry(selection.to_string());
         entry.or_insert_with(count_all).clone()
     }

@@ -24,6 +24,7 @@ use super::warnings::certificates::{self, Outline};
 use super::warnings::limit_captures::LimitCaptures;
 use super::warnings::missing_backends::MissingBackends;
 use super::warnings::missing_ports::MissingPorts;
+use super::warnings::streams::Streams;
 use crate::model::schema::respell::respelled;
 use crate::model::schema::walk::{FoundReference, references, secrets};
 use crate::model::spec::{
@@ -61,6 +62,7 @@ pub(crate) struct Document {
     pub(super) limit_captures: LimitCaptures,
     pub(super) missing_backends: MissingBackends,
     pub(super) missing_ports: MissingPorts,
+    pub(super) streams: Streams,
     /// Whether the spec contained a plaintext secret.
     pub(super) had_plain_secret: bool,
 }
@@ -103,12 +105,26 @@ fn admit(
             document.route = Some(parsed.spec);
             parsed.warnings
         }
+        kind if kind.is_stream_route() => {
+            let parsed = spec::parse_stream_route(kind, &borrowed)?;
+            document.listeners.clone_from(&parsed.spec.listeners);
+            document.streams.add_route(key, parsed.spec);
+            parsed.warnings
+        }
+        Kind::LISTENER => {
+            let parsed = spec::parse_listener(spec)?;
+            document.streams.add_listener(&key.name, parsed.spec.role);
+            parsed.warnings
+        }
         Kind::Service => {
             let parsed = parse_service(spec)?;
             if let Some(bundle) = spec.pointer(CA_CERTIFICATES).and_then(Value::as_str) {
                 check_bundle(bundle).map_err(|message| vec![at(CA_CERTIFICATES, message)])?;
             }
             document.protocol = Some(parsed.spec.protocol);
+            document
+                .streams
+                .add_service(&key.name, &parsed.spec.policies);
             if let Some(discovery) = &parsed.spec.discovery {
                 document.missing_ports.add_service(key, pointer, discovery);
             }
@@ -149,6 +165,7 @@ fn admit(
             document
                 .missing_backends
                 .add_policy(&key.name, &parsed.spec);
+            document.streams.add_policy(&key.name, &parsed.spec);
             document.limit_captures.add_policy(&key.name, &parsed.spec);
             let listeners = parsed.spec.listeners.iter();
             let named = listeners.filter(|name| *name != ALL_LISTENERS);

@@ -10,8 +10,9 @@ use super::limit_captures::LimitCaptures;
 use super::missing_backends::MissingBackends;
 use super::missing_ports::MissingPorts;
 use super::references::References;
+use super::streams::Streams;
 use super::write_warnings::unreached;
-use crate::cluster::Listener;
+use crate::listeners::Listener;
 use crate::model::limits::TRANSACTION_BYTES_MAX;
 use crate::model::spec::RouteSpec;
 use crate::model::{Name, ResourceKey, State};
@@ -47,6 +48,9 @@ pub(crate) struct Findings {
     pub(crate) limit_captures: LimitCaptures,
     pub(crate) missing_backends: MissingBackends,
     missing_ports: MissingPorts,
+    pub(crate) streams: Streams,
+    /// The routes that name listeners, and the TLS routes, however many there are.
+    claims: Vec<RouteOutline>,
     /// Whether any document contained a plaintext secret.
     pub(crate) had_plain_secret: bool,
 }
@@ -76,6 +80,21 @@ impl Findings {
         self.bindings.extend(
             listeners.map(|listener| (format!("{key}: {pointer}/listeners"), listener.clone())),
         );
+        if let Some(route) = document.streams.route().or(document.route.as_ref())
+            && (key.kind.is_stream_route() || !route.listeners.is_empty())
+        {
+            // Only a TLSRoute's hosts are checked, and a large upload must stay small.
+            let hostnames = route
+                .hostnames
+                .iter()
+                .filter(|_| key.kind.is_stream_route());
+            self.claims.push(RouteOutline {
+                key: key.clone(),
+                hostnames: hostnames.cloned().collect(),
+                listeners: route.listeners.clone(),
+            });
+        }
+        self.streams.append(document.streams);
         if let Some(route) = document.route {
             self.outline(RouteOutline {
                 key: key.clone(),
@@ -119,6 +138,15 @@ impl Findings {
     /// Returns the route outlines, or none if there are too many.
     pub(crate) fn outlines(&self) -> &[RouteOutline] {
         if self.is_large() { &[] } else { &self.outlines }
+    }
+
+    pub(crate) fn claims(&self) -> impl Iterator<Item = &RouteOutline> {
+        self.claims.iter()
+    }
+
+    /// Keeps the listeners that `exist` from being reported as missing.
+    pub(crate) fn forget_bindings(&mut self, exist: impl Fn(&str) -> bool) {
+        self.bindings.retain(|(_, name)| !exist(name));
     }
 
     /// Returns true if there are more routes than [`OUTLINES_MAX`].
@@ -187,7 +215,7 @@ impl Findings {
     }
 
     fn unbound(&self, listeners: &[Listener]) -> impl Iterator<Item = String> {
-        self.bindings.iter().filter(|(_, name)| !has_listener(name, listeners)).map(|(place, name)| {
+        self.bindings.iter().filter(|(_, name)| !has_listener(name, listeners) && !self.streams.has_listener(name)).map(|(place, name)| {
             format!("{place}: listener {name:?} does not exist on this node; the route is served on \
                  that listener only by nodes that have it")
         })

@@ -4,7 +4,7 @@
 use http::{HeaderMap, Method};
 
 use super::findings::Findings;
-use crate::cluster::Listener;
+use crate::listeners::Listener;
 use crate::model::spec::{Filter, PathMatchType, RedirectScheme, RouteSpec, Rule};
 use crate::model::{ResourceKey, hostname};
 use crate::table::{RequestView, Snapshot};
@@ -13,7 +13,7 @@ use crate::table::{RequestView, Snapshot};
 const OTHER_HOST: &str = "invalid";
 
 fn is_bound(listeners: &[String], listener: &Listener) -> bool {
-    listeners.is_empty() || listeners.contains(&listener.name)
+    listener.open.serves(listeners)
 }
 
 impl Findings {
@@ -27,7 +27,7 @@ impl Findings {
         let empty = Snapshot::empty();
         let table = if keeps_table { table } else { &empty };
         let mut warnings = self.without_certificate(table, listeners);
-        if listeners.iter().all(|listener| !listener.tls) {
+        if listeners.iter().all(|listener| !listener.tls) && !self.streams.has_listeners() {
             let of_routes = self
                 .certificates
                 .issuers
@@ -48,8 +48,19 @@ impl Findings {
     }
 
     fn without_certificate(&self, table: &Snapshot, listeners: &[Listener]) -> Vec<String> {
-        let lacks =
-            |host: &str| !table.provides_certificate(host) && !self.certificates.may_cover(host);
+        let lacks = |listener: &Listener, host: &String| {
+            let names = &listener.open.role.certificates;
+            let patterns = [Some(host.clone()), hostname::wildcard_of(host)];
+            let mut listing = patterns
+                .iter()
+                .flatten()
+                .flat_map(|it| table.resources_listing(it));
+            let is_provided = match names.is_empty() {
+                true => table.provides_certificate(host),
+                false => listing.any(|it| names.contains(it)),
+            };
+            !is_provided && !self.certificates.may_cover(host)
+        };
         let warnings = self.outlines().iter().filter_map(|route| {
             let mut secured = listeners
                 .iter()
@@ -65,8 +76,11 @@ impl Findings {
                     .hostnames
                     .iter()
                     .filter(accepts)
-                    .find(|host| lacks(host))?;
+                    .find(|host| lacks(listener, host))?;
                 let fix = match host.starts_with('*') {
+                    _ if !listener.open.role.certificates.is_empty() => {
+                        "add one to its `certificateRefs`"
+                    }
                     true => "use an ACMEIssuer with `dns` or `raftgate certificate set`",
                     false => "run `raftgate certificate auto` or `set`",
                 };
@@ -135,7 +149,7 @@ fn is_catch_all(route: &RouteSpec) -> bool {
 
 fn stored_catch_all(table: &Snapshot, listener: &Listener) -> Option<ResourceKey> {
     let rule = table.rule_for(&RequestView {
-        listener: &listener.name,
+        listener: listener.open.in_requests(),
         host: OTHER_HOST,
         path: "/",
         query: None,

@@ -9,6 +9,7 @@ pub(crate) mod missing_backends;
 pub(crate) mod missing_ports;
 mod references;
 pub(crate) mod risks;
+pub(crate) mod streams;
 pub(crate) mod write_warnings;
 
 use crate::access::Principal;

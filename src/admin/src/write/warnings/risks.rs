@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::Warnings;
 use super::write_warnings::{dangling_warning, served_certificate};
-use crate::cluster::Listener;
+use crate::listeners::Listener;
 use crate::model::spec::{Chain, parse_certificate_resource};
 use crate::model::{Kind, Name, Operation, ResourceKey, State, Timestamp};
 use crate::protocol::render::time;

@@ -10,13 +10,14 @@ use tokio::time::Instant;
 use super::Warnings;
 use super::findings::Findings;
 use crate::Shared;
-use crate::cluster::Listener;
+use crate::listeners::Listener;
 use crate::model::{Kind, Name, Operation, ResourceKey, Revision, State, hostname};
 use crate::protocol::body::offload;
 use crate::protocol::call::{Call, wait_published};
 use crate::protocol::problem::Problem;
 use crate::table::acme::DEFAULT;
 use crate::table::{Others, References, RouteOutline, Snapshot};
+use crate::write::claims::Claims;
 use crate::write::content::{Content, gone};
 use crate::write::scoped::check_displaced;
 
@@ -170,14 +171,29 @@ pub(crate) async fn warnings(
         false => findings.outlines().len() * OUTLINE_BYTES + findings.route_bytes,
     };
     let scope = call.principal.scope.clone();
+    let node = shared.admin.node_listeners();
     offload(cost, move || {
         if let Some(scope) = &scope {
             let removed = rest.removed.as_deref().unwrap_or_default();
             check_displaced(scope, &table, findings.outlines(), removed)?;
+            let claims = Claims {
+                scope,
+                table: &table,
+                node: &node,
+            };
+            findings.claims().try_for_each(|it| claims.check(it))?;
         }
         let of_https = findings.of_https(&table, rest.removed.is_some(), &shared.admin.listeners());
         let mut collected = findings.of_routes(&table, rest.removed.as_deref());
         collected.extend(of_https);
+        collected.extend(findings.streams.warnings(&table, &node));
+        findings.forget_bindings(|name| {
+            table
+                .listener_resources()
+                .keys()
+                .any(|it| it.as_str() == name)
+                || node.open.iter().any(|it| it.name() == name)
+        });
         if !findings.certificates.is_empty() {
             collected.extend(
                 findings
@@ -301,9 +317,7 @@ fn only(warning: &str) -> Warnings {
 /// are bound to (`NoMatchingListenerHostname` in Gateway API).
 pub(crate) fn unreached(outlines: &[RouteOutline], listeners: &[Listener]) -> Warnings {
     let unreached = outlines.iter().filter(|outline| {
-        let is_bound = |listener: &&Listener| {
-            outline.listeners.is_empty() || outline.listeners.contains(&listener.name)
-        };
+        let is_bound = |listener: &&Listener| listener.open.serves(&outline.listeners);
         let mut bound = listeners.iter().filter(is_bound).peekable();
         bound.peek().is_some() && !bound.any(|listener| reaches(listener, &outline.hostnames))
     });

@@ -49,7 +49,7 @@ impl Schemas {
         // Each call that returns stored resources has one kind.
         components.remove("Resource");
         let page = components.remove("ResourceList").unwrap_or_default();
-        for kind in Kind::SERVED {
+        for kind in Kind::ALL {
             let mut page = page.clone();
             page["properties"]["items"]["items"] = reference(kind, "Resource");
             components.insert(format!("{kind}List"), page);
@@ -69,10 +69,10 @@ fn split_by_kind(name: &str, components: &mut Map<String, Value>) {
     let general = components.remove(name).unwrap_or_default();
     let mut union = json!({
         "description": general["description"],
-        "oneOf": Kind::SERVED.map(|kind| reference(kind, name)),
+        "oneOf": Kind::ALL.map(|kind| reference(kind, name)),
         "discriminator": {"propertyName": "kind"},
     });
-    for kind in Kind::SERVED {
+    for kind in Kind::ALL {
         let mut schema = general.clone();
         let properties = &mut schema["properties"];
         let mut spec = reference(kind, "Spec");

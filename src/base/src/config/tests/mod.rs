@@ -1,6 +1,7 @@
 //! Tests configuration inputs and the settings or errors that they produce.
 
 mod errors;
+mod listeners;
 mod mistakes;
 
 use std::collections::BTreeMap;

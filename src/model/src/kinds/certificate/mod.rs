@@ -30,7 +30,7 @@ pub(super) static KIND: KindInfo = KindInfo {
     doc: "A certificate chain and its private key. HTTPS listeners choose a certificate by server \
           name, and services can present one to their endpoints.",
     since: TLS_LEVEL,
-    if_deleted: Some("their requests get a 500 response"),
+    if_deleted: Some("their requests or handshakes fail"),
     is_delegable: false,
     columns: &[
         Column::new("HOSTNAMES", hostnames),

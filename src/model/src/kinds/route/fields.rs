@@ -11,7 +11,9 @@ use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
 use super::parse::rewrite::inserts_groups;
 use super::session;
 use crate::kinds::policy;
+use crate::limits::LISTENERS_LEVEL;
 use crate::limits::{APPLICATIONS_LEVEL, BACKEND_REDIRECT_LEVEL, EDGE_LEVEL, POLICY_LEVEL};
+use crate::schema::document::Document;
 use crate::schema::{Field, Reach, Type};
 use crate::{Kind, units};
 
@@ -73,6 +75,14 @@ pub(super) fn spec() -> Type {
 /// The description of the field `rules`.
 pub(crate) const RULES: &str = "The rules, of which there must be at least one.";
 
+/// Declares the field `listeners` of any kind of route.
+pub(crate) fn listeners(doc: &'static str) -> Field {
+    let is_long = |list: &Document<'_>| matches!(list, Document::Array(names) if names.len() > 32);
+    Field::new("listeners", Type::Name.list(1024), doc)
+        .reach(Reach::MatchedHost)
+        .since_if((is_long, "listeners"), LISTENERS_LEVEL)
+}
+
 /// Returns the type of a route spec with this field `rules`.
 pub(crate) fn route(rules: Field) -> Type {
     Type::object([
@@ -84,12 +94,7 @@ pub(crate) fn route(rules: Field) -> Type {
              hosts.",
         )
         .reach(Reach::MatchedHost),
-        Field::new(
-            "listeners",
-            Type::Name.list(32),
-            "The listeners that serve the route. Defaults to all listeners.",
-        )
-        .harmless(),
+        listeners("The listeners that serve the route. Defaults to all that have `routes: All`."),
         policy::fields::policies("The policies that apply to all rules of the route."),
         rules,
     ])

@@ -41,13 +41,15 @@ pub(super) static KIND: KindInfo = KindInfo {
     declaration: Declaration::new(fields::spec),
 };
 
+pub(super) const HOSTNAMES: Column = Column::new("HOSTNAMES", |spec| {
+    names(&spec["hostnames"], "").unwrap_or_else(|| "*".to_owned())
+});
+pub(super) const TARGETS: Column = Column::new("TARGETS", |spec| of_all_rules(spec, targets));
 pub(super) const COLUMNS: &[Column] = &[
-    Column::new("HOSTNAMES", |spec| {
-        names(&spec["hostnames"], "").unwrap_or_else(|| "*".to_owned())
-    }),
+    HOSTNAMES,
     Column::new("RULES", |spec| elements(&spec["rules"]).len().to_string()),
     Column::new("PATHS", |spec| of_all_rules(spec, paths)),
-    Column::new("TARGETS", |spec| of_all_rules(spec, targets)),
+    TARGETS,
 ];
 
 /// Parses a `Route` spec, or returns up to 64 errors.

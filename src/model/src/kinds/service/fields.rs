@@ -11,6 +11,7 @@ use super::{balancing, options};
 use crate::Kind;
 use crate::kinds::route::fields::{WEIGHT, header};
 use crate::kinds::{discovery, policy};
+use crate::limits::LISTENERS_LEVEL;
 use crate::limits::{
     APPLICATIONS_LEVEL, DEPLOY_OPTIONS_LEVEL, DISCOVERY_LEVEL, HEALTH_CHECK_LEVEL, OVERLOAD_LEVEL,
     TLS_LEVEL,
@@ -39,9 +40,13 @@ pub(crate) fn spec() -> Type {
         .harmless(),
         Field::new(
             "protocol",
-            Type::choice_since(protocols),
+            Type::choice_since(
+                protocols
+                    .into_iter()
+                    .chain([(options::TCP, LISTENERS_LEVEL)]),
+            ),
             "The protocol of the endpoints: `h2c` is HTTP/2 without TLS, `https` is HTTP/1.1 with \
-             TLS, and `h2` is HTTP/2 with TLS.",
+             TLS, `h2` is HTTP/2 with TLS, and `tcp` is only for TCP and TLS routes.",
         )
         .harmless()
         .or(Protocol::default().as_str()),
@@ -52,6 +57,7 @@ pub(crate) fn spec() -> Type {
         )
         .harmless()
         .since(TLS_LEVEL),
+        options::proxy_protocol_field(),
         options::host_header_field(),
         options::files_field(),
         Field::new(

@@ -1,18 +1,22 @@
-//! The settings of a service from feature level 21, which the released `ServiceSpec` lacks.
+//! The settings of a service from feature level 21 on, which the released `ServiceSpec` lacks.
 
 use serde_json::{Map, Value, json};
 
-use crate::limits::APPLICATIONS_LEVEL;
+use crate::limits::{APPLICATIONS_LEVEL, LISTENERS_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::document::Document;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
-use crate::spec::ServiceSpec;
+use crate::spec::{ServiceSpec, Variable};
 use crate::{Kind, Name};
 
 /// The longest path in a `sockaddr_un`.
 const SOCKET_BYTES_MAX: usize = 107;
 const HOST_HEADERS: [(&str, bool); 2] = [("Client", false), ("Endpoint", true)];
+const PROXY_VERSIONS: [(&str, ProxyVersion); 2] =
+    [("v1", ProxyVersion::V1), ("v2", ProxyVersion::V2)];
+/// The `protocol` of a service that receives whole connections.
+pub(super) const TCP: &str = "tcp";
 /// The fields that describe servers, which a service with `files` does not have.
 const OF_SERVERS: [&str; 10] = [
     "endpoints",
@@ -36,6 +40,19 @@ pub struct ServiceOptions {
     pub sends_endpoint_host: bool,
     /// Whether an endpoint is a Unix socket.
     pub has_sockets: bool,
+    /// Whether the service receives only whole connections.
+    pub is_tcp: bool,
+    /// The header with which each connection starts.
+    pub proxy_protocol: Option<ProxyVersion>,
+}
+
+/// A version of the PROXY protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProxyVersion {
+    /// The text format.
+    V1,
+    /// The binary format.
+    V2,
 }
 
 /// A directory on each node.
@@ -104,6 +121,16 @@ pub(crate) fn relative(text: &str) -> Result<String, &'static str> {
         true => Ok(path.to_owned()),
         false => Err("must be a path without `.`, `..`, `//` and backslashes"),
     }
+}
+
+pub(super) fn proxy_protocol_field() -> Field {
+    Field::new(
+        "proxyProtocol",
+        Type::choice(&PROXY_VERSIONS),
+        "For `tcp`. The PROXY header that reports the client's address to an endpoint.",
+    )
+    .harmless()
+    .since(LISTENERS_LEVEL)
 }
 
 pub(super) fn host_header_field() -> Field {
@@ -182,7 +209,29 @@ pub(crate) fn parse(
         files(&field.object(report)?, report)
     });
     let sends_endpoint_host = object.choice("hostHeader", &HOST_HEADERS, report);
+    let is_tcp = object.string("protocol", &mut Report::default()) == Some(TCP);
+    let proxy_protocol = object.optional("proxyProtocol", |it| it.choice(&PROXY_VERSIONS, report));
+    let (stray, problem) = match is_tcp {
+        true => ("hostHeader", "does not apply to `protocol` tcp"),
+        false => (
+            "proxyProtocol",
+            "needs `protocol: tcp`, because clients share HTTP connections",
+        ),
+    };
+    if let Some(field) = object.get(stray) {
+        field.fail(report, problem);
+    }
     let spec = spec?;
+    if is_tcp
+        && spec
+            .hash_on()
+            .is_some_and(|it| !matches!(it, Variable::Address | Variable::Host))
+    {
+        report.error(
+            "/loadBalancing",
+            "a connection can be hashed only by `address` or `host`",
+        );
+    }
     let has_sockets = spec
         .endpoints
         .iter()
@@ -203,6 +252,8 @@ pub(crate) fn parse(
         files: files?,
         sends_endpoint_host: sends_endpoint_host?,
         has_sockets,
+        is_tcp,
+        proxy_protocol: proxy_protocol?,
     })
 }
 

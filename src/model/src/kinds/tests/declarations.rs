@@ -11,7 +11,7 @@ use crate::spec::redact;
 #[test]
 fn kinds_have_distinct_codes_and_names() {
     let mut names = BTreeSet::new();
-    for kind in Kind::SERVED {
+    for kind in Kind::ALL {
         let info = kind.info();
         assert_eq!(Kind::from(u16::from(kind)), kind);
         for name in [&info.name, &info.plural].into_iter().chain(info.aliases) {
@@ -23,8 +23,8 @@ fn kinds_have_distinct_codes_and_names() {
 
 #[test]
 fn the_targets_of_references_describe_their_deletion() {
-    for kind in Kind::SERVED {
-        let is_target = Kind::SERVED
+    for kind in Kind::ALL {
+        let is_target = Kind::ALL
             .iter()
             .any(|other| other.info().can_refer_to(kind));
         assert_eq!(kind.info().if_deleted.is_some(), is_target, "{kind}");
@@ -33,7 +33,7 @@ fn the_targets_of_references_describe_their_deletion() {
 
 #[test]
 fn every_field_is_described_and_no_required_field_has_a_default() {
-    for field in Kind::SERVED
+    for field in Kind::ALL
         .iter()
         .flat_map(|kind| kind.info().spec().all_fields())
     {

@@ -117,7 +117,7 @@ fn the_tables_are_current_and_describe_every_field() {
             fs::write(&path, generated).unwrap();
         }
     }
-    for kind in Kind::SERVED {
+    for kind in Kind::ALL {
         for identity in identities(kind.info().spec()) {
             assert!(
                 described.contains(&identity),

@@ -30,7 +30,7 @@ fn list(path: &str, ty: &Type, lines: &mut Vec<String>) {
 #[test]
 fn every_field_of_teams_declares_its_reach() {
     let mut lines = Vec::new();
-    for kind in Kind::SERVED.iter().filter(|it| it.info().is_delegable) {
+    for kind in Kind::ALL.iter().filter(|it| it.info().is_delegable) {
         list(kind.as_str(), kind.info().spec(), &mut lines);
     }
     let path = raftgate_testing::in_repository("src/model/src/kinds/tests/harmless.txt");

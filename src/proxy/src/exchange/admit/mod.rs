@@ -22,16 +22,36 @@ use crate::message::headers;
 use crate::model::MethodRefusal;
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{self, EscapedSlashes, PathError, SlashRefusal};
+use crate::table::OpenListener;
 use crate::upstream::ClientBody;
 
 /// The listener, host and path of a request that passed validation.
 pub(crate) struct Admitted<'c> {
     /// The options of the listener that accepts the request.
     pub(super) options: &'c ListenerOptions,
+    /// That listener's role, unless it is the default.
+    pub(super) role: Option<&'c OpenListener>,
     pub(super) authority: Authority,
     pub(super) path: NormalPath,
     /// Whether the path has a `%2F` that may be forwarded only if its decoded form is safe.
     pub(super) has_checked_slash: bool,
+}
+
+impl Admitted<'_> {
+    /// Returns the listener as a [`RequestView`](crate::table::RequestView) names it.
+    pub(super) fn listener(&self) -> &str {
+        self.role
+            .map_or(&self.options.name, OpenListener::in_requests)
+    }
+}
+
+/// Returns true if a new connection for `host` would go to a TLS listener.
+#[cold]
+fn is_passed_on(connection: &ClientConnection, host: &str) -> bool {
+    let table = connection.worker().live.load();
+    table
+        .stream_listener(&connection.listener().roles, host)
+        .is_some()
 }
 
 pub(super) fn admit<'c>(
@@ -53,8 +73,11 @@ pub(super) fn admit<'c>(
         return Err(ProxyError::bad_request("the request target is not a path"));
     }
     let authority = authority(head)?;
-    let options = connection
-        .listener()
+    let listener = connection.listener();
+    if listener.has_streams && is_passed_on(connection, authority.host()) {
+        return Err(ProxyError::misdirected());
+    }
+    let options = listener
         .of_host(authority.host())
         .ok_or_else(ProxyError::no_listener)?;
     if connection
@@ -79,6 +102,7 @@ pub(super) fn admit<'c>(
     };
     Ok(Admitted {
         options,
+        role: listener.role_of(options),
         authority,
         path: NormalPath(path),
         has_checked_slash,
@@ -176,7 +200,9 @@ pub(super) fn remove_false_preflight(head: &mut request::Parts, body: &ClientBod
 pub(super) fn set_client_headers(
     connection: &ClientConnection,
     head: &mut request::Parts,
-    authority: &Authority,
+    Admitted {
+        authority, role, ..
+    }: &Admitted<'_>,
     present: HeaderSet,
 ) {
     let is_trusted = connection.is_trusted();
@@ -200,4 +226,11 @@ pub(super) fn set_client_headers(
         authority.is_host,
         client,
     );
+    // A trusted proxy's client has used that proxy's port.
+    if let Some(port) = role.and_then(|it| it.role.port)
+        && !(is_trusted && present.has(HeaderSet::FORWARDING))
+    {
+        head.headers
+            .insert(client_info::X_FORWARDED_PORT, port.into());
+    }
 }

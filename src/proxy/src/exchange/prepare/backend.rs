@@ -112,7 +112,7 @@ impl<'a> Backend<'a> {
             )));
         }
         (self.service, self.certificate) = service(self.matched, name, record)?;
-        self.options = self.matched.snapshot.service_options(name).map(|it| &**it);
+        self.options = options(self.matched, name)?;
         self.session = None;
         Ok(())
     }
@@ -237,9 +237,23 @@ pub(crate) fn choose_backend<'a>(
         session,
         key: None,
         sub_path: None,
-        options: matched.snapshot.service_options(name).map(|it| &**it),
+        options: options(matched, name)?,
         rare: None,
     })
+}
+
+/// Returns the later settings of a service, unless it accepts no requests.
+#[inline]
+fn options<'a>(
+    matched: &'a Matched,
+    name: &Name,
+) -> Result<Option<&'a ServiceOptions>, ProxyError> {
+    match matched.snapshot.service_options(name) {
+        Some(options) if options.is_tcp => Err(ProxyError::configuration(format!(
+            "service {name} has `protocol: tcp`, which is only for TCP and TLS routes"
+        ))),
+        options => Ok(options.map(|it| &**it)),
+    }
 }
 
 /// Returns a service that can receive the request, and its client certificate.

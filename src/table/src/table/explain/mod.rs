@@ -15,6 +15,7 @@ use super::index::key::{ANY_HOST, HostPattern};
 use super::index::rule::Candidate;
 use super::snapshot::Snapshot;
 use crate::model::Revision;
+use crate::table::listeners::unmarked;
 
 /// The result of [`Snapshot::explain`](super::Snapshot::explain). It is serialised in camelCase for
 /// `POST /v1/explain`.
@@ -180,13 +181,17 @@ pub(super) fn failure_text(failure: Failure<'_>, request: &RequestView<'_>) -> S
             format!(
                 "inactive on listener {:?} until the conflicting routes of the other kind are \
                  removed",
-                request.listener
+                unmarked(request.listener)
             )
         }
+        Failure::Listener([]) => format!(
+            "has no `listeners`, but {:?} has `routes: Named`",
+            unmarked(request.listener)
+        ),
         Failure::Listener(names) => format!(
             "bound to {}, but the request arrived on {:?}",
             names.join(", "),
-            request.listener
+            unmarked(request.listener)
         ),
         Failure::NotGrpc => {
             "requires a gRPC request: POST with content-type application/grpc".to_owned()

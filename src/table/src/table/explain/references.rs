@@ -60,7 +60,7 @@ impl Snapshot {
                 || names.iter().any(|name| name.find(&resource.spec).is_some())
         };
         let deleted_kinds: BTreeSet<Kind> = deleted.iter().map(|key| key.kind).collect();
-        let candidates = Kind::SERVED
+        let candidates = Kind::ALL
             .into_iter()
             .filter(|kind| {
                 deleted_kinds

@@ -98,6 +98,12 @@ impl CompiledRule {
         hostnames.filter(|host| *host != ANY_HOST)
     }
 
+    /// Returns the listeners that the rule's route names.
+    #[doc(hidden)]
+    pub fn listeners(&self) -> &[Box<str>] {
+        &self.scope.listeners
+    }
+
     /// Returns true if the rule's route accepts the requests of `listener`.
     #[doc(hidden)]
     pub fn is_bound_to(&self, listener: &str) -> bool {

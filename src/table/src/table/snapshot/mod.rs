@@ -24,10 +24,12 @@ use super::index::conditions::{Failure, RequestView, first_failure};
 use super::index::key::{TextMap, text_map};
 use super::index::routes::Routes;
 use super::index::rule::{Candidate, CompiledRule, Service};
+use super::listeners::{ListenerResources, NAMED_MARK, unmarked};
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
 use super::request::Matched;
 use super::services::AllOptions;
+use super::streams::Streams;
 use super::teams::Teams;
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
@@ -74,6 +76,8 @@ pub struct Snapshot {
     pub(super) acme: Acme,
     pub(super) policies: Policies,
     consumers: Consumers,
+    pub(super) listeners: ListenerResources,
+    pub(super) streams: Streams,
     /// The encryption keys used to decrypt secrets during compilation.
     pub(super) keyring: Arc<Keyring>,
     not_compiled: OrdMap<ResourceKey, Arc<str>>,
@@ -133,6 +137,8 @@ impl Snapshot {
             acme: Acme::default(),
             policies: Policies::default(),
             consumers: Consumers::default(),
+            listeners: ListenerResources::new(),
+            streams: Streams::default(),
             keyring,
             not_compiled: OrdMap::new(),
             bound: OrdMap::new(),
@@ -409,6 +415,8 @@ impl Snapshot {
             + self.services.len()
             + self.certificate_count()
             + self.acme.issuers.len()
+            + self.listeners.len()
+            + self.streams.all.len()
             + self.discoveries.len();
         let count = routing + self.policies.len() + self.consumers.len() + unparsed.count();
         // Generated resources were counted above, but are not part of the state.
@@ -472,10 +480,38 @@ impl Snapshot {
         candidate: &'t Candidate,
         request: &RequestView<'_>,
     ) -> Option<Failure<'t>> {
+        if request.listener.starts_with(NAMED_MARK) {
+            return self.failure_if_named(candidate, request);
+        }
         match self.conflicts.waits_on(&candidate.rule, request.listener) {
             true => Some(Failure::Waits),
             false => first_failure(candidate, request),
         }
+    }
+
+    #[cold]
+    fn failure_if_named<'t>(
+        &self,
+        candidate: &'t Candidate,
+        request: &RequestView<'_>,
+    ) -> Option<Failure<'t>> {
+        let listener = unmarked(request.listener);
+        match candidate.rule.scope.listeners.is_empty() {
+            true => Some(Failure::Listener(&[])),
+            false => self.failure(
+                candidate,
+                &RequestView {
+                    listener,
+                    ..*request
+                },
+            ),
+        }
+    }
+
+    /// Returns the active HTTP routes that name a listener.
+    #[doc(hidden)]
+    pub fn bound_to(&self, listener: &str) -> impl Iterator<Item = &ResourceKey> + use<'_> {
+        self.bound.get(listener).into_iter().flatten()
     }
 
     /// Returns the active routes that are bound to a listener not in `known`, each with the

@@ -100,6 +100,10 @@ impl Snapshot {
                 self.consumers.remove(&consumer.name);
                 self.consumers.insert(consumer);
             }
+            Compiled::Listener(listener) => {
+                self.listeners.insert(resource.key.name.clone(), listener);
+            }
+            Compiled::Stream(route) => self.streams.insert(&route),
             Compiled::Nothing => {}
         }
         None
@@ -244,6 +248,8 @@ impl Snapshot {
             }
             Kind::Policy => self.policies.remove(&key.name),
             Kind::Consumer => self.consumers.remove(&key.name),
+            Kind::LISTENER => drop(self.listeners.remove(&key.name)),
+            kind if kind.is_stream_route() => self.streams.remove(key),
             _ => {}
         }
     }

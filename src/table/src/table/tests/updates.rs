@@ -19,7 +19,7 @@ pub(super) fn random_operation(rng: &mut Rng, state: &State) -> Operation {
         Kind::GrpcRoute,
         Kind::GrpcRoute,
         Kind::Service,
-        Kind::Unknown(9),
+        Kind::Unknown(99),
     ][rng.usize(..6)];
     let key = ResourceKey::new(kind, name(resource));
     if rng.u8(..3) == 0 && state.get(&key).is_some() {

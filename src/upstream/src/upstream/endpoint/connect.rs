@@ -92,7 +92,7 @@ impl Endpoint {
     pub(in crate::upstream) async fn open_stream(
         &self,
     ) -> Result<Box<dyn ByteStream>, SendFailure> {
-        let stream = self.connect().await?;
+        let stream = self.connect_for_check().await?;
         Ok(match &self.tls {
             None => Box::new(stream),
             Some(tls) => Box::new(self.secure(tls, stream).await?),

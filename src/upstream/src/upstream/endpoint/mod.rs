@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `connect` | opens connections, over TCP or TLS |
 //! | `socket` | connects to a Unix socket |
+//! | `stream` | opens the connections of TCP and TLS routes |
 //! | `counted_stream` | counts a connection as long as it is open |
 //! | `connection` | sends a request over an idle, new or shared connection |
 //! | `idle` | limits the idle HTTP/1.1 connections of a worker |
@@ -19,6 +20,7 @@ pub(super) mod pending_connections;
 mod pool;
 pub(super) mod response_body;
 pub(super) mod socket;
+pub(super) mod stream;
 pub(super) mod wait_queue;
 
 use std::cell::{Cell, RefCell};
@@ -48,7 +50,7 @@ use super::monitor::health::{EndpointHealth, Exclusion};
 use super::overload::{ServiceLoad, Slot};
 use super::tls::{Secured, TlsClient, TlsProblem};
 use crate::model::Name;
-use crate::model::spec::Protocol;
+use crate::model::spec::{Protocol, ProxyVersion};
 use crate::observe::Counter;
 
 /// The maximum time that a connection stays idle.
@@ -89,6 +91,8 @@ pub struct Endpoint {
     /// Present if the service limits its connections.
     load: Option<Arc<ServiceLoad>>,
     is_probed: Cell<bool>,
+    /// The PROXY header that health checks send.
+    announces: Cell<Option<ProxyVersion>>,
     protocol: Protocol,
     pub(super) tls: Option<Secured>,
     idle: RefCell<VecDeque<(Instant, Box<Http1>)>>,
@@ -122,6 +126,7 @@ impl Endpoint {
             health,
             load,
             is_probed: Cell::new(false),
+            announces: Cell::new(None),
             protocol,
             tls: client.map(|client| Secured::new(client, &id.address)),
             id: id.clone(),

@@ -257,7 +257,11 @@ impl Http1 {
 
     /// Converts the connection into a raw stream after a 101 response.
     pub(in crate::upstream) fn into_switched(mut self: Box<Self>) -> Switched {
-        let early = std::mem::take(&mut self.incoming.input);
+        // A slice would keep the whole buffer for as long as the tunnel is open.
+        let early = Bytes::copy_from_slice(&self.incoming.input);
+        self.incoming.rest();
+        self.outgoing = Outgoing::new();
+        self.is_between_exchanges = false;
         self.is_switched = true;
         Switched {
             early,
@@ -282,6 +286,17 @@ pub struct Switched {
     /// The bytes that arrived together with the 101 response.
     early: Bytes,
     connection: Box<Http1>,
+}
+
+impl Switched {
+    /// Returns the socket.
+    #[doc(hidden)]
+    pub fn socket(&self) -> &tokio::net::TcpStream {
+        match &self.connection.wire {
+            Wire::Clear(stream) => stream,
+            Wire::Secured(stream) => stream.get_ref().0,
+        }
+    }
 }
 
 impl AsyncRead for Switched {

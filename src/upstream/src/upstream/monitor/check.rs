@@ -35,7 +35,7 @@ pub(super) async fn check(endpoint: &Endpoint, policy: &ActiveCheck) -> Result<(
     let checking = async {
         match request {
             CheckRequest::Tcp => {
-                let opened = endpoint.connect().await;
+                let opened = endpoint.connect_for_check().await;
                 endpoint.counted(&opened);
                 opened.map(drop).map_err(|failure| describe(&failure))
             }

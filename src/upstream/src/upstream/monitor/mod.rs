@@ -39,6 +39,7 @@ use super::endpoint::{Connects, Endpoint};
 use super::tls::TlsClients;
 use crate::dns::Resolver;
 use crate::model::Name;
+use crate::model::spec::ProxyVersion;
 use crate::observe::CounterVec;
 use crate::table::{Certificate, Live, MonitoredServices, Service};
 
@@ -158,6 +159,7 @@ struct Monitor {
 struct MonitoredService {
     service: Arc<Service>,
     certificate: Option<Arc<Certificate>>,
+    proxy_protocol: Option<ProxyVersion>,
     /// Keeps the names in use, so that they are resolved before the first request.
     names: Vec<Arc<HostName>>,
     checks: HashMap<EndpointId, EndpointChecks>,
@@ -219,11 +221,7 @@ impl Monitor {
                 None => self.forget(name),
             }
         }
-        // A client certificate may change even if the services that use it do not.
-        let with_certificate = self
-            .services
-            .values()
-            .filter(|known| known.service.spec.client_certificate().is_some());
+        // A client certificate or an option may change even if the `Service` value does not.
         let certificate_of = |known: &MonitoredService| {
             table
                 .client_certificate(&known.service)
@@ -231,7 +229,11 @@ impl Monitor {
                 .flatten()
                 .cloned()
         };
-        let changed = with_certificate.filter(|known| certificate_of(known) != known.certificate);
+        let changed = self.services.values().filter(|known| {
+            let options = table.service_options(&known.service.id.name);
+            certificate_of(known) != known.certificate
+                || options.and_then(|it| it.proxy_protocol) != known.proxy_protocol
+        });
         let changed: Vec<_> = changed
             .map(|known| (Arc::clone(&known.service), certificate_of(known)))
             .collect();
@@ -276,8 +278,15 @@ impl Monitor {
         }
         let (resolved, names) = resolve(service.endpoints(), &self.registry.names);
         let known = self.services.remove(name);
+        let proxy_protocol = self
+            .live
+            .load()
+            .service_options(name)
+            .and_then(|it| it.proxy_protocol);
         let is_same = known.as_ref().is_some_and(|known| {
-            has_same_checks(&known.service, service) && known.certificate.as_ref() == certificate
+            has_same_checks(&known.service, service)
+                && known.proxy_protocol == proxy_protocol
+                && known.certificate.as_ref() == certificate
         });
         let first_results = known
             .as_ref()
@@ -319,6 +328,7 @@ impl Monitor {
                             Arc::default(),
                             None,
                         );
+                        checked.announce_checks(proxy_protocol.filter(|_| policy.port.is_none()));
                         EndpointChecks::start(
                             checked,
                             Arc::clone(policy),
@@ -334,6 +344,7 @@ impl Monitor {
         let monitored = MonitoredService {
             service: Arc::clone(service),
             certificate: certificate.cloned(),
+            proxy_protocol,
             names,
             checks,
             first_results,

@@ -13,6 +13,9 @@ import { href } from '../core/place.js';
 const LOOKS = new Map([
   ['Route', { one: 'route', many: 'routes', icon: 'route', example: 'rules:\n- matches:\n  - path:\n      value: /example\n  backendRefs:\n  - name: example' }],
   ['GRPCRoute', { one: 'gRPC route', many: 'gRPC routes', icon: 'exchange', example: 'hostnames:\n- grpc.example.com\nrules:\n- backendRefs:\n  - name: example' }],
+  ['TCPRoute', { one: 'TCP route', many: 'TCP routes', icon: 'exchange', example: 'listeners:\n- example\nrules:\n- backendRefs:\n  - name: example' }],
+  ['TLSRoute', { one: 'TLS route', many: 'TLS routes', icon: 'exchange', example: 'hostnames:\n- db.example.com\nrules:\n- backendRefs:\n  - name: example' }],
+  ['Listener', { one: 'listener', many: 'listeners', icon: 'nodes', example: 'port: 8080\nprotocol: HTTP' }],
   ['Service', { one: 'service', many: 'services', icon: 'server', example: 'endpoints:\n- address: 127.0.0.1:9001' }],
   ['Policy', { one: 'policy', many: 'policies', icon: 'shield', example: 'rateLimit:\n  requests: 100\n  per: 1m' }],
   ['Consumer', { one: 'consumer', many: 'consumers', icon: 'person', example: 'groups:\n- example' }],

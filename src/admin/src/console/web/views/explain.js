@@ -64,7 +64,7 @@ function backendStep(backends) {
  * @param {Api['Explanation']} explanation
  * @param {string} [ownRoute]
  */
-function steps({ request, outcome, candidates, unmatched, refused, redirect, tls, policies, backends, preflight }, ownRoute) {
+function steps({ request, outcome, candidates, unmatched, refused, redirect, tls, policies, backends, preflight, stream }, ownRoute) {
   const skipped = candidates.flatMap((candidate) => {
     const reason = candidate.passedOver;
     const effect = reason?.condition === 'precedence' ? ' matches too, and loses' : ' does not match';
@@ -74,8 +74,8 @@ function steps({ request, outcome, candidates, unmatched, refused, redirect, tls
     'ul.rows',
     tls && !tls.certificate && step('bad', 'The TLS handshake fails', `There is no certificate for ${request.host}.`),
     refused && step('bad', `The gateway responds with ${refused.status}`, sentence(refused.detail)),
-    unmatched && step('bad', ['It gets ', h('strong', '404'), ', because no rule matches'], sentence(unmatched)),
-    outcome && step(outcome.unservable ? 'bad' : 'good', [ruleOf(outcome, ownRoute), ' handles it'], outcome.unservable ?? `${outcome.path} on listener ${request.listener}.`),
+    unmatched && step('bad', stream ? 'The connection is closed' : ['It gets ', h('strong', '404'), ', because no rule matches'], sentence(unmatched)),
+    outcome && step(outcome.unservable ? 'bad' : 'good', [ruleOf(outcome, ownRoute), ' handles it'], outcome.unservable ?? `${outcome.path || outcome.host} on listener ${request.listener}.`),
     preflight && step('good', 'The gateway responds to this CORS preflight itself'),
     policies.map(policyStep),
     redirect ? step('good', `It is redirected with ${redirect.status}`, redirect.location) : backends.length > 0 && backendStep(backends),

@@ -9,6 +9,7 @@ import { query } from '../core/store.js';
 import { button, card, errorShare, pageHeader, table } from '../parts/basics.js';
 import { icon, mark } from '../parts/icons.js';
 import { hasTraffic, isRoute, looks, resourceLink, titleOf } from '../parts/kinds.js';
+import { portColumns } from '../parts/ports.js';
 import { problemsOf } from '../parts/problems.js';
 import { empty, failure, loading } from '../parts/states.js';
 import { explainUrl } from './explain.js';
@@ -100,6 +101,7 @@ function columns(kind) {
     ...(kind.name === 'Service' ? [{ heading: 'Healthy', cell: healthCell }] : []),
     ...declared,
     ...trafficColumns(kind.name),
+    ...(kind.name === 'Listener' ? portColumns() : []),
     { heading: 'Changed', class: 'number wide', cell: (hit) => h('a.muted', { href: href(['history', hit.revision]) }, ago(hit.updatedAt)) },
   ];
 }

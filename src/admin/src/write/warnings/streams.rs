@@ -1,0 +1,221 @@
+//! Warns about TCP and TLS routes that get no connections or close all of them, and about routes
+//! that would enter a listener that is reserved for others.
+
+use std::collections::BTreeMap;
+
+use crate::model::spec::{ListenerRole, PolicySpec, RouteSpec, StreamMode};
+use crate::model::{Kind, Name, ResourceKey};
+use crate::policy::{Section, section_for_requests};
+use crate::table::{NodeListeners, Snapshot};
+
+/// The written resources that matter to whole connections.
+#[derive(Debug, Default)]
+pub(crate) struct Streams {
+    routes: BTreeMap<ResourceKey, RouteSpec>,
+    listeners: BTreeMap<String, ListenerRole>,
+    /// The policies that need requests, each with such a section.
+    guards: BTreeMap<Name, (Section, PolicySpec)>,
+    /// The policies of the services that have any.
+    services: BTreeMap<Name, Vec<Name>>,
+}
+
+impl Streams {
+    pub(crate) fn add_route(&mut self, key: &ResourceKey, route: RouteSpec) {
+        self.routes.insert(key.clone(), route);
+    }
+
+    pub(crate) fn add_listener(&mut self, name: &Name, role: ListenerRole) {
+        self.listeners.insert(name.to_string(), role);
+    }
+
+    pub(crate) fn add_policy(&mut self, name: &Name, spec: &PolicySpec) {
+        self.guards
+            .extend(section_for_requests(spec).map(|it| (name.clone(), (it, spec.clone()))));
+    }
+
+    pub(crate) fn add_service(&mut self, name: &Name, policies: &[Name]) {
+        self.services
+            .extend((!policies.is_empty()).then(|| (name.clone(), policies.to_vec())));
+    }
+
+    pub(crate) fn append(&mut self, other: Streams) {
+        self.routes.extend(other.routes);
+        self.listeners.extend(other.listeners);
+        self.guards.extend(other.guards);
+        self.services.extend(other.services);
+    }
+
+    /// Returns the route of a single document.
+    pub(crate) fn route(&self) -> Option<&RouteSpec> {
+        self.routes.values().next()
+    }
+
+    pub(crate) fn has_listeners(&self) -> bool {
+        !self.listeners.is_empty()
+    }
+
+    pub(crate) fn has_listener(&self, name: &str) -> bool {
+        self.listeners.contains_key(name)
+    }
+
+    pub(crate) fn warnings(&self, table: &Snapshot, node: &NodeListeners) -> Vec<String> {
+        let mut warnings = self.of_listeners(table);
+        if self.routes.is_empty() && self.guards.is_empty() && self.services.is_empty() {
+            return warnings;
+        }
+        let stored = table
+            .listener_resources()
+            .iter()
+            .map(|(name, it)| (name.as_str(), &it.spec.role));
+        let written = self
+            .listeners
+            .iter()
+            .map(|(name, role)| (name.as_str(), role));
+        let roles: BTreeMap<_, _> = node
+            .open
+            .iter()
+            .map(|it| (it.name(), &it.role))
+            .chain(stored)
+            .chain(written)
+            .collect();
+        for (key, route) in &self.routes {
+            let listeners = serving(key.kind, &route.listeners, &roles);
+            warnings.extend(unreached(key, route, &listeners, &roles, table));
+            let backends = route
+                .rules
+                .iter()
+                .flat_map(|it| it.backend_refs.iter())
+                .map(|it| &it.name);
+            let policies = self.policies(table, route.policies.iter(), backends, &listeners);
+            warnings.extend(policies.iter().find_map(|it| self.closing(table, key, it)));
+        }
+        for (key, rule) in table
+            .stream_routes()
+            .filter(|(key, _)| !self.routes.contains_key(*key))
+        {
+            let listeners = serving(key.kind, rule.listeners(), &roles);
+            let own = table.policy_chain(rule, "", None);
+            let backends = || rule.rule.backend_refs.iter().map(|it| &it.name);
+            let policies =
+                self.policies(table, own.iter().map(|it| &it.name), backends(), &listeners);
+            let has_new_service = backends().any(|it| self.services.contains_key(it));
+            let mut new = policies
+                .iter()
+                .filter(|it| has_new_service || self.guards.contains_key(*it));
+            warnings.extend(new.find_map(|it| self.closing(table, key, it)));
+        }
+        warnings
+    }
+
+    /// Returns the policies of a route after the write.
+    fn policies<'a>(
+        &'a self,
+        table: &'a Snapshot,
+        own: impl Iterator<Item = &'a Name>,
+        backends: impl Iterator<Item = &'a Name>,
+        listeners: &[&str],
+    ) -> Vec<Name> {
+        let stored = |name| table.service(name).map(|it| &it.spec.policies[..]);
+        let of_services =
+            backends.filter_map(|name| self.services.get(name).map(Vec::as_slice).or(stored(name)));
+        let mut all: Vec<Name> = own.chain(of_services.flatten()).cloned().collect();
+        for listener in listeners {
+            all.extend(table.listener_policies(listener).map(|it| it.name.clone()));
+            let written = self
+                .guards
+                .iter()
+                .filter(|(_, (_, it))| it.holds_for_listener(listener));
+            all.extend(written.map(|(name, _)| name.clone()));
+        }
+        all
+    }
+
+    fn closing(&self, table: &Snapshot, route: &ResourceKey, policy: &Name) -> Option<String> {
+        let written = self.guards.get(policy).map(|(section, _)| *section);
+        let section = written.or_else(|| section_for_requests(&table.policy(policy)?.spec))?;
+        Some(format!(
+            "{route}: its connections are closed, because `{}` of Policy \"{policy}\" needs an HTTP \
+             request; only `addresses`, `respond` and a `rateLimit` by address apply to connections",
+            section.as_str()
+        ))
+    }
+
+    /// Warns about teams' routes that named a listener before it was reserved.
+    fn of_listeners(&self, table: &Snapshot) -> Vec<String> {
+        let reserved = self.listeners.iter().filter(|(_, role)| role.is_reserved());
+        let warnings = reserved.filter_map(|(name, _)| {
+            let streams = table.stream_routes().filter(|(_, it)| it.listeners().iter().any(|it| **it == **name));
+            let mut routes = table.bound_to(name).chain(streams.map(|(key, _)| key));
+            let (route, team) = routes.find_map(|it| Some((it, table.team_without(name, &it.name)?)))?;
+            Some(format!(
+                "Listener {name:?}: serves {route}, although account {team} lacks \"Listener/{name}\" in \
+                 `scope.use`; add that entry, or change the route"
+            ))
+        });
+        warnings.collect()
+    }
+}
+
+/// Returns the listeners that serve a route.
+fn serving<'a>(
+    kind: Kind,
+    named: &[impl AsRef<str>],
+    roles: &BTreeMap<&'a str, &ListenerRole>,
+) -> Vec<&'a str> {
+    let serves = |name: &str, role: &ListenerRole| {
+        role.stream
+            .is_some_and(|it| (it == StreamMode::Tcp) == (kind == Kind::TCP_ROUTE))
+            && (named.iter().any(|it| it.as_ref() == name) || (named.is_empty() && !role.is_named))
+    };
+    roles
+        .iter()
+        .filter(|(name, role)| serves(name, role))
+        .map(|(name, _)| *name)
+        .collect()
+}
+
+/// Returns a warning if a route has no suitable listener, or if an older one has its claim.
+fn unreached(
+    key: &ResourceKey,
+    route: &RouteSpec,
+    serving: &[&str],
+    roles: &BTreeMap<&str, &ListenerRole>,
+    table: &Snapshot,
+) -> Option<String> {
+    let (protocol, claims) = match key.kind {
+        Kind::TCP_ROUTE => ("TCP", &route.listeners),
+        _ => ("TLS", &route.hostnames),
+    };
+    if let Some(name) = route
+        .listeners
+        .iter()
+        .find(|it| roles.contains_key(it.as_str()) && !serving.contains(&it.as_str()))
+    {
+        return Some(format!(
+            "{key}: gets no connection from listener {name:?}, which lacks `protocol: {protocol}`"
+        ));
+    }
+    if route.listeners.is_empty() && serving.is_empty() {
+        return Some(format!(
+            "{key}: gets no connection on this node, because no listener has `protocol: TLS` and `routes: All`"
+        ));
+    }
+    let created = table
+        .stream_routes()
+        .find(|(other, _)| *other == key)
+        .map(|(_, it)| it.created_revision);
+    claims.iter().find_map(|claim| {
+        let mut older = table.stream_claimants(key.kind, claim).filter(|it| {
+            created.is_none_or(|own| (it.created_revision, &it.route) < (own, &key.name))
+        });
+        let winner = older.find(|it| {
+            self::serving(key.kind, it.listeners(), roles)
+                .iter()
+                .any(|it| serving.contains(it))
+        })?;
+        Some(format!(
+            "{key}: gets no connection for {claim:?}, because {} \"{}\" is older",
+            key.kind, winner.route
+        ))
+    })
+}

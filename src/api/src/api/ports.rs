@@ -1,0 +1,64 @@
+//! The state of the `Listener` resources on each node.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::MissingNode;
+use crate::model::{NodeId, Revision};
+
+/// The state of the `Listener` resources on all members.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Ports {
+    /// The members that responded, by ID.
+    pub nodes: Vec<NodePorts>,
+    /// The members that did not respond.
+    pub missing: Vec<MissingNode>,
+}
+
+/// One node's result. A listener that is not in `failures` is `Programmed`, if the node has
+/// `opensResources`, follows the listener's revision, and is not `truncated`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct NodePorts {
+    /// The node's ID.
+    pub id: NodeId,
+    /// The revision whose listeners the node has tried to open, or null if its proxy does not run yet.
+    pub revision: Option<Revision>,
+    /// Whether the node's file has `listener_resources`. If not, every listener is `NotAllowed`.
+    pub opens_resources: bool,
+    /// Up to 64 listeners that the node does not serve.
+    pub failures: Vec<PortFailure>,
+    /// Whether further listeners have failed.
+    pub truncated: bool,
+}
+
+/// A listener that a node does not serve.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct PortFailure {
+    /// The listener's name.
+    pub listener: String,
+    /// `PortUnavailable`, `NotAllowed` or `Conflicted`.
+    pub state: String,
+    /// The cause.
+    pub reason: String,
+}
+
+impl NodePorts {
+    /// Returns the state of a listener that was last changed at `revision`, and its cause.
+    pub fn state_of(&self, listener: &str, revision: Revision) -> (&str, &str) {
+        match self.failures.iter().find(|it| it.listener == listener) {
+            _ if !self.opens_resources => (
+                "NotAllowed",
+                "the node's file has no `[listener_resources]`",
+            ),
+            _ if self.revision < Some(revision) => {
+                ("Pending", "the node does not have this revision yet")
+            }
+            Some(failure) => (&failure.state, &failure.reason),
+            None if self.truncated => ("Unknown", "too many listeners have failed"),
+            None => ("Programmed", ""),
+        }
+    }
+}

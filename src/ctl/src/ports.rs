@@ -1,0 +1,56 @@
+//! Prints the state of listeners on each node, below the output of `get listeners`.
+
+use itertools::Itertools as _;
+
+use super::client::Client;
+use super::print::{GOOD, WARN, out, styled};
+use super::stored::find_at;
+use crate::api::Ports;
+
+/// Prints the failures of all listeners, or only of `wanted` if it is given.
+pub(super) async fn print_ports(client: &Client, wanted: Option<&str>) -> anyhow::Result<()> {
+    let Some(Ports { nodes, missing }) = find_at(client, "/v1/ports").await? else {
+        return Ok(());
+    };
+    let mut lines = Vec::new();
+    for node in &nodes {
+        let failures = node
+            .failures
+            .iter()
+            .filter(|it| wanted.is_none_or(|name| it.listener == name));
+        let mut states: Vec<String> = failures
+            .map(|it| {
+                styled(
+                    WARN,
+                    format!("{} is {}: {}", it.listener, it.state, it.reason),
+                )
+            })
+            .collect();
+        states.extend(
+            node.truncated
+                .then(|| styled(WARN, "further listeners have failed")),
+        );
+        if states.is_empty() {
+            states.push(match node.state_of("", crate::model::Revision::ZERO) {
+                (state, "") => styled(GOOD, state),
+                (state, reason) => format!("{state}: {reason}"),
+            });
+        }
+        lines.extend(states.into_iter().map(|state| (state, node.id)));
+    }
+    lines.extend(
+        missing
+            .into_iter()
+            .map(|it| (styled(WARN, it.reason), it.id)),
+    );
+    out("");
+    for (state, ids) in lines
+        .into_iter()
+        .into_group_map()
+        .into_iter()
+        .sorted_by_key(|(state, ids)| (ids.first().copied(), state.clone()))
+    {
+        out(format!("node {}: {state}", ids.iter().join(", ")));
+    }
+    Ok(())
+}

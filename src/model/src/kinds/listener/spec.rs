@@ -1,0 +1,113 @@
+//! The spec of a `Listener`, and the settings that it shares with a node's `[[listener]]`.
+
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+use crate::Name;
+use crate::path::EscapedSlashes;
+use crate::redirect::HttpsRedirect;
+use crate::spec::TlsVersion;
+
+/// The default time for which a TCP or TLS connection may be silent.
+pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// The IANA names of the cipher suites that listeners support. The first three are for TLS 1.3.
+pub const CIPHER_SUITES: [&str; 9] = [
+    "TLS_AES_256_GCM_SHA384",
+    "TLS_AES_128_GCM_SHA256",
+    "TLS_CHACHA20_POLY1305_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
+    "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+    "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+    "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
+];
+
+/// The way in which a listener passes on whole connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamMode {
+    /// The gateway reads nothing.
+    Tcp,
+    /// The gateway reads the server name, and the backend runs the handshake.
+    Passthrough,
+    /// The gateway runs the handshake.
+    Terminate,
+}
+
+impl StreamMode {
+    /// Returns the listener's `protocol`.
+    pub fn protocol(self) -> &'static str {
+        match self {
+            StreamMode::Tcp => "TCP",
+            StreamMode::Passthrough | StreamMode::Terminate => "TLS",
+        }
+    }
+}
+
+/// The settings of a listener that the released configuration types lack.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ListenerRole {
+    /// The handling of connections, or `None` for HTTP and HTTPS.
+    pub stream: Option<StreamMode>,
+    /// Whether only routes that name the listener are served.
+    pub is_named: bool,
+    /// The port that clients see, if the listener is a resource.
+    pub port: Option<u16>,
+    /// The only certificates that are served. If empty, all are.
+    pub certificates: Vec<Name>,
+    /// The CAs of clients, as PEM text.
+    pub client_ca: Option<String>,
+    /// Whether a client with an invalid certificate is admitted, without an identity.
+    pub admits_unverified: bool,
+}
+
+impl ListenerRole {
+    /// Returns true if a team needs `Listener/NAME` in its scope to name the listener.
+    pub fn is_reserved(&self) -> bool {
+        self.is_named || self.stream == Some(StreamMode::Tcp)
+    }
+}
+
+/// The TLS settings of a `Listener`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListenerTls {
+    /// The lowest version.
+    pub min_version: TlsVersion,
+    /// The allowed cipher suites. If empty, all are allowed.
+    pub cipher_suites: Vec<String>,
+    /// Whether a handshake fails without a client certificate, if there is a client CA.
+    pub requires_client: bool,
+    /// Whether clients may resume sessions.
+    pub session_tickets: bool,
+}
+
+/// The parsed spec of a `Listener`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the declaration describes the fields")]
+pub struct ListenerSpec {
+    pub role: ListenerRole,
+    pub bind_port: u16,
+    pub hostname: Option<String>,
+    /// The settings for `HTTPS` and `TLS`.
+    pub tls: Option<ListenerTls>,
+    pub redirect_to_https: Option<HttpsRedirect>,
+    pub http2: bool,
+    pub proxy_protocol: bool,
+    pub debug_headers: bool,
+    pub hide_names: bool,
+    pub min_revision: bool,
+    pub trusted_proxies: Vec<IpNet>,
+    pub drain_timeout: Duration,
+    pub escaped_slashes: Option<EscapedSlashes>,
+    pub header_bytes_max: u64,
+    pub header_read_timeout: Duration,
+    pub idle_timeout: Duration,
+    pub stream_idle_timeout: Duration,
+    pub body_bytes_max: Option<u64>,
+    pub body_rate_min: Option<u64>,
+    pub body_rate_window: Duration,
+    pub connections_max: u32,
+    pub connections_per_address_max: Option<u32>,
+}

@@ -1,0 +1,135 @@
+//! The kinds `TCPRoute` and `TLSRoute`, which send whole connections to services. Both are parsed
+//! into a route whose one rule matches everything, so that they share the code for policies.
+
+use serde_json::Value;
+
+use super::columns::{Column, names, or_dash};
+use super::route::fields::{WEIGHT, listeners};
+use super::route::parse::{self, SeenInRoute};
+use super::{Declaration, KindInfo, Role, route};
+use crate::Kind;
+use crate::limits::LISTENERS_LEVEL;
+use crate::schema::cursor::{self, Cursor};
+use crate::schema::document::Document;
+use crate::schema::report::{FieldError, Parsed, Report};
+use crate::schema::{Field, Reach, Type};
+use crate::spec::{RouteMatch, RouteSpec, Rule};
+
+const LISTENERS: Column = Column::new("LISTENERS", |spec| or_dash(names(&spec["listeners"], "")));
+
+pub(super) static TCP_KIND: KindInfo = KindInfo {
+    code: 10,
+    name: "TCPRoute",
+    plural: "tcproutes",
+    aliases: &["tcp"],
+    doc: "The services for the connections of TCP listeners, as in Gateway API's TCPRoute.",
+    since: LISTENERS_LEVEL,
+    if_deleted: None,
+    is_delegable: true,
+    columns: &[LISTENERS, route::TARGETS],
+    validate: |spec| parse_stream_route(Kind::TCP_ROUTE, &spec.into()).map(|it| it.warnings),
+    role: Role::Setting,
+    declaration: Declaration::new(|| spec().without(|name| name == "hostnames")),
+};
+
+pub(super) static TLS_KIND: KindInfo = KindInfo {
+    code: 11,
+    name: "TLSRoute",
+    plural: "tlsroutes",
+    aliases: &[],
+    doc: "The services for the connections of TLS listeners, by server name, as in Gateway API's \
+          TLSRoute.",
+    since: LISTENERS_LEVEL,
+    if_deleted: None,
+    is_delegable: true,
+    columns: &[route::HOSTNAMES, LISTENERS, route::TARGETS],
+    validate: |spec: &Value| {
+        parse_stream_route(Kind::TLS_ROUTE, &spec.into()).map(|it| it.warnings)
+    },
+    role: Role::Setting,
+    declaration: Declaration::new(spec),
+};
+
+fn spec() -> Type {
+    let service = Type::reference(
+        Kind::Service,
+        "its share of connections is closed until it does",
+    );
+    let backend = Type::object([
+        Field::required("name", service, "The service."),
+        Field::new(
+            "weight",
+            WEIGHT,
+            "The service's relative share of the connections.",
+        )
+        .harmless()
+        .or(1),
+    ])
+    .shorthand("name");
+    let rule = Type::object([
+        Field::new("name", Type::Name, "The rule's name in the access log.").harmless(),
+        Field::required(
+            "backendRefs",
+            backend.list(16),
+            "The services that receive the connections.",
+        )
+        .harmless(),
+    ]);
+    let policy = Type::reference(
+        Kind::Policy,
+        "the route's connections are closed until it does",
+    );
+    Type::object([
+        Field::new("hostnames", Type::Host.list(1024), "Only for a TLSRoute. The server names to match, each either exact or a wildcard that starts with `*.`. Defaults to all names.").reach(Reach::MatchedHost),
+        listeners("The listeners that serve the route. A TCPRoute requires it, and a TLSRoute defaults to all TLS listeners."),
+        Field::new("policies", policy.list(16), "The policies that apply to each connection."),
+        Field::required("rules", rule.list(1), "The only rule.").harmless(),
+    ])
+}
+
+/// Parses the spec of a `TCPRoute` or a `TLSRoute`, or returns up to 64 errors.
+pub fn parse_stream_route(
+    kind: Kind,
+    document: &Document<'_>,
+) -> Result<Parsed<RouteSpec>, Vec<FieldError>> {
+    cursor::parse(kind.info().spec(), document, |cursor, report| {
+        if kind == Kind::TCP_ROUTE {
+            if let Some(field) = cursor.peek("hostnames") {
+                field.fail(report, "a TCP connection has no host name; use a TLSRoute");
+            }
+            if cursor.peek("listeners").is_none_or(|it| it.is_empty_list()) {
+                report.error("/listeners", "is required: name the route's TCP listeners");
+            }
+        }
+        parse::spec_of(cursor, rule, report).map(|it| it.spec)
+    })
+}
+
+fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Option<Rule> {
+    let object = cursor.object(report)?;
+    let name = object.optional("name", |it| parse::rule_name(it, seen, report));
+    let field = object.require("backendRefs", report)?;
+    if field.is_empty_list() {
+        field.fail(report, "must not be empty");
+    }
+    let backends = field.list(report)?;
+    let backend_refs = parse::backend_refs(
+        cursor,
+        &backends,
+        "a closed connection",
+        |_, _| Vec::new(),
+        report,
+    );
+    let everything = RouteMatch {
+        path: parse::matches::every_path(),
+        method: None,
+        headers: Box::default(),
+        query_params: Box::default(),
+    };
+    Some(Rule {
+        name: name?,
+        matches: vec![everything].into(),
+        backend_refs,
+        ..Rule::default()
+    })
+}

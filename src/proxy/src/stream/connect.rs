@@ -1,0 +1,154 @@
+//! Finds the service of a connection, checks its policies, and connects to an endpoint.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use super::Client;
+use super::record::{Ending, StreamRecord};
+use crate::exchange::forward::overload::{admit, note_outcome};
+use crate::exchange::prepare::first_report::await_first_report;
+use crate::model::spec::{StreamMode, Variable};
+use crate::policy;
+use crate::table::{Matched, Service, Snapshot};
+use crate::upstream::balance::{choose, stable_hash};
+use crate::upstream::{
+    Admission, InFlight, NoEndpoint, SendFailure, Switched, Upstreams, proxy_header,
+};
+use crate::worker::Worker;
+
+/// The maximum number of endpoints that are tried for one connection.
+const ATTEMPTS_MAX: usize = 3;
+
+/// A connection to an endpoint, which counts against the service's limits until it is dropped.
+pub(super) struct Backend {
+    pub(super) stream: Switched,
+    _in_flight: Option<InFlight>,
+    _admission: Option<Box<Admission>>,
+}
+
+pub(super) async fn connect(
+    worker: &Worker,
+    client: Client<'_>,
+    record: &mut StreamRecord,
+) -> Result<Backend, Ending> {
+    let table = worker.live.load();
+    record.revision = table.revision;
+    let (matched, _) = table
+        .find_stream(client.listener, &client.host)
+        .ok_or(Ending::NoRoute)?;
+    record.note_rule(&matched.rule);
+    let mut service = choose_service(worker, &matched)?;
+    record.service = Some(service.id.name.clone());
+    let connection = policy::Connection {
+        matched: &matched,
+        host: &client.host,
+        client: client.address(),
+    };
+    let chain = matched.policies(client.listener.name(), Some(&service));
+    connection
+        .decide(&chain, &worker.checks)
+        .await
+        .map_err(|it| Ending::Refused(Box::new(it)))?;
+    if service.awaits_registry {
+        service = await_first_report(worker, &service, None).await;
+    }
+    let guest = table.guest(&matched.rule.route, &service.id.name);
+    let is_tcp = table
+        .service_options(&service.id.name)
+        .is_some_and(|it| it.is_tcp);
+    if guest.is_some() && !is_tcp {
+        // The team could forge the headers that an HTTP backend trusts.
+        return Err(Ending::NoBackend(
+            "a team can use a shared service only if it has `protocol: tcp`".to_owned(),
+        ));
+    }
+    let mut admission = match &service.spec.overload {
+        Some(limits) => admit(worker, &service, limits, guest)
+            .await
+            .map_err(|_| Ending::Limited)?,
+        None => None,
+    };
+    let opened = open(worker, &table, &service, &client, record).await;
+    if let Some(admission) = admission
+        .as_mut()
+        .filter(|_| !matches!(opened, Err(Ending::Limited)))
+    {
+        note_outcome(admission, &service, opened.is_err());
+    }
+    let (stream, in_flight) = opened?;
+    record.add_bytes(client.early.len(), 0);
+    Ok(Backend {
+        stream,
+        _in_flight: in_flight,
+        _admission: admission.map(Box::new),
+    })
+}
+
+fn choose_service(worker: &Worker, matched: &Matched) -> Result<Arc<Service>, Ending> {
+    let references = &matched.rule.rule.backend_refs;
+    let index = choose(references.iter().map(|it| it.weight), worker.point());
+    let index = index.ok_or_else(|| Ending::NoBackend("no backend has a weight".to_owned()))?;
+    let name = &references[index].name;
+    let service = matched.snapshot.service(name).cloned();
+    service.ok_or_else(|| Ending::NoBackend(format!("service {name} does not exist")))
+}
+
+/// Tries the service's endpoints, and sends the PROXY header and the early bytes to the first that accepts.
+async fn open(
+    worker: &Worker,
+    table: &Snapshot,
+    service: &Arc<Service>,
+    client: &Client<'_>,
+    record: &mut StreamRecord,
+) -> Result<(Switched, Option<InFlight>), Ending> {
+    let upstreams = &worker.upstreams;
+    let certificate = table.client_certificate(service);
+    let certificate = certificate
+        .map_err(|name| Ending::NoBackend(format!("certificate {name} cannot be used")))?;
+    let version = table
+        .service_options(&service.id.name)
+        .and_then(|it| it.proxy_protocol);
+    let mut first = version.map_or(Vec::new(), |it| proxy_header(it, Some(client.ends)));
+    first.extend(&client.early);
+    let key = service.spec.hash_on().map(|variable| match variable {
+        Variable::Host => stable_hash(client.host.as_bytes()),
+        _ => stable_hash(client.address().to_string().as_bytes()),
+    });
+    upstreams.follow_starts(service, table);
+    let mut tried = Vec::new();
+    loop {
+        let endpoint = upstreams
+            .endpoint_for(service, certificate, key, &tried)
+            .map_err(|reason| {
+                Ending::NoBackend(match reason {
+                    NoEndpoint::None => "the service has no endpoints".to_owned(),
+                    NoEndpoint::Unhealthy => "no endpoint is healthy".to_owned(),
+                })
+            })?;
+        record.note_try(endpoint.address());
+        let in_flight = Upstreams::begin_request(service, &endpoint);
+        let may_encrypt = client.mode == StreamMode::Terminate;
+        let opened = endpoint
+            .open_for_client(service.spec.connect_timeout, may_encrypt, &first)
+            .await;
+        endpoint.count_attempt(opened.is_err());
+        tried.push(Rc::clone(&endpoint));
+        match opened {
+            Ok(stream) => {
+                in_flight.iter().for_each(InFlight::note_response);
+                return Ok((stream, in_flight));
+            }
+            Err(SendFailure::ConnectionLimit { .. }) => {
+                let labels = [service.id.name.as_str(), "connections"];
+                worker
+                    .metrics
+                    .limit_exceeded
+                    .with_label_values(&labels)
+                    .inc();
+                return Err(Ending::Limited);
+            }
+            Err(_) if tried.len() < ATTEMPTS_MAX && upstreams.has_untried(service, &tried) => {}
+            Err(failure) => return Err(Ending::ConnectFailed(failure.to_string())),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Passes on whole connections, for TCP and TLS routes.
+//!
+//! ```text
+//! route -> backend by weight -> policies -> limits -> connect (with retries) -> copy
+//! ```
+//!
+//! A connection drops the table once it has a backend, so it survives all changes of routes. UDP,
+//! STARTTLS and routing by ALPN are deliberately unsupported.
+
+mod connect;
+mod record;
+
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Duration;
+
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
+
+use self::record::{Ending, StreamRecord};
+use crate::connection::Arrival;
+use crate::connection::copy::End;
+use crate::listener::Listener;
+use crate::listener::proxy_protocol::Ends;
+use crate::model::spec::StreamMode;
+use crate::table::OpenListener;
+use crate::worker::Worker;
+
+/// Probes keep NAT devices from dropping an idle connection, and detect a peer that is gone.
+const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
+    .with_time(Duration::from_secs(60))
+    .with_interval(Duration::from_secs(15));
+
+/// The facts about a connection that decide where it goes.
+#[derive(Debug)]
+pub(crate) struct Client<'a> {
+    listener: &'a OpenListener,
+    mode: StreamMode,
+    /// The client's address, and the address to which it connected.
+    ends: (SocketAddr, SocketAddr),
+    /// The server name in lower case, or an empty string.
+    pub(crate) host: String,
+    /// The bytes that were read already.
+    pub(crate) early: Vec<u8>,
+}
+
+impl<'a> Client<'a> {
+    /// Describes a connection to a TCP or TLS listener. Returns `None` if it is already gone.
+    pub(crate) fn new(
+        listener: &'a OpenListener,
+        socket: &TcpStream,
+        ends: Ends,
+    ) -> Option<Client<'a>> {
+        SockRef::from(socket).set_tcp_keepalive(&KEEPALIVE).ok()?;
+        let server = ends.server.or_else(|| socket.local_addr().ok())?;
+        Some(Client {
+            listener,
+            mode: listener.role.stream?,
+            ends: (ends.client, server),
+            host: String::new(),
+            early: Vec::new(),
+        })
+    }
+
+    fn address(&self) -> std::net::IpAddr {
+        self.ends.0.ip().to_canonical()
+    }
+}
+
+/// Serves a connection to a TCP listener.
+pub(crate) async fn serve_tcp(
+    worker: Rc<Worker>,
+    listener: Rc<Listener>,
+    mut socket: TcpStream,
+    ends: Ends,
+) {
+    if let Some(client) = listener
+        .roles
+        .first()
+        .and_then(|it| Client::new(it, &socket, ends))
+    {
+        serve(&worker, &listener, &mut socket, client).await;
+    }
+}
+
+/// Connects `io` to a backend of the client's route, until both have closed.
+pub(crate) async fn serve(
+    worker: &Rc<Worker>,
+    listener: &Rc<Listener>,
+    io: &mut dyn End,
+    client: Client<'_>,
+) {
+    let options = listener.options_of(client.listener);
+    let Some(arrival) = Arrival::of_stream(worker, listener, options, client.address()) else {
+        return;
+    };
+    let mut record = StreamRecord::begin(worker, &client);
+    let passing = async {
+        // Boxed, so that an open connection does not keep the memory of this step.
+        let mut backend = match Box::pin(connect::connect(worker, client, &mut record)).await {
+            Ok(backend) => backend,
+            Err(ending) => {
+                // A TLS client would otherwise report a truncation.
+                let _ = io.shutdown().await;
+                return ending;
+            }
+        };
+        // This fails for a Unix socket, which needs no probes.
+        let _ = SockRef::from(backend.stream.socket()).set_tcp_keepalive(&KEEPALIVE);
+        match arrival
+            .copy(io, &mut backend.stream, &mut |up, down| {
+                record.add_bytes(up, down)
+            })
+            .await
+        {
+            Some(Ok(())) => Ending::Closed,
+            // Many TLS clients close without an alert.
+            Some(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ending::Closed,
+            Some(Err(error)) => Ending::Broken(error),
+            None => Ending::Idle,
+        }
+    };
+    let ending = arrival.in_time(pin!(passing)).await;
+    record.ending = ending.unwrap_or(Ending::Drained);
+}

@@ -1,0 +1,176 @@
+//! Collects the data about one connection, and writes it to the metrics, the access log and tails
+//! when the record is dropped.
+
+use std::net::IpAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+use super::Client;
+use crate::model::spec::StreamMode;
+use crate::model::{Kind, Name, Revision};
+use crate::observe::{AccessEntry, Completed, Counter};
+use crate::policy::{Closed, Section};
+use crate::table::CompiledRule;
+use crate::worker::Worker;
+
+/// The reason why a connection ended.
+#[derive(Debug)]
+pub(super) enum Ending {
+    Closed,
+    NoRoute,
+    Refused(Box<Closed>),
+    NoBackend(String),
+    Limited,
+    ConnectFailed(String),
+    Broken(std::io::Error),
+    Idle,
+    Drained,
+}
+
+impl Ending {
+    /// Returns the metric's label, and the cause if there is more to say.
+    fn described(&self) -> (&'static str, Option<String>) {
+        match self {
+            Ending::Closed => ("closed", None),
+            Ending::NoRoute => ("no_route", None),
+            Ending::Refused(_) => ("refused", None),
+            Ending::NoBackend(cause) => ("no_backend", Some(cause.clone())),
+            Ending::Limited => ("limited", None),
+            Ending::ConnectFailed(cause) => ("connect_failed", Some(cause.clone())),
+            Ending::Broken(error) => ("broken", Some(error.to_string())),
+            Ending::Idle => ("idle", None),
+            Ending::Drained => ("drained", None),
+        }
+    }
+}
+
+/// The data about one connection.
+#[derive(Debug)]
+pub(super) struct StreamRecord {
+    worker: Rc<Worker>,
+    started: Instant,
+    mode: StreamMode,
+    client: IpAddr,
+    host: String,
+    /// The rule, with its counters for the bytes to the backend and to the client.
+    rule: Option<(Arc<CompiledRule>, [Counter; 2])>,
+    endpoint: String,
+    attempts: u32,
+    bytes: u64,
+    pub(super) revision: Revision,
+    pub(super) service: Option<Name>,
+    pub(super) ending: Ending,
+}
+
+impl StreamRecord {
+    pub(super) fn begin(worker: &Rc<Worker>, client: &Client<'_>) -> StreamRecord {
+        worker.metrics.streams_active.inc();
+        StreamRecord {
+            worker: Rc::clone(worker),
+            started: Instant::now(),
+            mode: client.mode,
+            client: client.address(),
+            host: client.host.clone(),
+            rule: None,
+            endpoint: String::new(),
+            attempts: 0,
+            bytes: 0,
+            revision: Revision::ZERO,
+            service: None,
+            ending: Ending::Drained,
+        }
+    }
+
+    fn kind(&self) -> &'static str {
+        match self.mode {
+            StreamMode::Tcp => Kind::TCP_ROUTE.as_str(),
+            StreamMode::Passthrough | StreamMode::Terminate => Kind::TLS_ROUTE.as_str(),
+        }
+    }
+
+    pub(super) fn note_rule(&mut self, rule: &Arc<CompiledRule>) {
+        let family = &self.worker.metrics.stream_bytes;
+        let counter =
+            |direction| family.with_label_values(&[self.kind(), rule.route.as_str(), direction]);
+        self.rule = Some((Arc::clone(rule), ["to_backend", "to_client"].map(counter)));
+    }
+
+    pub(super) fn note_try(&mut self, address: &str) {
+        self.attempts += 1;
+        address.clone_into(&mut self.endpoint);
+    }
+
+    pub(super) fn add_bytes(&mut self, to_backend: usize, to_client: usize) {
+        self.bytes += to_client as u64;
+        if let Some((_, [up, down])) = &self.rule {
+            up.inc_by(to_backend as u64);
+            down.inc_by(to_client as u64);
+        }
+    }
+
+    fn entry(&self, completed: &Completed<'_>) -> AccessEntry {
+        let (result, error_detail) = self.ending.described();
+        let refusal = match &self.ending {
+            Ending::Refused(refusal) => Some(refusal),
+            _ => None,
+        };
+        let rule = self.rule.as_ref().and_then(|(it, _)| it.rule.name.as_ref());
+        AccessEntry {
+            time: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
+            node: self.worker.metrics.node_id.get().cast_unsigned(),
+            client: self.client.to_string(),
+            peer: self.client.to_string(),
+            protocol: self.mode.protocol(),
+            host: self.host.clone(),
+            kind: if self.rule.is_some() { self.kind() } else { "" },
+            route: completed.route.to_owned(),
+            rule: rule.map(ToString::to_string),
+            revision: self.revision.0,
+            service: completed.service.to_owned(),
+            endpoint: self.endpoint.clone(),
+            bytes: self.bytes,
+            duration: completed.seconds,
+            attempts: self.attempts,
+            error: (!matches!(self.ending, Ending::Closed)).then(|| result.to_owned()),
+            error_detail,
+            policy: refusal.map(|it| it.policy.to_string()),
+            refusal: refusal.map(|it| it.detail.clone()),
+            ..AccessEntry::default()
+        }
+    }
+}
+
+impl Drop for StreamRecord {
+    fn drop(&mut self) {
+        let Worker { metrics, sinks, .. } = &*self.worker;
+        let completed = Completed {
+            route: self.rule.as_ref().map_or("", |(it, _)| it.route.as_str()),
+            service: self.service.as_ref().map_or("", Name::as_str),
+            host: &self.host,
+            status: 0,
+            seconds: self.started.elapsed().as_secs_f64(),
+        };
+        metrics.streams_active.dec();
+        let labels = [
+            self.kind(),
+            completed.route,
+            completed.service,
+            self.ending.described().0,
+        ];
+        metrics.streams.with_label_values(&labels).inc();
+        if let Ending::Refused(refusal) = &self.ending {
+            let section = refusal.section.map_or("missing", Section::as_str);
+            metrics
+                .policy_refusals
+                .with_label_values(&[refusal.policy.as_str(), section, ""])
+                .inc();
+        }
+        for tail in metrics.tails.reserve(&completed) {
+            tail.push(&self.entry(&completed));
+        }
+        if let Some(log) = &sinks.access_log {
+            log.record(self.entry(&completed));
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Opens, changes and closes ports as the `Listener` resources change. Each port fails alone, and
+//! is tried again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftgate_base::config::ListenerConfig;
+use raftgate_base::descriptors;
+use raftgate_model::Name;
+use raftgate_model::redirect::HttpsRedirect;
+use raftgate_proxy::ProxyHandle;
+use raftgate_table::table::{ListenerFailure, ListenerResources, NodeListeners};
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::addresses::{Group, Site, by_name};
+use super::listener_plan::{Limits, Plan, aim, failure};
+use super::{Server, ServerError, explain};
+
+const RETRY_MIN: Duration = Duration::from_secs(1);
+/// The longest delay, which leaves time to bind a free port within 30 s.
+const RETRY_MAX: Duration = Duration::from_secs(25);
+
+/// The ports that resources have opened.
+#[derive(Debug, Default)]
+pub(super) struct Resources {
+    sites: BTreeMap<u16, Site>,
+    /// The resources of the latest attempt.
+    followed: ListenerResources,
+    /// The time of the next attempt and the delay before it, if a port is unavailable.
+    retry: Option<(Instant, Duration)>,
+    /// The port that clients use for the oldest HTTPS resource.
+    https_port: Option<u16>,
+}
+
+impl Resources {
+    /// Waits until a port should be tried again.
+    pub(super) async fn retry_due(&self) {
+        match self.retry {
+            Some((at, _)) => tokio::time::sleep_until(at).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Closes the ports that `listeners` need.
+    pub(super) async fn make_room(
+        &mut self,
+        proxy: &mut ProxyHandle,
+        listeners: &[ListenerConfig],
+    ) {
+        for listener in listeners {
+            if let Some(site) = self.sites.remove(&listener.address.port()) {
+                proxy.close(site.address).await;
+            }
+        }
+    }
+
+    /// Opens a port or changes its options. `room` is the number of ports that may be open.
+    fn open(
+        &mut self,
+        proxy: &mut ProxyHandle,
+        group: Group,
+        workers: usize,
+        room: usize,
+    ) -> Result<(), String> {
+        let address = group.address();
+        let describe = |error| match error {
+            ServerError::Bind { source, .. } => format!("cannot bind {address}: {source}"),
+            ServerError::Tls { source, .. } => source.to_string(),
+            other => other.to_string(),
+        };
+        let site = match self.sites.get(&address.port()) {
+            Some(old) if old.listeners == group.listeners && *old.roles == *group.roles => {
+                return Ok(());
+            }
+            Some(old) => group
+                .replacing(old)
+                .inspect(|it| it.apply(proxy))
+                .map_err(describe)?,
+            None if self.sites.len() >= room => {
+                return Err(
+                    "the ports would use more than half of the open file limit; raise it"
+                        .to_owned(),
+                );
+            }
+            None => {
+                let (site, bound) = group.bind(workers).map_err(describe)?;
+                bound
+                    .listen()
+                    .map_err(|it| format!("cannot listen on {address}: {}", it.source))?;
+                proxy.listen(bound);
+                info!(%address, "port opened");
+                site
+            }
+        };
+        self.sites.insert(address.port(), site);
+        Ok(())
+    }
+}
+
+impl Server {
+    /// Follows a new table.
+    pub(super) async fn follow_table(&mut self) {
+        let table = self.live.load();
+        if table.listener_resources().ptr_eq(&self.resources.followed) {
+            self.live
+                .listeners()
+                .send_modify(|(revision, _)| *revision = Some(table.revision));
+        } else {
+            self.resources.retry = None;
+            self.open_resources().await;
+        }
+    }
+
+    /// Points the redirects of `listeners` at the first HTTPS listener of `file`, or else at that of
+    /// the resources.
+    pub(super) fn aim_redirects(&self, listeners: &mut [ListenerConfig], file: &[Group]) {
+        let all = file
+            .iter()
+            .flat_map(|group| group.listeners.iter().zip(&group.roles));
+        let secured = all.filter(|(it, open)| it.tls.is_some() && open.role.stream.is_none());
+        let own = secured
+            .map(|(it, _)| it.address.port())
+            .find(|port| *port != 0);
+        let target = own
+            .map(HttpsRedirect::Matching)
+            .or(self.resources.https_port.map(HttpsRedirect::Port));
+        aim(listeners, target.unwrap_or(HttpsRedirect::Matching(443)));
+    }
+
+    fn plan(&self) -> Plan {
+        let Some(section) = &self.applied.listener_resources else {
+            return Plan::default();
+        };
+        let own = self
+            .sites
+            .iter()
+            .flat_map(|site| site.roles.iter().map(|it| (it.name(), site.address.port())));
+        let reserved = [
+            ("admin.address", self.addresses.admin.port()),
+            ("cluster.peer_address", self.addresses.peer.port()),
+        ];
+        Plan::of(
+            &self.resources.followed,
+            &Limits {
+                section,
+                own: own.collect(),
+                reserved,
+            },
+        )
+    }
+
+    /// Makes the open ports match the live table and the file, and reports the result.
+    pub(super) async fn open_resources(&mut self) {
+        let Some(mut proxy) = self.proxy.take() else {
+            return self.report_listeners(None, BTreeMap::new());
+        };
+        let table = self.live.load();
+        self.resources.followed = table.listener_resources().clone();
+        let Plan {
+            mut groups,
+            mut failures,
+            https_port,
+        } = self.plan();
+        self.resources.https_port = https_port;
+        let file = Group::all(&self.config.listeners, &self.applied.roles);
+        self.aim_file(&mut proxy, &file);
+        let is_gone = |port: &u16, site: &mut Site| {
+            groups
+                .get(port)
+                .is_none_or(|it| it.address() != site.address)
+        };
+        let gone: Vec<_> = self.resources.sites.extract_if(.., is_gone).collect();
+        // A shutdown can cancel this function while it waits, and must then find the proxy.
+        let proxy = self.proxy.insert(proxy);
+        for (_, site) in gone {
+            proxy.close(site.address).await;
+            info!(address = %site.address, "port closed");
+        }
+        for group in groups.values_mut() {
+            self.aim_redirects(&mut group.listeners, &file);
+        }
+        let workers = self.config.workers;
+        let room = descriptors::raise_limit().map_or(usize::MAX, |limit| limit / 2 / workers);
+        let delay = self
+            .resources
+            .retry
+            .take()
+            .map_or(RETRY_MIN, |(_, it)| RETRY_MAX.min(2 * it));
+        for group in groups.into_values() {
+            let names: Vec<Name> = group
+                .listeners
+                .iter()
+                .flat_map(|it| Name::new(&it.name))
+                .collect();
+            if let Some(proxy) = &mut self.proxy
+                && let Err(reason) = self.resources.open(proxy, group, workers, room)
+            {
+                self.resources.retry = Some((Instant::now() + delay, delay));
+                failures.extend(
+                    names
+                        .into_iter()
+                        .map(|name| (name, failure("PortUnavailable", reason.clone()))),
+                );
+            }
+        }
+        self.report_listeners(Some(table.revision), failures);
+    }
+
+    /// Updates the file's listeners whose redirect has a new target.
+    fn aim_file(&mut self, proxy: &mut ProxyHandle, file: &[Group]) {
+        for mut group in file.iter().cloned() {
+            self.aim_redirects(&mut group.listeners, file);
+            if let Some(site) = self
+                .sites
+                .iter_mut()
+                .find(|it| group.is_of(it) && it.listeners != group.listeners)
+            {
+                let all = std::iter::once(&mut site.options.0).chain(&mut site.options.1);
+                for (options, listener) in all.zip(&group.listeners) {
+                    options.redirect_to_https = listener.redirect_to_https;
+                }
+                site.listeners = group.listeners;
+                site.apply(proxy);
+            }
+        }
+    }
+
+    /// Passes the open listeners and the failures to the proxy, the admin API, the log and the metrics.
+    fn report_listeners(
+        &mut self,
+        revision: Option<raftgate_model::Revision>,
+        failures: BTreeMap<Name, ListenerFailure>,
+    ) {
+        let sites = || self.sites.iter().chain(self.resources.sites.values());
+        let mut local = self.applied.local.clone();
+        let defaults = self.resources.followed.iter().filter(|(name, it)| {
+            it.spec.escaped_slashes.is_none() && !failures.contains_key(*name)
+        });
+        let is_enabled = self.applied.listener_resources.is_some();
+        local.checks_slashes.extend(
+            defaults
+                .filter(|_| is_enabled)
+                .map(|(name, _)| name.to_string()),
+        );
+        super::reload::apply_local(&local, &self.live, &self.endpoints);
+        let all = sites().flat_map(|site| site.listeners.iter().zip(&*site.roles));
+        let http = all.filter(|(_, open)| open.role.stream.is_none());
+        self.admin_listeners
+            .send_replace(http.map(|(it, _)| explain(it)).collect());
+        let addresses = by_name(sites());
+        let report = NodeListeners {
+            open: sites()
+                .flat_map(|site| site.roles.iter().cloned())
+                .collect(),
+            opens_resources: is_enabled,
+            failures,
+        };
+        if addresses != self.addresses.listeners {
+            self.addresses.listeners = addresses;
+            if let Err(error) = self.addresses.write(&self.config.data_dir) {
+                warn!(%error, "failed to update addresses.json in the data directory");
+            }
+        }
+        let known = Arc::clone(&self.live.listeners().borrow().1);
+        self.metrics.listener_failed.reset();
+        for (listener, failure @ ListenerFailure { state, reason }) in &report.failures {
+            self.metrics
+                .listener_failed
+                .with_label_values(&[listener.as_str(), state])
+                .set(1);
+            if known.failures.get(listener) != Some(failure) {
+                warn!(%listener, state, reason, "the listener is not served");
+            }
+        }
+        self.live
+            .listeners()
+            .send_replace((revision, Arc::new(report)));
+    }
+}

@@ -1,0 +1,103 @@
+//! Applies policies to a TCP or TLS connection, which has an address but no request.
+
+use std::net::IpAddr;
+use std::sync::LazyLock;
+
+use http::{HeaderMap, Method};
+
+use super::{Checks, NoAuthService, Question, Section, Step, decide, explain_with};
+use crate::model::Name;
+use crate::model::spec::PolicySpec;
+use crate::table::{AttachedPolicy, Matched};
+
+/// The reason why a section that needs a request closes a connection.
+const NEEDS_REQUEST: &str = "it needs an HTTP request";
+
+/// A connection to evaluate.
+#[derive(Debug, Clone, Copy)]
+pub struct Connection<'a> {
+    /// The rule that matched it.
+    pub matched: &'a Matched,
+    /// The server name, or an empty string.
+    pub host: &'a str,
+    /// The client's address.
+    pub client: IpAddr,
+}
+
+/// The reason why a connection is closed.
+#[derive(Debug)]
+pub struct Closed {
+    /// The policy.
+    pub policy: Name,
+    /// The section, or `None` if the policy is missing.
+    pub section: Option<Section>,
+    /// The cause.
+    pub detail: String,
+}
+
+/// Returns a section of the policy that closes every connection, because it needs a request.
+pub fn section_for_requests(spec: &PolicySpec) -> Option<Section> {
+    let sections = [
+        Section::Authentication,
+        Section::ExternalAuth,
+        Section::Access,
+        Section::CallerRateLimit,
+    ];
+    sections
+        .into_iter()
+        .find(|it| spec.enabled && it.is_in(spec))
+}
+
+fn first_for_requests(chain: &[AttachedPolicy]) -> Option<(usize, Section)> {
+    let mut all = chain.iter().enumerate();
+    all.find_map(|(index, it)| Some((index, section_for_requests(it.spec()?)?)))
+}
+
+impl<'a> Connection<'a> {
+    fn question(self) -> Question<'a> {
+        static NO_HEADERS: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
+        Question {
+            method: &Method::CONNECT,
+            headers: &NO_HEADERS,
+            query: None,
+            host: self.host,
+            matched: self.matched,
+            client: Some(self.client),
+            certificate: None,
+            consumers: self.matched.snapshot.consumers(),
+        }
+    }
+
+    /// Evaluates the policies, and counts the connection against their rate limits.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first rejection.
+    pub async fn decide(self, chain: &[AttachedPolicy], checks: &Checks) -> Result<(), Closed> {
+        if let Some((index, section)) = first_for_requests(chain) {
+            return Err(Closed {
+                policy: chain[index].name.clone(),
+                section: Some(section),
+                detail: NEEDS_REQUEST.to_owned(),
+            });
+        }
+        let decided = decide(chain, &self.question(), checks, &NoAuthService).await;
+        decided.map(drop).map_err(|refusal| Closed {
+            detail: refusal.reason.detail().into_owned(),
+            policy: refusal.policy,
+            section: refusal.section,
+        })
+    }
+
+    /// Returns the steps of [`Connection::decide`], without counting the connection.
+    pub async fn explain(self, chain: &[AttachedPolicy], checks: &Checks) -> Vec<Step> {
+        if let Some((policy, section)) = first_for_requests(chain) {
+            return vec![Step {
+                policy,
+                section: Some(section),
+                verdict: format!("refuses: {NEEDS_REQUEST}"),
+            }];
+        }
+        explain_with(chain, &self.question(), checks, false).await
+    }
+}

@@ -1,0 +1,152 @@
+//! The `Listener` resources, and the listeners that this node has opened.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use super::Snapshot;
+use super::certificate::Certificate;
+use crate::model::hostname::wildcard_of;
+use crate::model::spec::{ListenerRole, ListenerSpec};
+use crate::model::{Name, Revision};
+
+/// The first character of a [`RequestView::listener`](super::RequestView::listener) that accepts
+/// only the routes that name it. The listener itself passes this on, so that the limit still
+/// applies to its connections after it has left the table.
+pub(super) const NAMED_MARK: char = '=';
+
+/// Returns the name of a listener without its mark.
+pub(super) fn unmarked(listener: &str) -> &str {
+    listener.strip_prefix(NAMED_MARK).unwrap_or(listener)
+}
+
+/// A `Listener` resource.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ListenerResource {
+    /// The revision that created it. The oldest listener wins a conflict.
+    pub created_revision: Revision,
+    /// The settings.
+    pub spec: ListenerSpec,
+}
+
+/// All `Listener` resources. Cloning takes O(1) time.
+pub type ListenerResources = OrdMap<Name, Arc<ListenerResource>>;
+
+/// A listener of this node, from its file or from a resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenListener {
+    marked: String,
+    /// The configured address.
+    pub address: SocketAddr,
+    /// The host or wildcard that it accepts.
+    pub hostname: Option<String>,
+    /// Its protocol and routes.
+    pub role: ListenerRole,
+}
+
+impl OpenListener {
+    /// Describes a listener.
+    pub fn new(
+        name: &str,
+        address: SocketAddr,
+        hostname: Option<String>,
+        role: ListenerRole,
+    ) -> OpenListener {
+        let marked = role
+            .is_named
+            .then_some(NAMED_MARK)
+            .into_iter()
+            .chain(name.chars());
+        OpenListener {
+            marked: marked.collect(),
+            address,
+            hostname,
+            role,
+        }
+    }
+
+    /// Returns the name.
+    pub fn name(&self) -> &str {
+        unmarked(&self.marked)
+    }
+
+    /// Returns the listener of a [`RequestView`](super::RequestView).
+    pub fn in_requests(&self) -> &str {
+        &self.marked
+    }
+
+    /// Returns the port that clients see.
+    pub fn port(&self) -> u16 {
+        self.role.port.unwrap_or(self.address.port())
+    }
+
+    /// Returns true if it serves a route with this field `listeners`.
+    pub fn serves(&self, listeners: &[impl AsRef<str>]) -> bool {
+        let is_named = listeners.iter().any(|it| it.as_ref() == self.name());
+        is_named || (listeners.is_empty() && !self.role.is_named)
+    }
+}
+
+/// The reason why a node does not serve a `Listener` resource.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListenerFailure {
+    /// `PortUnavailable`, `NotAllowed` or `Conflicted`.
+    pub state: String,
+    /// The cause, and its fix.
+    pub reason: String,
+}
+
+/// The result of a node's latest attempt to open its listeners.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct NodeListeners {
+    /// The listeners, with those of the file first.
+    pub open: Vec<OpenListener>,
+    /// Whether the node has `listener_resources`. If not, no failures are listed.
+    pub opens_resources: bool,
+    /// The resources that are not served.
+    pub failures: BTreeMap<Name, ListenerFailure>,
+}
+
+impl Snapshot {
+    /// Returns the `Listener` resources.
+    #[doc(hidden)]
+    pub fn listener_resources(&self) -> &ListenerResources {
+        &self.listeners
+    }
+
+    /// Works like [`Snapshot::certificate_for`], but only with the resources in `names`, unless
+    /// that is empty. The first one is the default.
+    #[doc(hidden)]
+    pub fn certificate_among(
+        &self,
+        names: &[Name],
+        sni: Option<&str>,
+    ) -> Option<&Arc<Certificate>> {
+        if names.is_empty() {
+            return self.certificate_for(sni);
+        }
+        let host = sni.unwrap_or_default().to_ascii_lowercase();
+        let wildcard = wildcard_of(&host);
+        let patterns = [Some(&host), wildcard.as_ref()].into_iter().flatten();
+        let covering = patterns.flat_map(|pattern| {
+            names
+                .iter()
+                .flat_map(move |name| self.listing(name, pattern))
+        });
+        super::certificates::best_at(covering, super::certificates::now())
+            .or_else(|| names.iter().find_map(|name| self.certificate(name)))
+    }
+
+    /// Returns the certificates of one resource that list exactly this host or wildcard.
+    fn listing(&self, name: &Name, pattern: &String) -> Vec<(bool, &Arc<Certificate>)> {
+        let mut all = match self.acme.requests.get(name) {
+            Some(request) => self.candidates_of(request, pattern),
+            None => Vec::from_iter(self.certificates.get(name).map(|it| (false, it))),
+        };
+        all.retain(|(_, certificate)| certificate.hosts.contains(pattern));
+        all
+    }
+}
