@@ -462,7 +462,7 @@ mod tests {
             requests.iter().map(Request::name).collect();
         assert_eq!(
             (names.len(), requests.len()),
-            (20 + Fault::ALL.len(), 20 + Fault::ALL.len())
+            (22 + Fault::ALL.len(), 22 + Fault::ALL.len())
         );
         assert!(
             requests

@@ -65,6 +65,7 @@ pub(super) fn context(cluster: Cluster, is_over: bool) -> FaultContext {
         endpoints: Arc::default(),
         limits: Arc::default(),
         tokens: Arc::default(),
+        listeners: Arc::default(),
         stop,
     })
 }

@@ -95,3 +95,20 @@ prints 'only an account without a scope' put Listener shop-a '{port: 8099}'
 prints 'lacks "Listener/left"' put Route shop-a '{hostnames: [shop.test], listeners: [left], rules: [{}]}'
 put Route shop-a '{hostnames: [shop.test], listeners: [right, secure, later], rules: [{}]}'
 RAFTGATE_TOKEN=$admin prints 'account shop lacks "Listener/later"' put Listener later '{port: 8099, routes: Named}'
+
+# A write that would stop connections warns before it is applied.
+RAFTGATE_TOKEN=$admin
+strict() { raftgate apply --strict --dry-run -f - <<< "{kind: $1, name: $2, spec: $3}"; }
+put Listener late '{port: 5900, protocol: TCP}'
+put TCPRoute late '{listeners: [late], rules: [{backendRefs: [one]}]}'
+put Listener late-https '{port: 5901, protocol: HTTPS}'
+put Listener late-tls '{port: 5901, protocol: TLS}'
+put Route late '{hostnames: [late.test], listeners: [late-https], rules: [{backendRefs: [web]}]}'
+prints 'cannot share port 5900 with the older listener "late"' strict Listener second '{port: 5900}'
+prints 'Listener "late-tls": is not served' strict Listener late-https '{port: 5901, protocol: HTTPS, connectionsMax: 9}'
+prints 'TCPRoute "late" names it' strict Listener late '{port: 5900}'
+prints 'TCPRoute "late" names it' raftgate delete listener late --dry-run
+prints 'takes the connections for "late.test"' strict TLSRoute late '{hostnames: [late.test], listeners: [late-tls], rules: [{backendRefs: [one]}]}'
+prints 'because it has no `hostnames`' strict TLSRoute late '{listeners: [late-tls], rules: [{backendRefs: [one]}]}'
+prints 'has `protocol: tcp`' strict Route late '{rules: [{backendRefs: [one]}]}'
+prints 'set `type: TCP`' strict Service one '{protocol: tcp, endpoints: ["127.0.0.1:4001"], healthCheck: {active: {}}}'

@@ -298,5 +298,6 @@ pub(crate) fn workload_name(workload: Workload) -> &'static str {
         Workload::Limits => "limits",
         Workload::Tokens => "tokens",
         Workload::Ephemeral => "ephemeral",
+        Workload::Listeners => "listeners",
     }
 }

@@ -101,7 +101,7 @@ async fn deleting_a_referenced_client_certificate_warns() {
     .await;
     let spec = json!({"endpoints": [], "protocol": "https", "tls": {"clientCertificate": "c"}});
     api.put("/v1/services/s", &spec).await;
-    let expected = "Certificate \"c\": Service \"s\" refers to it; their requests get a 500 response until it exists again";
+    let expected = "Certificate \"c\": Service \"s\" refers to it; their requests or handshakes fail until it exists again";
     assert_eq!(
         warnings_of(&api, "DELETE /v1/certificates/c?dryRun=true", "").await,
         [expected]

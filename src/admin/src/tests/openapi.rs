@@ -26,6 +26,9 @@ fn example(kind: Kind) -> Value {
         "ACMEIssuer": {"server": "https://ca.example/dir", "agreeToTerms": true, "routes": {}},
         "Policy": {"addresses": {"deny": ["192.0.2.0/24"]}},
         "Consumer": {"apiKeys": [{"name": "a", "key": "a-key-that-is-long-enough-0123456789"}]},
+        "Listener": {"port": 5000, "protocol": "TCP"},
+        "TCPRoute": {"listeners": ["a"], "rules": [{"backendRefs": [{"name": "a"}]}]},
+        "TLSRoute": {"rules": [{"backendRefs": [{"name": "a"}]}]},
     });
     examples.get(kind.as_str()).cloned().unwrap_or(json!({}))
 }
@@ -83,6 +86,7 @@ async fn every_described_response_of_every_call_occurs() {
         "GET /v1/status",
         "GET /v1/traffic",
         "GET /v1/audit",
+        "GET /v1/ports",
         "GET /v1/kinds",
         "GET /v1/search",
         "GET /v1/routes/a/path",

@@ -24,6 +24,16 @@ impl ListenerResources {
         self.allowed_ports.iter().any(|it| it.contains(&port))
     }
 
+    /// Returns the key because of which two resources cannot share their port.
+    pub fn disagreement(one: &ListenerSpec, other: &ListenerSpec) -> Option<&'static str> {
+        let section = ListenerResources {
+            address: IpAddr::from([0; 4]),
+            allowed_ports: Vec::new(),
+        };
+        let [first, second] = [one, other].map(|it| section.listener("", it));
+        super::disagreement((&first, &one.role), (&second, &other.role))
+    }
+
     /// Returns the settings that a `[[listener]]` with the keys of `spec` would have.
     pub fn listener(&self, name: &str, spec: &ListenerSpec) -> ListenerConfig {
         let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);

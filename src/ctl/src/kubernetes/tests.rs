@@ -263,7 +263,7 @@ fn unsupported_fields_that_affect_routing_are_rejected() {
         "v1alpha2\nkind: HTTPRoute",
         "v1beta1\nkind: GRPCRoute",
         "v1\nkind: BackendTLSPolicy",
-        "v1\nkind: TLSRoute",
+        "v1\nkind: UDPRoute",
     ];
     let others = others.map(|kind| format!("{group}/{kind}")).into_iter();
     for kind in others.chain(

@@ -59,7 +59,7 @@ fn row(request: &Value) -> Vec<String> {
         text("endpoint").unwrap_or("-"),
         &format!(
             "{} {}{}",
-            or_empty("method"),
+            text("method").unwrap_or(or_empty("protocol")),
             or_empty("host"),
             or_empty("path")
         ),

@@ -101,6 +101,7 @@ fn admit(
             let parsed = read(&borrowed)?;
             document.limit_captures.add_route(key, &parsed.spec);
             document.missing_backends.add_route(key, &parsed.spec);
+            document.streams.add_requests(key, &parsed.spec);
             document.listeners.clone_from(&parsed.spec.listeners);
             document.route = Some(parsed.spec);
             parsed.warnings
@@ -113,7 +114,7 @@ fn admit(
         }
         Kind::LISTENER => {
             let parsed = spec::parse_listener(spec)?;
-            document.streams.add_listener(&key.name, parsed.spec.role);
+            document.streams.add_listener(&key.name, parsed.spec);
             parsed.warnings
         }
         Kind::Service => {
@@ -122,9 +123,11 @@ fn admit(
                 check_bundle(bundle).map_err(|message| vec![at(CA_CERTIFICATES, message)])?;
             }
             document.protocol = Some(parsed.spec.protocol);
-            document
-                .streams
-                .add_service(&key.name, &parsed.spec.policies);
+            document.streams.add_service(
+                &key.name,
+                &parsed.spec.policies,
+                spec["protocol"] == "tcp",
+            );
             if let Some(discovery) = &parsed.spec.discovery {
                 document.missing_ports.add_service(key, pointer, discovery);
             }

@@ -7,6 +7,7 @@ pub(crate) mod https;
 pub(crate) mod limit_captures;
 pub(crate) mod missing_backends;
 pub(crate) mod missing_ports;
+mod ports;
 mod references;
 pub(crate) mod risks;
 pub(crate) mod streams;

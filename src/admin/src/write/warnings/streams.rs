@@ -3,16 +3,24 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::spec::{ListenerRole, PolicySpec, RouteSpec, StreamMode};
+use super::ports;
+use crate::model::spec::{ListenerRole, ListenerSpec, PolicySpec, RouteSpec, StreamMode};
 use crate::model::{Kind, Name, ResourceKey};
 use crate::policy::{Section, section_for_requests};
 use crate::table::{NodeListeners, Snapshot};
+
+/// The maximum number of services whose protocol is checked in one write.
+const SERVICES_MAX: usize = 10_000;
 
 /// The written resources that matter to whole connections.
 #[derive(Debug, Default)]
 pub(crate) struct Streams {
     routes: BTreeMap<ResourceKey, RouteSpec>,
-    listeners: BTreeMap<String, ListenerRole>,
+    listeners: BTreeMap<String, ListenerSpec>,
+    /// Whether each written service has `protocol: tcp`.
+    is_tcp: BTreeMap<Name, bool>,
+    /// The services that HTTP routes send requests to, each with one such route.
+    requested: BTreeMap<Name, ResourceKey>,
     /// The policies that need requests, each with such a section.
     guards: BTreeMap<Name, (Section, PolicySpec)>,
     /// The policies of the services that have any.
@@ -24,8 +32,14 @@ impl Streams {
         self.routes.insert(key.clone(), route);
     }
 
-    pub(crate) fn add_listener(&mut self, name: &Name, role: ListenerRole) {
-        self.listeners.insert(name.to_string(), role);
+    pub(crate) fn add_listener(&mut self, name: &Name, spec: ListenerSpec) {
+        self.listeners.insert(name.to_string(), spec);
+    }
+
+    pub(crate) fn add_requests(&mut self, key: &ResourceKey, route: &RouteSpec) {
+        let backends = route.rules.iter().flat_map(|it| it.backend_refs.iter());
+        self.requested
+            .extend(backends.map(|it| (it.name.clone(), key.clone())));
     }
 
     pub(crate) fn add_policy(&mut self, name: &Name, spec: &PolicySpec) {
@@ -33,7 +47,8 @@ impl Streams {
             .extend(section_for_requests(spec).map(|it| (name.clone(), (it, spec.clone()))));
     }
 
-    pub(crate) fn add_service(&mut self, name: &Name, policies: &[Name]) {
+    pub(crate) fn add_service(&mut self, name: &Name, policies: &[Name], is_tcp: bool) {
+        self.is_tcp.insert(name.clone(), is_tcp);
         self.services
             .extend((!policies.is_empty()).then(|| (name.clone(), policies.to_vec())));
     }
@@ -42,6 +57,10 @@ impl Streams {
         self.routes.extend(other.routes);
         self.listeners.extend(other.listeners);
         self.guards.extend(other.guards);
+        if self.is_tcp.len() + self.requested.len() < SERVICES_MAX {
+            self.is_tcp.extend(other.is_tcp);
+            self.requested.extend(other.requested);
+        }
         self.services.extend(other.services);
     }
 
@@ -58,8 +77,18 @@ impl Streams {
         self.listeners.contains_key(name)
     }
 
-    pub(crate) fn warnings(&self, table: &Snapshot, node: &NodeListeners) -> Vec<String> {
+    /// Returns the warnings. `removed` is `None` if only the written resources remain.
+    pub(crate) fn warnings(
+        &self,
+        table: &Snapshot,
+        node: &NodeListeners,
+        removed: Option<&[ResourceKey]>,
+    ) -> Vec<String> {
         let mut warnings = self.of_listeners(table);
+        warnings.extend(ports::warnings(&self.listeners, table, removed, |key| {
+            self.routes.contains_key(key)
+        }));
+        warnings.extend(self.of_requests(table));
         if self.routes.is_empty() && self.guards.is_empty() && self.services.is_empty() {
             return warnings;
         }
@@ -70,7 +99,7 @@ impl Streams {
         let written = self
             .listeners
             .iter()
-            .map(|(name, role)| (name.as_str(), role));
+            .map(|(name, it)| (name.as_str(), &it.role));
         let roles: BTreeMap<_, _> = node
             .open
             .iter()
@@ -81,6 +110,7 @@ impl Streams {
         for (key, route) in &self.routes {
             let listeners = serving(key.kind, &route.listeners, &roles);
             warnings.extend(unreached(key, route, &listeners, &roles, table));
+            warnings.extend(next_to_https(key, route, &listeners, node, table));
             let backends = route
                 .rules
                 .iter()
@@ -105,6 +135,18 @@ impl Streams {
             warnings.extend(new.find_map(|it| self.closing(table, key, it)));
         }
         warnings
+    }
+
+    /// Warns about HTTP routes to services that accept only connections.
+    fn of_requests(&self, table: &Snapshot) -> impl Iterator<Item = String> {
+        let is_tcp = |name: &Name| {
+            let stored = || table.service_options(name).is_some_and(|it| it.is_tcp);
+            self.is_tcp.get(name).copied().unwrap_or_else(stored)
+        };
+        let refused = self.requested.iter().filter(move |(name, _)| is_tcp(name));
+        refused.map(|(name, route)| {
+            format!("{route}: its requests get 500, because Service \"{name}\" has `protocol: tcp`")
+        })
     }
 
     /// Returns the policies of a route after the write.
@@ -142,7 +184,10 @@ impl Streams {
 
     /// Warns about teams' routes that named a listener before it was reserved.
     fn of_listeners(&self, table: &Snapshot) -> Vec<String> {
-        let reserved = self.listeners.iter().filter(|(_, role)| role.is_reserved());
+        let reserved = self
+            .listeners
+            .iter()
+            .filter(|(_, it)| it.role.is_reserved());
         let warnings = reserved.filter_map(|(name, _)| {
             let streams = table.stream_routes().filter(|(_, it)| it.listeners().iter().any(|it| **it == **name));
             let mut routes = table.bound_to(name).chain(streams.map(|(key, _)| key));
@@ -218,4 +263,33 @@ fn unreached(
             key.kind, winner.route
         ))
     })
+}
+
+/// Returns a warning if a `TLSRoute` competes with the HTTP routes of its port.
+fn next_to_https(
+    key: &ResourceKey,
+    route: &RouteSpec,
+    serving: &[&str],
+    node: &NodeListeners,
+    table: &Snapshot,
+) -> Option<String> {
+    let https = node.open.iter().find(|other| {
+        let mut own = node.open.iter().filter(|it| serving.contains(&it.name()));
+        other.role.stream.is_none()
+            && other.address.port() != 0
+            && own.any(|it| it.address == other.address && it.hostname == other.hostname)
+    })?;
+    let https = https.name();
+    if route.hostnames.is_empty() {
+        return Some(format!(
+            "{key}: gets no connection on the port of the HTTPS listener {https:?}, because it has no `hostnames`"
+        ));
+    }
+    let host = route
+        .hostnames
+        .iter()
+        .find(|it| table.has_route_for(it, |_| true))?;
+    Some(format!(
+        "{key}: takes the connections for {host:?} from the HTTP routes of listener {https:?}"
+    ))
 }

@@ -186,7 +186,11 @@ pub(crate) async fn warnings(
         let of_https = findings.of_https(&table, rest.removed.is_some(), &shared.admin.listeners());
         let mut collected = findings.of_routes(&table, rest.removed.as_deref());
         collected.extend(of_https);
-        collected.extend(findings.streams.warnings(&table, &node));
+        collected.extend(
+            findings
+                .streams
+                .warnings(&table, &node, rest.removed.as_deref()),
+        );
         findings.forget_bindings(|name| {
             table
                 .listener_resources()

@@ -221,6 +221,10 @@ pub(crate) fn parse(
     if let Some(field) = object.get(stray) {
         field.fail(report, problem);
     }
+    let active = object.get("healthCheck").and_then(|it| it.peek("active"));
+    if let Some(check) = active.filter(|it| is_tcp && it.peek("type").is_none()) {
+        report.warn(check.path(), "sends HTTP requests to the endpoints; set `type: TCP`, or `type: HTTP` if that is intended");
+    }
     let spec = spec?;
     if is_tcp
         && spec
