@@ -279,12 +279,15 @@ impl Server {
         };
         node.set_ephemeral_timeout(config.cluster.ephemeral_timeout);
         node.share_keys(cluster_keys, certificates.peer.is_some());
+        let endpoints = Arc::new(EndpointRegistry::new());
+        reload::apply_local(&applied.local, &live, &endpoints);
         let options = discovery::Options {
             node: node.clone(),
             live: Arc::clone(&live),
             metrics: metrics.clone(),
         };
-        let discovery = Discovery::start(options).map_err(system("the registry watcher thread"))?;
+        let discovery = Discovery::start_with(options, Some(raftgate_kubernetes::EXTENSION))
+            .map_err(system("the registry watcher thread"))?;
         let acme = watch::Sender::new(applied.acme.clone());
         let controllers = start_controllers(&node, &live, &metrics, acme.subscribe())?;
         tasks.spawn(series::maintain(
@@ -293,8 +296,6 @@ impl Server {
             metrics.clone(),
         ));
         let phase = watch::Sender::new(Phase::Starting);
-        let endpoints = Arc::new(EndpointRegistry::new());
-        reload::apply_local(&applied.local, &live, &endpoints);
         let issuer_keys = Arc::new(IssuerKeys::default());
         if let Some(source) = callers.oidc_keys() {
             issuer_keys.pin(source.clone());

@@ -6,7 +6,7 @@ use raftgate_testing::in_repository;
 use toml::{Table, Value};
 
 /// Each crate, with the crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 12] = [
+const LAYERS: [(&str, &[&str]); 13] = [
     ("features", &[]),
     ("testing", &[]),
     ("model", &[]),
@@ -24,6 +24,18 @@ const LAYERS: [(&str, &[&str]); 12] = [
         "admin",
         &["model", "base", "api", "table", "upstream", "raft"],
     ),
+    (
+        "kubernetes",
+        &[
+            "model",
+            "base",
+            "api",
+            "table",
+            "upstream",
+            "raft",
+            "controllers",
+        ],
+    ),
     ("ctl", &["model", "base", "api"]),
 ];
 
@@ -31,7 +43,8 @@ const LAYERS: [(&str, &[&str]); 12] = [
 const FOR_TESTS: [&str; 2] = ["features", "testing"];
 
 /// Libraries, each with the only crates that may use it outside tests.
-const OWNED: [(&str, &[&str]); 19] = [
+const OWNED: [(&str, &[&str]); 20] = [
+    ("kube", &["kubernetes"]),
     ("openraft", &["raft"]),
     ("sled", &["raft"]),
     ("bincode", &["raft"]),

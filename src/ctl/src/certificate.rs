@@ -49,6 +49,7 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             Ok(())
         }
         CertificateCommand::RenewFiles(arguments) => super::certs::renew(arguments),
+        CertificateCommand::KeepSecrets(arguments) => super::chart_secrets::keep(arguments).await,
         CertificateCommand::Set {
             name,
             chain,

@@ -81,6 +81,13 @@ pub(super) async fn explain(
         ));
     }
     out(verdict(&explanation));
+    if let Some(owner) = explanation
+        .outcome
+        .as_ref()
+        .and_then(|it| it.managed_by.as_ref())
+    {
+        out(format!("  from {owner}"));
+    }
     if let Some(redirect) = &explanation.redirect {
         out(format!(
             "  responds with {}, Location: {}",

@@ -18,6 +18,7 @@ mod certificate;
 mod certificate_states;
 mod certs;
 mod changes;
+mod chart_secrets;
 mod check;
 mod client;
 mod cluster;

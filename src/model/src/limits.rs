@@ -31,11 +31,15 @@ use std::time::Duration;
 /// | 20 | an issuer's `keyType`, `fallback`, `dns.cloudflare`, `dns.route53` and `dns.followAliases` |
 /// | 21 | a service's `files`, `hostHeader` and Unix sockets; a rule's `timeouts.idle` and `preservePath`; `QueryModifier`; `cookies` and `location` in a response modifier; header modifiers in a policy |
 /// | 22 | `Listener`, `TCPRoute` and `TLSRoute`; a service's `protocol: tcp` and `proxyProtocol`; more than 32 `listeners` in a route |
+/// | 23 | a `Discovery` of type Kubernetes; `managedBy`; `offeredTo`; a service's `tls.subjectAltNames` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    23
+    24
 } else {
-    22
+    23
 };
+
+/// The feature level required for Kubernetes, and for the resources that its objects become.
+pub const KUBERNETES_LEVEL: u32 = 23;
 
 /// The feature level required for listeners as resources, and for TCP and TLS routes.
 pub const LISTENERS_LEVEL: u32 = 22;

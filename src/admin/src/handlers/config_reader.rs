@@ -17,6 +17,7 @@ use crate::documents::{self, Form, ReadError, ResourceLocation, Sink};
 use crate::listeners::Listener;
 use crate::model::access::Scope;
 use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::model::managed::is_controlled;
 use crate::model::spec::FieldError;
 use crate::model::{Digest, Operation, ResourceKey, Selection, State};
 use crate::protocol::document::Format;
@@ -117,7 +118,7 @@ impl DesiredConfig {
                     key: key.clone(),
                     spec: wanted.spec.clone(),
                 }),
-                None if after.is_some()
+                None if after.is_some_and(|it| !is_controlled(&it.spec, state))
                     && self.pruned.as_ref().is_some_and(|it| it.contains(key)) =>
                 {
                     Some(Operation::Delete { key: key.clone() })
@@ -427,7 +428,10 @@ impl Reader {
     /// Deletes the resources of `pruned` that the configuration does not list.
     fn prune(&mut self, pruned: &Selection) -> Result<(), Halt> {
         let base = self.wanted.base.clone();
-        for key in pruned.resources(&base).map(|resource| &resource.key) {
+        let own = pruned
+            .resources(&base)
+            .filter(|it| !is_controlled(&it.spec, &base));
+        for key in own.map(|resource| &resource.key) {
             if self.wanted.names(key) {
                 continue;
             }

@@ -19,6 +19,7 @@ use crate::access::Principal;
 use crate::api::{self, field_names};
 use crate::model::access::Scope;
 use crate::model::limits::{RESTORE_LEVEL, TRANSACTION_OPERATIONS_MAX};
+use crate::model::managed::{Control, ManagedBy};
 use crate::model::spec::FieldError;
 use crate::model::{Change, Operation, ResourceKey, Revision, State, Version};
 use crate::protocol::problem::Problem;
@@ -93,7 +94,7 @@ impl Target {
         mut dangling: Option<Vec<String>>,
     ) -> Result<Plan, Problem> {
         let state = present.state;
-        let changes = match self {
+        let mut changes = match self {
             Target::All(to) => {
                 client.check_unscoped(
                     "roll back all resources; undo one revision, or name the resources",
@@ -103,6 +104,14 @@ impl Target {
             Target::Resources(to, keys) => of_resources(state, *to, keys, client)?,
             Target::Undo(revision) => of_revision(state, *revision, client)?,
         };
+        let mut skipped = Vec::new();
+        if !matches!(self, Target::Resources(..)) {
+            skipped.extend(
+                changes
+                    .extract_if(.., |it| is_managed(it, state))
+                    .map(|it| it.key),
+            );
+        }
         let has_level = state.feature_level() >= RESTORE_LEVEL;
         let mut younger = Vec::new();
         let operation = |Change { key, before, after }| {
@@ -139,12 +148,25 @@ impl Target {
             warnings.add(dangling.get_or_insert_with(search).clone());
         }
         warnings.add((!younger.is_empty()).then(|| not_restored(&younger, state.feature_level())));
+        warnings.add((!skipped.is_empty()).then(|| {
+            format!("resources from Kubernetes were skipped: {}; change their objects, or set `paused: true` in their Discovery", names(&skipped))
+        }));
         Ok(Plan {
             operations,
             warnings,
             dangling,
         })
     }
+}
+
+/// Returns true if a controller would revert the change. A file also applies while it is paused.
+fn is_managed(change: &Change, state: &State) -> bool {
+    let versions = change.before.iter().chain(&change.after);
+    let mut owners = versions.filter_map(|it| ManagedBy::of(&it.spec));
+    owners.any(|it| {
+        it.control(state)
+            .is_some_and(|control| control == Control::Active || it.is_file())
+    })
 }
 
 /// Reads `{"kind", "name"}` or `"KIND/NAME"`.
@@ -215,7 +237,7 @@ fn of_revision(
         let is_stored = |version: &Option<Version>| {
             stored.map(|it| &it.spec) == version.as_ref().map(|it| &it.spec)
         };
-        if is_stored(&change.after) {
+        if is_stored(&change.after) || is_managed(change, state) {
             changes.push(change.clone());
         } else if !is_stored(&change.before) {
             changed_since.push(change.key.clone());

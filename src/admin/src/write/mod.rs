@@ -23,6 +23,7 @@ mod corpus;
 mod fallbacks;
 mod first_reports;
 pub(super) mod growth;
+mod managed;
 pub(super) mod offline;
 mod ports;
 pub(super) mod scoped;
@@ -265,6 +266,7 @@ pub(crate) async fn propose(
     let cluster = &shared.admin.cluster;
     let state = cluster.state();
     fallbacks::check(&state, &body)?;
+    managed::check(&state, &body)?;
     let command = command(call, body, state.feature_level());
     drop(state);
     let _turn = growth::admit(shared, call, &command).await?;
@@ -329,6 +331,7 @@ pub(crate) async fn dry_run(
         .sum();
     let body = CommandBody::Transaction(transaction);
     fallbacks::check(&state, &body)?;
+    managed::check(&state, &body)?;
     let command = command(call, body, state.feature_level());
     if let Some(reason) = command.body.refused_at(state.feature_level()) {
         return Err(Problem::conflict(reason));

@@ -148,6 +148,9 @@ pub struct Candidate {
     pub unservable: Option<String>,
     /// The reason why the candidate was skipped, or null if it handles the request.
     pub passed_over: Option<PassedOver>,
+    /// The Kubernetes object from which the route is derived. Only `outcome` has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub managed_by: Option<String>,
 }
 
 /// The first condition that a skipped candidate fails.

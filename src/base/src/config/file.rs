@@ -38,6 +38,8 @@ pub(super) struct NodeFile {
     pub(super) acme: AcmeFile,
     #[serde(default)]
     pub(super) files: FilesFile,
+    #[serde(default)]
+    pub(super) kubernetes: BTreeMap<String, KubernetesFile>,
     pub(super) on_storage_failure: Option<StorageFailureChoice>,
     pub(super) log: Option<String>,
 }
@@ -191,6 +193,15 @@ pub(super) struct AcmeFile {
 pub(super) struct FilesFile {
     pub(super) roots: BTreeMap<String, PathBuf>,
     pub(super) sockets: Vec<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct KubernetesFile {
+    pub(super) in_cluster: bool,
+    pub(super) kubeconfig: Option<PathBuf>,
+    pub(super) context: Option<String>,
+    pub(super) discovery: Option<PathBuf>,
 }
 
 #[derive(Debug, Deserialize)]

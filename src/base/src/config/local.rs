@@ -5,7 +5,7 @@ use std::path::{Component, Path, PathBuf};
 
 use super::file::{FilesFile, ListenerFile};
 use super::validate::Checked;
-use super::{AcmeConfig, ConfigError, NodeConfig};
+use super::{AcmeConfig, ConfigError, KubernetesConnection, NodeConfig};
 use crate::model::Name;
 
 /// The settings of the proxy that the released configuration types lack.
@@ -17,6 +17,8 @@ pub struct LocalConfig {
     pub sockets: BTreeSet<String>,
     /// The listeners without `escaped_slashes`, which forward `%2F` if that is safe.
     pub checks_slashes: BTreeSet<String>,
+    /// The API servers of Kubernetes, by name.
+    pub kubernetes: BTreeMap<String, KubernetesConnection>,
 }
 
 /// Returns for each listener whether it lacks `escaped_slashes`.
@@ -32,13 +34,20 @@ pub(super) fn resolve(
     file: FilesFile,
     default_slashes: &[bool],
     (node, acme): (&NodeConfig, &AcmeConfig),
+    kubernetes: BTreeMap<String, KubernetesConnection>,
     own_file: Option<&Path>,
 ) -> Checked<LocalConfig> {
     let mut roots = BTreeMap::new();
     for (name, path) in file.roots {
         let fail = |problem: String| ConfigError::key(format!("files.roots.{name}"), problem);
         let root = real(&path);
-        let mut private = private_paths(node, acme, own_file);
+        let credentials = kubernetes.values().map(|it| {
+            it.kubeconfig
+                .as_deref()
+                .unwrap_or(Path::new("/var/run/secrets/kubernetes.io"))
+        });
+        let mut private = private_paths(node, acme, own_file)
+            .chain(credentials.map(|it| ("the credentials in `kubernetes`", it)));
         if let Some((description, _)) =
             private.find(|(_, path)| real(path).starts_with(&root) || root.starts_with(real(path)))
         {
@@ -66,6 +75,7 @@ pub(super) fn resolve(
     let listeners = listeners.filter(|(index, _)| default_slashes.get(*index).is_none_or(|it| *it));
     Ok(LocalConfig {
         roots,
+        kubernetes,
         sockets: file
             .sockets
             .into_iter()

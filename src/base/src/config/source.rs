@@ -429,6 +429,7 @@ fn resolve(root: Table, own_file: Option<&Path>) -> Result<Configuration, Config
         })?;
     let acme = acme::resolve(std::mem::take(&mut file.acme))?;
     let files = std::mem::take(&mut file.files);
+    let kubernetes = super::kubernetes::resolve(std::mem::take(&mut file.kubernetes))?;
     let default_slashes = local::default_slashes(&file.listener);
     let listener_resources = file.listener_resources.as_ref();
     let listener_resources = listener_resources
@@ -438,7 +439,13 @@ fn resolve(root: Table, own_file: Option<&Path>) -> Result<Configuration, Config
     let roles = listeners.map(|(index, it)| listener_roles::resolve(index, it));
     let roles = roles.collect::<Result<Vec<_>, _>>()?;
     let node = validate::resolve(file, &roles)?;
-    let local = local::resolve(files, &default_slashes, (&node, &acme), own_file)?;
+    let local = local::resolve(
+        files,
+        &default_slashes,
+        (&node, &acme),
+        kubernetes,
+        own_file,
+    )?;
     Ok(Configuration {
         node,
         later: LaterSections {

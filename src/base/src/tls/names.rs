@@ -189,6 +189,17 @@ pub struct Validity {
 }
 
 impl Validity {
+    /// Returns the period of the first certificate in a PEM text.
+    #[doc(hidden)]
+    pub fn of_pem(text: &str) -> Option<Validity> {
+        Validity::of(
+            crate::model::pem::certificates(text.as_bytes())
+                .ok()?
+                .first()?,
+        )
+        .ok()
+    }
+
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Result<Validity, String> {
         let parsed = parse(certificate)?;
         let validity = parsed.validity();

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::Options;
 use super::sources::Sources;
 use super::target::Target;
+use super::{Extension, Options};
 use crate::controller::{Controller, Leadership};
 use crate::raft::DISCOVERY_CONTROLLER;
 
@@ -24,14 +24,16 @@ const OVERLAP: Duration = Duration::from_secs(5);
 /// The controller for service discovery.
 pub(super) struct DiscoveryController {
     options: Options,
+    extension: Option<Extension>,
     /// The task that removes the local endpoints. It outlives the period without a leader.
     cleanup: RefCell<JoinSet<()>>,
 }
 
 impl DiscoveryController {
-    pub(super) fn new(options: Options) -> DiscoveryController {
+    pub(super) fn new(options: Options, extension: Option<Extension>) -> DiscoveryController {
         DiscoveryController {
             options,
+            extension,
             cleanup: RefCell::default(),
         }
     }
@@ -41,8 +43,17 @@ impl Controller for DiscoveryController {
     const NAME: &'static str = DISCOVERY_CONTROLLER;
 
     async fn run(&self, leader: Leadership) {
-        let sources = Sources::new(Target::Cluster(leader), self.options.clone());
-        sources.run().await;
+        let sources = Sources::new(
+            Target::Cluster(leader.clone()),
+            self.options.clone(),
+            self.extension,
+        );
+        let leading = async {
+            if let Some(extension) = self.extension {
+                (extension.lead)(leader, self.options.clone()).await;
+            }
+        };
+        tokio::join!(sources.run(), leading);
     }
 
     async fn run_without_leader(&self) {
@@ -64,7 +75,9 @@ impl Controller for DiscoveryController {
             node: node.clone(),
             live: Arc::clone(live),
         };
-        Sources::new(target, self.options.clone()).run().await;
+        Sources::new(target, self.options.clone(), self.extension)
+            .run()
+            .await;
     }
 }
 

@@ -15,6 +15,7 @@
 //! ([`instances`]).
 
 mod controller;
+mod extension;
 mod instances;
 mod registries;
 mod source;
@@ -25,6 +26,8 @@ use std::io;
 use std::sync::Arc;
 
 use self::controller::DiscoveryController;
+pub use self::extension::{Extension, Following, Work};
+pub use self::target::Target;
 use crate::controller::ControllerThread;
 use crate::observe::Metrics;
 use crate::raft::Node;
@@ -58,8 +61,15 @@ impl Discovery {
     ///
     /// Returns an error if the thread or its runtime cannot be created.
     pub fn start(options: Options) -> io::Result<Discovery> {
+        Discovery::start_with(options, None)
+    }
+
+    /// Works like [`Discovery::start`], with a further type of registry.
+    #[doc(hidden)]
+    pub fn start_with(options: Options, extension: Option<Extension>) -> io::Result<Discovery> {
         let node = options.node.clone();
-        let _thread = ControllerThread::start(node, || DiscoveryController::new(options))?;
+        let _thread =
+            ControllerThread::start(node, move || DiscoveryController::new(options, extension))?;
         Ok(Discovery { _thread })
     }
 }

@@ -8,10 +8,10 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::MissedTickBehavior;
 
-use super::Options;
 use super::registries::NAMES;
 use super::source::{Source, remove_metrics};
 use super::target::Target;
+use super::{Extension, Following, Options};
 use crate::model::spec::{parse_discovery, parse_service};
 use crate::model::{
     EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,
@@ -26,6 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Sources {
     target: Target,
     options: Options,
+    extension: Option<Extension>,
     /// The state from which the sources were last updated.
     last_state: State,
     /// The registry of each service, and the service's name in that registry.
@@ -38,7 +39,8 @@ pub(super) struct Sources {
 /// A handle to a running source. Dropping it aborts the task.
 struct Running {
     revision: Revision,
-    services: watch::Sender<BTreeSet<String>>,
+    /// The services to follow, or `None` for an [`Extension`].
+    services: Option<watch::Sender<BTreeSet<String>>>,
     status: Arc<Mutex<RegistryStatus>>,
     task: AbortHandle,
     name: Name,
@@ -53,7 +55,7 @@ impl Drop for Running {
 }
 
 impl Sources {
-    pub(super) fn new(target: Target, options: Options) -> Sources {
+    pub(super) fn new(target: Target, options: Options, extension: Option<Extension>) -> Sources {
         let last_state = State::default();
         let wanted = BTreeMap::new();
         let followed = BTreeMap::new();
@@ -61,6 +63,7 @@ impl Sources {
         Sources {
             target,
             options,
+            extension,
             last_state,
             wanted,
             followed,
@@ -155,13 +158,60 @@ impl Sources {
             services.extend(with_routes(resource, state));
             let services = services.clone();
             if let Some(running) = self.sources.get(name) {
-                running.services.send_if_modified(|present| {
-                    std::mem::replace(present, services.clone()) != services
-                });
-            } else if let Some(running) = start(resource, services, &self.target, &self.options) {
+                if let Some(sender) = &running.services {
+                    sender.send_if_modified(|present| {
+                        std::mem::replace(present, services.clone()) != services
+                    });
+                }
+            } else if let Some(running) = self.start(resource, services) {
                 self.sources.insert(name.clone(), running);
             }
         }
+    }
+
+    /// Starts a source, or returns `None` if this node cannot parse its document.
+    fn start(&self, resource: &Resource, services: BTreeSet<String>) -> Option<Running> {
+        let name = resource.key.name.clone();
+        let status = Arc::new(Mutex::new(RegistryStatus {
+            name: name.as_str().to_owned(),
+            ..RegistryStatus::default()
+        }));
+        let (services, task) = match parse_discovery(&serde_json::from_slice(&resource.spec).ok()?)
+        {
+            Ok(parsed) => {
+                let services = watch::Sender::new(services);
+                let source = Source::new(
+                    name.clone(),
+                    resource.created_revision,
+                    parsed.spec,
+                    self.target.clone(),
+                    self.options.clone(),
+                    services.subscribe(),
+                    Arc::clone(&status),
+                );
+                (Some(services), tokio::spawn(source.run()))
+            }
+            Err(_) => {
+                let following = Following {
+                    resource: resource.clone(),
+                    target: self.target.clone(),
+                    options: self.options.clone(),
+                    status: Arc::clone(&status),
+                };
+                (
+                    None,
+                    tokio::task::spawn_local((self.extension?.follow)(following)?),
+                )
+            }
+        };
+        Some(Running {
+            revision: resource.revision,
+            services,
+            status,
+            task: task.abort_handle(),
+            name,
+            metrics: self.options.metrics.clone(),
+        })
     }
 
     /// Removes the instances that no service uses any more.
@@ -175,10 +225,14 @@ impl Sources {
             } => {
                 let present = state.get(&ResourceKey::new(Kind::Discovery, discovery.clone()));
                 present.is_some_and(|present| present.created_revision == *created_revision)
-                    && self
-                        .followed
+                    && (self
+                        .sources
                         .get(discovery)
-                        .is_some_and(|followed| followed.contains(service))
+                        .is_some_and(|it| it.services.is_none())
+                        || self
+                            .followed
+                            .get(discovery)
+                            .is_some_and(|followed| followed.contains(service)))
             }
         };
         let unused = state
@@ -236,42 +290,4 @@ fn with_routes(discovery: &Resource, state: &State) -> Vec<String> {
         .map(|(service, _)| service)
         .filter(|service| template.includes(service));
     listed.chain([NAMES]).map(str::to_owned).collect()
-}
-
-/// Starts a source, or returns `None` if this node cannot parse its document.
-fn start(
-    resource: &Resource,
-    services: BTreeSet<String>,
-    target: &Target,
-    options: &Options,
-) -> Option<Running> {
-    let spec = parse_discovery(&serde_json::from_slice(&resource.spec).ok()?)
-        .ok()?
-        .spec;
-    let name = resource.key.name.clone();
-    let created_revision = resource.created_revision;
-    let status = RegistryStatus {
-        name: name.as_str().to_owned(),
-        ..RegistryStatus::default()
-    };
-    let status = Arc::new(Mutex::new(status));
-    let services = watch::Sender::new(services);
-    let source = Source::new(
-        name.clone(),
-        created_revision,
-        spec,
-        target.clone(),
-        options.clone(),
-        services.subscribe(),
-        Arc::clone(&status),
-    );
-    let task = tokio::spawn(source.run()).abort_handle();
-    Some(Running {
-        revision: resource.revision,
-        services,
-        status,
-        task,
-        name,
-        metrics: options.metrics.clone(),
-    })
 }

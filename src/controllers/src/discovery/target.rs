@@ -12,16 +12,21 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The place to which discovered endpoints are written.
 #[derive(Clone)]
-pub(super) enum Target {
+pub enum Target {
     /// The replicated log, while this node is the leader.
     Cluster(Leadership),
     /// This node only, while the cluster has no leader.
-    Local { node: Node, live: Arc<Live> },
+    Local {
+        /// The node.
+        node: Node,
+        /// Its table.
+        live: Arc<Live>,
+    },
 }
 
 impl Target {
     /// Returns the current state, including the endpoints written to this target.
-    pub(super) fn state(&self) -> State {
+    pub fn state(&self) -> State {
         match self {
             Target::Cluster(leader) => leader.states().borrow().clone(),
             Target::Local { node, live } => live.with_local_endpoints(node.state()),
@@ -38,7 +43,7 @@ impl Target {
 
     /// Writes endpoint changes. The caller must check [`state`](Target::state) to see whether they
     /// were applied.
-    pub(super) async fn write(&self, changes: Vec<EndpointChange>) {
+    pub async fn write(&self, changes: Vec<EndpointChange>) {
         match self {
             Target::Cluster(leader) => {
                 if let Err(error) = leader.write_endpoints(changes, WRITE_TIMEOUT).await {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::certs::RenewArguments;
+use super::certs::{RenewArguments, SecretsArguments};
 
 /// Commands under `certificate`.
 #[derive(Debug, Subcommand)]
@@ -24,6 +24,9 @@ pub enum CertificateCommand {
     /// The command `certs renew`. It is here because `CertsCommand` is a released type.
     #[command(skip)]
     RenewFiles(RenewArguments),
+    /// The command `certs kubernetes`, for the same reason.
+    #[command(skip)]
+    KeepSecrets(SecretsArguments),
     /// Create or replace a Certificate resource from PEM files
     Set {
         /// The resource's name

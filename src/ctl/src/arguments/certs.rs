@@ -77,6 +77,23 @@ pub struct RenewArguments {
     pub days: u32,
 }
 
+/// Create or renew the Secrets of the Helm chart; runs in a pod
+#[derive(Debug, Args)]
+pub struct SecretsArguments {
+    /// Name of the StatefulSet, with which the Secrets' names start
+    #[arg(long, value_name = "NAME", default_value = "raftgate")]
+    pub name: String,
+    /// Number of voters
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
+    pub voters: u64,
+    /// The cluster's name (key `cluster.name`)
+    #[arg(long, value_name = "NAME", default_value = "raftgate")]
+    pub cluster: String,
+    /// Validity period in days; certificates are renewed in its last third
+    #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
+    pub days: u32,
+}
+
 /// Flags shared by all `certs` commands.
 #[derive(Debug, Args)]
 pub struct CertsArguments {

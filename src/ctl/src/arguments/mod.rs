@@ -23,7 +23,9 @@ pub(super) use self::access::{
 };
 pub(super) use self::certificate::{AutoArguments, CertificateCommand};
 pub use self::certs::CertsCommand;
-pub(super) use self::certs::{CA_DAYS, CERTIFICATE_DAYS, CertsArguments, RenewArguments};
+pub(super) use self::certs::{
+    CA_DAYS, CERTIFICATE_DAYS, CertsArguments, RenewArguments, SecretsArguments,
+};
 use self::client::CONNECTION_OPTIONS;
 pub(super) use self::client::{
     ApplyArguments, ClusterCommand, DeleteArguments, DiffArguments, Kinds, Output, RouteArguments,
@@ -90,6 +92,9 @@ impl Arguments {
             "certificate" => command.args(renamed.clone()),
             "certs" => command
                 .subcommand(RenewArguments::augment_args(clap::Command::new("renew")))
+                .subcommand(SecretsArguments::augment_args(clap::Command::new(
+                    "kubernetes",
+                )))
                 .args(hidden()),
             name if ClientCommand::has_subcommand(name) => command,
             _ => command.args(hidden()),
@@ -98,10 +103,15 @@ impl Arguments {
 
     fn of(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
         let certs = matches.subcommand_matches("certs");
-        let Some(renew) = certs.and_then(|it| it.subcommand_matches("renew")) else {
-            return Arguments::from_arg_matches(matches);
+        let command = match certs.and_then(clap::ArgMatches::subcommand) {
+            Some(("renew", it)) => {
+                CertificateCommand::RenewFiles(RenewArguments::from_arg_matches(it)?)
+            }
+            Some(("kubernetes", it)) => {
+                CertificateCommand::KeepSecrets(SecretsArguments::from_arg_matches(it)?)
+            }
+            _ => return Arguments::from_arg_matches(matches),
         };
-        let command = CertificateCommand::RenewFiles(RenewArguments::from_arg_matches(renew)?);
         Ok(Arguments {
             command: Command::Client(ClientCommand::Certificate(command)),
             connection: Connection::from_arg_matches(matches)?,

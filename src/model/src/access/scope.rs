@@ -37,8 +37,8 @@ pub struct Scope {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<String>,
     /// The resources of others to which it may refer, such as `Policy/login`. An entry such as
-    /// `Discovery/consul/orders` allows one name in a registry, `Files/www/shop` a directory,
-    /// and `Socket/run/shop.sock` a Unix socket. `Listener/db` allows a `Named` or TCP listener.
+    /// `Discovery/consul/orders` allows one name in a registry, `Discovery/east/shop/*` a
+    /// Kubernetes namespace, `Files/www/shop` a directory, and `Socket/run/shop.sock` a Unix socket. `Listener/db` allows a `Named` or TCP listener.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub r#use: Vec<String>,
 }
@@ -296,12 +296,20 @@ impl Scope {
         let entry = format!("{whole}/{name}");
         let may_choose = self.owns(registry) || self.r#use.contains(&whole);
         let is_own = may_choose && self.owns(name) && name.bytes().all(is_plain);
-        require(is_own || self.r#use.contains(&entry), || {
-            format!(
-                "`scope.use` lacks {entry:?}; {whole:?} would allow only names without dots that \
+        let is_in_namespace = entry.rsplit_once('/').is_some_and(|(namespace, service)| {
+            name.contains('/')
+                && service.bytes().all(|it| is_plain(it) || it == b':')
+                && self.r#use.contains(&format!("{namespace}/*"))
+        });
+        require(
+            is_own || is_in_namespace || self.r#use.contains(&entry),
+            || {
+                format!(
+                    "`scope.use` lacks {entry:?}; {whole:?} would allow only names without dots that \
                  start with one of `scope.prefixes`"
-            )
-        })
+                )
+            },
+        )
     }
 
     /// Checks the hosts and paths that a route matches. Other kinds match no requests.

@@ -84,6 +84,7 @@ fn spec() -> Type {
         listeners("The listeners that serve the route. A TCPRoute requires it, and a TLSRoute defaults to all TLS listeners."),
         Field::new("policies", policy.list(16), "The policies that apply to each connection."),
         Field::required("rules", rule.list(1), "The only rule.").harmless(),
+        crate::managed::field(),
     ])
 }
 

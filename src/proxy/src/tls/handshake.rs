@@ -198,7 +198,8 @@ async fn run_handshake<'a>(
     }
     let selected = listener.of_host(host);
     if selected.is_none() && listener.has_streams {
-        return Err(unrecognized(start.io).await);
+        // Gateway API's conformance tests expect a close without an alert.
+        return Err((Failure::NoCertificate, Some(start.io)));
     }
     // If no listener accepts the name, requests can only get 421 or 404, so any listener's settings
     // will do.

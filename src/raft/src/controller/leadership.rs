@@ -9,8 +9,10 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ProposalFailure, Replica};
+use crate::model::access::Credential;
 use crate::model::{
-    Command, CommandBody, EndpointChange, EndpointChanges, State, StatusChanges, Timestamp,
+    Attributed, Command, CommandBody, EndpointChange, EndpointChanges, State, StatusChanges,
+    Timestamp, Transaction,
 };
 
 /// The actor that is recorded for the writes of controllers.
@@ -108,13 +110,42 @@ impl Leadership {
             .await;
     }
 
+    /// Proposes a transaction of `actor`, and waits up to `timeout` for the commit.
+    ///
+    /// A transaction has no term, so only its preconditions stop a former leader. The caller must
+    /// check [`states`](Leadership::states) for the result.
+    #[doc(hidden)]
+    pub async fn write_resources(
+        &self,
+        transaction: Transaction,
+        actor: String,
+        message: String,
+        timeout: Duration,
+    ) -> Result<(), WriteError> {
+        let body = CommandBody::Attributed(Box::new(Attributed {
+            credential: Credential::Node,
+            message: Some(message),
+            body: CommandBody::Transaction(transaction),
+        }));
+        self.write_as(actor, body, timeout).await
+    }
+
     async fn write(&self, body: CommandBody, timeout: Duration) -> Result<(), WriteError> {
+        self.write_as(ACTOR.to_owned(), body, timeout).await
+    }
+
+    async fn write_as(
+        &self,
+        actor: String,
+        body: CommandBody,
+        timeout: Duration,
+    ) -> Result<(), WriteError> {
         if self.replica.term() != Some(self.term) {
             return Err(WriteError::TermEnded(self.term));
         }
         let command = Command {
             proposed_at: Timestamp::of(SystemTime::now()),
-            actor: ACTOR.to_owned(),
+            actor,
             body,
         };
         let committed = self.replica.commit(command, Instant::now() + timeout);

@@ -22,6 +22,7 @@ use super::compile::{Compilation, Compiled, reason};
 use super::index::key::{TextMap, text_map};
 use super::snapshot::Snapshot;
 use crate::model::hostname::wildcard_of;
+use crate::model::managed::ManagedBy;
 use crate::model::spec::Chain;
 use crate::model::spec::{CertificateSpec, Secret, parse_certificate_resource};
 use crate::model::{Kind, Name, Resource, Revision, Timestamp};
@@ -56,7 +57,7 @@ impl Certificates {
     pub(super) fn insert(&mut self, certificate: Certificate) {
         let certificate = Arc::new(certificate);
         let rank = rank(&certificate);
-        for host in &certificate.hosts {
+        for host in indexed_hosts(&certificate) {
             let (map, host) = match host.strip_prefix("*.") {
                 Some(suffix) => (&mut self.wildcard, suffix),
                 None => (&mut self.exact, host.as_str()),
@@ -117,11 +118,20 @@ impl Certificates {
         let rank = rank(certificate);
         let is_there =
             |ranked: Option<&Ranked>| ranked.is_some_and(|ranked| ranked.contains_key(&rank));
-        certificate
-            .hosts
+        indexed_hosts(certificate)
             .iter()
             .all(|host| is_there(self.of_host(host)))
             && self.defaults.contains_key(&rank) == certificate.is_default
+    }
+}
+
+/// Returns the hosts for which any listener may serve the certificate. One from Kubernetes has
+/// none, because a tenant can write any host into it.
+fn indexed_hosts(certificate: &Certificate) -> &[String] {
+    if ManagedBy::of(&certificate.spec).is_some() {
+        &[]
+    } else {
+        &certificate.hosts
     }
 }
 

@@ -31,10 +31,10 @@ use crate::model::kinds::SettingsReader;
 use crate::model::spec::{
     Document, FieldError, Filter, HeaderModifier, MostlyOne, Parsed, PathMatch, PathMatchType,
     PolicyModifiers, PolicyRef, RouteMatch, RouteSettings, Rule, ServiceOptions, parse_consumer,
-    parse_discovery, parse_issuer_settings, parse_listener, parse_policy_settings, parse_route,
+    parse_issuer_settings, parse_listener, parse_policy_settings, parse_route,
     parse_service_settings, parse_stream_route,
 };
-use crate::model::{Kind, Name, Resource};
+use crate::model::{Kind, Name, Resource, Revision, managed};
 use crate::secrets::Keyring;
 
 /// A compiled resource.
@@ -155,7 +155,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             }
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
-        Kind::Discovery => match parse_discovery(&document) {
+        Kind::Discovery => match (Kind::Discovery.info().validate)(&document) {
             Ok(_) => (Compiled::Discovery, None),
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
@@ -257,6 +257,7 @@ pub(super) fn compile_route(resource: &Resource, settings: RouteSettings) -> Com
     let unusual = (!options.is_empty()).then(|| Unusual::Options(options));
     let scope = scope(spec.hostnames, spec.listeners, unusual);
     let policies = spec.policies;
+    let age = managed::age(resource);
     let rules = spec
         .rules
         .into_iter()
@@ -273,7 +274,7 @@ pub(super) fn compile_route(resource: &Resource, settings: RouteSettings) -> Com
                 .map_or(index.to_string(), ToString::to_string);
             session.name_cookie(&resource.key.name, &name);
         }
-        compiled_rule(resource, index, rule, &scope, false)
+        compiled_rule((resource, age), index, rule, &scope, false)
     });
     CompiledRoute {
         key: resource.key.clone(),
@@ -326,7 +327,13 @@ fn unreadable_route(resource: &Resource, reason: String) -> Compilation {
             matches: known.unwrap_or_else(|| MostlyOne::One(every_path())),
             ..Rule::default()
         };
-        compiled_rule(resource, index, rule, &scope, guessed)
+        compiled_rule(
+            (resource, managed::age(resource)),
+            index,
+            rule,
+            &scope,
+            guessed,
+        )
     });
     let route = CompiledRoute {
         key: resource.key.clone(),
@@ -381,7 +388,7 @@ fn scope(
 }
 
 fn compiled_rule(
-    resource: &Resource,
+    (resource, age): (&Resource, Revision),
     rule_index: u32,
     rule: Rule,
     scope: &Arc<Scope>,
@@ -393,7 +400,7 @@ fn compiled_rule(
         .any(|filter| matches!(filter, Filter::Policy(_)));
     Arc::new(CompiledRule {
         route: resource.key.name.clone(),
-        created_revision: resource.created_revision,
+        created_revision: age,
         rule_index,
         rule,
         guessed,

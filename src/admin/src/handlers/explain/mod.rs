@@ -62,6 +62,7 @@ pub(crate) async fn post(
     let (question, _share) = received.json().await?;
     if stream::is_asked(&question) {
         let mut report = stream::explain(&shared, &call.principal, &question).await?;
+        name_owner(&shared, &mut report);
         if let Some(scope) = &call.principal.scope {
             censor::censor(&mut report, &call.principal, scope);
         }
@@ -140,6 +141,7 @@ pub(crate) async fn post(
         report.mirrors = mirrors(&shared, &snapshot, &matched);
         report.policies = policies(&shared, &snapshot, &matched, &question, &call.principal).await;
     }
+    name_owner(&shared, &mut report);
     if let Some(scope) = &call.principal.scope {
         censor::censor(&mut report, &call.principal, scope);
     }
@@ -164,6 +166,7 @@ fn candidate(report: CandidateReport) -> api::Candidate {
         path: report.path,
         unservable: report.unservable,
         passed_over,
+        managed_by: None,
     }
 }
 
@@ -657,6 +660,21 @@ fn headers(value: Option<&Value>) -> Result<HeaderMap, FieldError> {
         }
     }
     Ok(headers)
+}
+
+/// Adds the Kubernetes object of the route that handles the request.
+fn name_owner(shared: &Shared, report: &mut api::Explanation) {
+    if let Some(outcome) = &mut report.outcome
+        && let (Ok(kind), Ok(name)) = (outcome.kind.parse(), Name::new(&outcome.route))
+        && let Some(route) = shared
+            .admin
+            .cluster
+            .state()
+            .get(&crate::model::ResourceKey::new(kind, name))
+    {
+        let owner = crate::model::managed::ManagedBy::of(&route.spec);
+        outcome.managed_by = owner.map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
+    }
 }
 
 #[cfg(test)]

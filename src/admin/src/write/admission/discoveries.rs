@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use crate::model::spec::{FieldError, Registry, Secret, parse_discovery};
+use crate::model::spec::{
+    ApiAccess, FieldError, Registry, RegistryServers, Secret, parse_discovery,
+};
 use crate::write::content::at;
 
 /// Refuses to keep a secret of the `stored` spec if `written` would send it to another server.
@@ -10,8 +12,10 @@ pub(crate) fn check_kept_secrets(
     written: &Registry,
     stored: Option<Value>,
 ) -> Result<(), Vec<FieldError>> {
-    let stored = stored.and_then(|document| parse_discovery(&document).ok());
-    let changed = stored.and_then(|stored| changed_destination(&stored.spec.registry, written));
+    let changed = stored.and_then(|document| match parse_discovery(&document) {
+        Ok(stored) => changed_destination(&stored.spec.registry, written),
+        Err(_) => Some("type"),
+    });
     let kept = written
         .secrets()
         .find(|(_, secret)| matches!(secret, Secret::Kept { .. }));
@@ -19,6 +23,28 @@ pub(crate) fn check_kept_secrets(
         return Ok(());
     };
     Err(vec![at(format!("/{field}"), not_kept(changed))])
+}
+
+/// Works like [`check_kept_secrets`] for Kubernetes, and returns the [`warning`].
+pub(crate) fn check_access(
+    access: &ApiAccess,
+    written: &Value,
+    stored: Option<Value>,
+) -> Result<Option<String>, Vec<FieldError>> {
+    let ApiAccess::Direct(servers, Some(token)) = access else {
+        return Ok(None);
+    };
+    let changed = stored.and_then(|it| {
+        ["type", "addresses", "tls"]
+            .into_iter()
+            .find(|field| it[field] != written[field])
+    });
+    match changed {
+        Some(field) if matches!(token, Secret::Kept { .. }) => {
+            Err(vec![at("/token", not_kept(field))])
+        }
+        _ => Ok(unencrypted("token", servers)),
+    }
 }
 
 /// Returns the reason why a stored secret cannot be kept if the field `changed` changes.
@@ -54,12 +80,11 @@ fn changed_destination(stored: &Registry, written: &Registry) -> Option<&'static
 
 /// Returns a warning if a secret would be sent to another machine without TLS.
 pub(crate) fn warning(registry: &Registry) -> Option<String> {
-    let server = registry
-        .servers()
-        .into_iter()
-        .flat_map(|servers| &servers.addresses)
-        .find(|server| !server.is_private())?;
-    let (field, _) = registry.secrets().next()?;
+    unencrypted(registry.secrets().next()?.0, registry.servers()?)
+}
+
+fn unencrypted(field: &str, servers: &RegistryServers) -> Option<String> {
+    let server = servers.addresses.iter().find(|it| !it.is_private())?;
     Some(format!(
         "/{field} is sent to {server} unencrypted; use https if the network is not trusted"
     ))

@@ -13,6 +13,7 @@ pub(crate) mod sealing;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use serde::Deserialize as _;
 use serde_json::Value;
 
 use self::acme::check_kept_token;
@@ -25,6 +26,7 @@ use super::warnings::limit_captures::LimitCaptures;
 use super::warnings::missing_backends::MissingBackends;
 use super::warnings::missing_ports::MissingPorts;
 use super::warnings::streams::Streams;
+use crate::model::managed::ManagedBy;
 use crate::model::schema::respell::respelled;
 use crate::model::schema::walk::{FoundReference, references, secrets};
 use crate::model::spec::{
@@ -153,6 +155,16 @@ fn admit(
             document.acme_issuer = Some(parsed.spec);
             parsed.warnings
         }
+        Kind::Discovery if let Some(parsed) = spec::parse_kubernetes(spec) => {
+            let mut parsed = parsed?;
+            let stored = sealer.stored_document(key);
+            parsed.warnings.extend(discoveries::check_access(
+                &parsed.spec.access,
+                spec,
+                stored,
+            )?);
+            parsed.warnings
+        }
         Kind::Discovery => {
             let mut parsed = parse_discovery(spec)?;
             let registry = &parsed.spec.registry;
@@ -183,6 +195,12 @@ fn admit(
         }
         kind => (kind.info().validate)(spec)?,
     };
+    if let Some(Err(error)) = spec.get("managedBy").map(ManagedBy::deserialize) {
+        return Err(vec![at(
+            "/managedBy",
+            format!("{error}; remove the field, because only the controller sets it"),
+        )]);
+    }
     let secrets = secrets(key.kind, spec);
     // A password's `hash` is the only secret field whose text is not the secret itself.
     document.had_plain_secret = secrets.iter().any(|secret| {

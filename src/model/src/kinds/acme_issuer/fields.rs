@@ -80,6 +80,7 @@ pub(super) fn spec() -> Type {
             "The limit on orders. A fifth is reserved for renewals.",
         )
         .or(100),
+        crate::managed::offers_field(),
     ])
 }
 

@@ -52,6 +52,7 @@ pub(super) fn issuer(cursor: &Cursor<'_>, report: &mut Report) -> Option<IssuerS
     let dns = object.optional("dns", |field| dns(field, report));
     let routes = object.optional("routes", |field| routes(field, report));
     let orders_per_hour_max = object.integer("maxOrdersPerHour", report);
+    crate::managed::offers(&object, report);
     let key_type = object.choice("keyType", &KEY_TYPES, report);
     let fallback = object.optional("fallback", |field| field.name(report));
     let dns = dns?;

@@ -33,6 +33,7 @@ pub(super) fn spec() -> Type {
             "Makes the cluster obtain and renew the certificate.",
         )
         .since(ACME_LEVEL),
+        crate::managed::field(),
     ])
 }
 

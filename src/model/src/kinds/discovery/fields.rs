@@ -6,7 +6,7 @@ use super::parse::{CONSISTENCIES, FORMATS, RECORDS, TYPES};
 use super::spec::DropGuard;
 use crate::Kind;
 use crate::kinds::{route, service};
-use crate::limits::{DEPLOY_OPTIONS_LEVEL, SECURED_DNS_LEVEL};
+use crate::limits::{DEPLOY_OPTIONS_LEVEL, KUBERNETES_LEVEL, SECURED_DNS_LEVEL};
 use crate::schema::duration::format_duration;
 use crate::schema::{Field, Protection, Type};
 
@@ -15,14 +15,15 @@ const TEXT: Type = Type::Text(1..=512);
 const TEXT_OR_EMPTY: Type = Type::Text(0..=512);
 const SEALED: Type = Type::Secret(Protection::Sealed);
 
-const ALL_BUT_DNS: &[&str] = &["Consul", "Etcd", "Nacos"];
+const WITH_NAMES: &[&str] = &["Consul", "Etcd", "Nacos"];
 const CONSUL: &[&str] = &["Consul"];
+const KUBERNETES: &[&str] = &["Kubernetes"];
 const ETCD: &[&str] = &["Etcd"];
 const WITH_LOGIN: &[&str] = &["Etcd", "Nacos"];
 const DNS: &[&str] = &["DNS"];
 
 /// The fields of a generated service that come from the registry.
-pub(super) const FROM_REGISTRY: [&str; 2] = ["endpoints", "discovery"];
+pub(super) const FROM_REGISTRY: [&str; 3] = ["endpoints", "discovery", "managedBy"];
 
 fn up_to_a_day() -> Type {
     Type::duration("0s", "24h")
@@ -30,14 +31,25 @@ fn up_to_a_day() -> Type {
 
 pub(super) fn spec() -> Type {
     let [key_name, key_secret, key_algorithm] = dns_key();
-    Type::object([
-        Field::required("type", Type::choice(&TYPES), "The kind of registry."),
+    let types = TYPES.map(|(name, _)| {
+        (
+            name,
+            if KUBERNETES.contains(&name) {
+                KUBERNETES_LEVEL
+            } else {
+                0
+            },
+        )
+    });
+    let fields = [
+        Field::required("type", Type::choice_since(types), "The kind of registry."),
         Field::new(
             "guard",
             guard(),
             "The protection against a registry that has lost its data.",
         )
-        .or(json!({})),
+        .or(json!({}))
+        .only_for(&["Consul", "Etcd", "Nacos", "DNS"]),
         Field::new(
             "tls",
             service::fields::tls("the registry cannot be reached until it does"),
@@ -49,24 +61,24 @@ pub(super) fn spec() -> Type {
             routes(),
             "Settings for generating a route for each service.",
         )
-        .only_for(ALL_BUT_DNS),
+        .only_for(WITH_NAMES),
         Field::new(
             "addresses",
             TEXT.list(16),
-            "Required. URLs of the form `http://host:port`. The gateway keeps using the same URL \
-             until it fails.",
+            "URLs of the form `http://host:port`, which are required without `connection`. The \
+             gateway keeps using the same URL until it fails.",
         )
         .containing_host()
-        .only_for(ALL_BUT_DNS),
+        .only_for(&["Consul", "Etcd", "Nacos", "Kubernetes"]),
         Field::new(
             "token",
             SEALED,
-            "An ACL token with `service:read` and `node:read`. If it covers only some services, so \
+            "A bearer token for Kubernetes, or an ACL token with `service:read` and `node:read`. If it covers only some services, so \
              does `routes`. If Consul hides instances from the token, the gateway keeps the \
              current endpoints and reports the problem (before Consul 1.11, the service appears \
              empty instead).",
         )
-        .only_for(CONSUL),
+        .only_for(&["Consul", "Kubernetes"]),
         Field::new(
             "datacenter",
             TEXT,
@@ -139,7 +151,9 @@ pub(super) fn spec() -> Type {
         key_name.since(SECURED_DNS_LEVEL).only_for(DNS),
         key_secret.only_for(DNS),
         key_algorithm.only_for(DNS),
-    ])
+    ];
+    let of_kubernetes = super::kubernetes::fields().map(|it| it.only_for(KUBERNETES));
+    Type::object(fields.into_iter().chain(of_kubernetes))
 }
 
 /// Returns the fields of a key that signs DNS messages.
@@ -254,7 +268,7 @@ pub(crate) fn selector() -> Type {
         Field::new(
             "service",
             TEXT,
-            "The service's name in the registry. Defaults to the name of the `Service`.",
+            "The service's name in the registry, or `NAMESPACE/NAME:PORT` in Kubernetes. Defaults to the name of the `Service`.",
         )
         .harmless(),
         Field::new(

@@ -3,11 +3,13 @@
 
 pub(super) mod fields;
 pub(crate) mod instance;
+pub(crate) mod kubernetes;
 pub(super) mod parse;
 pub(crate) mod spec;
 
 use serde_json::Value;
 
+use self::kubernetes::KubernetesSpec;
 use self::spec::DiscoverySpec;
 use super::columns::{Column, names, or_dash};
 use super::{Declaration, KindInfo, Role};
@@ -30,15 +32,33 @@ pub(super) static KIND: KindInfo = KindInfo {
             or_dash(spec["type"].as_str().map(str::to_owned))
         }),
         Column::new("ADDRESSES", |spec| {
-            or_dash(names(&spec["addresses"], "").or_else(|| names(&spec["servers"], "")))
+            let connection = spec["connection"]
+                .as_str()
+                .map(|it| format!("[kubernetes.{it}]"));
+            or_dash(
+                names(&spec["addresses"], "")
+                    .or_else(|| names(&spec["servers"], ""))
+                    .or(connection),
+            )
         }),
     ],
-    validate: |spec| parse_discovery(spec).map(|parsed| parsed.warnings),
+    validate: |spec| match parse_kubernetes(spec) {
+        Some(parsed) => parsed.map(|it| it.warnings),
+        None => parse_discovery(spec).map(|it| it.warnings),
+    },
     role: Role::Setting,
     declaration: Declaration::new(fields::spec),
 };
 
-/// Parses a `Discovery` spec, or returns up to 64 errors.
+/// Parses a `Discovery` of type Kubernetes. Returns `None` for the other types.
+pub fn parse_kubernetes(
+    document: &Value,
+) -> Option<Result<Parsed<KubernetesSpec>, Vec<FieldError>>> {
+    (document["type"] == "Kubernetes")
+        .then(|| cursor::parse(KIND.spec(), &document.into(), kubernetes::parse))
+}
+
+/// Parses a `Discovery` of any type but Kubernetes, or returns up to 64 errors.
 pub fn parse_discovery(document: &Value) -> Result<Parsed<DiscoverySpec>, Vec<FieldError>> {
     let mut parsed = cursor::parse(KIND.spec(), &document.into(), parse::discovery)?;
     if let Some(template) = &mut parsed.spec.routes

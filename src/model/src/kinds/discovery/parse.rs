@@ -34,13 +34,15 @@ pub(super) enum Type {
     Etcd,
     Nacos,
     Dns,
+    Kubernetes,
 }
 
-pub(super) const TYPES: [(&str, Type); 4] = [
+pub(super) const TYPES: [(&str, Type); 5] = [
     ("Consul", Type::Consul),
     ("Etcd", Type::Etcd),
     ("Nacos", Type::Nacos),
     ("DNS", Type::Dns),
+    ("Kubernetes", Type::Kubernetes),
 ];
 
 /// The consistency modes, each with whether it allows stale responses.
@@ -63,6 +65,10 @@ pub(crate) fn discovery(cursor: &Cursor<'_>, report: &mut Report) -> Option<Disc
         Type::Etcd => etcd(&object, report).map(Registry::Etcd),
         Type::Nacos => nacos(&object, report).map(Registry::Nacos),
         Type::Dns => dns(&object, report).map(Registry::Dns),
+        Type::Kubernetes => {
+            report.error("/type", "a `DiscoverySpec` cannot describe Kubernetes");
+            None
+        }
     };
     if let (Some(Some(_)), Some(Registry::Etcd(Etcd { prefix, .. }))) = (&routes, &registry)
         && prefix.is_empty()
@@ -302,7 +308,11 @@ fn route_template(cursor: &Cursor<'_>, report: &mut Report) -> Option<RouteTempl
     })
 }
 
-fn servers(object: &Object<'_>, default_port: u16, report: &mut Report) -> Option<RegistryServers> {
+pub(super) fn servers(
+    object: &Object<'_>,
+    default_port: u16,
+    report: &mut Report,
+) -> Option<RegistryServers> {
     let tls = object.optional("tls", |field| tls::tls(field, report));
     let field = object.require("addresses", report)?;
     let fields = field.list(report)?;
@@ -329,8 +339,9 @@ fn servers(object: &Object<'_>, default_port: u16, report: &mut Report) -> Optio
 }
 
 fn server_address(text: &str, default_port: u16) -> Result<ServerAddress, String> {
+    let usual = if default_port == 443 { "https" } else { "http" };
     let format_error =
-        || format!("must be a URL without a path, such as \"http://127.0.0.1:{default_port}\"");
+        || format!("must be a URL without a path, such as \"{usual}://127.0.0.1:{default_port}\"");
     let lower = text.trim().to_ascii_lowercase();
     let (scheme, rest) = lower.split_once("://").ok_or_else(format_error)?;
     let is_tls = match scheme {

@@ -37,6 +37,7 @@ pub(super) fn spec() -> Type {
         timeout("bodyRateWindow", "The time by which a client may fall behind `bodyRateMin`.").or("10s"),
         Field::new("connectionsMax", CONNECTIONS, "The maximum number of connections on each node. Further clients wait.").or(16_384),
         Field::new("connectionsPerAddressMax", CONNECTIONS, "The maximum number of connections from one IPv4 address or IPv6 /64."),
+        crate::managed::field(),
     ])
 }
 

@@ -89,6 +89,7 @@ pub(super) fn spec() -> Type {
         error_pages::field(),
         modifiers::request_field(),
         modifiers::response_field(),
+        crate::managed::offers_field(),
     ])
 }
 

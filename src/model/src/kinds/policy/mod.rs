@@ -7,6 +7,7 @@ pub(crate) mod jwk;
 pub(crate) mod jwt;
 pub(crate) mod modifiers;
 pub(crate) mod networks;
+mod offers;
 pub(super) mod parse;
 pub(crate) mod shared_secret;
 pub(crate) mod spec;
@@ -57,7 +58,7 @@ pub fn parse_policy_settings(
 
 /// Returns true if a top-level field with this name is a section, which has an effect of its own.
 fn is_section(name: &str) -> bool {
-    !matches!(name, "enabled" | "listeners")
+    !matches!(name, "enabled" | "listeners" | "offeredTo")
 }
 
 fn sections(spec: &Value) -> String {

@@ -97,6 +97,7 @@ pub(crate) fn route(rules: Field) -> Type {
         listeners("The listeners that serve the route. Defaults to all that have `routes: All`."),
         policy::fields::policies("The policies that apply to all rules of the route."),
         rules,
+        crate::managed::field(),
     ])
 }
 

@@ -52,7 +52,10 @@ pub(crate) fn spec() -> Type {
         .or(Protocol::default().as_str()),
         Field::new(
             "tls",
-            tls("requests to the service get a 500 response until it does"),
+            tls_with(
+                "requests to the service get a 500 response until it does",
+                [options::alt_names_field()],
+            ),
             "The TLS settings for `https` and `h2`.",
         )
         .harmless()
@@ -104,6 +107,7 @@ pub(crate) fn spec() -> Type {
         .reach(Reach::Registry)
         .since(DISCOVERY_LEVEL),
         policy::fields::policies("The policies that apply to all requests to the service."),
+        crate::managed::field(),
     ])
     .respelled_by(remove_schemes)
 }
@@ -147,7 +151,11 @@ fn weight() -> Field {
 /// Returns the type of a TLS client's settings. `if_missing` is the effect of a client certificate
 /// that does not exist.
 pub(crate) fn tls(if_missing: &'static str) -> Type {
-    Type::object([
+    tls_with(if_missing, []).planned(&["subjectAltNames", "cipherSuites"])
+}
+
+fn tls_with(if_missing: &'static str, more: impl IntoIterator<Item = Field>) -> Type {
+    let fields = [
         Field::new(
             "hostname",
             Type::Host,
@@ -181,8 +189,8 @@ pub(crate) fn tls(if_missing: &'static str) -> Type {
         )
         .harmless()
         .or(false),
-    ])
-    .planned(&["subjectAltNames", "cipherSuites"])
+    ];
+    Type::object(fields.into_iter().chain(more)).planned(&["cipherSuites"])
 }
 
 fn health_check() -> Type {

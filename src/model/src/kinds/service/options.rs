@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::limits::{APPLICATIONS_LEVEL, LISTENERS_LEVEL};
+use crate::limits::{APPLICATIONS_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::document::Document;
 use crate::schema::report::Report;
@@ -44,6 +44,8 @@ pub struct ServiceOptions {
     pub is_tcp: bool,
     /// The header with which each connection starts.
     pub proxy_protocol: Option<ProxyVersion>,
+    /// The host names and URIs of which an endpoint's certificate must have one.
+    pub alt_names: Vec<String>,
 }
 
 /// A version of the PROXY protocol.
@@ -131,6 +133,36 @@ pub(super) fn proxy_protocol_field() -> Field {
     )
     .harmless()
     .since(LISTENERS_LEVEL)
+}
+
+pub(super) fn alt_names_field() -> Field {
+    Field::new(
+        "subjectAltNames",
+        Type::text(253).list(16),
+        "Host names or URIs, of which the server's certificate must have one. `hostname` is then only sent.",
+    )
+    .harmless()
+    .since(KUBERNETES_LEVEL)
+}
+
+fn alt_names(service: &Object<'_>, report: &mut Report) -> Option<Vec<String>> {
+    let tls = service.get("tls")?.object(&mut Report::default())?;
+    let field = tls.get("subjectAltNames")?;
+    if field.is_empty_list() || tls.boolean("insecureSkipVerify", &mut Report::default())? {
+        field.fail(
+            report,
+            "must not be empty, and cannot be combined with `insecureSkipVerify`",
+        );
+    }
+    let name = |text: &str| match text.contains("://") {
+        true => Ok(text.to_owned()),
+        false => crate::schema::host::hostname_or_wildcard(text),
+    };
+    Some(tls.each(
+        "subjectAltNames",
+        |it, report| it.read(name, report),
+        report,
+    ))
 }
 
 pub(super) fn host_header_field() -> Field {
@@ -253,6 +285,7 @@ pub(crate) fn parse(
         );
     }
     Some(ServiceOptions {
+        alt_names: alt_names(&object, report).unwrap_or_default(),
         files: files?,
         sends_endpoint_host: sends_endpoint_host?,
         has_sockets,

@@ -39,7 +39,7 @@ use super::endpoint::{Connects, Endpoint};
 use super::tls::TlsClients;
 use crate::dns::Resolver;
 use crate::model::Name;
-use crate::model::spec::ProxyVersion;
+use crate::model::spec::ServiceOptions;
 use crate::observe::CounterVec;
 use crate::table::{Certificate, Live, MonitoredServices, Service};
 
@@ -159,7 +159,7 @@ struct Monitor {
 struct MonitoredService {
     service: Arc<Service>,
     certificate: Option<Arc<Certificate>>,
-    proxy_protocol: Option<ProxyVersion>,
+    options: Option<Arc<ServiceOptions>>,
     /// Keeps the names in use, so that they are resolved before the first request.
     names: Vec<Arc<HostName>>,
     checks: HashMap<EndpointId, EndpointChecks>,
@@ -231,8 +231,7 @@ impl Monitor {
         };
         let changed = self.services.values().filter(|known| {
             let options = table.service_options(&known.service.id.name);
-            certificate_of(known) != known.certificate
-                || options.and_then(|it| it.proxy_protocol) != known.proxy_protocol
+            certificate_of(known) != known.certificate || options != known.options.as_ref()
         });
         let changed: Vec<_> = changed
             .map(|known| (Arc::clone(&known.service), certificate_of(known)))
@@ -278,14 +277,11 @@ impl Monitor {
         }
         let (resolved, names) = resolve(service.endpoints(), &self.registry.names);
         let known = self.services.remove(name);
-        let proxy_protocol = self
-            .live
-            .load()
-            .service_options(name)
-            .and_then(|it| it.proxy_protocol);
+        let options = self.live.load().service_options(name).cloned();
+        let proxy_protocol = options.as_ref().and_then(|it| it.proxy_protocol);
         let is_same = known.as_ref().is_some_and(|known| {
             has_same_checks(&known.service, service)
-                && known.proxy_protocol == proxy_protocol
+                && known.options == options
                 && known.certificate.as_ref() == certificate
         });
         let first_results = known
@@ -344,7 +340,7 @@ impl Monitor {
         let monitored = MonitoredService {
             service: Arc::clone(service),
             certificate: certificate.cloned(),
-            proxy_protocol,
+            options,
             names,
             checks,
             first_results,

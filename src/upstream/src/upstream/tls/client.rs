@@ -30,6 +30,7 @@ pub(super) struct Identity {
     pub(super) service: ServiceId,
     pub(super) protocol: Protocol,
     pub(super) tls: Arc<ServiceTls>,
+    pub(super) alt_names: Vec<String>,
     pub(super) certificate: Option<Arc<Certificate>>,
 }
 
@@ -113,7 +114,8 @@ impl TlsClient {
         &self,
         authorities: Arc<RootCertStore>,
     ) -> io::Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
-        self.builder(Verifier::of(authorities, &self.provider).map_err(io::Error::other)?)
+        let verifier = Verifier::of(authorities, &self.provider).map_err(io::Error::other)?;
+        self.builder(verifier.requiring(self.identity.alt_names.clone()))
     }
 
     fn builder(

@@ -9,7 +9,7 @@ use rustls_native_certs::{CertificateResult, load_native_certs};
 use super::SystemAuthorities;
 use super::client::{Identity, TlsClient};
 use crate::model::spec::ServiceTls;
-use crate::table::{Certificate, Service, ServiceId};
+use crate::table::{Certificate, Live, Service, ServiceId};
 
 /// The minimum number of cached services required before unused entries are swept.
 const SERVICES_MIN: usize = 16;
@@ -23,6 +23,8 @@ pub struct TlsClients {
     provider: Arc<CryptoProvider>,
     system: SystemAuthorities,
     known: Mutex<Known>,
+    /// The table, for the settings that a [`Service`] lacks.
+    live: Option<Arc<Live>>,
 }
 
 #[derive(Debug, Default)]
@@ -38,6 +40,15 @@ impl TlsClients {
         TlsClients::with_system(load_native_certs)
     }
 
+    /// Creates an empty cache whose clients also apply `subjectAltNames`.
+    #[doc(hidden)]
+    pub fn following(live: Arc<Live>) -> TlsClients {
+        TlsClients {
+            live: Some(live),
+            ..TlsClients::new()
+        }
+    }
+
     /// Creates a cache that gets the system's CA certificates from `load`.
     pub(super) fn with_system(load: fn() -> CertificateResult) -> TlsClients {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -46,6 +57,7 @@ impl TlsClients {
             provider,
             system,
             known: Mutex::default(),
+            live: None,
         }
     }
 
@@ -57,7 +69,12 @@ impl TlsClients {
         tls: &Arc<ServiceTls>,
         certificate: Option<&Arc<Certificate>>,
     ) -> Arc<TlsClient> {
+        let table = self.live.as_ref().map(|live| live.load());
+        let options = table
+            .as_ref()
+            .and_then(|it| it.service_options(&service.id.name));
         let identity = Identity {
+            alt_names: options.map(|it| it.alt_names.clone()).unwrap_or_default(),
             service: service.id.clone(),
             protocol: service.spec.protocol,
             tls: Arc::clone(tls),

@@ -43,6 +43,7 @@ impl ServerTls {
             Protocol::Https
         };
         let identity = Identity {
+            alt_names: Vec::new(),
             service: id,
             protocol: http,
             tls,

@@ -10,7 +10,9 @@ use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
 };
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+
+use crate::model::hostname::wildcard_of;
 
 /// The verifier of an endpoint's certificate. It always checks that the endpoint has the private
 /// key.
@@ -19,6 +21,8 @@ pub(super) struct Verifier {
     provider: Arc<CryptoProvider>,
     /// `None` accepts any certificate (`insecureSkipVerify`).
     trusted: Option<Trusted>,
+    /// The names that are checked in place of the server name, if there are any.
+    alt_names: Vec<String>,
 }
 
 /// The trusted certificates, which may be CAs or an endpoint's own certificate.
@@ -37,6 +41,7 @@ impl Verifier {
         Verifier {
             provider: Arc::clone(provider),
             trusted: None,
+            alt_names: Vec::new(),
         }
     }
 
@@ -58,7 +63,29 @@ impl Verifier {
                 authorities,
                 chains,
             }),
+            alt_names: Vec::new(),
         })
+    }
+
+    /// Requires one of these host names or URIs, instead of the server name.
+    pub(super) fn requiring(self, alt_names: Vec<String>) -> Verifier {
+        Verifier { alt_names, ..self }
+    }
+
+    fn has_alt_name(&self, certificate: &CertificateDer<'_>) -> Option<bool> {
+        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+        let names = &parsed.subject_alternative_name().ok()??.value.general_names;
+        let has = |wanted: &String| {
+            names.iter().any(|name| match name {
+                GeneralName::URI(uri) => uri == wanted,
+                GeneralName::DNSName(host) => {
+                    host.eq_ignore_ascii_case(wanted)
+                        || wildcard_of(wanted).is_some_and(|it| host.eq_ignore_ascii_case(&it))
+                }
+                _ => false,
+            })
+        };
+        Some(self.alt_names.iter().any(has))
     }
 }
 
@@ -118,7 +145,7 @@ impl ServerCertVerifier for Verifier {
         let Some(trusted) = &self.trusted else {
             return Ok(ServerCertVerified::assertion());
         };
-        match trusted.chains.verify_server_cert(
+        let verified = match trusted.chains.verify_server_cert(
             end_entity,
             intermediates,
             server_name,
@@ -131,6 +158,18 @@ impl ServerCertVerifier for Verifier {
                 check_own(end_entity, server_name, now).map(|()| ServerCertVerified::assertion())
             }
             verified => verified,
+        };
+        match verified {
+            _ if self.alt_names.is_empty() => verified,
+            // The name is checked last, so this error means that the chain is valid.
+            Ok(_)
+            | Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) => match self.has_alt_name(end_entity) {
+                Some(true) => Ok(ServerCertVerified::assertion()),
+                _ => Err(CertificateError::NotValidForName.into()),
+            },
+            Err(_) => verified,
         }
     }
 

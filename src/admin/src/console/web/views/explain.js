@@ -75,7 +75,7 @@ function steps({ request, outcome, candidates, unmatched, refused, redirect, tls
     tls && !tls.certificate && step('bad', 'The TLS handshake fails', `There is no certificate for ${request.host}.`),
     refused && step('bad', `The gateway responds with ${refused.status}`, sentence(refused.detail)),
     unmatched && step('bad', stream ? 'The connection is closed' : ['It gets ', h('strong', '404'), ', because no rule matches'], sentence(unmatched)),
-    outcome && step(outcome.unservable ? 'bad' : 'good', [ruleOf(outcome, ownRoute), ' handles it'], outcome.unservable ?? `${outcome.path || outcome.host} on listener ${request.listener}.`),
+    outcome && step(outcome.unservable ? 'bad' : 'good', [ruleOf(outcome, ownRoute), ' handles it'], outcome.unservable ?? `${outcome.path || outcome.host} on listener ${request.listener}${outcome.managedBy ? `, from ${outcome.managedBy}` : ''}.`),
     preflight && step('good', 'The gateway responds to this CORS preflight itself'),
     policies.map(policyStep),
     redirect ? step('good', `It is redirected with ${redirect.status}`, redirect.location) : backends.length > 0 && backendStep(backends),

@@ -32,6 +32,17 @@ import { certificateStates, endpointsCard, registryCard } from './summaries.js';
 const isGenerated = (name) => name.includes(':');
 
 /**
+ * Returns the Kubernetes object from which a resource is derived.
+ * @param {Kind} kind
+ * @param {string} name
+ */
+function ownerOf(kind, name) {
+  /** @type {{ kind: string, namespace?: string, name: string } | undefined} */
+  const owner = isGenerated(name) ? undefined : follow(pathOf([kind.plural, name], LOCAL)).data?.spec.managedBy;
+  return owner?.namespace && `${owner.kind} ${owner.namespace}/${owner.name}`;
+}
+
+/**
  * @param {Kind} kind
  * @param {string} name
  */
@@ -47,10 +58,12 @@ export function resourceView(kind, name) {
   const filter = requestFilter(kind.name, name);
   const share = (filter && traffic({ ...filter, range: range() }).data?.recent.errorShare) ?? 0;
   const text = stored?.data?.text;
+  const owner = ownerOf(kind, name);
   const actions = [
+    owner && badge('', `From ${owner}`),
     filter && !tab && rangeSwitch(),
     text && tab !== 'edit' && copyButton('Copy YAML', () => text),
-    text && tab !== 'edit' && mayWrite(kind) && button('Edit', { icon: 'edit', class: 'primary', href: href([kind.plural, name, 'edit']) }),
+    text && tab !== 'edit' && !owner && mayWrite(kind) && button('Edit', { icon: 'edit', class: 'primary', href: href([kind.plural, name, 'edit']) }),
   ];
   const failing = share > FAILING_SHARE && badge('bad', icon('bad'), `${percent(share)}% 5xx`);
   return [pageHeader(title, { badge: failing, subtitle: subtitle(kind, name), actions }), tabs(kind, name, tab), content(kind, name, tab)];
@@ -95,7 +108,7 @@ function tabs(kind, name, tab) {
 function content(kind, name, tab) {
   switch (tab) {
     case 'document':
-      return documentCard(kind, name, mayWrite(kind) && button('Delete…', { class: 'danger', href: href([kind.plural, name, 'delete']) }));
+      return documentCard(kind, name, !ownerOf(kind, name) && mayWrite(kind) && button('Delete…', { class: 'danger', href: href([kind.plural, name, 'delete']) }));
     case 'edit':
       return editor(kind, name);
     case 'delete':

@@ -74,6 +74,7 @@ pub(crate) fn policy(cursor: &Cursor<'_>, report: &mut Report) -> Option<PolicyS
              same requests",
         );
     }
+    super::offers::check(&object, report);
     let mut sections = KIND.spec().fields().filter(|field| is_section(field.name));
     if sections.all(|section| object.get(section.name).is_none()) {
         report.warn(

@@ -1,0 +1,278 @@
+//! The Gateway API controller, which writes what the translation plans.
+//!
+//! Only an active leader translates. Every voter that follows the registry keeps the endpoints of
+//! the Gateways' Services current, so that they stay reachable without a quorum.
+
+mod busy;
+mod infrastructure;
+mod resources;
+mod served;
+mod status;
+mod writes;
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use self::busy::Busy;
+use self::infrastructure::Infrastructure;
+use self::resources::Resources;
+use self::served::Tracker;
+use self::status::{Statuses, View};
+use self::writes::Writes;
+use crate::discovery::{Following, Options, Target};
+use crate::endpoints::Endpoints;
+use crate::model::spec::KubernetesSpec;
+use crate::model::{ResourceKey, State};
+use crate::server::{Change, Client, ObjectKind, Store};
+use crate::translation::{Settings, Translation, digest};
+
+pub(crate) struct Controller {
+    options: Options,
+    infrastructure: Infrastructure,
+    writes: Writes,
+    leading: Option<Leading>,
+}
+
+/// The parts that only an active leader has.
+struct Leading {
+    translation: Translation,
+    resources: Resources,
+    statuses: Statuses,
+    tracker: Tracker,
+    busy: Busy,
+    keys: watch::Receiver<()>,
+    /// Whether all objects have been translated, and the result may be written.
+    is_current: bool,
+}
+
+impl Controller {
+    /// Returns the controller of a `Discovery`, if this node runs one.
+    pub(crate) async fn start(
+        following: &Following,
+        spec: &KubernetesSpec,
+        client: Rc<Client>,
+    ) -> Option<Controller> {
+        let Options { node, live, .. } = &following.options;
+        let gateway = spec.gateway.as_ref().filter(|_| !node.is_ephemeral())?;
+        let cluster = node.status().cluster_name;
+        let controller_name = gateway
+            .controller_name
+            .clone()
+            .unwrap_or_else(|| format!("raftgate.internal/{cluster}"));
+        let settings = Settings {
+            discovery: following.resource.key.name.clone(),
+            cluster_label: digest(&controller_name).into(),
+            controller_name: controller_name.into(),
+            gateway: Arc::new(gateway.clone()),
+            keyring: live.keyring(),
+        };
+        let mut controller = Controller {
+            options: following.options.clone(),
+            infrastructure: Infrastructure::new(&settings),
+            writes: Writes::new(client),
+            leading: None,
+        };
+        if let Target::Cluster(leader) = &following.target
+            && !spec.is_paused
+        {
+            // A new leader may not have applied the last assignment of ports yet.
+            let state = loop {
+                match node.read(Instant::now() + Duration::from_secs(5)).await {
+                    Ok(state) => break state,
+                    Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+                }
+            };
+            let resources = Resources::new(leader.clone(), &following.resource, &state);
+            controller.leading = Some(Leading {
+                keys: settings.keyring.added(),
+                translation: Translation::new(settings, resources.ports().clone()),
+                resources,
+                statuses: Statuses::default(),
+                tracker: Tracker::start(following.options.clone(), gateway.pods.is_some()),
+                busy: Busy::default(),
+                is_current: false,
+            });
+        }
+        Some(controller)
+    }
+
+    /// Returns true if the controller needs the objects of Gateway API.
+    pub(crate) fn translates(&self) -> bool {
+        self.leading.is_some()
+    }
+
+    pub(crate) fn note_object(&mut self, change: &Change, store: &Store) {
+        self.writes.note_change(&change.id);
+        let is_of_pods = self.infrastructure.is_of_pods(change);
+        if is_of_pods {
+            self.writes.mark(self.infrastructure.slices(
+                store,
+                self.leading.as_ref().map(|it| &it.translation.gateways),
+            ));
+        }
+        let Some(leading) = &mut self.leading else {
+            return;
+        };
+        if is_of_pods {
+            leading
+                .tracker
+                .set_pods(self.infrastructure.ready_pods(store));
+        }
+        if change.id.kind == ObjectKind::Service {
+            self.writes.mark(infrastructure::parents_of(
+                &change.id,
+                &leading.translation.gateways,
+            ));
+        }
+        let is_delayed = || {
+            change.id.kind.route().is_some()
+                && leading
+                    .busy
+                    .delays(&change.id, store.get(&change.id).is_some(), Instant::now())
+        };
+        if change.is_input && !{ is_delayed }() {
+            leading.translation.note_object(&change.id);
+        }
+    }
+
+    pub(crate) fn note_resource(
+        &mut self,
+        key: &ResourceKey,
+        before: Option<&Bytes>,
+        after: Option<&Bytes>,
+    ) {
+        if let Some(leading) = &mut self.leading
+            && !leading.resources.note_stored(key, before, after)
+        {
+            leading.translation.note_resource(key);
+        }
+    }
+
+    /// Translates what has changed, once all kinds are listed.
+    pub(crate) fn translate(&mut self, store: &Store, state: &State, endpoints: &mut Endpoints) {
+        let Some(leading) = self.leading.as_mut().filter(|_| store.is_complete()) else {
+            return;
+        };
+        if leading.keys.has_changed().unwrap_or(false) {
+            leading.keys.mark_unchanged();
+            leading.translation.note_key();
+        }
+        for route in leading.busy.due(Instant::now()) {
+            leading.translation.note_object(&route);
+        }
+        let effects = leading.translation.run(store, state);
+        for (key, before, after) in effects.resources {
+            endpoints.note_resource(&key, before.as_ref(), after.as_ref());
+            leading.resources.mark(key);
+        }
+        self.writes.mark(effects.objects);
+        if !leading.is_current && leading.resources.may_start(&leading.translation, state) {
+            leading.is_current = true;
+            let kinds = [ObjectKind::EndpointSlice, ObjectKind::Service]
+                .into_iter()
+                .chain(ObjectKind::OF_GATEWAYS);
+            self.writes.mark(
+                kinds
+                    .flat_map(|it| store.all(it, ""))
+                    .map(|it| it.id.clone()),
+            );
+            self.writes
+                .mark(leading.translation.gateways.infrastructure.keys().cloned());
+        }
+    }
+
+    /// Writes the resources, and then starts writes to the API server.
+    pub(crate) async fn write(&mut self, store: &Store) {
+        let mut leading = self.leading.as_mut().filter(|it| it.is_current);
+        if let Some(leading) = &mut leading {
+            leading.resources.write(&leading.translation).await;
+        }
+        let state = self.options.node.state();
+        let table = self.options.live.load();
+        let Some(Leading {
+            translation,
+            resources,
+            statuses,
+            tracker,
+            ..
+        }) = leading
+        else {
+            return self
+                .writes
+                .start(|id| self.infrastructure.call(id, store, None));
+        };
+        let served = tracker.served();
+        let view = View {
+            translation,
+            store,
+            state: &state,
+            table: &table,
+            served: &served,
+            errors: &self.writes.errors().clone(),
+        };
+        self.writes.mark(statuses.due(&view));
+        // A Service must not send to a port whose assignment a later leader would not know.
+        let planned = resources
+            .has_ports(translation)
+            .then_some(&translation.gateways);
+        self.writes.start(|id| match id.kind {
+            ObjectKind::Service | ObjectKind::EndpointSlice => {
+                self.infrastructure.call(id, store, planned)
+            }
+            _ => statuses.call(id, &view),
+        });
+        if planned.is_none() {
+            self.writes
+                .mark_later(translation.gateways.infrastructure.keys().cloned());
+        }
+    }
+
+    /// Waits until [`Controller::write`] has something new to do.
+    pub(crate) async fn progress(&mut self) {
+        let served = async {
+            match &mut self.leading {
+                Some(leading) => leading.tracker.changed().await,
+                None => std::future::pending().await,
+            }
+        };
+        let failed = tokio::select! {
+            () = served => None,
+            failed = self.writes.progress() => failed,
+        };
+        if let Some((id, leading)) = failed.zip(self.leading.as_ref()) {
+            self.writes.mark(infrastructure::parents_of(
+                &id,
+                &leading.translation.gateways,
+            ));
+        }
+    }
+
+    pub(crate) fn problems(&self, store: &Store) -> Vec<String> {
+        let mut problems = Vec::from_iter(
+            self.writes
+                .errors()
+                .first_key_value()
+                .map(|(id, error)| format!("cannot write {id}: {error}")),
+        );
+        let Some(leading) = self.leading.as_ref().filter(|_| store.is_complete()) else {
+            return problems;
+        };
+        problems.extend(leading.resources.problem());
+        if !store.is_installed(ObjectKind::Gateway) {
+            problems.push(
+                "Gateway API is not installed; apply its custom resource definitions".to_owned(),
+            );
+        } else if leading.translation.gateways.classes.is_empty() {
+            problems.push(format!(
+                "no GatewayClass has the `controllerName` {}",
+                leading.translation.settings.controller_name
+            ));
+        }
+        problems
+    }
+}

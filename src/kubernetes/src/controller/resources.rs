@@ -1,0 +1,256 @@
+//! Writes the differences between the planned resources and the stored ones.
+//!
+//! Each transaction requires the revisions of its resources and of the `Discovery`. A former leader
+//! therefore cannot overwrite a newer spec, and nothing is written after a pause.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use itertools::Itertools as _;
+use tokio::time::{Instant, timeout};
+
+use crate::Leadership;
+use crate::model::limits::{MESSAGE_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::model::managed::ManagedBy;
+use crate::model::{
+    Kind, Operation, Precondition, Resource, ResourceKey, Revision, State, Transaction,
+};
+use crate::server::DELETION_DELAY;
+use crate::translation::{Ports, Translation};
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+pub(super) struct Resources {
+    leader: Leadership,
+    discovery: ResourceKey,
+    revision: Revision,
+    /// The resources that may differ.
+    dirty: BTreeSet<ResourceKey>,
+    /// The assignment of ports in the log.
+    ports: Ports,
+    /// The end of the delay for a first translation that deletes most resources.
+    held_until: Option<Instant>,
+    /// The last failure, and the time of the next attempt.
+    failure: Option<(String, Instant)>,
+}
+
+impl Resources {
+    pub(super) fn new(leader: Leadership, discovery: &Resource, state: &State) -> Resources {
+        let stored = state.status().get(&ports_key(&discovery.key));
+        Resources {
+            leader,
+            discovery: discovery.key.clone(),
+            revision: discovery.revision,
+            dirty: BTreeSet::new(),
+            ports: stored
+                .and_then(|it| serde_json::from_slice(it).ok())
+                .unwrap_or_default(),
+            held_until: None,
+            failure: None,
+        }
+    }
+
+    pub(super) fn ports(&self) -> &Ports {
+        &self.ports
+    }
+
+    pub(super) fn has_ports(&self, translation: &Translation) -> bool {
+        self.ports == translation.ports
+    }
+
+    fn owns(&self, key: &ResourceKey, spec: &[u8]) -> bool {
+        key.kind != Kind::Discovery
+            && ManagedBy::of(spec).is_some_and(|it| it.discovery == self.discovery.name)
+    }
+
+    pub(super) fn mark(&mut self, key: ResourceKey) {
+        self.dirty.insert(key);
+    }
+
+    /// Notes a change of the state. Returns true if the controller owns both versions.
+    pub(super) fn note_stored(
+        &mut self,
+        key: &ResourceKey,
+        before: Option<&Bytes>,
+        after: Option<&Bytes>,
+    ) -> bool {
+        let owned = [before, after].map(|it| it.map(|spec| self.owns(key, spec)));
+        if owned.contains(&Some(true)) {
+            self.mark(key.clone());
+        }
+        !owned.contains(&Some(false))
+    }
+
+    /// Returns false for a while if the first translation would delete most resources, because the
+    /// API server may have lost objects.
+    pub(super) fn may_start(&mut self, translation: &Translation, state: &State) -> bool {
+        let stored: Vec<_> = self
+            .dirty
+            .iter()
+            .filter(|it| state.get(it).is_some())
+            .collect();
+        // Services outlive their routes' Gateway, so the listeners count by themselves too.
+        let is_loss = |kind: Option<Kind>| {
+            let stored = stored
+                .iter()
+                .filter(|it| kind.is_none_or(|kind| it.kind == kind));
+            2 * stored
+                .clone()
+                .filter(|it| translation.planned(it).is_none())
+                .count()
+                > stored.count()
+        };
+        let is_suspect = [
+            None,
+            Some(Kind::LISTENER),
+            Some(Kind::Route),
+            Some(Kind::Service),
+        ]
+        .into_iter()
+        .any(is_loss);
+        let now = Instant::now();
+        let may_start = !is_suspect || now >= *self.held_until.get_or_insert(now + DELETION_DELAY);
+        self.held_until.take_if(|_| may_start);
+        may_start
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        let held = self.held_until.map(|_| "the API server lacks the objects of most resources, so nothing is changed for a minute".to_owned());
+        held.or_else(|| {
+            Some(format!(
+                "cannot write resources: {}",
+                self.failure.as_ref()?.0
+            ))
+        })
+    }
+
+    /// Writes one transaction, after the ports that its listeners bind.
+    pub(super) async fn write(&mut self, translation: &Translation) {
+        if self
+            .failure
+            .as_ref()
+            .is_none_or(|(_, retry_at)| Instant::now() >= *retry_at)
+        {
+            let failure = self.try_write(translation).await.err();
+            self.failure = failure.map(|it| (it, Instant::now() + RETRY_DELAY));
+        }
+    }
+
+    async fn try_write(&mut self, translation: &Translation) -> Result<(), String> {
+        if !self.has_ports(translation) {
+            let document = serde_json::to_vec(&translation.ports).map_err(|it| it.to_string())?;
+            let written = self.leader.write_status(
+                vec![(ports_key(&self.discovery), Some(document.into()))],
+                WRITE_TIMEOUT,
+            );
+            written.await.map_err(|it| it.to_string())?;
+            self.ports.clone_from(&translation.ports);
+        }
+        let mut states = self.leader.states();
+        let state = states.borrow().clone();
+        let operations = self.operations(translation, &state);
+        if operations.is_empty() {
+            return Ok(());
+        }
+        let unchanged = operations.iter().map(Operation::key).map(|key| {
+            (
+                key.clone(),
+                state.get(key).map_or(Revision::ZERO, |it| it.revision),
+            )
+        });
+        let unchanged = unchanged.chain([(self.discovery.clone(), self.revision)]);
+        let preconditions = unchanged
+            .map(|(key, revision)| Precondition::Revision { key, revision })
+            .collect();
+        let message = message(&operations, &state);
+        let transaction = Transaction {
+            preconditions,
+            operations,
+            idempotency: None,
+        };
+        let actor = format!("kubernetes:{}", self.discovery.name);
+        self.leader
+            .write_resources(transaction, actor, message, WRITE_TIMEOUT)
+            .await
+            .map_err(|it| it.to_string())?;
+        let applied = timeout(
+            RETRY_DELAY,
+            states.wait_for(|it| it.revision() > state.revision()),
+        )
+        .await;
+        applied
+            .map(drop)
+            .map_err(|_| "the transaction has had no effect".to_owned())
+    }
+
+    /// Returns the operations that fit into one transaction. If there are more, their order keeps
+    /// every reference valid between transactions.
+    fn operations(&mut self, translation: &Translation, state: &State) -> Vec<Operation> {
+        let mut all = Vec::new();
+        for key in std::mem::take(&mut self.dirty) {
+            let operation = match (
+                state.get(&key).map(|it| &it.spec),
+                translation.planned(&key),
+            ) {
+                (stored, planned) if stored == planned => continue,
+                (Some(stored), _) if !self.owns(&key, stored) => continue,
+                (_, Some(spec)) => Operation::Put {
+                    key: key.clone(),
+                    spec: spec.clone(),
+                },
+                (_, None) => Operation::Delete { key: key.clone() },
+            };
+            self.dirty.insert(key);
+            all.push(operation);
+        }
+        all.sort_by_key(|it| match it.spec() {
+            Some(_) => depth(it.key().kind),
+            None => 6 - depth(it.key().kind),
+        });
+        let mut bytes = 0;
+        let fitting = all
+            .into_iter()
+            .take(TRANSACTION_OPERATIONS_MAX / 2)
+            .take_while(|it| {
+                bytes += it.byte_count();
+                bytes <= TRANSACTION_BYTES_MAX
+            });
+        fitting.collect()
+    }
+}
+
+fn ports_key(discovery: &ResourceKey) -> String {
+    format!("kubernetes/{}/ports", discovery.name)
+}
+
+/// Returns the length of the longest chain of references from a kind.
+fn depth(kind: Kind) -> u8 {
+    match kind {
+        Kind::Certificate => 0,
+        Kind::Service | Kind::LISTENER => 1,
+        _ => 2,
+    }
+}
+
+/// Names the objects behind the operations, routes first.
+fn message(operations: &[Operation], state: &State) -> String {
+    let ranked = operations
+        .iter()
+        .sorted_by_key(|it| std::cmp::Reverse(depth(it.key().kind)))
+        .take(32);
+    let owners = ranked.filter_map(|it| match it.spec() {
+        Some(spec) => Some(ManagedBy::of(spec)?.to_string()),
+        None => Some(format!(
+            "{} removed",
+            ManagedBy::of(&state.get(it.key())?.spec)?
+        )),
+    });
+    let mut text = owners.unique().join(", ");
+    if text.len() > MESSAGE_BYTES_MAX {
+        text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX - "...".len()));
+        text.push_str("...");
+    }
+    text
+}

@@ -1,0 +1,168 @@
+//! Computes the status of objects. It reports what is served, not what was read.
+
+mod conditions;
+mod parents;
+mod routes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use super::served::Served;
+use crate::model::managed::ManagedBy;
+use crate::model::{ResourceKey, Revision, State};
+use crate::server::{Call, Id, Object, ObjectKind, Store};
+use crate::table::Snapshot;
+use crate::translation::{Fault, Translation, is_parent};
+
+/// The time after which the status says that a change is not served yet.
+const PENDING_AFTER: Duration = Duration::from_secs(5);
+
+/// Everything that a status depends on.
+pub(super) struct View<'a> {
+    pub(super) translation: &'a Translation,
+    pub(super) store: &'a Store,
+    pub(super) state: &'a State,
+    pub(super) table: &'a Snapshot,
+    pub(super) served: &'a Served,
+    /// The failures of writes to the API server.
+    pub(super) errors: &'a BTreeMap<Id, String>,
+}
+
+#[derive(Default)]
+pub(super) struct Statuses {
+    /// The objects whose resources are not served yet.
+    waiting: BTreeMap<Id, Waiting>,
+    /// The facts that [`Statuses::due`] last saw.
+    served: Served,
+    /// The routes that a route of the other kind deactivates.
+    inactive: BTreeSet<ResourceKey>,
+    next_check: Option<Instant>,
+}
+
+struct Waiting {
+    revision: Revision,
+    pending_at: Instant,
+    is_reported: bool,
+}
+
+impl View<'_> {
+    /// Returns the revision from which on the object's resources are as planned.
+    fn revision_of(&self, id: &Id) -> Revision {
+        let listeners = self
+            .translation
+            .gateways
+            .parents
+            .get(id)
+            .into_iter()
+            .flat_map(|it| &it.listeners);
+        let mut keys = self.translation.resources_of(id).to_vec();
+        for listener in listeners {
+            keys.extend(listener.resource.clone());
+            keys.extend(
+                listener
+                    .certificates
+                    .iter()
+                    .map(|it| ResourceKey::new(crate::model::Kind::Certificate, it.clone())),
+            );
+        }
+        let revision = |key: &ResourceKey| {
+            let stored = self
+                .state
+                .get(key)
+                .filter(|it| Some(&it.spec) == self.translation.planned(key));
+            stored.map_or(self.state.revision().next(), |it| it.revision)
+        };
+        keys.iter().map(revision).max().unwrap_or(Revision::ZERO)
+    }
+
+    /// Returns the fields of the status that differ. `pending` is the reason why it is not served.
+    fn differences(&self, object: &Object, pending: Option<&Fault>) -> Option<Value> {
+        let stored = object.status();
+        let mut fields = match object.id.kind {
+            ObjectKind::GatewayClass => parents::class(self, &object.id, &stored)?,
+            ObjectKind::BackendTLSPolicy => routes::policy(self, &object.id, &stored)?,
+            kind if is_parent(kind) => parents::parent(self, &object.id, &stored, pending)?,
+            kind => kind
+                .route()
+                .and_then(|_| routes::route(self, &object.id, &stored, pending))?,
+        };
+        fields
+            .as_object_mut()?
+            .retain(|name, value| stored[name] != *value);
+        (fields != json!({})).then_some(fields)
+    }
+}
+
+impl Statuses {
+    /// Returns the objects whose status may have changed because of the proxies or the time.
+    pub(super) fn due(&mut self, view: &View<'_>) -> Vec<Id> {
+        let now = Instant::now();
+        if self.served == *view.served && self.next_check.is_some_and(|at| now < at) {
+            return Vec::new();
+        }
+        self.next_check = Some(now + Duration::from_millis(500));
+        let is_new_obstacle = self.served.obstacle != view.served.obstacle;
+        let is_due = |it: &Waiting| {
+            Some(it.revision) <= view.served.revision
+                || (now >= it.pending_at && (!it.is_reported || is_new_obstacle))
+        };
+        let mut due: Vec<Id> = self
+            .waiting
+            .iter()
+            .filter(|(_, it)| is_due(it))
+            .map(|(id, _)| id.clone())
+            .collect();
+        if self.served.failures != view.served.failures {
+            due.extend(view.translation.gateways.parents.keys().cloned());
+        }
+        let inactive: BTreeSet<ResourceKey> = view.table.waiting().map(|(key, _)| key).collect();
+        for owner in inactive
+            .symmetric_difference(&self.inactive)
+            .filter_map(|it| ManagedBy::of(&view.state.get(it)?.spec))
+        {
+            due.extend(
+                [ObjectKind::HTTPRoute, ObjectKind::GRPCRoute]
+                    .map(|kind| Id::new(kind, &owner.namespace, &owner.name)),
+            );
+        }
+        self.inactive = inactive;
+        self.served.clone_from(view.served);
+        due
+    }
+
+    /// Returns the write that an object needs now.
+    pub(super) fn call(&mut self, id: &Id, view: &View<'_>) -> Option<Call> {
+        let known = self.waiting.remove(id);
+        let object = view.store.get(id)?;
+        let mut fields = view.differences(object, None)?;
+        let revision = view.revision_of(id);
+        if revision > view.served.revision.unwrap_or_default() {
+            let pending_at = known.map_or(Instant::now() + PENDING_AFTER, |it| it.pending_at);
+            let is_reported = Instant::now() >= pending_at;
+            self.waiting.insert(
+                id.clone(),
+                Waiting {
+                    revision,
+                    pending_at,
+                    is_reported,
+                },
+            );
+            let pending = Fault::new(
+                "Pending",
+                view.served
+                    .obstacle
+                    .as_deref()
+                    .unwrap_or("the change is not stored yet"),
+            );
+            fields = is_reported.then(|| view.differences(object, Some(&pending)))??;
+        }
+        let patch = json!({"metadata": {"resourceVersion": object.metadata.resource_version}, "status": fields});
+        Some(Call::merge(
+            format!("{}/status", view.store.path(id)),
+            &patch,
+        ))
+    }
+}

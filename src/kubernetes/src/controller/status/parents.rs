@@ -1,0 +1,222 @@
+//! The status of GatewayClasses, Gateways and ListenerSets.
+
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+
+use super::View;
+use super::conditions::{Conditions, elements};
+use crate::endpoints::{ServiceSpec, balancer_addresses};
+use crate::model::spec::GatewayMode;
+use crate::server::{GATEWAY_GROUP, Id, ObjectKind};
+use crate::translation::{CLUSTER_LABEL, Checked, Fault, Listener, Parent, service_id};
+
+/// The features whose conformance tests pass, sorted as Gateway API requires.
+const FEATURES: &str = include_str!("features.txt");
+/// The features that need a Service for each Gateway.
+const OF_SERVICES: [&str; 2] = ["GatewayInfrastructure", "GatewayStaticAddresses"];
+/// The maximum number of addresses in a status.
+const ADDRESSES_MAX: usize = 16;
+
+pub(super) fn class(view: &View<'_>, id: &Id, stored: &Value) -> Option<Value> {
+    let (generation, accepted) = view.translation.gateways.classes.get(id)?;
+    let mut conditions = Conditions::new(stored, *generation);
+    conditions.check("Accepted", accepted);
+    let is_shared = matches!(
+        view.translation.settings.gateway.mode,
+        GatewayMode::Shared(_)
+    );
+    let features = FEATURES
+        .lines()
+        .filter(|it| !is_shared || !OF_SERVICES.contains(it));
+    Some(
+        json!({"conditions": conditions.finish(), "supportedFeatures": features.map(|name| json!({"name": name})).collect::<Value>()}),
+    )
+}
+
+pub(super) fn parent(
+    view: &View<'_>,
+    id: &Id,
+    stored: &Value,
+    pending: Option<&Fault>,
+) -> Option<Value> {
+    let parent = view.translation.gateways.parents.get(id)?;
+    let is_gateway = id.kind == ObjectKind::Gateway;
+    let invalid = parent
+        .listeners
+        .iter()
+        .find_map(|it| Some((&it.name, validity(it).err()?)));
+    let invalid = invalid.map(|(name, fault)| {
+        Fault::new(
+            "ListenersNotValid",
+            format!("listener {name}: {}", fault.message),
+        )
+    });
+    let has_valid = parent.sets > 0 || parent.listeners.iter().any(|it| it.resource.is_some());
+    let accepted = parent
+        .accepted
+        .clone()
+        .and(invalid.clone().filter(|_| !has_valid).map_or(Ok(()), Err));
+    let mut conditions = Conditions::new(stored, parent.generation);
+    match (&accepted, invalid) {
+        (Ok(()), Some(invalid)) => {
+            conditions.set("Accepted", "True", invalid.reason, &invalid.message)
+        }
+        _ => conditions.check("Accepted", &accepted),
+    }
+    let (addresses, assigned) = addresses(view, parent);
+    let bound = parent.listeners.iter().try_for_each(|it| binding(view, it));
+    let programmed = match accepted {
+        Err(fault) if is_gateway => Err(Fault::new("Invalid", fault.message)),
+        Err(fault) => Err(fault),
+        Ok(()) if is_gateway => {
+            assigned.and(bound.map_err(|it| Fault::new("NoResources", it.message)))
+        }
+        Ok(()) => assigned
+            .and(bound)
+            .map_err(|it| Fault::new("Pending", it.message)),
+    };
+    conditions.check_served("Programmed", &programmed, pending);
+    let listeners = parent
+        .listeners
+        .iter()
+        .map(|it| listener(view, (id, parent), it, stored, pending));
+    let mut status = json!({"listeners": non_empty(listeners.collect())});
+    if is_gateway {
+        let of_listeners = parent
+            .listeners
+            .iter()
+            .try_for_each(|it| it.resolved.clone());
+        let of_listeners =
+            of_listeners.map_err(|it| Fault::new("ListenersNotResolved", it.message));
+        conditions.check(
+            "ResolvedRefs",
+            &parent
+                .client_certificate
+                .clone()
+                .transpose()
+                .and(of_listeners),
+        );
+        let insecure = parent.is_insecure.then(|| {
+            Fault::new(
+                "ConfigurationChanged",
+                "clients with invalid certificates are admitted",
+            )
+        });
+        conditions.flag("InsecureFrontendValidationMode", insecure.as_ref());
+        let address = |it: &String| json!({"type": if it.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" }, "value": it});
+        status["addresses"] =
+            non_empty(addresses.iter().take(ADDRESSES_MAX).map(address).collect());
+        status["attachedListenerSets"] = parent.sets.into();
+    }
+    status["conditions"] = conditions.finish();
+    Some(status)
+}
+
+/// Returns null for an empty list, which removes the field.
+fn non_empty(list: Vec<Value>) -> Value {
+    if list.is_empty() {
+        Value::Null
+    } else {
+        list.into()
+    }
+}
+
+/// Returns the reason why a listener has no resource.
+fn validity(listener: &Listener) -> Checked {
+    if listener.resource.is_some() {
+        return Ok(());
+    }
+    listener
+        .accepted
+        .clone()
+        .and(listener.resolved.clone())
+        .and(Err(Fault::new("Invalid", "its Gateway is not accepted")))
+}
+
+fn binding(view: &View<'_>, listener: &Listener) -> Checked {
+    let failure = listener
+        .resource
+        .as_ref()
+        .and_then(|it| view.served.failures.get(it.name.as_str()));
+    failure.map_or(Ok(()), |reason| Err(Fault::new("PortUnavailable", reason)))
+}
+
+fn listener(
+    view: &View<'_>,
+    (id, parent): (&Id, &Parent),
+    listener: &Listener,
+    stored: &Value,
+    pending: Option<&Fault>,
+) -> Value {
+    let stored = elements(&stored["listeners"])
+        .iter()
+        .find(|it| it["name"] == listener.name);
+    let mut conditions = Conditions::new(stored.unwrap_or(&Value::Null), parent.generation);
+    let conflict = listener
+        .accepted
+        .as_ref()
+        .err()
+        .filter(|it| it.reason.ends_with("Conflict"));
+    let bound = binding(view, listener);
+    let programmed = validity(listener)
+        .and(bound.clone())
+        .map_err(|it| Fault::new(conflict.map_or("Invalid", |it| it.reason), it.message));
+    conditions.check("Accepted", &listener.accepted.clone().and(bound));
+    conditions.check("ResolvedRefs", &listener.resolved);
+    conditions.check_served("Programmed", &programmed, pending);
+    match conflict {
+        Some(conflict) => conditions.flag("Conflicted", Some(conflict)),
+        None => conditions.set("Conflicted", "False", "NoConflicts", ""),
+    }
+    json!({
+        "name": listener.name,
+        "supportedKinds": listener.kinds.iter().map(|it| json!({"group": GATEWAY_GROUP, "kind": it.to_string()})).collect::<Value>(),
+        "attachedRoutes": view.translation.attached(id, &listener.name),
+        "conditions": conditions.finish(),
+    })
+}
+
+/// Returns the addresses of a Gateway, and whether they are those that it needs.
+fn addresses(view: &View<'_>, parent: &Parent) -> (Vec<String>, Checked) {
+    let settings = &view.translation.settings;
+    let assigned = match &settings.gateway.mode {
+        GatewayMode::Shared(addresses) => Ok(addresses.clone()),
+        GatewayMode::Service { .. } => {
+            let id = service_id(&parent.gateway);
+            let problem =
+                |text: &str| Err(Fault::new("AddressNotAssigned", format!("{id} {text}")));
+            match (view.store.get(&id), view.errors.get(&id)) {
+                (Some(service), _)
+                    if service.label(CLUSTER_LABEL) != Some(&settings.cluster_label) =>
+                {
+                    problem("already exists; rename it or the Gateway")
+                }
+                (None, Some(error)) => problem(&format!("cannot be written: {error}")),
+                (None, None) => problem("does not exist yet"),
+                (Some(service), _) => match service.spec::<ServiceSpec>() {
+                    spec if spec.r#type != "LoadBalancer" => Ok(spec.cluster_ips),
+                    _ => Some(balancer_addresses(service))
+                        .filter(|it| !it.is_empty())
+                        .map_or_else(|| problem("has no load balancer yet"), Ok),
+                },
+            }
+        }
+    };
+    let unusable = parent
+        .addresses
+        .iter()
+        .find(|wanted| assigned.as_ref().is_ok_and(|it| !it.contains(wanted)));
+    match unusable {
+        Some(address) => (
+            Vec::new(),
+            Err(Fault::new(
+                "AddressNotUsable",
+                format!(
+                    "{address} has not been assigned; a Gateway can request one address of its load balancer"
+                ),
+            )),
+        ),
+        None => (assigned.clone().unwrap_or_default(), assigned.map(drop)),
+    }
+}

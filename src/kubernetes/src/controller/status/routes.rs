@@ -1,0 +1,121 @@
+//! The status of routes and BackendTLSPolicies, which has one entry for each parent and controller.
+
+use serde_json::{Value, json};
+
+use super::View;
+use super::conditions::{Conditions, elements};
+use crate::server::{GATEWAY_GROUP, Id};
+use crate::translation::Fault;
+
+/// The maximum number of ancestors in the status of a policy.
+const ANCESTORS_MAX: usize = 16;
+
+/// The entries in one list of a status. Those of other controllers stay as they are.
+struct Entries<'a> {
+    controller: &'a str,
+    /// The field of an entry that has the reference.
+    field: &'static str,
+    stored: &'a [Value],
+    own: Vec<Value>,
+}
+
+impl Entries<'_> {
+    fn add(&mut self, reference: Value, generation: u64, fill: impl FnOnce(&mut Conditions)) {
+        let is_same =
+            |it: &&Value| it["controllerName"] == self.controller && it[self.field] == reference;
+        let mut conditions = Conditions::new(
+            self.stored.iter().find(is_same).unwrap_or(&Value::Null),
+            generation,
+        );
+        fill(&mut conditions);
+        self.own.push(json!({self.field: reference, "controllerName": self.controller, "conditions": conditions.finish()}));
+    }
+
+    /// Returns the list in its stored order, so that two controllers do not reorder it in turn.
+    fn finish(mut self) -> Option<Vec<Value>> {
+        let mut all = Vec::new();
+        for entry in self.stored {
+            match entry["controllerName"] == self.controller {
+                true => all.extend(
+                    self.own
+                        .extract_if(.., |it| it[self.field] == entry[self.field])
+                        .next(),
+                ),
+                false => all.push(entry.clone()),
+            }
+        }
+        all.append(&mut self.own);
+        (all != self.stored).then_some(all)
+    }
+}
+
+pub(super) fn route(
+    view: &View<'_>,
+    id: &Id,
+    stored: &Value,
+    pending: Option<&Fault>,
+) -> Option<Value> {
+    let controller = &view.translation.settings.controller_name;
+    let mut entries = Entries {
+        controller,
+        field: "parentRef",
+        stored: elements(&stored["parents"]),
+        own: Vec::new(),
+    };
+    if let Some(report) = view.translation.routes.get(id) {
+        let inactive = view
+            .translation
+            .resources_of(id)
+            .iter()
+            .find_map(|it| view.table.reason_waiting(it));
+        let active = inactive.map_or(Ok(()), |reason| Err(Fault::new("Conflicted", reason)));
+        let partial = report
+            .partial
+            .as_ref()
+            .map(|it| Fault::new("UnsupportedValue", it));
+        for (reference, accepted) in &report.parents {
+            entries.add(
+                serde_json::from_str(reference).ok()?,
+                report.generation,
+                |conditions| {
+                    let accepted = accepted.clone().and(active.clone());
+                    conditions.check_served("Accepted", &accepted, pending);
+                    conditions.check("ResolvedRefs", &report.resolved);
+                    conditions.flag(
+                        "PartiallyInvalid",
+                        partial.as_ref().filter(|_| accepted.is_ok()),
+                    );
+                },
+            );
+        }
+    }
+    Some(json!({"parents": entries.finish()?}))
+}
+
+pub(super) fn policy(view: &View<'_>, id: &Id, stored: &Value) -> Option<Value> {
+    let controller = &view.translation.settings.controller_name;
+    let mut entries = Entries {
+        controller,
+        field: "ancestorRef",
+        stored: elements(&stored["ancestors"]),
+        own: Vec::new(),
+    };
+    let others = entries
+        .stored
+        .iter()
+        .filter(|it| it["controllerName"] != **controller)
+        .count();
+    for (gateway, report) in view
+        .translation
+        .policy(id)
+        .into_iter()
+        .take(ANCESTORS_MAX.saturating_sub(others))
+    {
+        let reference = json!({"group": GATEWAY_GROUP, "kind": "Gateway", "namespace": gateway.namespace, "name": gateway.name});
+        entries.add(reference, report.generation, |conditions| {
+            conditions.check("Accepted", &report.accepted);
+            conditions.check("ResolvedRefs", &report.resolved);
+        });
+    }
+    Some(json!({"ancestors": entries.finish()?}))
+}

@@ -1,0 +1,102 @@
+//! Applies the `Discovery` that a node's file names, so that an installation needs no client.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::Leadership;
+use crate::discovery::Options;
+use crate::model::managed::ManagedBy;
+use crate::model::spec::canonical;
+use crate::model::{
+    Kind, Name, Operation, Precondition, ResourceKey, Revision, State, Transaction,
+};
+use crate::translation::validated;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(crate) async fn apply(leader: Leadership, options: Options) {
+    let mut problems = BTreeMap::new();
+    loop {
+        for (name, connection) in &options.live.local_config().kubernetes {
+            let Some(path) = &connection.discovery else {
+                continue;
+            };
+            let problem = apply_one(&leader, name, path).await.err();
+            if let Some(problem) = problem
+                .as_ref()
+                .filter(|_| problems.get(name) != Some(&problem))
+            {
+                tracing::error!(discovery = name, file = %path.display(), problem, "cannot apply the file of a Discovery");
+            }
+            problems.insert(name.clone(), problem);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn apply_one(leader: &Leadership, name: &str, path: &Path) -> Result<(), String> {
+    let file = path.to_owned();
+    let text = tokio::task::spawn_blocking(move || std::fs::read_to_string(file)).await;
+    let text = text
+        .map_err(|it| it.to_string())?
+        .map_err(|it| it.to_string())?;
+    let state = leader.states().borrow().clone();
+    let Some(transaction) = transaction(name, path, &text, &state)? else {
+        return Ok(());
+    };
+    let written = leader.write_resources(
+        transaction,
+        "raftgate".to_owned(),
+        "The file in `kubernetes` has changed".to_owned(),
+        POLL_INTERVAL,
+    );
+    written.await.map_err(|it| it.to_string())
+}
+
+/// Returns the transaction that makes the `Discovery` match the spec in `text`, except for `paused`.
+fn transaction(
+    name: &str,
+    path: &Path,
+    text: &str,
+    state: &State,
+) -> Result<Option<Transaction>, String> {
+    let key = ResourceKey::new(
+        Kind::Discovery,
+        Name::new(name).map_err(|it| it.to_string())?,
+    );
+    let fields: Option<serde_json::Map<String, Value>> =
+        serde_norway::from_str(text.trim_start_matches('\u{feff}')).map_err(|it| it.to_string())?;
+    let mut spec = Value::Object(
+        fields.ok_or("the file is empty; write {} for a registry with the default settings")?,
+    );
+    spec["type"] = "Kubernetes".into();
+    spec["connection"] = name.into();
+    spec["managedBy"] = json!({"discovery": name, "kind": "File", "name": path.to_string_lossy()});
+    let stored = state.get(&key);
+    if let Some(stored) = stored {
+        ManagedBy::of(&stored.spec)
+            .ok_or_else(|| format!("{key} already exists; delete it, or rename the table"))?;
+        let stored: Value = serde_json::from_slice(&stored.spec).unwrap_or_default();
+        if let Some(paused) = stored
+            .get("paused")
+            .filter(|_| spec.get("gateway").is_some())
+        {
+            spec["paused"] = paused.clone();
+        }
+    }
+    let spec = canonical(&validated(Kind::Discovery, spec)?).map_err(|it| it.message)?;
+    let revision = stored.map_or(Revision::ZERO, |it| it.revision);
+    Ok(stored
+        .is_none_or(|it| it.spec != spec)
+        .then(|| Transaction {
+            preconditions: vec![Precondition::Revision {
+                key: key.clone(),
+                revision,
+            }],
+            operations: vec![Operation::Put { key, spec }],
+            idempotency: None,
+        }))
+}

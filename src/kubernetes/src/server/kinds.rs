@@ -1,0 +1,108 @@
+//! The kinds of objects that are read.
+
+use std::fmt;
+
+use crate::model::Kind;
+
+/// The API group of Gateway API.
+pub(crate) const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
+
+/// A kind, with its name in Kubernetes. Writes to the API server happen in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum ObjectKind {
+    EndpointSlice,
+    Service,
+    GatewayClass,
+    Gateway,
+    ListenerSet,
+    HTTPRoute,
+    GRPCRoute,
+    TLSRoute,
+    TCPRoute,
+    BackendTLSPolicy,
+    ReferenceGrant,
+    Namespace,
+    Secret,
+    ConfigMap,
+    Node,
+}
+
+impl ObjectKind {
+    /// The kinds that only the Gateway API controller reads.
+    pub(crate) const OF_GATEWAYS: [ObjectKind; 12] = [
+        Self::GatewayClass,
+        Self::Gateway,
+        Self::ListenerSet,
+        Self::HTTPRoute,
+        Self::GRPCRoute,
+        Self::TLSRoute,
+        Self::TCPRoute,
+        Self::BackendTLSPolicy,
+        Self::ReferenceGrant,
+        Self::Namespace,
+        Self::Secret,
+        Self::ConfigMap,
+    ];
+
+    pub(crate) fn group(self) -> &'static str {
+        match self {
+            Self::Service | Self::Namespace | Self::Secret | Self::ConfigMap | Self::Node => "",
+            Self::EndpointSlice => "discovery.k8s.io",
+            _ => GATEWAY_GROUP,
+        }
+    }
+
+    /// Returns the versions that can be read, newest first.
+    pub(super) fn versions(self) -> &'static [&'static str] {
+        match self {
+            Self::ReferenceGrant => &["v1", "v1beta1"],
+            Self::TLSRoute => &["v1", "v1alpha3", "v1alpha2"],
+            Self::TCPRoute => &["v1", "v1alpha2"],
+            Self::BackendTLSPolicy => &["v1", "v1alpha3"],
+            _ => &["v1"],
+        }
+    }
+
+    pub(crate) fn is_namespaced(self) -> bool {
+        !matches!(self, Self::GatewayClass | Self::Namespace | Self::Node)
+    }
+
+    /// Returns true if the controller writes the status, so that it is no input.
+    pub(super) fn has_our_status(self) -> bool {
+        self.group() == GATEWAY_GROUP
+    }
+
+    /// Returns the kind of resource that a route becomes.
+    pub(crate) fn route(self) -> Option<Kind> {
+        match self {
+            Self::HTTPRoute => Some(Kind::Route),
+            Self::GRPCRoute => Some(Kind::GrpcRoute),
+            Self::TLSRoute => Some(Kind::TLS_ROUTE),
+            Self::TCPRoute => Some(Kind::TCP_ROUTE),
+            _ => None,
+        }
+    }
+
+    /// Returns the path of the objects in `namespace`, or in all namespaces if that is empty.
+    pub(super) fn path(self, version: &str, namespace: &str) -> String {
+        let root = match self.group() {
+            "" => format!("/api/{version}"),
+            group => format!("/apis/{group}/{version}"),
+        };
+        let plural = match self {
+            Self::GatewayClass => "gatewayclasses".to_owned(),
+            Self::BackendTLSPolicy => "backendtlspolicies".to_owned(),
+            _ => format!("{self}s").to_lowercase(),
+        };
+        match namespace {
+            "" => format!("{root}/{plural}"),
+            _ => format!("{root}/namespaces/{namespace}/{plural}"),
+        }
+    }
+}
+
+impl fmt::Display for ObjectKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(self, f)
+    }
+}

@@ -1,0 +1,181 @@
+//! An object of any kind. Its spec and status stay JSON text until they are needed, which takes a
+//! fraction of the memory.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+
+use super::ObjectKind;
+
+/// The label that names the Service of an EndpointSlice.
+pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+
+/// The identity of an object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Id {
+    pub(crate) kind: ObjectKind,
+    /// The namespace, or an empty string.
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+}
+
+impl Id {
+    pub(crate) fn new(kind: ObjectKind, namespace: &str, name: &str) -> Id {
+        Id {
+            kind,
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.namespace.is_empty() { "" } else { "/" };
+        write!(
+            f,
+            "{} {}{separator}{}",
+            self.kind, self.namespace, self.name
+        )
+    }
+}
+
+/// An object as the API server sends it.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Sent<'a> {
+    pub(super) metadata: Metadata,
+    #[serde(borrow)]
+    spec: Option<&'a RawValue>,
+    status: Option<&'a RawValue>,
+    data: Option<BTreeMap<String, &'a RawValue>>,
+    address_type: Option<&'a RawValue>,
+    endpoints: Option<&'a RawValue>,
+    ports: Option<&'a RawValue>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(crate) struct Metadata {
+    name: String,
+    namespace: String,
+    pub(crate) uid: String,
+    pub(crate) resource_version: String,
+    pub(crate) generation: u64,
+    /// The time in RFC 3339 and UTC, so texts compare as times do.
+    pub(crate) creation_timestamp: Option<String>,
+    pub(crate) deletion_timestamp: Option<String>,
+    pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) annotations: BTreeMap<String, String>,
+}
+
+/// An object. It has no `Debug`, because it may be a Secret.
+pub(crate) struct Object {
+    pub(crate) id: Id,
+    pub(crate) metadata: Metadata,
+    /// The spec, or the corresponding fields of a kind that has none.
+    spec: Box<str>,
+    status: Box<str>,
+}
+
+impl Object {
+    pub(super) fn new(kind: ObjectKind, sent: Sent<'_>) -> Object {
+        let text = |raw: Option<&RawValue>| raw.map_or("{}", RawValue::get).to_owned();
+        let spec = match kind {
+            ObjectKind::EndpointSlice => json!({"addressType": sent.address_type, "endpoints": sent.endpoints, "ports": sent.ports}).to_string(),
+            ObjectKind::Secret | ObjectKind::ConfigMap => {
+                let mut data = sent.data.unwrap_or_default();
+                data.retain(|key, _| matches!(key.as_str(), "tls.crt" | "tls.key" | "ca.crt"));
+                json!(data).to_string()
+            }
+            _ => text(sent.spec),
+        };
+        let mut status = text(sent.status);
+        if kind == ObjectKind::Node {
+            let all: Value = serde_json::from_str(&status).unwrap_or_default();
+            let is_ready = |it: &Value| it["type"] == "Ready" && it["status"] == "True";
+            let ready = all["conditions"]
+                .as_array()
+                .is_some_and(|it| it.iter().any(is_ready));
+            status = json!({"addresses": all["addresses"], "ready": ready}).to_string();
+        }
+        let mut metadata = sent.metadata;
+        metadata
+            .annotations
+            .retain(|key, _| key.starts_with("raftgate.internal/"));
+        let id = Id {
+            kind,
+            namespace: std::mem::take(&mut metadata.namespace),
+            name: std::mem::take(&mut metadata.name),
+        };
+        Object {
+            id,
+            metadata,
+            spec: spec.into(),
+            status: status.into(),
+        }
+    }
+
+    /// Parses the spec. One that the API server's own schema would refuse counts as empty.
+    pub(crate) fn spec<T: DeserializeOwned + Default>(&self) -> T {
+        serde_json::from_str(&self.spec).unwrap_or_default()
+    }
+
+    pub(crate) fn status(&self) -> Value {
+        serde_json::from_str(&self.status).unwrap_or_default()
+    }
+
+    pub(crate) fn label(&self, name: &str) -> Option<&str> {
+        self.metadata.labels.get(name).map(String::as_str)
+    }
+
+    /// Returns the order in which Gateway API resolves conflicts.
+    pub(crate) fn age(&self) -> (Option<&str>, &Id) {
+        (self.metadata.creation_timestamp.as_deref(), &self.id)
+    }
+
+    /// Returns the Service of an EndpointSlice.
+    pub(super) fn service(&self) -> Option<Id> {
+        let name = self
+            .label(SERVICE_LABEL)
+            .filter(|_| self.id.kind == ObjectKind::EndpointSlice)?;
+        Some(Id::new(ObjectKind::Service, &self.id.namespace, name))
+    }
+
+    /// Returns true if a translation cannot tell the two versions apart.
+    pub(super) fn has_same_input(&self, other: &Object) -> bool {
+        let facts = |it: &Metadata| {
+            (
+                it.uid.clone(),
+                it.generation,
+                it.deletion_timestamp.is_some(),
+            )
+        };
+        self.spec == other.spec
+            && facts(&self.metadata) == facts(&other.metadata)
+            && self.metadata.labels == other.metadata.labels
+            && self.metadata.annotations == other.metadata.annotations
+            && (self.id.kind.has_our_status() || self.status == other.status)
+    }
+
+    /// Reads an object with its `kind`.
+    #[cfg(test)]
+    pub(crate) fn of(document: &Value) -> Object {
+        let all = [
+            ObjectKind::Service,
+            ObjectKind::EndpointSlice,
+            ObjectKind::Node,
+        ]
+        .into_iter()
+        .chain(ObjectKind::OF_GATEWAYS);
+        let kind = all
+            .into_iter()
+            .find(|it| document["kind"] == it.to_string())
+            .unwrap();
+        Object::new(kind, serde_json::from_str(&document.to_string()).unwrap())
+    }
+}

@@ -1,0 +1,231 @@
+//! Translates the GatewayClasses, Gateways and ListenerSets.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::certificates::Sealed;
+use super::listeners::{self, Frontend, Listener, ListenerSpec};
+use super::objects::{Allowed, Reference};
+use super::ports::Ports;
+use super::reader::{Checked, Fault, Reader};
+use super::services::{self, Infrastructure};
+use crate::model::Name;
+use crate::model::spec::GatewayMode;
+use crate::server::{Id, Object, ObjectKind};
+
+/// The translation of everything that has listeners.
+#[derive(Default)]
+pub(crate) struct Gateways {
+    /// The generation of each of our classes, and whether it is accepted.
+    pub(crate) classes: BTreeMap<Id, (u64, Checked)>,
+    pub(crate) parents: BTreeMap<Id, Parent>,
+    /// The Services, and their slices without endpoints.
+    pub(crate) infrastructure: BTreeMap<Id, Value>,
+}
+
+/// A Gateway or a ListenerSet.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct Parent {
+    pub(crate) generation: u64,
+    /// The Gateway itself, or that of the set.
+    pub(crate) gateway: Id,
+    /// The reason why none of the listeners is served, if there is one.
+    pub(crate) accepted: Checked,
+    pub(crate) listeners: Vec<Listener>,
+    /// The certificate that the Gateway presents to backends.
+    pub(crate) client_certificate: Option<Checked<Name>>,
+    /// The addresses that the Gateway requests.
+    pub(crate) addresses: Vec<String>,
+    /// Whether the Gateway admits clients with invalid certificates.
+    pub(crate) is_insecure: bool,
+    /// The number of the Gateway's sets that have a valid listener.
+    pub(crate) sets: usize,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ClassSpec {
+    controller_name: String,
+    parameters_ref: Option<Value>,
+}
+
+/// The spec of a Gateway or a ListenerSet.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct ParentSpec {
+    gateway_class_name: String,
+    parent_ref: Reference,
+    listeners: Vec<ListenerSpec>,
+    addresses: Vec<Address>,
+    infrastructure: Infrastructure,
+    allowed_listeners: Allowed,
+    tls: GatewayTls,
+}
+
+#[derive(Default, Deserialize)]
+struct Address {
+    r#type: Option<String>,
+    value: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct GatewayTls {
+    backend: BackendTls,
+    frontend: Frontend,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct BackendTls {
+    client_certificate_ref: Option<Reference>,
+}
+
+fn no_parameters(reference: Option<&Value>) -> Checked {
+    reference.map_or(Ok(()), |_| {
+        Err(Fault::new(
+            "InvalidParameters",
+            "`parametersRef` is not supported; remove it",
+        ))
+    })
+}
+
+pub(super) fn translate(reader: &Reader<'_>, ports: &mut Ports, sealed: &mut Sealed) -> Gateways {
+    let mut all = Gateways::default();
+    for class in reader.all(ObjectKind::GatewayClass, "") {
+        let spec: ClassSpec = class.spec();
+        if spec.controller_name == *reader.settings.controller_name {
+            all.classes.insert(
+                class.id.clone(),
+                (
+                    class.metadata.generation,
+                    no_parameters(spec.parameters_ref.as_ref()),
+                ),
+            );
+        }
+    }
+    let mut sets: BTreeMap<Id, Vec<(&Object, ParentSpec)>> = BTreeMap::new();
+    for set in reader.all(ObjectKind::ListenerSet, "") {
+        let spec: ParentSpec = set.spec();
+        if spec.parent_ref.is(ObjectKind::Gateway, ObjectKind::Gateway) {
+            sets.entry(spec.parent_ref.id(ObjectKind::Gateway, &set.id))
+                .or_default()
+                .push((set, spec));
+        }
+    }
+    sealed.start_pass();
+    let mut builder = listeners::Builder::new(reader, ports.claims(), sealed);
+    for gateway in reader.all(ObjectKind::Gateway, "") {
+        let spec: ParentSpec = gateway.spec();
+        if all.classes.contains_key(&Id::new(
+            ObjectKind::GatewayClass,
+            "",
+            &spec.gateway_class_name,
+        )) {
+            let sets = sets.remove(&gateway.id).unwrap_or_default();
+            all.add(reader, &mut builder, (gateway, &spec), &sets);
+        }
+    }
+    all
+}
+
+impl Gateways {
+    fn add(
+        &mut self,
+        reader: &Reader<'_>,
+        builder: &mut listeners::Builder<'_>,
+        (gateway, spec): (&Object, &ParentSpec),
+        sets: &[(&Object, ParentSpec)],
+    ) {
+        let mode = &reader.settings.gateway.mode;
+        let to_backends = spec.tls.backend.client_certificate_ref.as_ref();
+        let mut parent = Parent {
+            generation: gateway.metadata.generation,
+            gateway: gateway.id.clone(),
+            accepted: no_parameters(spec.infrastructure.parameters_ref.as_ref())
+                .and_then(|()| check_addresses(&spec.addresses, mode)),
+            listeners: Vec::new(),
+            client_certificate: to_backends.map(|it| {
+                builder
+                    .sealed
+                    .certificate(reader, &gateway.id, it, "InvalidClientCertificateRef")
+            }),
+            addresses: spec
+                .addresses
+                .iter()
+                .filter_map(|it| it.value.clone())
+                .collect(),
+            is_insecure: spec.tls.frontend.is_insecure(),
+            sets: 0,
+        };
+        let mut ports = BTreeMap::new();
+        let mut translate = |object: &Object, specs: &[ListenerSpec], accepted: &Checked| {
+            let context = listeners::Context {
+                gateway: &gateway.id,
+                frontend: &spec.tls.frontend,
+                parent: object,
+                is_accepted: accepted.is_ok(),
+            };
+            let listeners = builder.build(&context, specs);
+            ports.extend(
+                listeners
+                    .iter()
+                    .filter_map(|it| Some((it.port, it.bind_port?))),
+            );
+            listeners
+        };
+        parent.listeners = translate(gateway, &spec.listeners, &parent.accepted);
+        for (set, of_set) in sets {
+            let mut child = Parent {
+                generation: set.metadata.generation,
+                listeners: Vec::new(),
+                sets: 0,
+                ..parent.clone()
+            };
+            if !spec
+                .allowed_listeners
+                .admits(reader, &gateway.id, &set.id, "None")
+            {
+                child.accepted = Err(Fault::new(
+                    "NotAllowed",
+                    "the Gateway's `allowedListeners` do not include this namespace",
+                ));
+            } else {
+                child.accepted = child
+                    .accepted
+                    .map_err(|it| Fault::new("ParentNotAccepted", it.message));
+                child.listeners = translate(set, &of_set.listeners, &child.accepted);
+            }
+            parent.sets += usize::from(child.listeners.iter().any(|it| it.resource.is_some()));
+            self.parents.insert(set.id.clone(), child);
+        }
+        self.infrastructure.extend(services::of(
+            reader.settings,
+            gateway,
+            &spec.infrastructure,
+            &parent.addresses,
+            &ports,
+        ));
+        self.parents.insert(gateway.id.clone(), parent);
+    }
+}
+
+fn check_addresses(addresses: &[Address], mode: &GatewayMode) -> Checked {
+    let is_supported = |it: &&Address| match it.r#type.as_deref().unwrap_or("IPAddress") {
+        "IPAddress" => it
+            .value
+            .as_ref()
+            .is_none_or(|it| it.parse::<IpAddr>().is_ok()),
+        other => other == "Hostname" && matches!(mode, GatewayMode::Shared(_)),
+    };
+    match addresses.iter().find(|it| !is_supported(it)) {
+        Some(_) => Err(Fault::new(
+            "UnsupportedAddress",
+            "`addresses` may contain only IP addresses",
+        )),
+        None => Ok(()),
+    }
+}

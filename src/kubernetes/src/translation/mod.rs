@@ -1,0 +1,296 @@
+//! Translates objects into resources, and into the facts for their status.
+//!
+//! Each route is translated alone, and all Gateways together, because they compete for ports. A
+//! translation reads only through a [`Reader`], which records its inputs. [`Translation`] repeats
+//! it when one of those changes, so a change costs the same with 5 routes as with 5,000.
+
+mod backends;
+mod certificates;
+mod gateways;
+mod listeners;
+mod objects;
+mod ports;
+mod reader;
+mod routes;
+mod rules;
+mod services;
+#[cfg(test)]
+mod tests;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+pub(crate) use self::backends::PolicyReport;
+use self::certificates::Sealed;
+pub(crate) use self::gateways::{Gateways, Parent};
+pub(crate) use self::listeners::Listener;
+pub(crate) use self::ports::Ports;
+pub(crate) use self::reader::{Checked, Fault, Settings, digest, validated};
+use self::reader::{Input, Reader, Resources};
+pub(crate) use self::routes::RouteReport;
+pub(crate) use self::services::{CLUSTER_LABEL, service_id};
+use crate::model::{ResourceKey, State};
+use crate::server::{Id, ObjectKind, Store};
+
+/// The number of regular expressions in all routes, which is half of the cluster's limit.
+const PATTERNS_MAX: usize = 5_000;
+
+/// The part that is translated at a time.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Unit {
+    Gateways,
+    Route(Rc<Id>),
+}
+
+/// The inputs and the resources of a unit.
+#[derive(Default)]
+struct Footprint {
+    inputs: Vec<Input>,
+    resources: Vec<ResourceKey>,
+}
+
+/// The effects of [`Translation::run`].
+#[derive(Default)]
+pub(crate) struct Effects {
+    /// Each changed resource, with its planned spec before and after.
+    pub(crate) resources: Vec<(ResourceKey, Option<Bytes>, Option<Bytes>)>,
+    /// The objects whose status or content may have to be written.
+    pub(crate) objects: BTreeSet<Id>,
+}
+
+/// The translation of all objects.
+pub(crate) struct Translation {
+    pub(crate) settings: Settings,
+    pub(crate) ports: Ports,
+    pub(crate) gateways: Gateways,
+    pub(crate) routes: BTreeMap<Rc<Id>, RouteReport>,
+    /// The planned resources, each with the number of units that need it.
+    resources: BTreeMap<ResourceKey, (Bytes, usize)>,
+    /// The number of routes of each listener, by its parent and name.
+    attached: BTreeMap<(Id, String), usize>,
+    /// The routes that use each BackendTLSPolicy.
+    policy_users: BTreeMap<Id, BTreeSet<Rc<Id>>>,
+    patterns: usize,
+    sealed: Sealed,
+    footprints: BTreeMap<Unit, Footprint>,
+    readers: BTreeMap<Input, BTreeSet<Unit>>,
+    dirty: BTreeSet<Unit>,
+}
+
+impl Translation {
+    pub(crate) fn new(settings: Settings, ports: Ports) -> Translation {
+        Translation {
+            settings,
+            ports,
+            gateways: Gateways::default(),
+            routes: BTreeMap::new(),
+            resources: BTreeMap::new(),
+            attached: BTreeMap::new(),
+            policy_users: BTreeMap::new(),
+            patterns: 0,
+            sealed: Sealed::default(),
+            footprints: BTreeMap::new(),
+            readers: BTreeMap::new(),
+            dirty: BTreeSet::from([Unit::Gateways]),
+        }
+    }
+
+    pub(crate) fn planned(&self, key: &ResourceKey) -> Option<&Bytes> {
+        self.resources.get(key).map(|(spec, _)| spec)
+    }
+
+    /// Returns the resources that a route needs.
+    pub(crate) fn resources_of(&self, route: &Id) -> &[ResourceKey] {
+        self.footprints
+            .get(&Unit::Route(Rc::new(route.clone())))
+            .map_or(&[], |it| &it.resources)
+    }
+
+    pub(crate) fn attached(&self, parent: &Id, listener: &str) -> usize {
+        self.attached
+            .get(&(parent.clone(), listener.to_owned()))
+            .copied()
+            .unwrap_or(0)
+    }
+
+    /// Returns the report of a BackendTLSPolicy for each Gateway whose routes use it.
+    pub(crate) fn policy(&self, id: &Id) -> BTreeMap<&Id, &PolicyReport> {
+        let users = self
+            .policy_users
+            .get(id)
+            .into_iter()
+            .flatten()
+            .filter_map(|it| self.routes.get(it));
+        let reports = users.filter_map(|route| Some((&route.gateways, route.policies.get(id)?)));
+        reports
+            .flat_map(|(gateways, report)| gateways.iter().map(move |it| (it, report)))
+            .collect()
+    }
+
+    pub(crate) fn note_object(&mut self, id: &Id) {
+        if id.kind.route().is_some() {
+            self.dirty.insert(Unit::Route(Rc::new(id.clone())));
+            return;
+        }
+        self.note(&Input::Object(id.clone()));
+        self.note(&Input::All(id.kind, id.namespace.clone()));
+        self.note(&Input::All(id.kind, String::new()));
+    }
+
+    /// Notes a change of a resource that the controller does not own.
+    pub(crate) fn note_resource(&mut self, key: &ResourceKey) {
+        self.note(&Input::Resource(key.clone()));
+    }
+
+    /// Notes that the cluster has a new key for secrets.
+    pub(crate) fn note_key(&mut self) {
+        self.sealed = Sealed::default();
+        self.dirty.insert(Unit::Gateways);
+    }
+
+    fn note(&mut self, input: &Input) {
+        self.dirty
+            .extend(self.readers.get(input).into_iter().flatten().cloned());
+    }
+
+    /// Translates the units whose inputs have changed.
+    pub(crate) fn run(&mut self, store: &Store, state: &State) -> Effects {
+        let mut effects = Effects::default();
+        while let Some(unit) = self.dirty.pop_first() {
+            let settings = self.settings.clone();
+            let reader = Reader::new(store, state, &settings);
+            match &unit {
+                Unit::Gateways => {
+                    let gateways = gateways::translate(&reader, &mut self.ports, &mut self.sealed);
+                    self.set_gateways(gateways, &mut effects);
+                }
+                Unit::Route(id) => {
+                    let own = self.routes.get(id).map_or(0, |it| it.patterns);
+                    let room = PATTERNS_MAX + own - self.patterns;
+                    let report = store
+                        .get(id)
+                        .and_then(|it| routes::translate(&reader, it, &self.gateways, room));
+                    self.set_route(id, report, &mut effects);
+                }
+            }
+            let (inputs, resources) = reader.finish();
+            self.set_footprint(unit, inputs, resources, &mut effects);
+        }
+        effects
+    }
+
+    fn set_gateways(&mut self, new: Gateways, effects: &mut Effects) {
+        let old = std::mem::take(&mut self.gateways);
+        for id in old.parents.keys().chain(new.parents.keys()) {
+            if old.parents.get(id) != new.parents.get(id) {
+                self.note(&Input::Parent(id.clone()));
+                effects.objects.insert(id.clone());
+            }
+        }
+        for id in old.infrastructure.keys().chain(new.infrastructure.keys()) {
+            if old.infrastructure.get(id) != new.infrastructure.get(id) {
+                effects.objects.insert(id.clone());
+            }
+        }
+        effects.objects.extend(new.classes.keys().cloned());
+        self.gateways = new;
+    }
+
+    fn set_route(&mut self, id: &Rc<Id>, new: Option<RouteReport>, effects: &mut Effects) {
+        effects.objects.insert(Id::clone(id));
+        let patterns = self.patterns;
+        if let Some(old) = self.routes.remove(id) {
+            self.patterns -= old.patterns;
+            for listener in old.listeners {
+                effects.objects.insert(listener.0.clone());
+                if let Entry::Occupied(mut count) = self.attached.entry(listener) {
+                    *count.get_mut() -= 1;
+                    if *count.get() == 0 {
+                        count.remove();
+                    }
+                }
+            }
+            for policy in old.policies.into_keys() {
+                effects.objects.insert(policy.clone());
+                remove_from(&mut self.policy_users, policy, id);
+            }
+        }
+        if let Some(new) = new {
+            self.patterns += new.patterns;
+            for listener in &new.listeners {
+                effects.objects.insert(listener.0.clone());
+                *self.attached.entry(listener.clone()).or_default() += 1;
+            }
+            for policy in new.policies.keys() {
+                effects.objects.insert(policy.clone());
+                self.policy_users
+                    .entry(policy.clone())
+                    .or_default()
+                    .insert(Rc::clone(id));
+            }
+            self.routes.insert(Rc::clone(id), new);
+        }
+        if self.patterns < patterns {
+            self.note(&Input::Patterns);
+        }
+    }
+
+    fn set_footprint(
+        &mut self,
+        unit: Unit,
+        inputs: BTreeSet<Input>,
+        resources: Resources,
+        effects: &mut Effects,
+    ) {
+        let old = self.footprints.remove(&unit).unwrap_or_default();
+        let new = Footprint {
+            inputs: inputs.into_iter().collect(),
+            resources: resources.keys().cloned().collect(),
+        };
+        for (key, spec) in resources {
+            let before = self.resources.remove(&key);
+            let users = before.as_ref().map_or(0, |(_, users)| *users) + 1;
+            self.resources.insert(key.clone(), (spec.clone(), users));
+            let before = before.map(|(spec, _)| spec);
+            if before.as_ref() != Some(&spec) {
+                effects.resources.push((key, before, Some(spec)));
+            }
+        }
+        for key in old.resources {
+            match self.resources.remove(&key) {
+                Some((spec, 1)) => effects.resources.push((key, Some(spec), None)),
+                Some((spec, users)) => drop(self.resources.insert(key, (spec, users - 1))),
+                None => {}
+            }
+        }
+        for input in old.inputs {
+            remove_from(&mut self.readers, input, &unit);
+        }
+        for input in &new.inputs {
+            self.readers
+                .entry(input.clone())
+                .or_default()
+                .insert(unit.clone());
+        }
+        if !new.inputs.is_empty() {
+            self.footprints.insert(unit, new);
+        }
+    }
+}
+
+fn remove_from<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: K, value: &V) {
+    if let Entry::Occupied(mut set) = sets.entry(key) {
+        set.get_mut().remove(value);
+        if set.get().is_empty() {
+            set.remove();
+        }
+    }
+}
+
+/// Returns true for the kinds that have listeners.
+pub(crate) fn is_parent(kind: ObjectKind) -> bool {
+    matches!(kind, ObjectKind::Gateway | ObjectKind::ListenerSet)
+}

@@ -1,0 +1,251 @@
+//! The only access of a translation to objects and resources. It records what is read and planned.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use itertools::Itertools as _;
+use serde_json::{Value, json};
+
+use super::objects::{Grant, Reference};
+use crate::model::limits::{DOCUMENT_BYTES_MAX, NAME_CHARS_MAX};
+use crate::model::managed::{ManagedBy, is_offered};
+use crate::model::schema::respell::respelled;
+use crate::model::spec::{GatewaySettings, canonical};
+use crate::model::{Digest, Kind, Name, ResourceKey, State};
+use crate::secrets::Keyring;
+use crate::server::{Id, Object, ObjectKind, Store};
+
+/// The settings of a translation.
+#[derive(Clone)]
+pub(crate) struct Settings {
+    pub(crate) discovery: Name,
+    pub(crate) controller_name: Arc<str>,
+    /// The value of [`CLUSTER_LABEL`](super::CLUSTER_LABEL).
+    pub(crate) cluster_label: Arc<str>,
+    pub(crate) gateway: Arc<GatewaySettings>,
+    pub(crate) keyring: Arc<Keyring>,
+}
+
+/// The reason and the message of a condition that is not met.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) reason: &'static str,
+    pub(crate) message: String,
+}
+
+impl Fault {
+    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Fault {
+        Fault {
+            reason,
+            message: message.into(),
+        }
+    }
+}
+
+pub(crate) type Checked<T = ()> = Result<T, Fault>;
+
+/// Something that a translation has read.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Input {
+    Object(Id),
+    /// The objects of a kind in one namespace, or in all if it is empty.
+    All(ObjectKind, String),
+    /// The translation of a Gateway or a ListenerSet.
+    Parent(Id),
+    /// A resource that the controller does not own.
+    Resource(ResourceKey),
+    /// The room for further regular expressions.
+    Patterns,
+}
+
+pub(super) type Resources = BTreeMap<ResourceKey, Bytes>;
+
+pub(super) struct Reader<'a> {
+    store: &'a Store,
+    pub(super) state: &'a State,
+    pub(super) settings: &'a Settings,
+    inputs: RefCell<BTreeSet<Input>>,
+    resources: RefCell<Resources>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(store: &'a Store, state: &'a State, settings: &'a Settings) -> Reader<'a> {
+        Reader {
+            store,
+            state,
+            settings,
+            inputs: RefCell::default(),
+            resources: RefCell::default(),
+        }
+    }
+
+    pub(super) fn finish(self) -> (BTreeSet<Input>, Resources) {
+        (self.inputs.into_inner(), self.resources.into_inner())
+    }
+
+    pub(super) fn note(&self, input: Input) {
+        self.inputs.borrow_mut().insert(input);
+    }
+
+    pub(super) fn get(&self, id: &Id) -> Option<&'a Object> {
+        self.note(Input::Object(id.clone()));
+        self.store.get(id)
+    }
+
+    /// Returns the objects of a kind in `namespace`, or in all namespaces, oldest first.
+    pub(super) fn all(&self, kind: ObjectKind, namespace: &str) -> Vec<&'a Object> {
+        self.note(Input::All(kind, namespace.to_owned()));
+        self.store
+            .all(kind, namespace)
+            .sorted_by_key(|it| it.age())
+            .collect()
+    }
+
+    /// Returns the target of a reference in `from`, which must be of `kind`. `reasons` are those for
+    /// another kind and for a missing target.
+    pub(super) fn resolve(
+        &self,
+        from: &Id,
+        to: &Reference,
+        kind: ObjectKind,
+        reasons: [&'static str; 2],
+    ) -> Checked<&'a Object> {
+        if !to.is(kind, kind) {
+            return Err(Fault::new(
+                reasons[0],
+                format!("{:?} must be a {kind} of the core group", to.name),
+            ));
+        }
+        let id = to.id(kind, from);
+        let permits = |grant: &&Object| grant.spec::<Grant>().permits(from, &id);
+        // This comes first, so that the status does not reveal whether the target exists.
+        if id.namespace != from.namespace
+            && !self
+                .all(ObjectKind::ReferenceGrant, &id.namespace)
+                .iter()
+                .any(permits)
+        {
+            return Err(Fault::new(
+                "RefNotPermitted",
+                format!("no ReferenceGrant allows this {} to use {id}", from.kind),
+            ));
+        }
+        let hint = if kind == ObjectKind::Secret {
+            ", or its type is not kubernetes.io/tls"
+        } else {
+            ""
+        };
+        self.get(&id)
+            .ok_or_else(|| Fault::new(reasons[1], format!("{id} does not exist{hint}")))
+    }
+
+    /// Returns the name of a resource that is offered to `namespace`.
+    pub(super) fn offered(&self, kind: Kind, name: &str, namespace: &str) -> Checked<Name> {
+        let found = Name::new(name).ok().filter(|name| {
+            let key = ResourceKey::new(kind, name.clone());
+            self.note(Input::Resource(key.clone()));
+            self.state
+                .get(&key)
+                .is_some_and(|it| is_offered(&it.spec, &self.settings.discovery, namespace))
+        });
+        found.ok_or_else(|| Fault::new("RefNotPermitted", format!("raftgate has no {kind} {name:?} whose `offeredTo` includes the namespace {namespace}")))
+    }
+
+    /// Returns the key for a resource of `object`, unless a resource of another owner has it.
+    pub(super) fn key(&self, kind: Kind, object: &Id, suffix: &str) -> Checked<ResourceKey> {
+        let mut text = format!(
+            "{}_{}_{}{suffix}",
+            self.settings.discovery, object.namespace, object.name
+        );
+        if text.len() > NAME_CHARS_MAX {
+            let end = digest(&text);
+            text = text
+                .chars()
+                .take(NAME_CHARS_MAX - end.len() - 1)
+                .chain(['_'])
+                .chain(end.chars())
+                .collect();
+        }
+        let name =
+            Name::new(&text).map_err(|error| Fault::new("UnsupportedValue", error.to_string()))?;
+        let key = ResourceKey::new(kind, name);
+        self.note(Input::Resource(key.clone()));
+        let is_own = |spec: &[u8]| {
+            ManagedBy::of(spec).is_some_and(|it| it.discovery == self.settings.discovery)
+        };
+        match self.state.get(&key) {
+            Some(stored) if !is_own(&stored.spec) => Err(Fault::new(
+                "Conflicted",
+                format!("raftgate already has another {key}"),
+            )),
+            _ => Ok(key),
+        }
+    }
+
+    /// Returns the field `managedBy` for a resource of `object`.
+    pub(super) fn owner(&self, object: &Object) -> Value {
+        let id = &object.id;
+        json!(ManagedBy {
+            discovery: self.settings.discovery.clone(),
+            kind: id.kind.to_string(),
+            namespace: id.namespace.clone(),
+            name: id.name.clone(),
+            generation: Some(object.metadata.generation).filter(|it| *it > 0),
+            created_at: id
+                .kind
+                .route()
+                .and(object.metadata.creation_timestamp.clone()),
+        })
+    }
+
+    /// Validates a resource, and adds it to the result.
+    pub(super) fn plan(&self, key: &ResourceKey, spec: Value) -> Checked {
+        self.plan_valid(
+            key,
+            &validated(key.kind, spec).map_err(|it| Fault::new("UnsupportedValue", it))?,
+        )
+    }
+
+    pub(super) fn plan_valid(&self, key: &ResourceKey, spec: &Value) -> Checked {
+        let spec = canonical(spec)
+            .ok()
+            .filter(|it| it.len() <= DOCUMENT_BYTES_MAX);
+        let spec = spec.ok_or_else(|| {
+            Fault::new(
+                "UnsupportedValue",
+                format!("{key} would exceed {DOCUMENT_BYTES_MAX} bytes"),
+            )
+        })?;
+        self.resources.borrow_mut().insert(key.clone(), spec);
+        Ok(())
+    }
+}
+
+/// Returns a spec in the spelling that is stored, or its first error.
+pub(crate) fn validated(kind: Kind, spec: Value) -> Result<Value, String> {
+    let info = kind.info();
+    if (info.validate)(&spec).is_ok() {
+        return Ok(spec);
+    }
+    let spec = respelled(info.spec(), &spec).unwrap_or(spec);
+    match (info.validate)(&spec) {
+        Ok(_) => Ok(spec),
+        Err(errors) => Err(errors
+            .iter()
+            .take(1)
+            .map(|it| format!("{}: {}", it.path, it.message))
+            .collect()),
+    }
+}
+
+/// Returns 16 hexadecimal digits that depend on `text`.
+pub(crate) fn digest(text: &str) -> String {
+    Digest::of_parts([text.as_bytes()])
+        .0
+        .iter()
+        .take(8)
+        .map(|it| format!("{it:02x}"))
+        .join("")
+}

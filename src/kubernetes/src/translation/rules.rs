@@ -1,0 +1,226 @@
+//! Translates the rules of a route. A rule that cannot be served as written responds with 500, so
+//! that its requests do not reach a less specific rule without its filters.
+
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::backends::Backends;
+use super::objects::Reference;
+use super::reader::{Checked, Fault, validated};
+use crate::model::{Kind, Name};
+
+/// The API group that an `ExtensionRef` names.
+const GROUP: &str = "raftgate.internal";
+
+/// The translated rules.
+#[derive(PartialEq)]
+pub(super) struct Rules {
+    pub(super) rules: Vec<Value>,
+    /// The first reference that cannot be resolved.
+    pub(super) resolved: Checked,
+    /// The problem of each invalid rule.
+    pub(super) problems: Vec<String>,
+    /// The number of regular expressions.
+    pub(super) patterns: usize,
+}
+
+struct Translator<'a, 'b> {
+    backends: &'a mut Backends<'b>,
+    resolved: Checked,
+}
+
+/// Translates the rules for a resource of `kind`, which may have `room` regular expressions.
+pub(super) fn translate(
+    backends: &mut Backends<'_>,
+    kind: Kind,
+    rules: &[Value],
+    room: usize,
+) -> Rules {
+    let mut translator = Translator {
+        backends,
+        resolved: Ok(()),
+    };
+    let mut all = Rules {
+        rules: Vec::new(),
+        resolved: Ok(()),
+        problems: Vec::new(),
+        patterns: 0,
+    };
+    let check = |rule: Value| -> Result<Value, String> {
+        let spec = validated(kind, json!({"listeners": ["any"], "rules": [rule]}));
+        Ok(spec.map_err(|it| it.trim_start_matches("/rules/0").to_owned())?["rules"][0].take())
+    };
+    for (index, rule) in rules.iter().enumerate() {
+        let patterns = count_patterns(&rule["matches"]);
+        if all.patterns + patterns > room {
+            translator
+                .backends
+                .reader
+                .note(super::reader::Input::Patterns);
+            all.problems.push(format!(
+                "/rules/{index}: all routes together have too many regular expressions"
+            ));
+            continue;
+        }
+        let served = translator
+            .rule(rule.clone())
+            .and_then(check)
+            .or_else(|problem| {
+                all.problems.push(format!("/rules/{index}{problem}"));
+                check(failing(rule))
+            });
+        if let Ok(rule) = served {
+            all.patterns += patterns;
+            all.rules.push(rule);
+        }
+    }
+    all.resolved = translator.resolved;
+    all
+}
+
+/// Returns a rule with the same matches and no backend.
+fn failing(rule: &Value) -> Value {
+    rule.get("matches")
+        .map_or(json!({}), |matches| json!({"matches": matches}))
+}
+
+fn count_patterns(matches: &Value) -> usize {
+    match matches {
+        Value::Array(all) => all.iter().map(count_patterns).sum(),
+        Value::Object(fields)
+            if fields
+                .get("type")
+                .is_some_and(|it| it == "RegularExpression") =>
+        {
+            1
+        }
+        Value::Object(fields) => fields.values().map(count_patterns).sum(),
+        _ => 0,
+    }
+}
+
+fn list<'v>(owner: &'v mut Value, field: &str) -> Option<&'v mut Vec<Value>> {
+    owner.get_mut(field)?.as_array_mut()
+}
+
+impl Translator<'_, '_> {
+    /// Records the first reference that cannot be resolved.
+    fn keep<T>(&mut self, result: Checked<T>) -> Option<T> {
+        result
+            .map_err(|fault| self.resolved = self.resolved.clone().and(Err(fault)))
+            .ok()
+    }
+
+    fn service(&mut self, reference: &Value) -> Option<Name> {
+        let service = self
+            .backends
+            .service(&Reference::deserialize(reference).unwrap_or_default());
+        self.keep(service)
+    }
+
+    fn rule(&mut self, mut rule: Value) -> Result<Value, String> {
+        let mut is_complete = self.filters(&mut rule)?;
+        for backend in list(&mut rule, "backendRefs").into_iter().flatten() {
+            is_complete &= self.filters(backend)?;
+            // A service that does not exist responds to its share with 500.
+            let missing = |it: &Backends<'_>| {
+                it.reader
+                    .key(Kind::Service, it.route, "_unresolved")
+                    .map(|it| it.name)
+            };
+            let name = self
+                .service(backend)
+                .map_or_else(|| missing(self.backends), Ok);
+            if let Value::Object(fields) = backend {
+                fields.retain(|field, _| matches!(field.as_str(), "weight" | "filters"));
+                fields.insert(
+                    "name".to_owned(),
+                    json!(name.map_err(|it| format!(": {}", it.message))?),
+                );
+            }
+        }
+        Ok(if is_complete { rule } else { failing(&rule) })
+    }
+
+    /// Translates the filters of a rule or a backend. Returns false if a policy is missing.
+    fn filters(&mut self, owner: &mut Value) -> Result<bool, String> {
+        let Some(filters) = list(owner, "filters") else {
+            return Ok(true);
+        };
+        let mut is_complete = true;
+        for mut filter in std::mem::take(filters) {
+            let name = filter["type"].as_str().unwrap_or_default().to_owned();
+            match name.as_str() {
+                "RequestHeaderModifier" => {
+                    drop_connection_headers(&mut filter["requestHeaderModifier"])
+                }
+                "ResponseHeaderModifier" => {
+                    drop_connection_headers(&mut filter["responseHeaderModifier"])
+                }
+                "RequestRedirect" => escape_braces(&mut filter["requestRedirect"]),
+                "URLRewrite" => escape_braces(&mut filter["urlRewrite"]),
+                "CORS" => {}
+                "RequestMirror" => {
+                    let Some(name) = self.service(&filter["requestMirror"]["backendRef"]) else {
+                        continue;
+                    };
+                    filter["requestMirror"]["backendRef"] = json!({"name": name});
+                }
+                "ExtensionRef" => {
+                    let policy = self.policy(
+                        &Reference::deserialize(&filter["extensionRef"]).unwrap_or_default(),
+                    );
+                    let policy = self.keep(policy);
+                    is_complete &= policy.is_some();
+                    filter = json!({"type": "Policy", "policy": {"name": policy}});
+                }
+                _ => return Err(format!("/filters: {name} is not supported")),
+            }
+            filters.push(filter);
+        }
+        Ok(is_complete)
+    }
+
+    fn policy(&self, reference: &Reference) -> Checked<Name> {
+        if (reference.group.as_deref(), reference.kind.as_deref()) != (Some(GROUP), Some("Policy"))
+        {
+            return Err(Fault::new(
+                "InvalidKind",
+                format!("an ExtensionRef must have the group {GROUP} and the kind Policy"),
+            ));
+        }
+        self.backends.reader.offered(
+            Kind::Policy,
+            &reference.name,
+            &self.backends.route.namespace,
+        )
+    }
+}
+
+/// Removes `Connection` and `Upgrade`, which the gateway sets itself. Manifests often have them
+/// because nginx needs them for WebSockets.
+fn drop_connection_headers(modifier: &mut Value) {
+    let lists = modifier
+        .as_object_mut()
+        .into_iter()
+        .flat_map(|it| it.values_mut());
+    for headers in lists.filter_map(Value::as_array_mut) {
+        headers.retain(|header| {
+            let name = header
+                .get("name")
+                .unwrap_or(header)
+                .as_str()
+                .unwrap_or_default();
+            !["connection", "upgrade"]
+                .iter()
+                .any(|own| name.eq_ignore_ascii_case(own))
+        });
+    }
+}
+
+/// Keeps the braces in a new path from being read as parameters.
+fn escape_braces(settings: &mut Value) {
+    if let Some(Value::String(path)) = settings.pointer_mut("/path/replaceFullPath") {
+        *path = path.replace('{', "%7B").replace('}', "%7D");
+    }
+}

@@ -1,0 +1,107 @@
+//! Builds the Service that gives a Gateway its address. It has no selector, because the pods are
+//! in another namespace. Its slices copy their endpoints.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::reader::{Settings, digest};
+use crate::model::spec::GatewayMode;
+use crate::server::{GATEWAY_GROUP, Id, Object, ObjectKind, SERVICE_LABEL};
+
+/// The label of the objects that the controller writes. Its value identifies the installation.
+pub(crate) const CLUSTER_LABEL: &str = "raftgate.internal/cluster";
+const LABEL_CHARS_MAX: usize = 63;
+
+/// The field `infrastructure` of a Gateway.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct Infrastructure {
+    labels: BTreeMap<String, String>,
+    annotations: BTreeMap<String, String>,
+    pub(super) parameters_ref: Option<Value>,
+}
+
+/// Returns the Service of a Gateway.
+pub(crate) fn service_id(gateway: &Id) -> Id {
+    let name = &gateway.name;
+    let is_plain = name.len() <= 48
+        && name.starts_with(|it: char| it.is_ascii_lowercase())
+        && !name.contains('.');
+    let stem = match is_plain {
+        true => name.clone(),
+        false => format!(
+            "g{}-{}",
+            name.replace('.', "-").chars().take(30).collect::<String>(),
+            digest(name)
+        ),
+    };
+    Id::new(
+        ObjectKind::Service,
+        &gateway.namespace,
+        &format!("{stem}-raftgate"),
+    )
+}
+
+/// Returns the objects for a Gateway. `ports` maps its ports to those of the pods.
+pub(super) fn of(
+    settings: &Settings,
+    gateway: &Object,
+    infrastructure: &Infrastructure,
+    addresses: &[String],
+    ports: &BTreeMap<u16, u16>,
+) -> Vec<(Id, Value)> {
+    let GatewayMode::Service {
+        service_type,
+        traffic_policy,
+        ..
+    } = settings.gateway.mode
+    else {
+        return Vec::new();
+    };
+    if ports.is_empty() || gateway.metadata.deletion_timestamp.is_some() {
+        return Vec::new();
+    }
+    let id = service_id(&gateway.id);
+    let owner = json!({"apiVersion": format!("{GATEWAY_GROUP}/v1"), "kind": "Gateway", "name": gateway.id.name, "uid": gateway.metadata.uid, "controller": true});
+    let metadata = |name: &str, labels: Value| {
+        let mut metadata = json!({"name": name, "namespace": id.namespace, "ownerReferences": [owner], "labels": labels});
+        metadata["labels"][CLUSTER_LABEL] = json!(*settings.cluster_label);
+        if gateway.id.name.len() <= LABEL_CHARS_MAX {
+            metadata["labels"][format!("{GATEWAY_GROUP}/gateway-name")] = json!(gateway.id.name);
+        }
+        metadata
+    };
+    let of_service = ports.iter().map(|(port, target)| json!({"name": format!("port-{port}"), "protocol": "TCP", "port": port, "targetPort": target}));
+    let mut service = json!({
+        "apiVersion": "v1",
+        "kind": "Service",
+        "metadata": metadata(&id.name, json!(infrastructure.labels)),
+        "spec": {"type": service_type, "ports": of_service.collect::<Value>()},
+    });
+    service["metadata"]["annotations"] = json!(infrastructure.annotations);
+    if service_type != "ClusterIP" {
+        service["spec"]["externalTrafficPolicy"] = traffic_policy.into();
+    }
+    if let ([address], "LoadBalancer") = (addresses, service_type) {
+        service["spec"]["loadBalancerIP"] = json!(address);
+    }
+    let slice = |family: &str| {
+        let name = format!("{}-{}", id.name, family.to_lowercase());
+        let labels = json!({SERVICE_LABEL: id.name, "endpointslice.kubernetes.io/managed-by": "raftgate.internal"});
+        let ports = ports.iter().map(|(port, target)| json!({"name": format!("port-{port}"), "protocol": "TCP", "port": target}));
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": metadata(&name, labels),
+            "addressType": family,
+            "ports": ports.collect::<Value>(),
+        });
+        (
+            Id::new(ObjectKind::EndpointSlice, &id.namespace, &name),
+            slice,
+        )
+    };
+    vec![slice("IPv4"), slice("IPv6"), (id.clone(), service)]
+}

@@ -1,0 +1,174 @@
+//! Resources that a controller derives from Kubernetes objects, and the resources that those
+//! objects may refer to.
+
+use std::fmt;
+use std::sync::LazyLock;
+use std::time::UNIX_EPOCH;
+
+use memchr::memmem::Finder;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+
+use crate::limits::KUBERNETES_LEVEL;
+use crate::schema::cursor::Object;
+use crate::schema::report::Report;
+use crate::schema::{Field, Reach, Type};
+use crate::{Kind, Name, Resource, ResourceKey, Revision, State};
+
+/// The start of the ages of managed routes, which are younger than all routes that users write.
+const AGES: u64 = 1 << 48;
+
+/// The object from which a resource is derived.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ManagedBy {
+    /// The `Discovery` that writes the resource.
+    pub discovery: Name,
+    /// The object's kind.
+    pub kind: String,
+    /// The object's namespace, or an empty string.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    /// The object's name.
+    pub name: String,
+    /// The version of the object's spec.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
+    /// The object's `creationTimestamp`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created_at: Option<String>,
+}
+
+/// The state of the controller that owns a resource.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Control {
+    /// The controller writes the resource.
+    Active,
+    /// The controller will write the resource again.
+    Paused,
+}
+
+impl ManagedBy {
+    /// Returns the owner in a stored spec.
+    pub fn of(spec: &[u8]) -> Option<ManagedBy> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Spec {
+            managed_by: ManagedBy,
+        }
+        static MARKER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r#""managedBy":"#));
+        MARKER.find(spec)?;
+        serde_json::from_slice(spec)
+            .ok()
+            .map(|it: Spec| it.managed_by)
+    }
+
+    /// Returns the state of the owner's controller, or `None` if it no longer exists.
+    pub fn control(&self, state: &State) -> Option<Control> {
+        #[derive(Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Spec {
+            gateway: Option<IgnoredAny>,
+            #[serde(default)]
+            paused: bool,
+        }
+        let discovery = state.get(&ResourceKey::new(Kind::Discovery, self.discovery.clone()))?;
+        let spec: Spec = serde_json::from_slice(&discovery.spec).ok()?;
+        let has_controller = spec.gateway.is_some() || self.is_file();
+        has_controller.then_some(if spec.paused {
+            Control::Paused
+        } else {
+            Control::Active
+        })
+    }
+
+    /// Returns true for a `Discovery` that the leader reads from a file.
+    pub fn is_file(&self) -> bool {
+        self.kind == "File"
+    }
+}
+
+impl fmt::Display for ManagedBy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.namespace.is_empty() { "" } else { "/" };
+        write!(
+            f,
+            "{} {}{separator}{}",
+            self.kind, self.namespace, self.name
+        )?;
+        self.generation
+            .map_or(Ok(()), |it| write!(f, " (generation {it})"))
+    }
+}
+
+/// Returns true if a spec belongs to a controller that exists, so that `--prune` and rollbacks skip it.
+pub fn is_controlled(spec: &[u8], state: &State) -> bool {
+    ManagedBy::of(spec).is_some_and(|it| it.control(state).is_some())
+}
+
+/// Returns the value by which a route's age is compared. That of a managed route does not depend
+/// on the order in which the objects were read.
+pub fn age(route: &Resource) -> Revision {
+    let seconds = || {
+        let created = humantime::parse_rfc3339(&ManagedBy::of(&route.spec)?.created_at?).ok()?;
+        Some(created.duration_since(UNIX_EPOCH).ok()?.as_secs())
+    };
+    seconds().map_or(route.created_revision, |it| Revision(AGES + it))
+}
+
+/// Returns true if a stored `Policy` or `ACMEIssuer` is offered to this namespace of `discovery`.
+pub fn is_offered(spec: &[u8], discovery: &Name, namespace: &str) -> bool {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Spec {
+        offered_to: Vec<String>,
+    }
+    let covers = |entry: &String| {
+        let (cluster, name) = entry.split_once('/').unwrap_or((discovery.as_str(), entry));
+        cluster == discovery.as_str() && (name == "*" || name == namespace)
+    };
+    serde_json::from_slice(spec).is_ok_and(|it: Spec| it.offered_to.iter().any(covers))
+}
+
+pub(crate) fn field() -> Field {
+    Field::new(
+        "managedBy",
+        Type::Json,
+        "The Kubernetes object from which the resource is derived. The controller sets it.",
+    )
+    .reach(Reach::Cluster("the resource would belong to a controller"))
+    .since(KUBERNETES_LEVEL)
+}
+
+pub(crate) fn offers_field() -> Field {
+    Field::new(
+        "offeredTo",
+        Type::text(512).list(1024),
+        "The Kubernetes namespaces whose objects may use it: `NAMESPACE`, `DISCOVERY/NAMESPACE` or `*`. Defaults to none.",
+    )
+    .reach(Reach::Cluster("the routes of Kubernetes could use the resource"))
+    .since(KUBERNETES_LEVEL)
+}
+
+/// Validates `offeredTo`, and returns true if it has an entry.
+pub(crate) fn offers(object: &Object<'_>, report: &mut Report) -> bool {
+    let entry = |text: &str| {
+        let (discovery, name) = text.split_once('/').unwrap_or(("any", text));
+        Name::new(discovery).map_err(|error| error.to_string())?;
+        if name == "*" {
+            Ok(())
+        } else {
+            namespace(name).map(drop).map_err(str::to_owned)
+        }
+    };
+    let entries: Vec<()> = object.each("offeredTo", |it, report| it.read(entry, report), report);
+    !entries.is_empty()
+}
+
+/// Parses the name of a namespace.
+pub(crate) fn namespace(text: &str) -> Result<String, &'static str> {
+    match Name::new(text).is_ok() && text.len() < 64 && !text.contains(['.', '_']) {
+        true => Ok(text.to_owned()),
+        false => Err("must be a namespace: up to 63 letters a-z, digits and `-`"),
+    }
+}
