@@ -1,8 +1,11 @@
-# Optional ephemeral proxies that join the voters of kubernetes.yaml. The autoscaler needs a metrics server.
-#   raftgate certs proxy
-#   kubectl create secret generic raftgate-proxy-certs --from-file=certs/{ca,proxy,proxy-key}.pem
-#   kubectl apply -f cluster/kubernetes-proxies.yaml
-# The pods have their own label, so the voters' Services and disruption budget do not select them.
+# Rendered by cluster/manifests.sh. docs/install.md shows how to create the Secrets, and how to set the image.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: raftgate-proxies}
+spec:
+  maxUnavailable: 25%
+  selector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: raftgate-proxies}
@@ -13,6 +16,7 @@ data:
     workers = 2
 
     [cluster]
+    name = "raftgate"
     ephemeral = true
     # These names are in the voters' certificates.
     join = "raftgate-1.raftgate-peers:7081,raftgate-2.raftgate-peers:7081,raftgate-3.raftgate-peers:7081"
@@ -33,10 +37,10 @@ data:
     address = "0.0.0.0:8441"
     tls = true
 ---
-# Send clients to this Service instead of `raftgate`. It has no admin port, because proxies refuse admin writes.
 apiVersion: v1
 kind: Service
-metadata: {name: raftgate-proxies}
+metadata:
+  name: raftgate-proxies
 spec:
   type: LoadBalancer
   # Keeps the addresses of clients.
@@ -46,25 +50,6 @@ spec:
   - {name: http, port: 80, targetPort: http}
   - {name: https, port: 443, targetPort: https}
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: raftgate-proxies}
-spec:
-  maxUnavailable: 25%
-  selector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
----
-apiVersion: autoscaling/v2
-kind: HorizontalPodAutoscaler
-metadata: {name: raftgate-proxies}
-spec:
-  scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: raftgate-proxies}
-  minReplicas: 2
-  # With the three voters, these are 100 nodes.
-  maxReplicas: 97
-  metrics:
-  - type: Resource
-    resource: {name: cpu, target: {type: Utilization, averageUtilization: 70}}
----
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: raftgate-proxies}
@@ -73,15 +58,19 @@ spec:
   strategy: {rollingUpdate: {maxSurge: 25%, maxUnavailable: 0}}
   selector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
   template:
-    metadata: {labels: {app.kubernetes.io/name: raftgate-proxies}}
+    metadata:
+      labels: {app.kubernetes.io/name: raftgate-proxies}
+      # The hash replaces the pods if their file changes.
+      annotations: {"raftgate.internal/file":"eaf7298033727a63"}
     spec:
       automountServiceAccountToken: false
-      # After SIGTERM, a node serves for `shutdown_delay`, finishes its requests, and leaves the cluster.
+      # After SIGTERM, a node serves for `shutdown_delay`, and then finishes its requests.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
       - maxSkew: 1
@@ -90,9 +79,12 @@ spec:
         labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
       containers:
       - name: raftgate
-        # The same image as in kubernetes.yaml.
-        image: raftgate
+        image: "raftgate"
         imagePullPolicy: IfNotPresent
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities: {drop: [ALL]}
         ports:
         - {name: peer, containerPort: 7081}
         - {name: admin, containerPort: 9081}
@@ -101,12 +93,7 @@ spec:
         startupProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 60}
         livenessProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, timeoutSeconds: 5}
         readinessProbe: {httpGet: {path: /readyz, port: admin, scheme: HTTPS}, periodSeconds: 2}
-        # The autoscaler's target is a percentage of this CPU request.
-        resources: {requests: {cpu: "1", memory: 256Mi}}
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
+        resources: {"requests":{"cpu":"1","memory":"256Mi"}}
         volumeMounts:
         - {name: config, mountPath: /etc/raftgate, readOnly: true}
         - {name: data, mountPath: /var/lib/raftgate}
@@ -117,3 +104,14 @@ spec:
           defaultMode: 0440
           sources: [{configMap: {name: raftgate-proxies}}, {secret: {name: raftgate-proxy-certs}}]
       - {name: data, emptyDir: {}}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {name: raftgate-proxies}
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: raftgate-proxies}
+  minReplicas: 2
+  maxReplicas: 97
+  metrics:
+  - type: Resource
+    resource: {name: cpu, target: {type: Utilization, averageUtilization: 70}}

@@ -1,4 +1,11 @@
-# Three nodes with mutual TLS, for Kubernetes 1.28 or later. docs/install.md shows how to create the Secret raftgate-certs.
+# Rendered by cluster/manifests.sh. docs/install.md shows how to create the Secrets, and how to set the image.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: raftgate}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {app.kubernetes.io/name: raftgate}}
+---
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: raftgate}
@@ -9,8 +16,11 @@ data:
     workers = 2
 
     [cluster]
+    name = "raftgate"
     peer_address = "0.0.0.0:7081"
-    initial_members = { 1 = "raftgate-1.raftgate-peers:7081", 2 = "raftgate-2.raftgate-peers:7081", 3 = "raftgate-3.raftgate-peers:7081" }
+    initial_members.1 = "raftgate-1.raftgate-peers:7081"
+    initial_members.2 = "raftgate-2.raftgate-peers:7081"
+    initial_members.3 = "raftgate-3.raftgate-peers:7081"
     tls.ca = "/etc/raftgate/ca.pem"
 
     [admin]
@@ -39,7 +49,8 @@ spec:
 ---
 apiVersion: v1
 kind: Service
-metadata: {name: raftgate}
+metadata:
+  name: raftgate
 spec:
   type: LoadBalancer
   # Keeps the addresses of clients.
@@ -48,13 +59,6 @@ spec:
   ports:
   - {name: http, port: 80, targetPort: http}
   - {name: https, port: 443, targetPort: https}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata: {name: raftgate}
-spec:
-  maxUnavailable: 1
-  selector: {matchLabels: {app.kubernetes.io/name: raftgate}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -69,9 +73,13 @@ spec:
   minReadySeconds: 40
   selector: {matchLabels: {app.kubernetes.io/name: raftgate}}
   template:
-    metadata: {labels: {app.kubernetes.io/name: raftgate}}
+    metadata:
+      labels: {app.kubernetes.io/name: raftgate}
+      # The hash replaces the pods if their file changes.
+      annotations: {"raftgate.internal/file":"653f34e30ad910d0"}
     spec:
       automountServiceAccountToken: false
+      # After SIGTERM, a node serves for `shutdown_delay`, and then finishes its requests.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -86,9 +94,12 @@ spec:
         labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate}}
       containers:
       - name: raftgate
-        # Built from cluster/Dockerfile, and pushed to your registry.
-        image: raftgate
+        image: "raftgate"
         imagePullPolicy: IfNotPresent
+        securityContext:
+          allowPrivilegeEscalation: false
+          readOnlyRootFilesystem: true
+          capabilities: {drop: [ALL]}
         env:
         - name: RAFTGATE_NODE_ID
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
@@ -104,11 +115,7 @@ spec:
         startupProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 60}
         livenessProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, timeoutSeconds: 5}
         readinessProbe: {httpGet: {path: /readyz, port: admin, scheme: HTTPS}, periodSeconds: 2}
-        resources: {requests: {cpu: 250m, memory: 256Mi}}
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
+        resources: {"requests":{"cpu":"250m","memory":"256Mi"}}
         volumeMounts:
         - {name: config, mountPath: /etc/raftgate, readOnly: true}
         - {name: data, mountPath: /var/lib/raftgate}
@@ -123,3 +130,4 @@ spec:
     spec:
       accessModes: [ReadWriteOnce]
       resources: {requests: {storage: 5Gi}}
+

@@ -1,0 +1,76 @@
+# docs/kubernetes.md explains the installation. values.schema.json refuses unknown keys.
+
+# Built from cluster/Dockerfile, and pushed to your registry.
+image: raftgate
+imagePullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# The three nodes that store the configuration.
+voters:
+  storage: 5Gi
+  storageClassName: ""
+  # A node is ready before the others reach it again, whose DNS may keep its old address for 30 s.
+  minReadySeconds: 40
+  workers: 2
+  resources: {requests: {cpu: 250m, memory: 256Mi}}
+  nodeSelector: {}
+  tolerations: []
+  podAnnotations: {}
+  env: []
+
+# The ephemeral nodes that serve the clients. Without them, the voters do.
+proxies:
+  enabled: true
+  # A fixed number replaces the autoscaler, which needs a metrics server.
+  replicas: null
+  minReplicas: 2
+  # With the three voters, these are 100 nodes.
+  maxReplicas: 97
+  # The autoscaler's target, as a percentage of the CPU request.
+  targetCPU: 70
+  workers: 2
+  resources: {requests: {cpu: "1", memory: 256Mi}}
+  nodeSelector: {}
+  tolerations: []
+  podAnnotations: {}
+  env: []
+
+# The time for which a stopping pod still accepts requests, until load balancers have noticed.
+shutdownDelay: 5s
+# Further tables for every node's file, as TOML.
+config: ""
+
+# The Service for the listeners `default` and `https`, which serve routes from the admin API.
+service:
+  type: LoadBalancer
+  annotations: {}
+
+certificates:
+  # A Job creates the certificates and the tokens, and a CronJob renews the certificates.
+  enabled: true
+  days: 90
+  schedule: "17 3 * * *"
+
+# The Discovery `k8s`, through which services follow pods.
+discovery:
+  enabled: true
+  # The namespaces to read. If there are any, the chart grants Roles in these instead of a ClusterRole.
+  namespaces: []
+  via: Pod
+  allowedNetworks: []
+
+# The controller for Gateway API. It needs `discovery`.
+gateway:
+  enabled: true
+  # Defaults to the release's name.
+  className: ""
+  # These apply to the Service of each Gateway.
+  serviceType: LoadBalancer
+  externalTrafficPolicy: Local
+  proxyProtocol: false
+  trustedProxies: []
+
+# Needs the Prometheus operator and `certificates`.
+serviceMonitor:
+  enabled: false
+  labels: {}
