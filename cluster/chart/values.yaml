@@ -35,7 +35,7 @@ proxies:
   podAnnotations: {}
   env: []
 
-# The time for which a stopping pod still accepts requests, until load balancers have noticed.
+# The time for which a stopping pod still accepts requests, until load balancers have noticed. Up to 30s.
 shutdownDelay: 5s
 # Further tables for every node's file, as TOML.
 config: ""

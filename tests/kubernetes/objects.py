@@ -48,7 +48,7 @@ def delete(kube, kind, name):
 
 def endpoints(name, *addresses, port=9001, conditions=None):
     """Returns the slice of a Service."""
-    listed = [{"addresses": [it], "conditions": conditions or {}} for it in addresses]
+    listed = [{"addresses": [it], "conditions": conditions or {"ready": True}} for it in addresses]
     labels = {"kubernetes.io/service-name": name.partition("/")[2]}
     return new(
         "EndpointSlice", name, metadata={"labels": labels}, addressType="IPv4", endpoints=listed, ports=[{"name": "http", "port": port}]

@@ -45,6 +45,9 @@ spec:
   maxUnavailable: 25%
   selector: {matchLabels: {app.kubernetes.io/name: {{ $name -}} }}
 {{- if not .Values.proxies.replicas }}
+{{- if gt (int .Values.proxies.minReplicas) (int .Values.proxies.maxReplicas) }}
+{{- fail "proxies.minReplicas must not exceed proxies.maxReplicas" }}
+{{- end }}
 ---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler

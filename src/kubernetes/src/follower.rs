@@ -203,6 +203,10 @@ impl Follower {
                 .iter()
                 .flat_map(|it| it.problems(&self.store)),
         );
+        let paused = "it is paused, so changes of routes in Kubernetes are ignored; remove `paused` to resume";
+        status
+            .problems
+            .extend(self.spec.is_paused.then(|| paused.to_owned()));
         self.endpoints.describe(&mut status);
         status.failed_services = if self.store.has_errors() {
             status.services

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use crate::Leadership;
 use crate::discovery::Options;
 use crate::model::managed::ManagedBy;
+use crate::model::schema::walk::feature_level;
 use crate::model::spec::canonical;
 use crate::model::{
     Kind, Name, Operation, Precondition, ResourceKey, Revision, State, Transaction,
@@ -88,6 +89,12 @@ fn transaction(
         }
     }
     let spec = canonical(&validated(Kind::Discovery, spec)?).map_err(|it| it.message)?;
+    let level = feature_level(Kind::Discovery, &spec);
+    if level > state.feature_level() {
+        return Err(format!(
+            "the settings need `raftgate cluster raise-feature-level {level}`"
+        ));
+    }
     let revision = stored.map_or(Revision::ZERO, |it| it.revision);
     Ok(stored
         .is_none_or(|it| it.spec != spec)

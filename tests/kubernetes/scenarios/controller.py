@@ -124,6 +124,7 @@ def policies():
     login = {"authentication": {"apiKey": {}}}
     put(kube, route("shop/guarded", rule("/guarded", "web", uses("login"))))
     missing = is_refused()
+    assert "unresolved_login" in run("raftgate", "explain", "http://shop.test/guarded") and nodes.statuses("//GUARDED") == {400}
     for offer in ({}, {"offeredTo": ["other"]}):
         apply("Policy", "login", login | offer)
         assert is_refused() == missing
@@ -164,10 +165,18 @@ def other_writers():
     discovery = read("get", "discovery", "k8s")["spec"]
     apply("Discovery", "k8s", {**discovery, "paused": True})
     apply("Route", "k8s_shop_web", edited)
+    within(10, lambda: "it is paused" in run("raftgate", "status", check=False))
     put(kube, endpoints("shop/copy", "10.1.0.6"))
     within(10, nodes.responses, {(200, "10.1.0.6")})
     apply("Discovery", "k8s", discovery)
     within(10, nodes.responses, {(200, "10.1.0.1")})
+
+
+def deleted_class():
+    delete(kube, "GatewayClass", "raftgate")
+    await_condition(kube, "Gateway", "default/edge", "Programmed", "False", "Pending")
+    put(kube, new("GatewayClass", "raftgate", spec={"controllerName": "raftgate.internal/raftgate"}))
+    await_condition(kube, "Gateway", "default/edge", "Programmed")
 
 
 def scopes_and_keys():
@@ -189,5 +198,5 @@ def scopes_and_keys():
     assert len(files) > 6 and not [it for it in files if line in it.read_bytes()]
 
 
-for step in (first_route, pods, status, invalid_objects, grants, policies, other_writers, scopes_and_keys):
+for step in (first_route, pods, status, invalid_objects, grants, policies, other_writers, deleted_class, scopes_and_keys):
     step()

@@ -1,10 +1,10 @@
-"""Runs the commands of docs/kubernetes.md, up to the first heading after the example."""
+"""Runs the commands of docs/kubernetes.md, up to the first heading after the example. Then moves its Gateway between two releases."""
 
 import pathlib
 import re
 
-from chart import echo, read
-from checks import CRDS, TOP, run
+from chart import CHART, address, echo, read
+from checks import CRDS, TOP, fetch, run, within
 from objects import put
 from rig import Cluster
 
@@ -21,3 +21,15 @@ before = kube.kubectl("-n", "gateway", "get", "secrets", "-o=jsonpath={.items[*]
 kube.kubectl("-n", "gateway", "create", "job", "again", "--from=cronjob/raftgate-certs")
 kube.kubectl("-n", "gateway", "wait", "--for=condition=Complete", "job/again")
 assert kube.kubectl("-n", "gateway", "get", "secrets", "-o=jsonpath={.items[*].metadata.resourceVersion}") == before
+
+
+def move(name):
+    kube.kubectl("patch", "gateway", "edge", "--type=merge", "--patch", f"spec: {{gatewayClassName: {name}}}")
+    within(30, lambda: fetch(address(kube, "default/edge"), "/", 443, "shop.example.com", "shop.crt")[0], 200)
+
+
+run("helm", "install", "second", CHART, "-n", "gateway", "--set=proxies.enabled=false,voters.minReadySeconds=0", "--wait")
+for name in ("second", "raftgate", "second", "raftgate", "second"):
+    move(name)
+kube.kubectl("-n", "gateway", "delete", "statefulset", "second", "--cascade=foreground")
+move("raftgate")

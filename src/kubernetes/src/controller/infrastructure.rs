@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::served::Pods;
 use crate::endpoints::Slice;
 use crate::server::{Call, Change, Id, Object, ObjectKind, Store};
-use crate::translation::{CLUSTER_LABEL, Gateways, Settings, digest, service_id};
+use crate::translation::{CLUSTER_LABEL, Gateways, Settings, digest, service_id, slice_id};
 
 /// The annotation that shows whether the planned object has changed, even by losing a field.
 const DIGEST: &str = "raftgate.internal/digest";
@@ -26,16 +26,18 @@ fn gateway_of(service: &Id, gateways: &Gateways) -> Option<Id> {
     Some(Id::new(ObjectKind::Gateway, &service.namespace, owner))
 }
 
-/// Returns the Gateway and the ListenerSets whose status depends on `service`.
-pub(super) fn parents_of(service: &Id, gateways: &Gateways) -> Vec<Id> {
-    let Some(gateway) = gateway_of(service, gateways) else {
+/// Returns the objects that depend on a Gateway's Service or slice: the Gateway, its ListenerSets
+/// and its slices.
+pub(super) fn dependents(id: &Id, gateways: &Gateways) -> Vec<Id> {
+    let Some(gateway) = gateway_of(id, gateways) else {
         return Vec::new();
     };
     let parents = gateways
         .parents
         .iter()
         .filter(|(_, it)| it.gateway == gateway);
-    parents.map(|(id, _)| id.clone()).collect()
+    let slices = ["IPv4", "IPv6"].map(|it| slice_id(&service_id(&gateway), it));
+    parents.map(|(id, _)| id.clone()).chain(slices).collect()
 }
 
 /// Returns true if `stored` has all fields of `planned`. The API server adds defaults.
@@ -137,7 +139,10 @@ impl Infrastructure {
     /// Returns the write that an object needs. Without `planned`, only endpoints are written.
     pub(super) fn call(&self, id: &Id, store: &Store, planned: Option<&Gateways>) -> Option<Call> {
         let stored = store.get(id);
-        if stored.is_some_and(|it| !self.owns(it)) {
+        // Another installation leaves its objects behind if the Gateway moves to our class.
+        let is_adoptable = |it: &Object| it.label(CLUSTER_LABEL).is_some();
+        let is_planned = planned.is_some_and(|it| it.infrastructure.contains_key(id));
+        if stored.is_some_and(|it| !(self.owns(it) || (is_planned && is_adoptable(it)))) {
             return None;
         }
         match planned.map(|it| (it, it.infrastructure.get(id))) {
@@ -148,7 +153,7 @@ impl Infrastructure {
             Some((gateways, Some(object))) => {
                 // A slice would add endpoints to another's Service of the same name.
                 let service = store.get(&service_id(&gateway_of(id, gateways)?));
-                service.is_none_or(|it| self.owns(it)).then(|| {
+                service.is_none_or(is_adoptable).then(|| {
                     self.apply(id, store, object.clone())
                         .or_else(|| self.copy(stored?, store))
                 })?

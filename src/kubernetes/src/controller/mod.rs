@@ -123,8 +123,11 @@ impl Controller {
                 .tracker
                 .set_pods(self.infrastructure.ready_pods(store));
         }
-        if change.id.kind == ObjectKind::Service {
-            self.writes.mark(infrastructure::parents_of(
+        if matches!(
+            change.id.kind,
+            ObjectKind::Service | ObjectKind::EndpointSlice
+        ) {
+            self.writes.mark(infrastructure::dependents(
                 &change.id,
                 &leading.translation.gateways,
             ));
@@ -245,7 +248,7 @@ impl Controller {
             failed = self.writes.progress() => failed,
         };
         if let Some((id, leading)) = failed.zip(self.leading.as_ref()) {
-            self.writes.mark(infrastructure::parents_of(
+            self.writes.mark(infrastructure::dependents(
                 &id,
                 &leading.translation.gateways,
             ));

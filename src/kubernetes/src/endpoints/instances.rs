@@ -63,7 +63,7 @@ impl ServiceSpec {
         if self.r#type == "ExternalName" {
             return Err("the Service has the type ExternalName, which is not supported".to_owned());
         }
-        let mut ports = self
+        let ports = self
             .ports
             .iter()
             .filter(|it| it.protocol.as_deref().is_none_or(|it| it == "TCP"));
@@ -74,8 +74,15 @@ impl ServiceSpec {
             });
         };
         let found = ports
+            .clone()
             .find(|it| it.name == wanted || it.port.is_some_and(|it| wanted.parse() == Ok(it)));
-        found.ok_or_else(|| format!("the Service has no TCP port {wanted}"))
+        let valid = || ports.filter_map(|it| it.port).join(", ");
+        found.ok_or_else(|| {
+            format!(
+                "the Service has no TCP port {wanted}; valid values are {}",
+                valid()
+            )
+        })
     }
 }
 

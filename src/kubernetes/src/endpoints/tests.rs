@@ -109,7 +109,11 @@ fn slices_are_merged() {
             json!({"namespaces": ["other"]}),
             "the namespace is not in `namespaces`",
         ),
-        ("shop/web:dns", json!({}), "the Service has no TCP port dns"),
+        (
+            "shop/web:dns",
+            json!({}),
+            "the Service has no TCP port dns; valid values are 80",
+        ),
         (
             "shop/alias",
             json!({}),

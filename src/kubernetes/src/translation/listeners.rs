@@ -131,12 +131,13 @@ fn route_kinds(protocol: &str) -> &'static [ObjectKind] {
     }
 }
 
-/// Returns the reason why a listener cannot share its port with one that has `protocol` and `hostname`.
+/// Returns the reason why a listener cannot share its port with one that has `protocol` and
+/// `hostname`, and belongs to the same Gateway or to an older one.
 fn conflict(
     spec: &ListenerSpec,
     protocol: &str,
     hostname: Option<&str>,
-    is_same_gateway: bool,
+    older_gateway: Option<&Id>,
 ) -> Checked {
     let port = spec.port;
     let can_share = matches!(
@@ -153,14 +154,14 @@ fn conflict(
     let overlaps = own
         .zip(hostname)
         .is_none_or(|(one, other)| hostname::intersect(one, other));
-    match (is_same_gateway, own == hostname, overlaps) {
-        (true, true, _) => Err(Fault::new(
+    match (older_gateway, own == hostname, overlaps) {
+        (None, true, _) => Err(Fault::new(
             "HostnameConflict",
             format!("another listener has port {port} with the same hostname"),
         )),
-        (false, _, true) => Err(Fault::new(
+        (Some(older), _, true) => Err(Fault::new(
             "HostnameConflict",
-            format!("an older Gateway has port {port} with an overlapping hostname"),
+            format!("the older {older} has port {port} with an overlapping hostname"),
         )),
         _ => Ok(()),
     }
@@ -247,7 +248,7 @@ impl<'a> Builder<'a> {
                     .iter()
                     .filter(|it| it.name != spec.name && it.port == spec.port);
                 listener.accepted = siblings
-                    .try_for_each(|it| conflict(spec, &it.protocol, it.hostname.as_deref(), true))
+                    .try_for_each(|it| conflict(spec, &it.protocol, it.hostname.as_deref(), None))
                     .and_then(|()| self.serve(context, spec, bind_port, listener));
             }
         }
@@ -272,7 +273,7 @@ impl<'a> Builder<'a> {
                 spec,
                 &it.protocol,
                 it.hostname.as_deref(),
-                it.gateway == *gateway,
+                Some(&it.gateway).filter(|it| *it != gateway),
             )
         })
     }

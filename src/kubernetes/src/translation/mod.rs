@@ -31,7 +31,7 @@ pub(crate) use self::ports::Ports;
 pub(crate) use self::reader::{Checked, Fault, Settings, digest, validated};
 use self::reader::{Input, Reader, Resources};
 pub(crate) use self::routes::RouteReport;
-pub(crate) use self::services::{CLUSTER_LABEL, service_id};
+pub(crate) use self::services::{CLUSTER_LABEL, service_id, slice_id};
 use crate::model::{ResourceKey, State};
 use crate::server::{Id, ObjectKind, Store};
 
@@ -66,6 +66,8 @@ pub(crate) struct Translation {
     pub(crate) settings: Settings,
     pub(crate) ports: Ports,
     pub(crate) gateways: Gateways,
+    /// The Gateways that are no longer ours, although they exist.
+    pub(crate) dropped: BTreeSet<Id>,
     pub(crate) routes: BTreeMap<Rc<Id>, RouteReport>,
     /// The planned resources, each with the number of units that need it.
     resources: BTreeMap<ResourceKey, (Bytes, usize)>,
@@ -86,6 +88,7 @@ impl Translation {
             settings,
             ports,
             gateways: Gateways::default(),
+            dropped: BTreeSet::new(),
             routes: BTreeMap::new(),
             resources: BTreeMap::new(),
             attached: BTreeMap::new(),
@@ -165,6 +168,9 @@ impl Translation {
             match &unit {
                 Unit::Gateways => {
                     let gateways = gateways::translate(&reader, &mut self.ports, &mut self.sealed);
+                    self.dropped.extend(self.gateways.parents.keys().cloned());
+                    self.dropped
+                        .retain(|it| !gateways.parents.contains_key(it) && store.get(it).is_some());
                     self.set_gateways(gateways, &mut effects);
                 }
                 Unit::Route(id) => {

@@ -119,18 +119,13 @@ impl Translator<'_, '_> {
     }
 
     fn rule(&mut self, mut rule: Value) -> Result<Value, String> {
-        let mut is_complete = self.filters(&mut rule)?;
+        let mut missing = self.filters(&mut rule)?;
         for backend in list(&mut rule, "backendRefs").into_iter().flatten() {
-            is_complete &= self.filters(backend)?;
+            missing = missing.or(self.filters(backend)?);
             // A service that does not exist responds to its share with 500.
-            let missing = |it: &Backends<'_>| {
-                it.reader
-                    .key(Kind::Service, it.route, "_unresolved")
-                    .map(|it| it.name)
-            };
             let name = self
                 .service(backend)
-                .map_or_else(|| missing(self.backends), Ok);
+                .map_or_else(|| self.unresolved(Kind::Service, backend), Ok);
             if let Value::Object(fields) = backend {
                 fields.retain(|field, _| matches!(field.as_str(), "weight" | "filters"));
                 fields.insert(
@@ -139,15 +134,33 @@ impl Translator<'_, '_> {
                 );
             }
         }
-        Ok(if is_complete { rule } else { failing(&rule) })
+        let Some(policy) = missing else {
+            return Ok(rule);
+        };
+        // A policy that does not exist fails closed, also for other spellings of the path.
+        let mut rule = failing(&rule);
+        if let Ok(name) = self.unresolved(Kind::Policy, &policy) {
+            rule["filters"] = json!([{"type": "Policy", "policy": {"name": name}}]);
+        }
+        Ok(rule)
     }
 
-    /// Translates the filters of a rule or a backend. Returns false if a policy is missing.
-    fn filters(&mut self, owner: &mut Value) -> Result<bool, String> {
+    /// Returns a name that no resource has, and that shows the target of `reference`.
+    fn unresolved(&self, kind: Kind, reference: &Value) -> Checked<Name> {
+        let Backends { reader, route, .. } = &self.backends;
+        let target = reference["name"]
+            .as_str()
+            .filter(|it| Name::new(it).is_ok());
+        let suffix = format!("_unresolved_{}", target.unwrap_or("reference"));
+        reader.key(kind, route, &suffix).map(|it| it.name)
+    }
+
+    /// Translates the filters of a rule or a backend. Returns the reference to a missing policy.
+    fn filters(&mut self, owner: &mut Value) -> Result<Option<Value>, String> {
         let Some(filters) = list(owner, "filters") else {
-            return Ok(true);
+            return Ok(None);
         };
-        let mut is_complete = true;
+        let mut missing = None;
         for mut filter in std::mem::take(filters) {
             let name = filter["type"].as_str().unwrap_or_default().to_owned();
             match name.as_str() {
@@ -171,14 +184,14 @@ impl Translator<'_, '_> {
                         &Reference::deserialize(&filter["extensionRef"]).unwrap_or_default(),
                     );
                     let policy = self.keep(policy);
-                    is_complete &= policy.is_some();
+                    missing = missing.or(policy.is_none().then(|| filter["extensionRef"].take()));
                     filter = json!({"type": "Policy", "policy": {"name": policy}});
                 }
                 _ => return Err(format!("/filters: {name} is not supported")),
             }
             filters.push(filter);
         }
-        Ok(is_complete)
+        Ok(missing)
     }
 
     fn policy(&self, reference: &Reference) -> Checked<Name> {

@@ -44,6 +44,12 @@ pub(crate) fn service_id(gateway: &Id) -> Id {
     )
 }
 
+/// Returns the slice of a Gateway's Service for an address family.
+pub(crate) fn slice_id(service: &Id, family: &str) -> Id {
+    let name = format!("{}-{}", service.name, family.to_lowercase());
+    Id::new(ObjectKind::EndpointSlice, &service.namespace, &name)
+}
+
 /// Returns the objects for a Gateway. `ports` maps its ports to those of the pods.
 pub(super) fn of(
     settings: &Settings,
@@ -88,20 +94,17 @@ pub(super) fn of(
         service["spec"]["loadBalancerIP"] = json!(address);
     }
     let slice = |family: &str| {
-        let name = format!("{}-{}", id.name, family.to_lowercase());
+        let own = slice_id(&id, family);
         let labels = json!({SERVICE_LABEL: id.name, "endpointslice.kubernetes.io/managed-by": "raftgate.internal"});
         let ports = ports.iter().map(|(port, target)| json!({"name": format!("port-{port}"), "protocol": "TCP", "port": target}));
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1",
             "kind": "EndpointSlice",
-            "metadata": metadata(&name, labels),
+            "metadata": metadata(&own.name, labels),
             "addressType": family,
             "ports": ports.collect::<Value>(),
         });
-        (
-            Id::new(ObjectKind::EndpointSlice, &id.namespace, &name),
-            slice,
-        )
+        (own, slice)
     };
     vec![slice("IPv4"), slice("IPv6"), (id.clone(), service)]
 }

@@ -40,7 +40,9 @@ pub(super) fn parent(
     stored: &Value,
     pending: Option<&Fault>,
 ) -> Option<Value> {
-    let parent = view.translation.gateways.parents.get(id)?;
+    let Some(parent) = view.translation.gateways.parents.get(id) else {
+        return without_class(view, id, stored);
+    };
     let is_gateway = id.kind == ObjectKind::Gateway;
     let invalid = parent
         .listeners
@@ -111,6 +113,22 @@ pub(super) fn parent(
     }
     status["conditions"] = conditions.finish();
     Some(status)
+}
+
+/// Returns the status of a Gateway whose class has been deleted, which no other controller corrects.
+fn without_class(view: &View<'_>, id: &Id, stored: &Value) -> Option<Value> {
+    let gateway = view.store.get(view.translation.dropped.get(id)?)?;
+    let class = Id::new(
+        ObjectKind::GatewayClass,
+        "",
+        gateway.spec::<Value>()["gatewayClassName"].as_str()?,
+    );
+    let mut conditions = Conditions::new(stored, gateway.metadata.generation);
+    for name in ["Accepted", "Programmed"] {
+        conditions.set(name, "False", "Pending", &format!("{class} does not exist"));
+    }
+    let status = json!({"conditions": conditions.finish(), "addresses": null, "listeners": null});
+    view.store.get(&class).is_none().then_some(status)
 }
 
 /// Returns null for an empty list, which removes the field.
@@ -187,13 +205,14 @@ fn addresses(view: &View<'_>, parent: &Parent) -> (Vec<String>, Checked) {
             let problem =
                 |text: &str| Err(Fault::new("AddressNotAssigned", format!("{id} {text}")));
             match (view.store.get(&id), view.errors.get(&id)) {
-                (Some(service), _)
-                    if service.label(CLUSTER_LABEL) != Some(&settings.cluster_label) =>
-                {
-                    problem("already exists; rename it or the Gateway")
+                (Some(service), _) if service.label(CLUSTER_LABEL).is_none() => {
+                    problem("already exists; delete it, or choose another name for the Gateway")
                 }
                 (None, Some(error)) => problem(&format!("cannot be written: {error}")),
                 (None, None) => problem("does not exist yet"),
+                (Some(_), _) if view.store.slices_of(&id).next().is_none() => {
+                    problem("has no endpoints yet")
+                }
                 (Some(service), _) => match service.spec::<ServiceSpec>() {
                     spec if spec.r#type != "LoadBalancer" => Ok(spec.cluster_ips),
                     _ => Some(balancer_addresses(service))
