@@ -30,7 +30,7 @@ fn invalid_tls_settings_are_reported() {
         (
             json!({"subjectAltNames": []}),
             "/tls/subjectAltNames",
-            "not supported yet",
+            "must not be empty",
         ),
         (
             json!({"hostname": "10.0.0.1"}),
