@@ -6,7 +6,7 @@ use raftgate_testing::in_repository;
 use toml::{Table, Value};
 
 /// Each crate, with the crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 13] = [
+const LAYERS: [(&str, &[&str]); 14] = [
     ("features", &[]),
     ("testing", &[]),
     ("model", &[]),
@@ -24,10 +24,12 @@ const LAYERS: [(&str, &[&str]); 13] = [
         "admin",
         &["model", "base", "api", "table", "upstream", "raft"],
     ),
+    ("ingress", &["model"]),
     (
         "kubernetes",
         &[
             "model",
+            "ingress",
             "base",
             "api",
             "table",
@@ -36,7 +38,7 @@ const LAYERS: [(&str, &[&str]); 13] = [
             "controllers",
         ],
     ),
-    ("ctl", &["model", "base", "api"]),
+    ("ctl", &["model", "base", "api", "ingress"]),
 ];
 
 /// The crates that are not part of the program.

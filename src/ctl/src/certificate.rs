@@ -49,6 +49,7 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             Ok(())
         }
         CertificateCommand::RenewFiles(arguments) => super::certs::renew(arguments),
+        CertificateCommand::CheckIngresses(arguments) => super::ingress::check(arguments).map(drop),
         CertificateCommand::KeepSecrets(arguments) => super::chart_secrets::keep(arguments).await,
         CertificateCommand::Set {
             name,

@@ -32,6 +32,7 @@ mod endpoint;
 mod explain;
 mod formats;
 mod history;
+mod ingress;
 mod init;
 mod kubernetes;
 mod node_warning;
@@ -78,7 +79,7 @@ use crate::model::schema::Protection;
 use crate::model::secret_text::HIDDEN;
 use crate::observe::within_patience;
 
-/// The exit status of a `diff` that found differences.
+/// The exit status of a `diff` or an `ingress check` that found differences.
 const DIFFERS: u8 = 3;
 
 /// Runs a command against the nodes listed in `connection`, and returns the exit status.
@@ -175,6 +176,11 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
     // This command needs no connection, so an unusable RAFTGATE_CERT must not stop it.
     if let ClientCommand::Certificate(arguments::CertificateCommand::RenewFiles(renew)) = &command {
         return certs::renew(renew).map(|()| ExitCode::SUCCESS);
+    }
+    if let ClientCommand::Certificate(arguments::CertificateCommand::CheckIngresses(check)) =
+        &command
+    {
+        return ingress::check(check);
     }
     let client = Client::new(connection)?;
     let result = match command {

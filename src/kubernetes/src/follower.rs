@@ -88,29 +88,44 @@ async fn run(following: Following, spec: KubernetesSpec) {
 fn scopes(spec: &KubernetesSpec, translates: bool) -> BTreeSet<Scope> {
     let mut kinds = vec![ObjectKind::Service, ObjectKind::EndpointSlice];
     kinds.extend((spec.via == Via::NodePort).then_some(ObjectKind::Node));
-    kinds.extend(ObjectKind::OF_GATEWAYS.into_iter().filter(|_| translates));
+    kinds.extend(
+        ObjectKind::OF_GATEWAYS
+            .into_iter()
+            .filter(|_| translates && spec.gateway.is_some()),
+    );
+    kinds.extend(
+        ObjectKind::OF_INGRESSES
+            .into_iter()
+            .filter(|_| translates && spec.ingress.is_some()),
+    );
+    let own_services = spec
+        .gateway
+        .iter()
+        .flat_map(|it| &it.pods)
+        .chain(spec.ingress.iter().flat_map(|it| &it.service));
     let mut scopes = BTreeSet::new();
     for kind in kinds {
+        let selector = match kind {
+            // Ingresses also use Secrets of the type Opaque, and a selector cannot list alternatives.
+            ObjectKind::Secret if spec.ingress.is_some() => {
+                "type!=helm.sh/release.v1,type!=kubernetes.io/service-account-token,type!=kubernetes.io/dockerconfigjson"
+            }
+            ObjectKind::Secret => "type=kubernetes.io/tls",
+            _ => "",
+        };
+        let scope = |namespace: &str| Scope {
+            kind,
+            namespace: namespace.to_owned(),
+            selector,
+        };
         if spec.namespaces.is_empty() || !kind.is_namespaced() {
-            scopes.insert(Scope {
-                kind,
-                namespace: String::new(),
-            });
+            scopes.insert(scope(""));
             continue;
         }
-        let pods = spec
-            .gateway
-            .iter()
-            .flat_map(|it| &it.pods)
-            .filter(|_| kind == ObjectKind::EndpointSlice);
-        let namespaces = spec
-            .namespaces
-            .iter()
-            .chain(pods.map(|(namespace, _)| namespace));
-        scopes.extend(namespaces.map(|it| Scope {
-            kind,
-            namespace: it.clone(),
-        }));
+        scopes.extend(spec.namespaces.iter().map(|it| scope(it)));
+        if matches!(kind, ObjectKind::Service | ObjectKind::EndpointSlice) {
+            scopes.extend(own_services.clone().map(|(namespace, _)| scope(namespace)));
+        }
     }
     scopes
 }

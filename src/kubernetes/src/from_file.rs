@@ -83,7 +83,7 @@ fn transaction(
         let stored: Value = serde_json::from_slice(&stored.spec).unwrap_or_default();
         if let Some(paused) = stored
             .get("paused")
-            .filter(|_| spec.get("gateway").is_some())
+            .filter(|_| spec.get("gateway").or(spec.get("ingress")).is_some())
         {
             spec["paused"] = paused.clone();
         }

@@ -1,4 +1,4 @@
-//! Kubernetes as a registry, and a controller for Gateway API.
+//! Kubernetes as a registry, and a controller for Gateway API and Ingress.
 //!
 //! ```text
 //! API server -> watches -> Store -> endpoints ----------------> log (no revision)
@@ -30,6 +30,7 @@ mod translation;
 use raftgate_api::api;
 use raftgate_base::{backoff, config, secrets};
 use raftgate_controllers::discovery;
+use raftgate_ingress as ingress;
 use raftgate_model as model;
 use raftgate_raft::controller::Leadership;
 use raftgate_raft::raft;

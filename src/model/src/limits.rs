@@ -32,11 +32,15 @@ use std::time::Duration;
 /// | 21 | a service's `files`, `hostHeader` and Unix sockets; a rule's `timeouts.idle` and `preservePath`; `QueryModifier`; `cookies` and `location` in a response modifier; header modifiers in a policy |
 /// | 22 | `Listener`, `TCPRoute` and `TLSRoute`; a service's `protocol: tcp` and `proxyProtocol`; more than 32 `listeners` in a route |
 /// | 23 | a `Discovery` of type Kubernetes; `managedBy`; `offeredTo`; a service's `tls.subjectAltNames` |
+/// | 24 | a `Discovery` with `ingress`; `managedBy` in policies and consumers; `style` and `signInUrl` in `externalAuth` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    24
+    25
 } else {
-    23
+    24
 };
+
+/// The feature level required for Ingresses, and for the resources that they become.
+pub const INGRESS_LEVEL: u32 = 24;
 
 /// The feature level required for Kubernetes, and for the resources that its objects become.
 pub const KUBERNETES_LEVEL: u32 = 23;

@@ -16,15 +16,17 @@ pub use super::kinds::certificate::spec::*;
 pub use super::kinds::certificate::{parse_certificate, parse_certificate_resource};
 pub use super::kinds::consumer::parse_consumer;
 pub use super::kinds::consumer::spec::*;
+pub use super::kinds::discovery::ingress::{IngressSettings, StatusWrites};
 pub use super::kinds::discovery::instance::{Instance, InstanceStatus};
 pub use super::kinds::discovery::kubernetes::{
-    ApiAccess, GatewayMode, GatewaySettings, KubernetesSpec, Via,
+    ApiAccess, Front, GatewayMode, GatewaySettings, KubernetesSpec, Via,
 };
 pub use super::kinds::discovery::spec::*;
 pub use super::kinds::discovery::{parse_discovery, parse_kubernetes};
 pub use super::kinds::grpc_route::{parse_grpc_route, read_grpc_route};
 pub use super::kinds::listener::parse_listener;
 pub use super::kinds::listener::spec::*;
+pub use super::kinds::policy::auth_options::AuthOptions;
 pub use super::kinds::policy::compression::{Compression, ContentCoding};
 pub use super::kinds::policy::error_pages::ErrorPage;
 pub use super::kinds::policy::jwk::{Jwk, JwkError, KeyMaterial};

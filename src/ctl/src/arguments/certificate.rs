@@ -27,6 +27,9 @@ pub enum CertificateCommand {
     /// The command `certs kubernetes`, for the same reason.
     #[command(skip)]
     KeepSecrets(SecretsArguments),
+    /// The command `ingress check`, because `Command` is a released type.
+    #[command(skip)]
+    CheckIngresses(super::IngressArguments),
     /// Create or replace a Certificate resource from PEM files
     Set {
         /// The resource's name

@@ -6,6 +6,7 @@ mod certs;
 mod client;
 mod entries;
 mod gateway;
+mod ingress;
 mod overview;
 mod reach;
 
@@ -34,6 +35,7 @@ pub(super) use self::client::{
 pub use self::client::{ClientCommand, Connection};
 pub use self::entries::{ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;
+pub(super) use self::ingress::IngressArguments;
 pub(super) use self::overview::{TailArguments, TopArguments};
 pub(super) use self::reach::{HistoryFilter, RollbackOptions};
 use crate::config::Overrides;
@@ -45,7 +47,7 @@ use crate::model::secret_text::HIDDEN;
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` found differences."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences."
 )]
 pub struct Arguments {
     /// The command to run.
@@ -75,7 +77,7 @@ impl Arguments {
     /// If a command defines an option with the same ID as a global option, clap uses the command's
     /// definition and propagates the value to the global option.
     pub(super) fn definition() -> clap::Command {
-        let command = Arguments::command();
+        let command = Arguments::command().subcommand(ingress::command());
         let options: Vec<Arg> = command.get_arguments().cloned().collect();
         // Local commands accept these as hidden options, but only in order to reject them with a
         // clear error.
@@ -102,8 +104,13 @@ impl Arguments {
     }
 
     fn of(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
-        let certs = matches.subcommand_matches("certs");
-        let command = match certs.and_then(clap::ArgMatches::subcommand) {
+        let group = matches
+            .subcommand_matches("certs")
+            .or(matches.subcommand_matches("ingress"));
+        let command = match group.and_then(clap::ArgMatches::subcommand) {
+            Some(("check", it)) => {
+                CertificateCommand::CheckIngresses(IngressArguments::from_arg_matches(it)?)
+            }
             Some(("renew", it)) => {
                 CertificateCommand::RenewFiles(RenewArguments::from_arg_matches(it)?)
             }

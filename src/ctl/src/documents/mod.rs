@@ -31,7 +31,7 @@ const SERVER_FIELDS: [&str; 3] = ["createdRevision", "revision", "updatedAt"];
 
 /// Limits on how much of a file is buffered. A node accepts resources of up to 1 MiB in canonical
 /// form, and the extra margin allows for more verbose formatting.
-const LIMITS: Limits = Limits {
+pub(super) const LIMITS: Limits = Limits {
     resource_bytes_max: 8 * 1024 * 1024,
     values_max: 1_000_000,
     document_bytes_max: 16 * 1024 * 1024,

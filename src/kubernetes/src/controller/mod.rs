@@ -1,9 +1,10 @@
-//! The Gateway API controller, which writes what the translation plans.
+//! The controller for Gateway API and Ingress, which writes what the translation plans.
 //!
 //! Only an active leader translates. Every voter that follows the registry keeps the endpoints of
 //! the Gateways' Services current, so that they stay reachable without a quorum.
 
 mod busy;
+mod events;
 mod infrastructure;
 mod resources;
 mod served;
@@ -19,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::busy::Busy;
+use self::events::Events;
 use self::infrastructure::Infrastructure;
 use self::resources::Resources;
 use self::served::Tracker;
@@ -26,7 +28,7 @@ use self::status::{Statuses, View};
 use self::writes::Writes;
 use crate::discovery::{Following, Options, Target};
 use crate::endpoints::Endpoints;
-use crate::model::spec::KubernetesSpec;
+use crate::model::spec::{Front, GatewayMode, GatewaySettings, IngressSettings, KubernetesSpec};
 use crate::model::{ResourceKey, State};
 use crate::server::{Change, Client, ObjectKind, Store};
 use crate::translation::{Settings, Translation, digest};
@@ -43,6 +45,7 @@ struct Leading {
     translation: Translation,
     resources: Resources,
     statuses: Statuses,
+    events: Events,
     tracker: Tracker,
     busy: Busy,
     keys: watch::Receiver<()>,
@@ -58,7 +61,17 @@ impl Controller {
         client: Rc<Client>,
     ) -> Option<Controller> {
         let Options { node, live, .. } = &following.options;
-        let gateway = spec.gateway.as_ref().filter(|_| !node.is_ephemeral())?;
+        let for_ingresses = |it: &IngressSettings| GatewaySettings {
+            controller_name: None,
+            mode: GatewayMode::Shared(Vec::new()),
+            pods: it.service.clone(),
+            front: Front::default(),
+        };
+        let gateway = spec
+            .gateway
+            .clone()
+            .or_else(|| spec.ingress.as_ref().map(for_ingresses));
+        let gateway = gateway.filter(|_| !node.is_ephemeral())?;
         let cluster = node.status().cluster_name;
         let controller_name = gateway
             .controller_name
@@ -69,6 +82,8 @@ impl Controller {
             cluster_label: digest(&controller_name).into(),
             controller_name: controller_name.into(),
             gateway: Arc::new(gateway.clone()),
+            has_gateways: spec.gateway.is_some(),
+            ingress: spec.ingress.clone().map(Arc::new),
             keyring: live.keyring(),
         };
         let mut controller = Controller {
@@ -93,6 +108,7 @@ impl Controller {
                 translation: Translation::new(settings, resources.ports().clone()),
                 resources,
                 statuses: Statuses::default(),
+                events: Events::default(),
                 tracker: Tracker::start(following.options.clone(), gateway.pods.is_some()),
                 busy: Busy::default(),
                 is_current: false,
@@ -101,7 +117,7 @@ impl Controller {
         Some(controller)
     }
 
-    /// Returns true if the controller needs the objects of Gateway API.
+    /// Returns true if the controller needs the objects that it translates.
     pub(crate) fn translates(&self) -> bool {
         self.leading.is_some()
     }
@@ -132,8 +148,17 @@ impl Controller {
                 &leading.translation.gateways,
             ));
         }
+        let translation = &leading.translation;
+        if translation
+            .settings
+            .ingress
+            .as_ref()
+            .is_some_and(|it| status::affects_ingresses(it, &change.id))
+        {
+            self.writes.mark(translation.ingresses.written());
+        }
         let is_delayed = || {
-            change.id.kind.route().is_some()
+            change.id.kind.has_routes()
                 && leading
                     .busy
                     .delays(&change.id, store.get(&change.id).is_some(), Instant::now())
@@ -186,6 +211,7 @@ impl Controller {
             );
             self.writes
                 .mark(leading.translation.gateways.infrastructure.keys().cloned());
+            self.writes.mark(leading.translation.ingresses.written());
         }
     }
 
@@ -201,6 +227,7 @@ impl Controller {
             translation,
             resources,
             statuses,
+            events,
             tracker,
             ..
         }) = leading
@@ -219,6 +246,7 @@ impl Controller {
             errors: &self.writes.errors().clone(),
         };
         self.writes.mark(statuses.due(&view));
+        self.writes.mark(events.due());
         // A Service must not send to a port whose assignment a later leader would not know.
         let planned = resources
             .has_ports(translation)
@@ -227,6 +255,7 @@ impl Controller {
             ObjectKind::Service | ObjectKind::EndpointSlice => {
                 self.infrastructure.call(id, store, planned)
             }
+            ObjectKind::Event => events.call(id, translation, store),
             _ => statuses.call(id, &view),
         });
         if planned.is_none() {
@@ -266,6 +295,27 @@ impl Controller {
             return problems;
         };
         problems.extend(leading.resources.problem());
+        let ingresses = &leading.translation.ingresses;
+        problems.extend(
+            ingresses
+                .failures
+                .first_key_value()
+                .map(|(id, it)| format!("{id}: {it}")),
+        );
+        problems.extend(ingresses.refused.first().map(|id| {
+            let reason = ingresses
+                .findings(id)
+                .last()
+                .map(|it| it.message.clone())
+                .unwrap_or_default();
+            format!(
+                "{id} is refused ({} in all): {reason}",
+                ingresses.refused.len()
+            )
+        }));
+        if !leading.translation.settings.has_gateways {
+            return problems;
+        }
         if !store.is_installed(ObjectKind::Gateway) {
             problems.push(
                 "Gateway API is not installed; apply its custom resource definitions".to_owned(),

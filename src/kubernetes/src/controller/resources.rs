@@ -86,11 +86,15 @@ impl Resources {
     /// Returns false for a while if the first translation would delete most resources, because the
     /// API server may have lost objects.
     pub(super) fn may_start(&mut self, translation: &Translation, state: &State) -> bool {
-        let stored: Vec<_> = self
-            .dirty
-            .iter()
-            .filter(|it| state.get(it).is_some())
-            .collect();
+        // The listeners for Ingresses follow from the settings, not from objects.
+        let counts = |key: &&ResourceKey| {
+            let is_of_ingress =
+                |spec| ManagedBy::of(spec).is_some_and(|it| it.kind.starts_with("Ingress"));
+            state
+                .get(key)
+                .is_some_and(|it| key.kind != Kind::LISTENER || !is_of_ingress(&it.spec))
+        };
+        let stored: Vec<_> = self.dirty.iter().filter(counts).collect();
         // Services outlive their routes' Gateway, so the listeners count by themselves too.
         let is_loss = |kind: Option<Kind>| {
             let stored = stored
@@ -207,7 +211,7 @@ impl Resources {
         }
         all.sort_by_key(|it| match it.spec() {
             Some(_) => depth(it.key().kind),
-            None => 6 - depth(it.key().kind),
+            None => 8 - depth(it.key().kind),
         });
         let mut bytes = 0;
         let fitting = all
@@ -228,9 +232,10 @@ fn ports_key(discovery: &ResourceKey) -> String {
 /// Returns the length of the longest chain of references from a kind.
 fn depth(kind: Kind) -> u8 {
     match kind {
-        Kind::Certificate => 0,
+        Kind::Certificate | Kind::Consumer => 0,
         Kind::Service | Kind::LISTENER => 1,
-        _ => 2,
+        Kind::Policy => 2,
+        _ => 3,
     }
 }
 

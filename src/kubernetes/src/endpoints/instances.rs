@@ -112,7 +112,7 @@ pub(super) fn parse_name(name: &str) -> Option<(Id, Option<&str>)> {
 }
 
 /// Returns the IP addresses or host names of a Service's load balancer.
-pub(crate) fn balancer_addresses(service: &Object) -> Vec<String> {
+fn balancer_addresses(service: &Object) -> Vec<String> {
     let status = service.status();
     let entries = status["loadBalancer"]["ingress"]
         .as_array()
@@ -121,6 +121,14 @@ pub(crate) fn balancer_addresses(service: &Object) -> Vec<String> {
     entries
         .filter_map(|it| Some(it["ip"].as_str().or(it["hostname"].as_str())?.to_owned()))
         .collect()
+}
+
+/// Returns the addresses at which clients reach a Service.
+pub(crate) fn service_addresses(service: &Object) -> Vec<String> {
+    match service.spec::<ServiceSpec>() {
+        spec if spec.r#type != "LoadBalancer" => spec.cluster_ips,
+        _ => balancer_addresses(service),
+    }
 }
 
 pub(super) fn of(name: &str, store: &Store, settings: &KubernetesSpec) -> Found {

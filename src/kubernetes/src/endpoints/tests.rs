@@ -132,6 +132,7 @@ fn a_list_that_lacks_most_objects_acts_after_a_delay() {
     let scope = Scope {
         kind: ObjectKind::EndpointSlice,
         namespace: String::new(),
+        selector: "",
     };
     let now = Instant::now();
     store.apply(Event::Listed(scope, Some("v1"), Vec::new()), now);

@@ -20,6 +20,9 @@ pub(crate) enum ObjectKind {
     TLSRoute,
     TCPRoute,
     BackendTLSPolicy,
+    Ingress,
+    Event,
+    IngressClass,
     ReferenceGrant,
     Namespace,
     Secret,
@@ -44,9 +47,19 @@ impl ObjectKind {
         Self::ConfigMap,
     ];
 
+    /// The kinds that the Ingress controller reads besides Services.
+    pub(crate) const OF_INGRESSES: [ObjectKind; 3] =
+        [Self::IngressClass, Self::Ingress, Self::Secret];
+
     pub(crate) fn group(self) -> &'static str {
         match self {
-            Self::Service | Self::Namespace | Self::Secret | Self::ConfigMap | Self::Node => "",
+            Self::Service
+            | Self::Namespace
+            | Self::Secret
+            | Self::ConfigMap
+            | Self::Node
+            | Self::Event => "",
+            Self::Ingress | Self::IngressClass => "networking.k8s.io",
             Self::EndpointSlice => "discovery.k8s.io",
             _ => GATEWAY_GROUP,
         }
@@ -64,12 +77,20 @@ impl ObjectKind {
     }
 
     pub(crate) fn is_namespaced(self) -> bool {
-        !matches!(self, Self::GatewayClass | Self::Namespace | Self::Node)
+        !matches!(
+            self,
+            Self::GatewayClass | Self::IngressClass | Self::Namespace | Self::Node
+        )
     }
 
     /// Returns true if the controller writes the status, so that it is no input.
     pub(super) fn has_our_status(self) -> bool {
-        self.group() == GATEWAY_GROUP
+        self.group() == GATEWAY_GROUP || self == Self::Ingress
+    }
+
+    /// Returns true if the objects become routes.
+    pub(crate) fn has_routes(self) -> bool {
+        self.route().is_some() || self == Self::Ingress
     }
 
     /// Returns the kind of resource that a route becomes.
@@ -90,7 +111,9 @@ impl ObjectKind {
             group => format!("/apis/{group}/{version}"),
         };
         let plural = match self {
-            Self::GatewayClass => "gatewayclasses".to_owned(),
+            Self::GatewayClass | Self::IngressClass | Self::Ingress => {
+                format!("{self}es").to_lowercase()
+            }
             Self::BackendTLSPolicy => "backendtlspolicies".to_owned(),
             _ => format!("{self}s").to_lowercase(),
         };

@@ -89,8 +89,16 @@ impl Object {
             ObjectKind::EndpointSlice => json!({"addressType": sent.address_type, "endpoints": sent.endpoints, "ports": sent.ports}).to_string(),
             ObjectKind::Secret | ObjectKind::ConfigMap => {
                 let mut data = sent.data.unwrap_or_default();
-                data.retain(|key, _| matches!(key.as_str(), "tls.crt" | "tls.key" | "ca.crt"));
-                json!(data).to_string()
+                // In base64, a bcrypt hash starts with `JDJ`.
+                let is_login = |key: &str, value: &RawValue| kind == ObjectKind::Secret && (key == "auth" || value.get().starts_with("\"JDJ"));
+                let has_revocations = data.contains_key("ca.crl");
+                data.retain(|key, value| matches!(key.as_str(), "tls.crt" | "tls.key" | "ca.crt") || is_login(key, value));
+                let mut data = json!(data);
+                // Only the presence of the list matters.
+                if has_revocations {
+                    data["ca.crl"] = "".into();
+                }
+                data.to_string()
             }
             _ => text(sent.spec),
         };
@@ -104,9 +112,12 @@ impl Object {
             status = json!({"addresses": all["addresses"], "ready": ready}).to_string();
         }
         let mut metadata = sent.metadata;
-        metadata
-            .annotations
-            .retain(|key, _| key.starts_with("raftgate.internal/"));
+        metadata.annotations.retain(|key, _| match kind {
+            ObjectKind::Ingress | ObjectKind::IngressClass => {
+                !key.starts_with("kubectl.kubernetes.io/")
+            }
+            _ => key.starts_with("raftgate.internal/"),
+        });
         let id = Id {
             kind,
             namespace: std::mem::take(&mut metadata.namespace),
@@ -171,7 +182,8 @@ impl Object {
             ObjectKind::Node,
         ]
         .into_iter()
-        .chain(ObjectKind::OF_GATEWAYS);
+        .chain(ObjectKind::OF_GATEWAYS)
+        .chain(ObjectKind::OF_INGRESSES);
         let kind = all
             .into_iter()
             .find(|it| document["kind"] == it.to_string())

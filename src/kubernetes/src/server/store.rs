@@ -80,9 +80,12 @@ impl Store {
 
     /// Works like [`Store::is_complete`] for the kinds from which endpoints come.
     pub(crate) fn has_endpoints(&self) -> bool {
-        self.unlisted
-            .iter()
-            .all(|it| ObjectKind::OF_GATEWAYS.contains(&it.kind))
+        self.unlisted.iter().all(|it| {
+            !matches!(
+                it.kind,
+                ObjectKind::Service | ObjectKind::EndpointSlice | ObjectKind::Node
+            )
+        })
     }
 
     pub(crate) fn is_installed(&self, kind: ObjectKind) -> bool {

@@ -35,6 +35,8 @@ pub(crate) struct Scope {
     pub(crate) kind: ObjectKind,
     /// The namespace, or an empty string for all.
     pub(crate) namespace: String,
+    /// The field selector, or an empty string.
+    pub(crate) selector: &'static str,
 }
 
 impl fmt::Display for Scope {
@@ -104,14 +106,14 @@ impl Watch {
     }
 
     fn call(&self, version: &str, query: &str) -> Call {
-        let Scope { kind, namespace } = &self.scope;
-        let selector = if *kind == ObjectKind::Secret {
-            "&fieldSelector=type%3Dkubernetes.io%2Ftls"
-        } else {
-            ""
-        };
+        let Scope {
+            kind,
+            namespace,
+            selector,
+        } = &self.scope;
+        let selector = utf8_percent_encode(selector, NON_ALPHANUMERIC);
         Call::get(format!(
-            "{}?{query}{selector}",
+            "{}?{query}&fieldSelector={selector}",
             kind.path(version, namespace)
         ))
     }
@@ -162,8 +164,8 @@ impl Watch {
             r#continue: String,
         }
         let kind = self.scope.kind;
-        // A ConfigMap can have a mebibyte, of which nothing is kept.
-        let limit = if kind == ObjectKind::ConfigMap {
+        // These can have a mebibyte, of which little is kept.
+        let limit = if matches!(kind, ObjectKind::ConfigMap | ObjectKind::Secret) {
             50
         } else {
             500

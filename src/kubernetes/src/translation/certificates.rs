@@ -53,13 +53,24 @@ impl Sealed {
     }
 }
 
-fn seal(reader: &Reader<'_>, secret: &Object, key: &ResourceKey) -> Result<Value, String> {
+/// Returns the entries of a Secret that are text.
+pub(super) fn entries(secret: &Object) -> BTreeMap<String, String> {
     let data: BTreeMap<String, String> = secret.spec();
-    let file = |name: &str| {
-        let text = data
-            .get(name)
-            .and_then(|it| String::from_utf8(STANDARD.decode(it).ok()?).ok());
-        text.ok_or_else(|| format!("{name} is missing, or is not text"))
+    let decode = |(name, text)| Some((name, String::from_utf8(STANDARD.decode(text).ok()?).ok()?));
+    data.into_iter().filter_map(decode).collect()
+}
+
+/// Returns the spec of the certificate in a Secret.
+pub(super) fn seal(
+    reader: &Reader<'_>,
+    secret: &Object,
+    key: &ResourceKey,
+) -> Result<Value, String> {
+    let mut entries = entries(secret);
+    let mut file = |name: &str| {
+        entries
+            .remove(name)
+            .ok_or_else(|| format!("{name} is missing, or is not text"))
     };
     let certificate = file("tls.crt")?;
     let private_key = file("tls.key")?;

@@ -316,16 +316,7 @@ impl<'a> Builder<'a> {
         if let Some(hostname) = &spec.hostname {
             resource["hostname"] = json!(hostname);
         }
-        if settings.proxy_protocol {
-            resource["proxyProtocol"] = true.into();
-        }
-        if !settings.trusted_proxies.is_empty() && spec.protocol.starts_with("HTTP") {
-            resource["trustedProxies"] = settings
-                .trusted_proxies
-                .iter()
-                .map(ToString::to_string)
-                .collect();
-        }
+        settings.front.write(&mut resource);
         if listener.terminates {
             resource["tls"] = self.tls(context, spec, &suffix, listener)?;
         } else if spec.protocol == "TLS" {

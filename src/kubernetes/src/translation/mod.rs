@@ -7,6 +7,7 @@
 mod backends;
 mod certificates;
 mod gateways;
+mod ingresses;
 mod listeners;
 mod objects;
 mod ports;
@@ -26,23 +27,26 @@ use bytes::Bytes;
 pub(crate) use self::backends::PolicyReport;
 use self::certificates::Sealed;
 pub(crate) use self::gateways::{Gateways, Parent};
+pub(crate) use self::ingresses::{Ingresses, class_id};
 pub(crate) use self::listeners::Listener;
 pub(crate) use self::ports::Ports;
 pub(crate) use self::reader::{Checked, Fault, Settings, digest, validated};
 use self::reader::{Input, Reader, Resources};
 pub(crate) use self::routes::RouteReport;
 pub(crate) use self::services::{CLUSTER_LABEL, service_id, slice_id};
+use crate::model::managed::PATTERNS_MAX;
 use crate::model::{ResourceKey, State};
 use crate::server::{Id, ObjectKind, Store};
 
-/// The number of regular expressions in all routes, which is half of the cluster's limit.
-const PATTERNS_MAX: usize = 5_000;
-
-/// The part that is translated at a time.
+/// The part that is translated at a time. A unit depends only on those before it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Unit {
     Gateways,
     Route(Rc<Id>),
+    IngressListeners,
+    Ingress(Rc<Id>),
+    Host(Rc<str>),
+    Secret(Rc<Id>),
 }
 
 /// The inputs and the resources of a unit.
@@ -69,6 +73,7 @@ pub(crate) struct Translation {
     /// The Gateways that are no longer ours, although they exist.
     pub(crate) dropped: BTreeSet<Id>,
     pub(crate) routes: BTreeMap<Rc<Id>, RouteReport>,
+    pub(crate) ingresses: Ingresses,
     /// The planned resources, each with the number of units that need it.
     resources: BTreeMap<ResourceKey, (Bytes, usize)>,
     /// The number of routes of each listener, by its parent and name.
@@ -90,6 +95,7 @@ impl Translation {
             gateways: Gateways::default(),
             dropped: BTreeSet::new(),
             routes: BTreeMap::new(),
+            ingresses: Ingresses::default(),
             resources: BTreeMap::new(),
             attached: BTreeMap::new(),
             policy_users: BTreeMap::new(),
@@ -97,7 +103,7 @@ impl Translation {
             sealed: Sealed::default(),
             footprints: BTreeMap::new(),
             readers: BTreeMap::new(),
-            dirty: BTreeSet::from([Unit::Gateways]),
+            dirty: BTreeSet::from([Unit::Gateways, Unit::IngressListeners]),
         }
     }
 
@@ -105,11 +111,14 @@ impl Translation {
         self.resources.get(key).map(|(spec, _)| spec)
     }
 
-    /// Returns the resources that a route needs.
-    pub(crate) fn resources_of(&self, route: &Id) -> &[ResourceKey] {
-        self.footprints
-            .get(&Unit::Route(Rc::new(route.clone())))
-            .map_or(&[], |it| &it.resources)
+    /// Returns the resources that a route or an Ingress needs.
+    pub(crate) fn resources_of(&self, id: &Id) -> Vec<ResourceKey> {
+        let hosts = self.ingresses.hosts_of(id).map(|it| Unit::Host(it.into()));
+        let units = hosts.chain([Unit::Route(Rc::new(id.clone()))]);
+        units
+            .filter_map(|it| self.footprints.get(&it))
+            .flat_map(|it| it.resources.iter().cloned())
+            .collect()
     }
 
     pub(crate) fn attached(&self, parent: &Id, listener: &str) -> usize {
@@ -138,6 +147,9 @@ impl Translation {
             self.dirty.insert(Unit::Route(Rc::new(id.clone())));
             return;
         }
+        if id.kind == ObjectKind::Ingress {
+            self.dirty.insert(Unit::Ingress(Rc::new(id.clone())));
+        }
         self.note(&Input::Object(id.clone()));
         self.note(&Input::All(id.kind, id.namespace.clone()));
         self.note(&Input::All(id.kind, String::new()));
@@ -151,7 +163,8 @@ impl Translation {
     /// Notes that the cluster has a new key for secrets.
     pub(crate) fn note_key(&mut self) {
         self.sealed = Sealed::default();
-        self.dirty.insert(Unit::Gateways);
+        self.dirty.extend([Unit::Gateways, Unit::IngressListeners]);
+        self.dirty.extend(self.ingresses.secrets());
     }
 
     fn note(&mut self, input: &Input) {
@@ -165,15 +178,15 @@ impl Translation {
         while let Some(unit) = self.dirty.pop_first() {
             let settings = self.settings.clone();
             let reader = Reader::new(store, state, &settings);
-            match &unit {
-                Unit::Gateways => {
+            match (&unit, &settings.ingress) {
+                (Unit::Gateways, _) => {
                     let gateways = gateways::translate(&reader, &mut self.ports, &mut self.sealed);
                     self.dropped.extend(self.gateways.parents.keys().cloned());
                     self.dropped
                         .retain(|it| !gateways.parents.contains_key(it) && store.get(it).is_some());
                     self.set_gateways(gateways, &mut effects);
                 }
-                Unit::Route(id) => {
+                (Unit::Route(id), _) => {
                     let own = self.routes.get(id).map_or(0, |it| it.patterns);
                     let room = PATTERNS_MAX + own - self.patterns;
                     let report = store
@@ -181,6 +194,13 @@ impl Translation {
                         .and_then(|it| routes::translate(&reader, it, &self.gateways, room));
                     self.set_route(id, report, &mut effects);
                 }
+                (_, None) => {}
+                (Unit::IngressListeners, Some(own)) => self.ingresses.plan_listeners(&reader, own),
+                (Unit::Ingress(id), Some(own)) => self.read_ingress(&reader, own, id, &mut effects),
+                (Unit::Host(host), Some(own)) => {
+                    self.translate_host(&reader, own, host, &mut effects)
+                }
+                (Unit::Secret(id), Some(_)) => self.ingresses.plan_certificate(&reader, id),
             }
             let (inputs, resources) = reader.finish();
             self.set_footprint(unit, inputs, resources, &mut effects);

@@ -9,11 +9,11 @@ use itertools::Itertools as _;
 use serde_json::{Value, json};
 
 use super::objects::{Grant, Reference};
-use crate::model::limits::{DOCUMENT_BYTES_MAX, NAME_CHARS_MAX};
-use crate::model::managed::{ManagedBy, is_offered};
-use crate::model::schema::respell::respelled;
-use crate::model::spec::{GatewaySettings, canonical};
-use crate::model::{Digest, Kind, Name, ResourceKey, State};
+use crate::model::limits::DOCUMENT_BYTES_MAX;
+use crate::model::managed::{ManagedBy, is_offered, resource_name};
+pub(crate) use crate::model::managed::{digest, validated};
+use crate::model::spec::{GatewaySettings, IngressSettings, canonical};
+use crate::model::{Kind, Name, ResourceKey, State};
 use crate::secrets::Keyring;
 use crate::server::{Id, Object, ObjectKind, Store};
 
@@ -25,6 +25,9 @@ pub(crate) struct Settings {
     /// The value of [`CLUSTER_LABEL`](super::CLUSTER_LABEL).
     pub(crate) cluster_label: Arc<str>,
     pub(crate) gateway: Arc<GatewaySettings>,
+    /// Whether the objects of Gateway API are read.
+    pub(crate) has_gateways: bool,
+    pub(crate) ingress: Option<Arc<IngressSettings>>,
     pub(crate) keyring: Arc<Keyring>,
 }
 
@@ -63,7 +66,7 @@ pub(super) enum Input {
 pub(super) type Resources = BTreeMap<ResourceKey, Bytes>;
 
 pub(super) struct Reader<'a> {
-    store: &'a Store,
+    pub(super) store: &'a Store,
     pub(super) state: &'a State,
     pub(super) settings: &'a Settings,
     inputs: RefCell<BTreeSet<Input>>,
@@ -155,22 +158,20 @@ impl<'a> Reader<'a> {
 
     /// Returns the key for a resource of `object`, unless a resource of another owner has it.
     pub(super) fn key(&self, kind: Kind, object: &Id, suffix: &str) -> Checked<ResourceKey> {
-        let mut text = format!(
-            "{}_{}_{}{suffix}",
-            self.settings.discovery, object.namespace, object.name
+        let name = resource_name(
+            &self.settings.discovery,
+            &object.namespace,
+            &object.name,
+            suffix,
         );
-        if text.len() > NAME_CHARS_MAX {
-            let end = digest(&text);
-            text = text
-                .chars()
-                .take(NAME_CHARS_MAX - end.len() - 1)
-                .chain(['_'])
-                .chain(end.chars())
-                .collect();
-        }
-        let name =
-            Name::new(&text).map_err(|error| Fault::new("UnsupportedValue", error.to_string()))?;
-        let key = ResourceKey::new(kind, name);
+        self.claim(ResourceKey::new(
+            kind,
+            name.map_err(|it| Fault::new("UnsupportedValue", it))?,
+        ))
+    }
+
+    /// Returns `key`, unless a resource of another owner has it.
+    pub(super) fn claim(&self, key: ResourceKey) -> Checked<ResourceKey> {
         self.note(Input::Resource(key.clone()));
         let is_own = |spec: &[u8]| {
             ManagedBy::of(spec).is_some_and(|it| it.discovery == self.settings.discovery)
@@ -186,18 +187,24 @@ impl<'a> Reader<'a> {
 
     /// Returns the field `managedBy` for a resource of `object`.
     pub(super) fn owner(&self, object: &Object) -> Value {
-        let id = &object.id;
-        json!(ManagedBy {
-            discovery: self.settings.discovery.clone(),
-            kind: id.kind.to_string(),
-            namespace: id.namespace.clone(),
-            name: id.name.clone(),
+        json!(self.managed_by(object))
+    }
+
+    pub(super) fn managed_by(&self, object: &Object) -> ManagedBy {
+        let Id {
+            kind,
+            namespace,
+            name,
+        } = &object.id;
+        ManagedBy {
             generation: Some(object.metadata.generation).filter(|it| *it > 0),
-            created_at: id
-                .kind
-                .route()
-                .and(object.metadata.creation_timestamp.clone()),
-        })
+            created_at: object
+                .metadata
+                .creation_timestamp
+                .clone()
+                .filter(|_| kind.has_routes()),
+            ..ManagedBy::new(&self.settings.discovery, &kind.to_string(), namespace, name)
+        }
     }
 
     /// Validates a resource, and adds it to the result.
@@ -221,31 +228,4 @@ impl<'a> Reader<'a> {
         self.resources.borrow_mut().insert(key.clone(), spec);
         Ok(())
     }
-}
-
-/// Returns a spec in the spelling that is stored, or its first error.
-pub(crate) fn validated(kind: Kind, spec: Value) -> Result<Value, String> {
-    let info = kind.info();
-    if (info.validate)(&spec).is_ok() {
-        return Ok(spec);
-    }
-    let spec = respelled(info.spec(), &spec).unwrap_or(spec);
-    match (info.validate)(&spec) {
-        Ok(_) => Ok(spec),
-        Err(errors) => Err(errors
-            .iter()
-            .take(1)
-            .map(|it| format!("{}: {}", it.path, it.message))
-            .collect()),
-    }
-}
-
-/// Returns 16 hexadecimal digits that depend on `text`.
-pub(crate) fn digest(text: &str) -> String {
-    Digest::of_parts([text.as_bytes()])
-        .0
-        .iter()
-        .take(8)
-        .map(|it| format!("{it:02x}"))
-        .join("")
 }

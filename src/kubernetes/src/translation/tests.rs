@@ -14,19 +14,15 @@ use crate::secrets::Keyring;
 use crate::server::{Event, GATEWAY_GROUP, Object, Store};
 
 fn settings() -> Settings {
-    let spec = json!({"type": "Kubernetes", "connection": "k8s", "gateway": {}});
+    let spec = json!({"type": "Kubernetes", "connection": "k8s", "gateway": {}, "ingress": {"class": "x"}});
+    let spec = parse_kubernetes(&spec).unwrap().unwrap().spec;
     Settings {
         discovery: Name::new("k8s").unwrap(),
         controller_name: "test/ours".into(),
         cluster_label: "label".into(),
-        gateway: Arc::new(
-            parse_kubernetes(&spec)
-                .unwrap()
-                .unwrap()
-                .spec
-                .gateway
-                .unwrap(),
-        ),
+        gateway: Arc::new(spec.gateway.unwrap()),
+        has_gateways: true,
+        ingress: spec.ingress.map(Arc::new),
         keyring: Arc::new(Keyring::of_bytes(b"key")),
     }
 }
@@ -46,9 +42,12 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
         "ReferenceGrant",
         "Namespace",
         "BackendTLSPolicy",
+        "Ingress",
+        "Ingress",
+        "IngressClass",
     ]);
     let created = format!("2026-01-0{}T00:00:00Z", pick(&["1", "2"]));
-    let mut metadata = json!({"name": pick(&["x", "x", "y"]), "namespace": pick(&places), "creationTimestamp": created});
+    let mut metadata = json!({"name": pick(&["x", "x", "y"]), "namespace": pick(&places), "creationTimestamp": created, "uid": created});
     let namespaces = json!({"from": pick(&["All", "Same", "Selector"]), "selector": {"matchLabels": {"team": "yes"}}});
     let listeners = json!([{"name": "http", "port": 80, "protocol": "HTTP", "hostname": pick(&["one.test", "two.test", "*.test"]), "allowedRoutes": {"namespaces": namespaces}}]);
     let target = json!({"name": pick(&["x", "y"]), "namespace": pick(&places), "port": 80});
@@ -56,6 +55,23 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
         "GatewayClass" => {
             metadata = json!({"name": "x"});
             json!({"controllerName": pick(&["test/ours", "test/ours", "test/other"])})
+        }
+        "IngressClass" => {
+            metadata = json!({"name": "x", "annotations": {"ingressclass.kubernetes.io/is-default-class": pick(&["true", "false"])}});
+            json!({})
+        }
+        "Ingress" => {
+            let (name, value) = pick(&[
+                "use-regex=true",
+                "canary=true",
+                "whitelist-source-range=10.0.0.0/8",
+                "server-snippet=x",
+            ])
+            .split_once('=')
+            .unwrap();
+            metadata["annotations"] = json!({format!("nginx.ingress.kubernetes.io/{name}"): value});
+            let path = json!({"path": pick(&["/", "/a"]), "pathType": "Prefix", "backend": {"service": {"name": "x", "port": {"number": 80}}}});
+            json!({"ingressClassName": pick(&["x", "y", ""]), "rules": [{"host": pick(&["one.test", ""]), "http": {"paths": [path]}}]})
         }
         "Namespace" => {
             metadata = json!({"name": pick(&places), "labels": {"team": pick(&["yes", "no"])}});
@@ -96,7 +112,8 @@ fn reports(translation: &Translation) -> String {
         .iter()
         .map(|(id, it)| (id, &it.parents, &it.resolved));
     format!(
-        "{:?} {:?} {:?}",
+        "{:?} {:?} {:?} {:?}",
+        translation.ingresses.refused,
         Vec::from_iter(routes),
         translation.attached,
         translation.policy_users
@@ -136,5 +153,5 @@ fn changes_give_the_result_of_a_fresh_translation() {
             kinds.extend(written.keys().map(|it| it.kind));
         }
     }
-    assert_eq!(kinds.len(), 4, "{kinds:?}");
+    assert_eq!(kinds.len(), 5, "{kinds:?}");
 }

@@ -20,8 +20,8 @@ use super::{
 };
 use crate::model::spec::is_group;
 use crate::model::spec::{
-    ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret, JwtMethod,
-    TokenSubject,
+    AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
+    JwtMethod, TokenSubject,
 };
 use crate::table::{Consumer, Consumers, Credential};
 
@@ -77,7 +77,7 @@ pub(super) fn query_credentials(methods: &Authentication) -> impl Iterator<Item 
 
 /// Tries all authentication methods of one policy.
 pub(super) async fn authenticate(
-    methods: &Authentication,
+    (methods, access): (&Authentication, &[AccessRule]),
     question: &Question<'_>,
     checks: &Checks,
     passed: &mut Passed,
@@ -112,7 +112,7 @@ pub(super) async fn authenticate(
         }
     }
     if let Some(method) = &methods.basic {
-        match basic(question, &checks.passwords).await {
+        match basic(question, access, &checks.passwords).await {
             Ok(found) => {
                 let has_password = matches!(found, Found::Caller(_));
                 note(found);
@@ -243,7 +243,12 @@ fn owner(consumers: &Consumers, credential: &Credential) -> Option<Arc<Consumer>
         .cloned()
 }
 
-async fn basic(question: &Question<'_>, passwords: &Passwords) -> Result<Found, CredentialError> {
+/// Checks a password. The consumers that `access` names come first, if several have the user name.
+async fn basic(
+    question: &Question<'_>,
+    access: &[AccessRule],
+    passwords: &Passwords,
+) -> Result<Found, CredentialError> {
     const MALFORMED: CredentialError = CredentialError::Wrong("malformed user name and password");
     let Some(encoded) =
         in_header(question.headers, &AUTHORIZATION, "Basic").map_err(CredentialError::Wrong)?
@@ -259,7 +264,15 @@ async fn basic(question: &Question<'_>, passwords: &Passwords) -> Result<Found, 
         .ok()
         .and_then(|text| text.split_once(':'))
         .ok_or(MALFORMED)?;
-    let consumer = owner(question.consumers, &Credential::Username(username.into()));
+    let mut named = access
+        .iter()
+        .flat_map(|rule| &rule.consumers)
+        .filter_map(|name| question.consumers.get(name));
+    let named = named
+        .find(|it| it.spec.enabled && it.spec.passwords.iter().any(|it| *it.username == *username));
+    let consumer = named
+        .cloned()
+        .or_else(|| owner(question.consumers, &Credential::Username(username.into())));
     let entries = consumer
         .iter()
         .flat_map(|consumer| &consumer.spec.passwords);

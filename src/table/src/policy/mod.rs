@@ -362,7 +362,10 @@ impl<S: AuthService> Evaluation<'_, S> {
             Section::RateLimit | Section::CallerRateLimit => self.rate_limit(attached),
             Section::Authentication => match &spec.authentication {
                 None => Verdict::Passes,
-                Some(methods) => self.authentication(methods).await,
+                Some(methods) => {
+                    self.authentication(methods, spec.access.as_deref().unwrap_or_default())
+                        .await
+                }
             },
             Section::ExternalAuth => match &spec.external_auth {
                 None => Verdict::Passes,
@@ -375,7 +378,7 @@ impl<S: AuthService> Evaluation<'_, S> {
         }
     }
 
-    async fn authentication(&mut self, methods: &Authentication) -> Verdict {
+    async fn authentication(&mut self, methods: &Authentication, access: &[AccessRule]) -> Verdict {
         if methods.exempt_preflights
             && let Some(announced) = preflight::announced_method(methods, self.question)
         {
@@ -383,7 +386,13 @@ impl<S: AuthService> Evaluation<'_, S> {
             self.passed.hidden.extend(query_credentials(methods));
             return EXEMPT_PREFLIGHT;
         }
-        authenticate(methods, self.question, self.checks, &mut self.passed).await
+        authenticate(
+            (methods, access),
+            self.question,
+            self.checks,
+            &mut self.passed,
+        )
+        .await
     }
 
     fn respond(&self, response: &Arc<FixedResponse>) -> Verdict {

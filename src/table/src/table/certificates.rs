@@ -57,7 +57,7 @@ impl Certificates {
     pub(super) fn insert(&mut self, certificate: Certificate) {
         let certificate = Arc::new(certificate);
         let rank = rank(&certificate);
-        for host in indexed_hosts(&certificate) {
+        for host in indexed_hosts(&certificate).iter() {
             let (map, host) = match host.strip_prefix("*.") {
                 Some(suffix) => (&mut self.wildcard, suffix),
                 None => (&mut self.exact, host.as_str()),
@@ -77,7 +77,7 @@ impl Certificates {
             return;
         };
         let rank = rank(&certificate);
-        for host in &certificate.hosts {
+        for host in indexed_hosts(&certificate).iter() {
             let (map, host) = match host.strip_prefix("*.") {
                 Some(suffix) => (&mut self.wildcard, suffix),
                 None => (&mut self.exact, host.as_str()),
@@ -125,14 +125,10 @@ impl Certificates {
     }
 }
 
-/// Returns the hosts for which any listener may serve the certificate. One from Kubernetes has
-/// none, because a tenant can write any host into it.
-fn indexed_hosts(certificate: &Certificate) -> &[String] {
-    if ManagedBy::of(&certificate.spec).is_some() {
-        &[]
-    } else {
-        &certificate.hosts
-    }
+/// Returns the hosts for which any listener may serve the certificate. For one from Kubernetes,
+/// the controller chooses them, because a tenant can write any host into it.
+fn indexed_hosts(certificate: &Certificate) -> Cow<'_, [String]> {
+    ManagedBy::of(&certificate.spec).map_or(Cow::Borrowed(&certificate.hosts), |it| it.hosts.into())
 }
 
 fn rank(certificate: &Certificate) -> (Revision, Name) {

@@ -48,7 +48,8 @@ pub(super) enum Compiled {
     /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
     Policy(Arc<Policy>, Option<Arc<PolicyModifiers>>),
-    Consumer(Arc<Consumer>),
+    /// A consumer, and whether it is from Kubernetes.
+    Consumer(Arc<Consumer>, bool),
     Listener(Arc<ListenerResource>),
     Stream(Arc<CompiledRoute>),
     Nothing,
@@ -180,11 +181,14 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                 let name = resource.key.name.clone();
                 let created_revision = resource.created_revision;
                 (
-                    Compiled::Consumer(Arc::new(Consumer {
-                        name,
-                        created_revision,
-                        spec: parsed.spec,
-                    })),
+                    Compiled::Consumer(
+                        Arc::new(Consumer {
+                            name,
+                            created_revision,
+                            spec: parsed.spec,
+                        }),
+                        document.get("managedBy").is_some(),
+                    ),
                     None,
                 )
             }

@@ -54,8 +54,10 @@ impl Consumers {
         self.by_name.len()
     }
 
-    pub(super) fn insert(&mut self, consumer: Arc<Consumer>) {
-        for credential in credentials(&consumer.spec) {
+    /// Adds a consumer. One from Kubernetes is found only by its name, because a tenant chooses
+    /// its users, who must not pass other policies.
+    pub(super) fn insert(&mut self, consumer: Arc<Consumer>, is_managed: bool) {
+        for credential in credentials(&consumer.spec).filter(|_| !is_managed) {
             let present = self.by_credential.get(&credential);
             let mut owners: Vec<_> = present
                 .into_iter()

@@ -1,6 +1,7 @@
 //! Computes the status of objects. It reports what is served, not what was read.
 
 mod conditions;
+mod ingresses;
 mod parents;
 mod routes;
 
@@ -10,6 +11,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+pub(super) use self::ingresses::affects_ingresses;
 use super::served::Served;
 use crate::model::managed::ManagedBy;
 use crate::model::{ResourceKey, Revision, State};
@@ -58,7 +60,7 @@ impl View<'_> {
             .get(id)
             .into_iter()
             .flat_map(|it| &it.listeners);
-        let mut keys = self.translation.resources_of(id).to_vec();
+        let mut keys = self.translation.resources_of(id);
         for listener in listeners {
             keys.extend(listener.resource.clone());
             keys.extend(
@@ -84,6 +86,9 @@ impl View<'_> {
         let mut fields = match object.id.kind {
             ObjectKind::GatewayClass => parents::class(self, &object.id, &stored)?,
             ObjectKind::BackendTLSPolicy => routes::policy(self, &object.id, &stored)?,
+            ObjectKind::Ingress => {
+                ingresses::status(self, &object.id, &stored).filter(|_| pending.is_none())?
+            }
             kind if is_parent(kind) => parents::parent(self, &object.id, &stored, pending)?,
             kind => kind
                 .route()

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::View;
 use super::conditions::{Conditions, elements};
-use crate::endpoints::{ServiceSpec, balancer_addresses};
+use crate::endpoints::service_addresses;
 use crate::model::spec::GatewayMode;
 use crate::server::{GATEWAY_GROUP, Id, ObjectKind};
 use crate::translation::{CLUSTER_LABEL, Checked, Fault, Listener, Parent, service_id};
@@ -213,12 +213,9 @@ fn addresses(view: &View<'_>, parent: &Parent) -> (Vec<String>, Checked) {
                 (Some(_), _) if view.store.slices_of(&id).next().is_none() => {
                     problem("has no endpoints yet")
                 }
-                (Some(service), _) => match service.spec::<ServiceSpec>() {
-                    spec if spec.r#type != "LoadBalancer" => Ok(spec.cluster_ips),
-                    _ => Some(balancer_addresses(service))
-                        .filter(|it| !it.is_empty())
-                        .map_or_else(|| problem("has no load balancer yet"), Ok),
-                },
+                (Some(service), _) => Some(service_addresses(service))
+                    .filter(|it| !it.is_empty())
+                    .map_or_else(|| problem("has no load balancer yet"), Ok),
             }
         }
     };

@@ -42,6 +42,7 @@ pub(super) fn spec() -> Type {
             subject().list(ENTRIES_MAX),
             "The identities in the consumer's tokens.",
         ),
+        crate::managed::field().since(crate::limits::INGRESS_LEVEL),
     ])
 }
 

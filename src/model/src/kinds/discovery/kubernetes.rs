@@ -4,7 +4,9 @@
 use std::ops::RangeInclusive;
 
 use ipnet::IpNet;
+use serde_json::Value;
 
+use super::ingress::{self, IngressSettings};
 use super::parse::{TYPES, servers, text};
 use crate::kinds::policy::networks::parse_network;
 use crate::managed::{self, namespace};
@@ -42,6 +44,8 @@ pub struct KubernetesSpec {
     pub allowed_networks: Vec<IpNet>,
     /// The settings of the Gateway API controller, if it runs.
     pub gateway: Option<GatewaySettings>,
+    /// The settings of the Ingress controller, if it runs.
+    pub ingress: Option<IngressSettings>,
     /// Whether the controller leaves its resources as they are.
     pub is_paused: bool,
 }
@@ -75,10 +79,57 @@ pub struct GatewaySettings {
     pub mode: GatewayMode,
     /// The namespace and name of the Service whose pods serve the clients.
     pub pods: Option<(String, String)>,
-    /// Whether connections start with a PROXY header.
-    pub proxy_protocol: bool,
-    /// The networks whose forwarding headers are trusted.
-    pub trusted_proxies: Vec<IpNet>,
+    /// The load balancers.
+    pub front: Front,
+}
+
+/// The load balancers in front of a controller's listeners.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Front {
+    proxy_protocol: bool,
+    trusted_proxies: Vec<IpNet>,
+}
+
+impl Front {
+    pub(super) fn fields() -> [Field; 2] {
+        [
+            Field::new(
+                "proxyProtocol",
+                Type::Bool,
+                "Whether the load balancer starts each connection with a PROXY header.",
+            )
+            .or(false),
+            Field::new(
+                "trustedProxies",
+                TEXT.list(1024),
+                "The networks whose forwarding headers are trusted.",
+            ),
+        ]
+    }
+
+    pub(super) fn parse(object: &Object<'_>, report: &mut Report) -> Option<Front> {
+        Some(Front {
+            trusted_proxies: networks(object, "trustedProxies", report),
+            proxy_protocol: object.boolean("proxyProtocol", report)?,
+        })
+    }
+
+    /// Adds the settings to the spec of a `Listener`.
+    pub fn write(&self, listener: &mut Value) {
+        if self.proxy_protocol {
+            listener["proxyProtocol"] = true.into();
+        }
+        let has_headers = listener["protocol"]
+            .as_str()
+            .is_some_and(|it| it.starts_with("HTTP"));
+        if has_headers && !self.trusted_proxies.is_empty() {
+            listener["trustedProxies"] = self
+                .trusted_proxies
+                .iter()
+                .map(ToString::to_string)
+                .collect();
+        }
+    }
 }
 
 /// The origin of the Gateways' addresses.
@@ -97,7 +148,8 @@ pub enum GatewayMode {
     },
 }
 
-pub(super) fn fields() -> [Field; 7] {
+pub(super) fn fields() -> [Field; 8] {
+    let [proxy_protocol, trusted_proxies] = Front::fields();
     let gateway = Type::object([
         Field::new(
             "controllerName",
@@ -137,17 +189,8 @@ pub(super) fn fields() -> [Field; 7] {
             "For `Service`. The ports that the pods bind, which must be in their `allowed_ports`.",
         )
         .or("10000-19999"),
-        Field::new(
-            "proxyProtocol",
-            Type::Bool,
-            "Whether the load balancer starts each connection with a PROXY header.",
-        )
-        .or(false),
-        Field::new(
-            "trustedProxies",
-            TEXT.list(1024),
-            "The networks whose forwarding headers are trusted.",
-        ),
+        proxy_protocol,
+        trusted_proxies,
     ]);
     [
         Field::new("connection", TEXT, "The name of a table `[kubernetes.NAME]` in the nodes' files, instead of `addresses`."),
@@ -155,7 +198,8 @@ pub(super) fn fields() -> [Field; 7] {
         Field::new("via", Type::choice(&VIAS), "The addresses that become endpoints.").or("Pod"),
         Field::new("allowedNetworks", TEXT.list(64), "The networks that may contain endpoints. Defaults to all but loopback and link-local addresses."),
         Field::new("gateway", gateway, "Runs the Gateway API controller."),
-        Field::new("paused", Type::Bool, "Stops the controller, so that its resources can be edited. Endpoints are still followed.").or(false),
+        ingress::field(),
+        Field::new("paused", Type::Bool, "Stops the controllers, so that their resources can be edited. Endpoints are still followed.").or(false),
         managed::field(),
     ]
 }
@@ -173,10 +217,11 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Kubernet
     let via = object.choice("via", &VIAS, report);
     let gateway = object.optional("gateway", |it| gateway(it, report));
     let is_paused = object.boolean("paused", report)?;
-    if is_paused && object.get("gateway").is_none() {
+    let ingress = object.optional("ingress", |it| ingress::parse(it, report));
+    if is_paused && object.get("gateway").or(object.get("ingress")).is_none() {
         report.error(
             "/paused",
-            "needs `gateway`, because endpoints are always followed",
+            "needs `gateway` or `ingress`, because endpoints are always followed",
         );
     }
     Some(KubernetesSpec {
@@ -185,6 +230,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Kubernet
         via: via?,
         allowed_networks,
         gateway: gateway?,
+        ingress: ingress?,
         is_paused,
     })
 }
@@ -243,16 +289,10 @@ fn gateway(cursor: &Cursor<'_>, report: &mut Report) -> Option<GatewaySettings> 
             ports: object.read("ports", ports, report)?,
         }
     } else {
-        let address = |text: &str| {
-            text.parse::<std::net::IpAddr>()
-                .map(|it| it.to_string())
-                .or_else(|_| host::hostname(text))
-        };
         GatewayMode::Shared(object.each("addresses", |it, report| it.read(address, report), report))
     };
     Some(GatewaySettings {
-        trusted_proxies: networks(&object, "trustedProxies", report),
-        proxy_protocol: object.boolean("proxyProtocol", report)?,
+        front: Front::parse(&object, report)?,
         controller_name: controller_name?,
         pods: pods?,
         mode,
@@ -270,7 +310,7 @@ fn controller_name(text: &str) -> Result<String, &'static str> {
     }
 }
 
-fn service_name(text: &str) -> Result<(String, String), &'static str> {
+pub(super) fn service_name(text: &str) -> Result<(String, String), &'static str> {
     let parts = text
         .split_once('/')
         .and_then(|(one, other)| namespace(one).ok().zip(namespace(other).ok()));
@@ -285,4 +325,10 @@ fn ports(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
         Some((Ok(first @ 1..), Ok(last))) if first <= last => Ok(first..=last),
         _ => Err("must be a range of ports, such as \"10000-19999\""),
     }
+}
+
+/// Parses an IP address or a host name.
+pub(super) fn address(text: &str) -> Result<String, String> {
+    let ip = text.parse::<std::net::IpAddr>().map(|it| it.to_string());
+    ip.or_else(|_| host::hostname(text).map_err(|it| it.to_string()))
 }

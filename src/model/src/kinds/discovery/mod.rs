@@ -2,6 +2,7 @@
 //! instances from a registry, is declared here too.
 
 pub(super) mod fields;
+pub(crate) mod ingress;
 pub(crate) mod instance;
 pub(crate) mod kubernetes;
 pub(super) mod parse;

@@ -90,6 +90,7 @@ pub(super) fn spec() -> Type {
         modifiers::request_field(),
         modifiers::response_field(),
         crate::managed::offers_field(),
+        crate::managed::field().since(crate::limits::INGRESS_LEVEL),
     ])
 }
 
@@ -408,6 +409,8 @@ fn external_auth() -> Type {
         )
         .harmless()
         .or("1s"),
+        super::auth_options::style_field(),
+        super::auth_options::sign_in_field(),
     ])
     .planned(&["grpc", "forwardBody"])
 }

@@ -1,5 +1,6 @@
 //! The `Policy` kind: checks of requests, and processing of responses.
 
+pub(crate) mod auth_options;
 pub(crate) mod compression;
 pub(crate) mod error_pages;
 pub(super) mod fields;
@@ -58,7 +59,7 @@ pub fn parse_policy_settings(
 
 /// Returns true if a top-level field with this name is a section, which has an effect of its own.
 fn is_section(name: &str) -> bool {
-    !matches!(name, "enabled" | "listeners" | "offeredTo")
+    !matches!(name, "enabled" | "listeners" | "offeredTo" | "managedBy")
 }
 
 fn sections(spec: &Value) -> String {

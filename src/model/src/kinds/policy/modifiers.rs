@@ -1,5 +1,6 @@
 //! The sections of a `Policy` that change headers, as the filters of the same names do.
 
+use super::auth_options::{self, AuthOptions};
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
 use crate::kinds::route::parse::filters::modifier;
@@ -9,13 +10,15 @@ use crate::schema::report::Report;
 use crate::schema::{Field, Reach};
 use crate::spec::{Filter, HeaderEdits};
 
-/// The header modifiers of a policy, which the released `PolicySpec` lacks.
+/// The header modifiers and other settings of a policy, which the released `PolicySpec` lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PolicyModifiers {
     /// The modifiers, as filters.
     pub filters: Vec<Filter>,
     /// The edits of the response modifier.
     pub edits: HeaderEdits,
+    /// The later fields of `externalAuth`.
+    pub auth: AuthOptions,
 }
 
 pub(super) fn request_field() -> Field {
@@ -50,6 +53,9 @@ pub(super) fn parse(policy: &Cursor<'_>, report: &mut Report) -> PolicyModifiers
             .filters
             .extend(parsed.map(Filter::ResponseHeaderModifier));
         modifiers.edits = edits(&field, report);
+    }
+    if let Some(field) = policy.peek("externalAuth") {
+        modifiers.auth = auth_options::parse(&field, report);
     }
     modifiers
 }

@@ -31,7 +31,7 @@ use crate::message::overrides::{describes_target, remove_where};
 use crate::model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
 use crate::model::spec::{ExternalAuth, Filter};
 use crate::policy::{AuthAnswer, AuthService, Hidden};
-use crate::table::{Matched, Service};
+use crate::table::{AttachedPolicy, Matched, Service};
 use crate::upstream::{InFlight, RequestBody, Reuse, UpstreamBody, Upstreams};
 
 const X_FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");
@@ -50,15 +50,17 @@ pub(crate) struct AuthServices<'a> {
     pub(crate) head: &'a request::Parts,
     pub(crate) admitted: &'a Admitted<'a>,
     pub(crate) matched: &'a Matched,
+    pub(crate) chain: &'a [AttachedPolicy],
     /// The identity headers that the client sent, which are no longer in `head`.
     pub(crate) removed: &'a HeaderMap,
 }
 
 impl AuthService for AuthServices<'_> {
     async fn ask(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> AuthAnswer {
-        self.within_limits(settings, hidden)
-            .await
-            .unwrap_or_else(AuthAnswer::Unavailable)
+        match self.within_limits(settings, hidden).await {
+            Ok(AuthAnswer::Responds(response)) => self.refusal(settings, hidden, response),
+            outcome => outcome.unwrap_or_else(AuthAnswer::Unavailable),
+        }
     }
 }
 
@@ -185,17 +187,22 @@ impl AuthServices<'_> {
         }
     }
 
-    fn request(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> Option<Request<RequestBody>> {
-        let head = self.head;
+    /// Returns the path and query of the client's request, without the `hidden` credentials.
+    pub(super) fn target(&self, hidden: &[Hidden]) -> Option<Uri> {
         // Use the normalised path, which rules match against and the backend receives. Otherwise
         // the service could authorize a different path from the one that is served.
-        let path = self.admitted.path.of(&head.uri);
-        let target = head
-            .uri
-            .query()
-            .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
-        let mut sent = head.headers.clone();
+        let path = self.admitted.path.of(&self.head.uri);
+        let query = self.head.uri.query();
+        let target = query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
         let mut uri = Uri::from(PathAndQuery::try_from(target).ok()?);
+        hide(hidden, &mut HeaderMap::new(), &mut uri);
+        Some(uri)
+    }
+
+    fn request(&self, settings: &ExternalAuth, hidden: &[Hidden]) -> Option<Request<RequestBody>> {
+        let head = self.head;
+        let mut sent = head.headers.clone();
+        let mut uri = self.target(hidden)?;
         for name in &settings.allowed_response_headers {
             if !sent.contains_key(name) {
                 sent.extend(
@@ -247,6 +254,7 @@ impl AuthServices<'_> {
         );
         sent.insert(X_FORWARDED_URI, HeaderValue::from_str(target).ok()?);
         sent.insert(HOST, self.admitted.authority.field.clone());
+        self.describe_like_nginx(settings, target, &mut sent)?;
         *request.headers_mut() = sent;
         Some(request)
     }

@@ -1,6 +1,7 @@
 //! The policy phase of an exchange: evaluates policies, and adds their headers to requests and
 //! responses.
 
+mod auth_options;
 mod credentials;
 mod external_auth;
 pub(crate) mod identity;
@@ -204,6 +205,7 @@ pub(super) async fn enforce(
         head,
         admitted,
         matched,
+        chain: &chain,
         removed: caller_headers.removed(),
     };
     let decided = decide(&chain, &question, &connection.worker().checks, &services).await;

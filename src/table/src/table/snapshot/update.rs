@@ -96,9 +96,9 @@ impl Snapshot {
                 }
                 self.policies.insert(policy, modifiers);
             }
-            Compiled::Consumer(consumer) => {
+            Compiled::Consumer(consumer, is_managed) => {
                 self.consumers.remove(&consumer.name);
-                self.consumers.insert(consumer);
+                self.consumers.insert(consumer, is_managed);
             }
             Compiled::Listener(listener) => {
                 self.listeners.insert(resource.key.name.clone(), listener);

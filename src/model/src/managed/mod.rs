@@ -1,6 +1,8 @@
 //! Resources that a controller derives from Kubernetes objects, and the resources that those
 //! objects may refer to.
 
+mod derived;
+
 use std::fmt;
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
@@ -9,11 +11,15 @@ use memchr::memmem::Finder;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+pub use self::derived::{digest, resource_name, validated};
 use crate::limits::KUBERNETES_LEVEL;
 use crate::schema::cursor::Object;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
 use crate::{Kind, Name, Resource, ResourceKey, Revision, State};
+
+/// The number of regular expressions in a controller's routes, which is half of the cluster's limit.
+pub const PATTERNS_MAX: usize = 5_000;
 
 /// The start of the ages of managed routes, which are younger than all routes that users write.
 const AGES: u64 = 1 << 48;
@@ -37,6 +43,9 @@ pub struct ManagedBy {
     /// The object's `creationTimestamp`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_at: Option<String>,
+    /// The hosts for which any listener may serve a certificate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<String>,
 }
 
 /// The state of the controller that owns a resource.
@@ -49,6 +58,19 @@ pub enum Control {
 }
 
 impl ManagedBy {
+    /// Names an object without its version.
+    pub fn new(discovery: &Name, kind: &str, namespace: &str, name: &str) -> ManagedBy {
+        ManagedBy {
+            discovery: discovery.clone(),
+            kind: kind.to_owned(),
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            generation: None,
+            created_at: None,
+            hosts: Vec::new(),
+        }
+    }
+
     /// Returns the owner in a stored spec.
     pub fn of(spec: &[u8]) -> Option<ManagedBy> {
         #[derive(Deserialize)]
@@ -69,12 +91,13 @@ impl ManagedBy {
         #[serde(rename_all = "camelCase")]
         struct Spec {
             gateway: Option<IgnoredAny>,
+            ingress: Option<IgnoredAny>,
             #[serde(default)]
             paused: bool,
         }
         let discovery = state.get(&ResourceKey::new(Kind::Discovery, self.discovery.clone()))?;
         let spec: Spec = serde_json::from_slice(&discovery.spec).ok()?;
-        let has_controller = spec.gateway.is_some() || self.is_file();
+        let has_controller = spec.gateway.is_some() || spec.ingress.is_some() || self.is_file();
         has_controller.then_some(if spec.paused {
             Control::Paused
         } else {

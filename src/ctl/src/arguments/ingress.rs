@@ -1,0 +1,39 @@
+//! Arguments of `ingress check`.
+
+use std::path::PathBuf;
+
+use clap::Args;
+
+use super::Output;
+
+/// Check how Ingresses that ingress-nginx serves would work here; needs no cluster
+#[derive(Debug, Args)]
+pub struct IngressArguments {
+    /// Output of `kubectl get ingress -A -o yaml`, a directory, or - for stdin; may be repeated
+    #[arg(short = 'f', long = "file", value_name = "FILE", required = true)]
+    pub files: Vec<PathBuf>,
+    /// Check only the Ingresses of this class, and those without one
+    #[arg(long, value_name = "NAME")]
+    pub class: Option<String>,
+    /// A host that `auth-url` may name, as in `ingress.authHosts`; may be repeated
+    #[arg(long = "auth-host", value_name = "HOST")]
+    pub auth_hosts: Vec<String>,
+    /// An annotation that counts as absent, as in `ingress.ignoreAnnotations`; may be repeated
+    #[arg(long = "ignore-annotation", value_name = "NAME")]
+    pub ignored: Vec<String>,
+    /// Exit with status 3 also if an Ingress behaves differently, not only if one is refused
+    #[arg(long)]
+    pub strict: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Output::Table)]
+    pub output: Output,
+}
+
+pub(super) fn command() -> clap::Command {
+    let check = IngressArguments::augment_args(clap::Command::new("check"));
+    let group = clap::Command::new("ingress").about("Prepare the move from ingress-nginx");
+    group
+        .subcommand(check)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+}

@@ -1,0 +1,288 @@
+//! Connects the translation of Ingresses to the store.
+//!
+//! A changed Ingress is read again. Each of its hosts is then translated with all its Ingresses,
+//! and each Secret becomes one certificate for the hosts that have selected it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use serde_json::{Value, json};
+
+use super::certificates::{entries, seal};
+use super::reader::{Checked, Fault, Input, Reader};
+use super::{Effects, PATTERNS_MAX, Translation, Unit, remove_from};
+use crate::endpoints::ServiceSpec;
+use crate::ingress::{Cluster, Context, Finding, Ingress, Verdict, own_listeners, plan_host};
+use crate::model::spec::IngressSettings;
+use crate::model::{Kind, Name, ResourceKey};
+use crate::server::{Id, ObjectKind};
+
+/// The translation of all Ingresses of our class.
+#[derive(Default)]
+pub(crate) struct Ingresses {
+    objects: BTreeMap<Id, Ingress>,
+    /// The Ingresses of each host.
+    members: BTreeMap<Rc<str>, BTreeSet<Id>>,
+    hosts: BTreeMap<Rc<str>, HostReport>,
+    /// The hosts of each Secret.
+    certificates: BTreeMap<Id, BTreeSet<Rc<str>>>,
+    /// The reason why a Secret or the listeners of the class have no resource.
+    pub(crate) failures: BTreeMap<Id, String>,
+    pub(crate) refused: BTreeSet<Id>,
+}
+
+#[derive(Default)]
+struct HostReport {
+    findings: BTreeMap<Id, Vec<Finding>>,
+    certificate: Option<Id>,
+    patterns: usize,
+}
+
+impl Cluster for Reader<'_> {
+    fn secret(&self, namespace: &str, name: &str) -> Option<BTreeMap<String, String>> {
+        self.get(&Id::new(ObjectKind::Secret, namespace, name))
+            .map(entries)
+    }
+
+    fn problem_of_service(&self, namespace: &str, name: &str, port: &str) -> Option<String> {
+        match self.get(&Id::new(ObjectKind::Service, namespace, name)) {
+            Some(service) => service.spec::<ServiceSpec>().port(Some(port)).err(),
+            None => Some("the Service does not exist".to_owned()),
+        }
+    }
+
+    fn is_free(&self, key: &ResourceKey) -> bool {
+        self.claim(key.clone()).is_ok()
+    }
+}
+
+/// Returns the IngressClass of the controller.
+pub(crate) fn class_id(settings: &IngressSettings) -> Id {
+    Id::new(ObjectKind::IngressClass, "", &settings.class)
+}
+
+/// Returns the Ingress, and the Event that reports its findings.
+fn with_event(id: &Id) -> [Id; 2] {
+    [
+        id.clone(),
+        Id {
+            kind: ObjectKind::Event,
+            ..id.clone()
+        },
+    ]
+}
+
+fn read(reader: &Reader<'_>, settings: &IngressSettings, id: &Id) -> Option<Ingress> {
+    let object = reader.store.get(id)?;
+    let spec: Value = object.spec();
+    let annotations = &object.metadata.annotations;
+    let is_default = || {
+        let class = reader.get(&class_id(settings));
+        class
+            .and_then(|it| {
+                it.metadata
+                    .annotations
+                    .get("ingressclass.kubernetes.io/is-default-class")
+            })
+            .is_some_and(|it| it == "true")
+    };
+    let is_ours =
+        Ingress::class(annotations, &spec).map_or_else(is_default, |it| it == settings.class);
+    is_ours.then(|| Ingress::read(reader.managed_by(object), annotations, &spec, settings))
+}
+
+impl Ingresses {
+    pub(crate) fn contains(&self, id: &Id) -> bool {
+        self.objects.contains_key(id)
+    }
+
+    /// Returns the Ingresses and their Events.
+    pub(crate) fn written(&self) -> impl Iterator<Item = Id> {
+        self.objects.keys().flat_map(with_event)
+    }
+
+    pub(super) fn hosts_of(&self, id: &Id) -> impl Iterator<Item = &str> {
+        self.objects.get(id).into_iter().flat_map(Ingress::hosts)
+    }
+
+    fn of_host(&self, host: &str) -> impl Iterator<Item = &Ingress> + use<'_> {
+        let members = self.members.get(host).into_iter().flatten();
+        members.filter_map(|it| self.objects.get(it))
+    }
+
+    /// Returns the hosts that depend on an Ingress, which include the aliases of its hosts.
+    fn dependents(&self, id: &Id) -> impl Iterator<Item = Unit> {
+        let siblings = self.hosts_of(id).flat_map(|host| self.of_host(host));
+        let hosts = self.hosts_of(id).chain(siblings.flat_map(Ingress::aliases));
+        hosts.map(|it| Unit::Host(it.into()))
+    }
+
+    /// Returns the findings of an Ingress, with the worst last.
+    pub(crate) fn findings(&self, id: &Id) -> BTreeSet<&Finding> {
+        let own = self.objects.get(id).into_iter().flat_map(|it| &it.findings);
+        let of_hosts = self
+            .hosts_of(id)
+            .filter_map(|host| self.hosts.get(host)?.findings.get(id));
+        own.chain(of_hosts.flatten()).collect()
+    }
+
+    fn note_change(&mut self, id: &Id, effects: &mut Effects) {
+        effects.objects.extend(with_event(id));
+        self.refused.remove(id);
+        if self
+            .findings(id)
+            .last()
+            .is_some_and(|it| it.verdict == Verdict::Refused)
+        {
+            self.refused.insert(id.clone());
+        }
+    }
+
+    fn note_result(&mut self, id: &Id, result: Checked) {
+        self.failures.remove(id);
+        self.failures
+            .extend(result.err().map(|it| (id.clone(), it.message)));
+    }
+
+    /// Plans the listeners and the default certificate.
+    pub(super) fn plan_listeners(&mut self, reader: &Reader<'_>, settings: &IngressSettings) {
+        let plan = |(name, spec): (String, Value)| {
+            let name = Name::new(&name).map_err(|it| Fault::new("Invalid", it.to_string()))?;
+            reader.plan(&reader.claim(ResourceKey::new(Kind::LISTENER, name))?, spec)
+        };
+        let plan_default = |(namespace, name): &(String, String)| {
+            let id = Id::new(ObjectKind::Secret, namespace, name);
+            let invalid =
+                |problem| Fault::new("Invalid", format!("`defaultCertificate`: {problem}"));
+            let secret = reader.get(&id).ok_or_else(|| {
+                invalid(format!(
+                    "{id} does not exist in the namespaces that are read"
+                ))
+            })?;
+            let key = reader.key(Kind::Certificate, &id, "_ingress_default")?;
+            let mut spec = seal(reader, secret, &key).map_err(invalid)?;
+            spec["default"] = true.into();
+            reader.plan_valid(&key, &spec)
+        };
+        let listeners = own_listeners(&reader.settings.discovery, settings)
+            .into_iter()
+            .try_for_each(plan);
+        let result = listeners.and(
+            settings
+                .default_certificate
+                .iter()
+                .try_for_each(plan_default),
+        );
+        self.note_result(&class_id(settings), result);
+    }
+
+    pub(super) fn plan_certificate(&mut self, reader: &Reader<'_>, id: &Id) {
+        let plan = |hosts: &BTreeSet<Rc<str>>| {
+            let Some(secret) = reader.get(id) else {
+                return Ok(());
+            };
+            let key = reader.key(Kind::Certificate, id, "_ingress_tls")?;
+            let mut spec = seal(reader, secret, &key).map_err(|it| Fault::new("Invalid", it))?;
+            spec["managedBy"]["hosts"] = hosts.iter().map(|it| json!(**it)).collect();
+            reader.plan_valid(&key, &spec)
+        };
+        let result = self.certificates.get(id).map_or(Ok(()), plan);
+        self.note_result(id, result);
+    }
+
+    pub(super) fn secrets(&self) -> impl Iterator<Item = Unit> {
+        self.certificates
+            .keys()
+            .map(|it| Unit::Secret(Rc::new(it.clone())))
+    }
+}
+
+impl Translation {
+    pub(super) fn read_ingress(
+        &mut self,
+        reader: &Reader<'_>,
+        settings: &IngressSettings,
+        id: &Id,
+        effects: &mut Effects,
+    ) {
+        let all = &mut self.ingresses;
+        self.dirty.extend(all.dependents(id));
+        for host in all.objects.remove(id).iter().flat_map(Ingress::hosts) {
+            remove_from(&mut all.members, host.into(), id);
+        }
+        if let Some(ingress) = read(reader, settings, id) {
+            for host in ingress.hosts() {
+                all.members
+                    .entry(host.into())
+                    .or_default()
+                    .insert(id.clone());
+            }
+            all.objects.insert(id.clone(), ingress);
+            self.dirty.extend(all.dependents(id));
+        }
+        all.note_change(id, effects);
+    }
+
+    pub(super) fn translate_host(
+        &mut self,
+        reader: &Reader<'_>,
+        settings: &IngressSettings,
+        host: &Rc<str>,
+        effects: &mut Effects,
+    ) {
+        let all = &mut self.ingresses;
+        let old = all.hosts.remove(host).unwrap_or_default();
+        let members = all.members.get(host).cloned().unwrap_or_default();
+        let context = Context {
+            discovery: &reader.settings.discovery,
+            settings,
+            cluster: Some(reader),
+            patterns_max: PATTERNS_MAX + old.patterns - self.patterns,
+        };
+        let plan = plan_host(context, host, |host| all.of_host(host).collect());
+        if plan.lacks_patterns {
+            reader.note(Input::Patterns);
+        }
+        let mut new = HostReport {
+            certificate: plan
+                .certificate
+                .map(|(namespace, name)| Id::new(ObjectKind::Secret, namespace, name)),
+            patterns: plan.patterns,
+            ..HostReport::default()
+        };
+        for (ingress, finding) in plan.findings {
+            let id = Id::new(
+                ObjectKind::Ingress,
+                &ingress.owner.namespace,
+                &ingress.owner.name,
+            );
+            new.findings.entry(id).or_default().push(finding);
+        }
+        for (key, spec) in &plan.resources {
+            // The planner has checked the size. Without a policy or a service, a route fails closed.
+            let _ = reader.plan_valid(key, spec);
+        }
+        if old.certificate != new.certificate {
+            if let Some(secret) = &old.certificate {
+                remove_from(&mut all.certificates, secret.clone(), host);
+            }
+            if let Some(secret) = &new.certificate {
+                all.certificates
+                    .entry(secret.clone())
+                    .or_default()
+                    .insert(Rc::clone(host));
+            }
+            let changed = old.certificate.iter().chain(&new.certificate);
+            self.dirty
+                .extend(changed.map(|it| Unit::Secret(Rc::new(it.clone()))));
+        }
+        self.patterns = self.patterns + new.patterns - old.patterns;
+        let has_freed_patterns = new.patterns < old.patterns;
+        all.hosts
+            .extend((!members.is_empty()).then(|| (Rc::clone(host), new)));
+        members.iter().for_each(|it| all.note_change(it, effects));
+        if has_freed_patterns {
+            self.note(&Input::Patterns);
+        }
+    }
+}
