@@ -70,6 +70,25 @@ gateway:
   proxyProtocol: false
   trustedProxies: []
 
+# The controller for Ingresses: see docs/ingress.md. It needs `discovery`.
+ingress:
+  enabled: false
+  # Defaults to the release's name, and the chart then creates the IngressClass. Another class must already exist.
+  className: ""
+  # With `Auto`, only the Ingresses of the chart's own class get the address. The other values are `Always` and `Never`.
+  status: Auto
+  # The Secret for hosts without a certificate, as NAMESPACE/NAME.
+  defaultCertificate: ""
+  hostnames: []
+  ignoreAnnotations: []
+  authHosts: []
+  proxyProtocol: false
+  trustedProxies: []
+  # The Service NAME-ingress.
+  service:
+    type: LoadBalancer
+    annotations: {}
+
 # Needs the Prometheus operator and `certificates`.
 serviceMonitor:
   enabled: false

@@ -45,8 +45,8 @@ def percentiles(seconds):
     return f"median {1000 * statistics.median(ordered):.0f} ms, p99 {1000 * ordered[len(ordered) * 99 // 100]:.0f} ms"
 
 
-def fetch(address, path="/", port=80, host=None, ca=None, method="GET", headers=(), body=None):
-    """Sends a request on a new connection, with TLS if there is a `ca`. Returns the status and the body."""
+def exchange(address, path="/", port=80, host=None, ca=None, method="GET", headers=(), body=None):
+    """Sends a request on a new connection, with TLS if there is a `ca`. Returns the status, the headers and the body."""
     connection = http.client.HTTPConnection(host or address, port)
     connection.sock = socket.create_connection((address, port), timeout=10)
     try:
@@ -54,9 +54,14 @@ def fetch(address, path="/", port=80, host=None, ca=None, method="GET", headers=
             connection.sock = ssl.create_default_context(cafile=ca).wrap_socket(connection.sock, server_hostname=host)
         connection.request(method, path, body and json.dumps(body), dict(headers))
         response = connection.getresponse()
-        return response.status, response.read().decode()
+        return response.status, response.headers, response.read().decode()
     finally:
         connection.close()
+
+
+def fetch(*arguments, **options):
+    """Works like `exchange`, but returns only the status and the body."""
+    return exchange(*arguments, **options)[::2]
 
 
 def certificate(host):

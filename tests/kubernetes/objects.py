@@ -9,6 +9,8 @@ VERSIONS = {
     "Secret": "v1",
     "ConfigMap": "v1",
     "EndpointSlice": "discovery.k8s.io/v1",
+    "Ingress": "networking.k8s.io/v1",
+    "IngressClass": "networking.k8s.io/v1",
     "Deployment": "apps/v1",
 }
 
@@ -22,7 +24,15 @@ def new(kind, name, **fields):
 
 def path(item):
     version, metadata = item["apiVersion"], item["metadata"]
-    plural = item["kind"].lower().replace("class", "classe").replace("policy", "policie") + "s"
+    plural = (
+        item["kind"]
+        .lower()
+        .replace("class", "classe")
+        .replace("ingress", "ingresse")
+        .replace("ingresseclass", "ingressclass")
+        .replace("policy", "policie")
+        + "s"
+    )
     place = f"namespaces/{metadata['namespace']}/" if "namespace" in metadata else ""
     return f"/{'apis' if '/' in version else 'api'}/{version}/{place}{plural}/{metadata['name']}"
 
@@ -84,6 +94,22 @@ def rule(prefix, service, *filters, kind="PathPrefix"):
 
 def route(name, *rules, parent="default/edge", **spec):
     return new("HTTPRoute", name, spec={"parentRefs": [reference(parent)], "rules": rules, **spec})
+
+
+def ingress(name, host, paths, annotations=(), of_class="nginx", tls=None, **spec):
+    """Returns an Ingress in `default`. `paths` has the Service of each path, before which `=` means Exact, and `~` ImplementationSpecific."""
+    kinds = {"=": "Exact", "~": "ImplementationSpecific", "/": "Prefix"}
+    listed = [
+        {"path": path.lstrip("=~"), "pathType": kinds[path[0]], "backend": {"service": {"name": service, "port": {"number": 80}}}}
+        for path, service in paths.items()
+    ]
+    spec |= {
+        "ingressClassName": of_class,
+        "rules": [{"host": host, "http": {"paths": listed}}],
+        "tls": tls and [{"hosts": [host], "secretName": tls}],
+    }
+    annotations = {f"nginx.ingress.kubernetes.io/{key}": value for key, value in dict(annotations).items()}
+    return new("Ingress", f"default/{name}", metadata={"annotations": annotations}, spec=spec)
 
 
 def condition(item, name):

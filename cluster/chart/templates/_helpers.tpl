@@ -15,7 +15,7 @@
 {{ .Values.gateway.className | default (include "raftgate.name" .) }}
 {{- end -}}
 
-{{/* Not empty if the controller runs. */}}
+{{/* Not empty if the controller for Gateway API runs. */}}
 {{- define "raftgate.controller" -}}
 {{ if and .Values.discovery.enabled .Values.gateway.enabled }}true{{ end }}
 {{- end -}}
@@ -29,11 +29,11 @@ address = "0.0.0.0:8081"
 name = "https"
 address = "0.0.0.0:8441"
 tls = true
-{{- if include "raftgate.controller" . }}
+{{- if .Values.discovery.enabled }}
 
 [listener_resources]
 address = "0.0.0.0"
-allowed_ports = ["10000-19999"]
+allowed_ports = [8080, 8443, "10000-19999"]
 {{- end }}
 {{- with .Values.config }}
 
@@ -41,25 +41,25 @@ allowed_ports = ["10000-19999"]
 {{- end }}
 {{- end -}}
 
-{{/* The Service of the listeners in the nodes' files. */}}
+{{/* A Service for clients. The argument has the chart's context as `top`, the `name`, the `values`, and the two `ports` of the pods. */}}
 {{- define "raftgate.service" -}}
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "raftgate.serving" . }}
-  {{- with .Values.service.annotations }}
+  name: {{ .name }}
+  {{- with .values.annotations }}
   annotations: {{ toJson . }}
   {{- end }}
 spec:
-  type: {{ .Values.service.type }}
-  {{- if ne .Values.service.type "ClusterIP" }}
+  type: {{ .values.type }}
+  {{- if ne .values.type "ClusterIP" }}
   # Keeps the addresses of clients.
   externalTrafficPolicy: Local
   {{- end }}
-  selector: {app.kubernetes.io/name: {{ include "raftgate.serving" . -}} }
+  selector: {app.kubernetes.io/name: {{ include "raftgate.serving" .top -}} }
   ports:
-  - {name: http, port: 80, targetPort: http}
-  - {name: https, port: 443, targetPort: https}
+  - {name: http, port: 80, targetPort: {{ first .ports -}} }
+  - {name: https, port: 443, targetPort: {{ last .ports -}} }
 {{- end -}}
 
 {{/* The fields of every pod. The argument is the chart's context, and the values with the pod's placement. */}}

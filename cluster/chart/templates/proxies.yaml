@@ -36,7 +36,7 @@ data:
   node.toml: |
     {{- nindent 4 $file }}
 ---
-{{ include "raftgate.service" . }}
+{{ include "raftgate.service" (dict "top" . "name" $name "values" .Values.service "ports" (list "http" "https")) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

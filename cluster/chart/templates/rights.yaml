@@ -37,6 +37,13 @@ subjects: [{kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .top
   verbs: [patch]
 {{- end -}}
 
+{{- define "raftgate.ingressRules" }}
+- {apiGroups: [""], resources: [secrets], verbs: [list, watch]}
+- {apiGroups: [""], resources: [events], verbs: [create, patch]}
+- {apiGroups: [networking.k8s.io], resources: [ingresses], verbs: [list, watch]}
+- {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
+{{- end -}}
+
 {{- define "raftgate.classRules" }}
 - {apiGroups: [""], resources: [namespaces], verbs: [list, watch]}
 - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], verbs: [list, watch]}
@@ -58,12 +65,16 @@ metadata: {name: {{ $account -}} }
 {{- $inNamespaces = print $inNamespaces (include "raftgate.routeRules" $) }}
 {{- $inCluster = print $inCluster (include "raftgate.classRules" $) }}
 {{- end }}
+{{- if and $.Values.ingress.enabled (eq $account $voters) }}
+{{- $inNamespaces = print $inNamespaces (include "raftgate.ingressRules" $) }}
+{{- $inCluster = print $inCluster "\n- {apiGroups: [networking.k8s.io], resources: [ingressclasses], verbs: [list, watch]}" }}
+{{- end }}
 {{- range $namespaces }}
 {{- include "raftgate.role" (dict "top" $ "account" $account "rules" $inNamespaces "namespace" .) }}
 {{- else }}
 {{- $inCluster = print $inCluster $inNamespaces }}
 {{- end }}
-{{- if and $namespaces $.Values.gateway.enabled (not (has $.Release.Namespace $namespaces)) }}
+{{- if and $namespaces (or $.Values.gateway.enabled $.Values.ingress.enabled) (not (has $.Release.Namespace $namespaces)) }}
 {{- include "raftgate.role" (dict "top" $ "account" $account "rules" (include "raftgate.endpointRules" $) "namespace" $.Release.Namespace) }}
 {{- end }}
 {{- with $inCluster }}

@@ -50,6 +50,13 @@ data:
   {{- $_ := set $gateway "pods" (print .Release.Namespace "/" (include "raftgate.serving" .)) }}
   {{- $_ := set $spec "gateway" $gateway }}
   {{- end }}
+  {{- if .Values.ingress.enabled }}
+  {{- $own := dict "class" (.Values.ingress.className | default $name) "service" (print .Release.Namespace "/" $name "-ingress") "httpPort" 8080 "httpsPort" 8443 }}
+  {{- with .Values.ingress.defaultCertificate }}
+  {{- $_ := set $own "defaultCertificate" . }}
+  {{- end }}
+  {{- $_ := set $spec "ingress" (merge $own (omit .Values.ingress "enabled" "className" "service" "defaultCertificate")) }}
+  {{- end }}
   discovery.yaml: |
     {{- toYaml $spec | nindent 4 }}
   {{- end }}
@@ -67,7 +74,7 @@ spec:
   - {name: admin, port: 9081}
 {{- if not .Values.proxies.enabled }}
 ---
-{{ include "raftgate.service" . }}
+{{ include "raftgate.service" (dict "top" . "name" $name "values" .Values.service "ports" (list "http" "https")) }}
 {{- end }}
 ---
 apiVersion: policy/v1
