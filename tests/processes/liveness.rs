@@ -94,16 +94,17 @@ async fn a_paused_follower_is_listed_as_not_live_after_a_second() {
     let (status, body) = response.unwrap();
     assert_eq!(status, StatusCode::CREATED, "{body}");
     assert_eq!(body["live"], false, "{body}");
-    // The timeout is measured from the follower's last response, which may be one poll interval
-    // (100 ms) before the pause.
-    assert!(
-        took >= Duration::from_millis(900) && took < Duration::from_secs(3),
-        "it took {took:?}"
-    );
+    assert!(took < Duration::from_secs(3), "it took {took:?}");
     for member in body["members"].as_array().unwrap() {
         let is_paused = member["id"] == cluster.nodes[paused].id;
         assert_eq!(member["live"], !is_paused, "{body}");
-        assert_eq!(member["reason"].is_string(), is_paused, "{body}");
+        // The second counts from the follower's last response, which only the leader has seen.
+        let silence = member["reason"].as_str().map(|reason| {
+            let seconds = reason.strip_prefix("no response for ").expect(reason);
+            seconds.trim_end_matches(" s").parse::<u64>().unwrap()
+        });
+        assert_eq!(silence.is_some(), is_paused, "{body}");
+        assert_ne!(silence, Some(0), "{body}");
     }
     // The resumed follower catches up, and the next write is live everywhere.
     cluster
