@@ -1,4 +1,5 @@
 # From the top of the repository: docker build -f cluster/Dockerfile -t raftgate .
+# The build image needs Rust and g++.
 ARG BUILD_IMAGE=rust:1.95-bookworm
 ARG BASE_IMAGE=debian:bookworm-slim
 

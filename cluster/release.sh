@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the archive, the Debian package and their checksums, and prints the directory that holds them. Needs dpkg-dev.
+# Builds the archive, the Debian package and their checksums, and prints the directory that holds them. Needs dpkg-dev and g++.
 # Usage: cluster/release.sh [OUTPUT_DIRECTORY]
 # PROGRAM names a build to pack in place of a new one. If TAG is set, it must be "v" followed by the version.
 set -euo pipefail

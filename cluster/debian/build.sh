@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the Debian package, and prints its path. Needs dpkg-dev. PROGRAM names a build to pack in place of a new one.
+# Builds the Debian package, and prints its path. Needs dpkg-dev and g++. PROGRAM names a build to pack in place of a new one.
 # Usage: cluster/debian/build.sh [OUTPUT_DIRECTORY]
 set -euo pipefail
 umask 022

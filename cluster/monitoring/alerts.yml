@@ -81,6 +81,13 @@ groups:
         annotations:
           summary: "The breaker of service {{ $labels.service }} is open"
           remedy: docs/services.md#limits
+      - alert: RaftgateScriptFailing
+        expr: sum by (job, policy) (rate(raftgate_script_failures_total[1m])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The script of policy {{ $labels.policy }} fails"
+          remedy: docs/scripts.md#failures-and-limits
       - alert: RaftgateListenerFailed
         expr: raftgate_listener_failed > 0
         for: 1m

@@ -515,7 +515,9 @@ fn start_controllers(
     let acme = acme::start(node.clone(), Arc::clone(live), metrics.clone(), acme);
     let session_key = ControllerThread::start(node.clone(), || SessionKey);
     let slow_start = raftgate_controllers::slow_start::start(node.clone(), Arc::clone(live));
+    let login_key = raftgate_controllers::login_key::start(node.clone(), Arc::clone(live));
     Ok(vec![
+        login_key.map_err(system("the login key thread"))?,
         slow_start.map_err(system("the slow start thread"))?,
         acme.map_err(system("the ACME thread"))?,
         session_key.map_err(system("the session key thread"))?,

@@ -43,5 +43,6 @@ fn sweep(state: &State, table: &Snapshot, metrics: &Metrics) {
         |name: &str| generated.contains(name) || Kind::routes().any(|kind| exists(kind, name));
     metrics.free_routes(Instant::now(), is_route);
     metrics.free_streams(|name| exists(Kind::TCP_ROUTE, name) || exists(Kind::TLS_ROUTE, name));
+    metrics.free_scripts(|name| exists(Kind::Policy, name));
     metrics.free_consumers(|name| exists(Kind::Consumer, name));
 }

@@ -6,7 +6,7 @@ use raftgate_testing::in_repository;
 use toml::{Table, Value};
 
 /// Each crate, with the crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 14] = [
+const LAYERS: [(&str, &[&str]); 15] = [
     ("features", &[]),
     ("testing", &[]),
     ("model", &[]),
@@ -14,7 +14,8 @@ const LAYERS: [(&str, &[&str]); 14] = [
     ("api", &["model"]),
     ("table", &["model", "base"]),
     ("upstream", &["model", "base", "table"]),
-    ("proxy", &["model", "base", "table", "upstream"]),
+    ("script", &["model"]),
+    ("proxy", &["model", "base", "table", "upstream", "script"]),
     ("raft", &["model", "base"]),
     (
         "controllers",
@@ -22,7 +23,9 @@ const LAYERS: [(&str, &[&str]); 14] = [
     ),
     (
         "admin",
-        &["model", "base", "api", "table", "upstream", "raft"],
+        &[
+            "model", "base", "api", "table", "upstream", "raft", "script",
+        ],
     ),
     ("ingress", &["model"]),
     (
@@ -38,14 +41,14 @@ const LAYERS: [(&str, &[&str]); 14] = [
             "controllers",
         ],
     ),
-    ("ctl", &["model", "base", "api", "ingress"]),
+    ("ctl", &["model", "base", "api", "ingress", "script"]),
 ];
 
 /// The crates that are not part of the program.
 const FOR_TESTS: [&str; 2] = ["features", "testing"];
 
 /// Libraries, each with the only crates that may use it outside tests.
-const OWNED: [(&str, &[&str]); 20] = [
+const OWNED: [(&str, &[&str]); 21] = [
     ("kube", &["kubernetes"]),
     ("openraft", &["raft"]),
     ("sled", &["raft"]),
@@ -53,7 +56,8 @@ const OWNED: [(&str, &[&str]); 20] = [
     ("axum", &["admin"]),
     ("arc-swap", &["table"]),
     ("imbl", &["model", "table"]),
-    ("aws-lc-rs", &["base", "table"]),
+    ("aws-lc-rs", &["base", "table", "script"]),
+    ("mlua", &["script"]),
     ("jsonwebtoken", &["table"]),
     ("bcrypt", &["table", "admin"]),
     ("hickory-resolver", &["upstream"]),

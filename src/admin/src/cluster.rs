@@ -115,6 +115,14 @@ pub trait Cluster: Send + Sync + 'static {
     fn silence_of(&self, _id: NodeId) -> Option<Duration> {
         None
     }
+    /// Waits until every responsive member serves `version` of the status documents.
+    fn wait_status_served(
+        &self,
+        _version: u64,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Vec<MemberLive>> {
+        Box::pin(async { Vec::new() })
+    }
     /// Returns true if this node joins and leaves by itself.
     fn is_ephemeral(&self) -> bool {
         false
@@ -126,6 +134,14 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 impl Cluster for Node {
+    fn wait_status_served(
+        &self,
+        version: u64,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Vec<MemberLive>> {
+        Box::pin(Node::wait_status_served(self, version, deadline))
+    }
+
     fn propose(
         &self,
         command: Command,

@@ -11,21 +11,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
-use http::header::{ACCEPT, HOST, LOCATION};
-use http::{Request, Response, Uri};
-use http_body_util::Full;
+use http::header::LOCATION;
+use http::{Request, StatusCode, Uri};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::model::spec::{KeySource, RegistryServers, ServerAddress, ServiceTls};
-use crate::model::{Name, Revision};
+use crate::model::spec::KeySource;
 use crate::observe::Metrics;
-use crate::policy::{IssuerKeys, KeySet};
-use crate::table::{Live, ServiceId};
-use crate::upstream::{Connector, HttpClient};
+use crate::policy::{IssuerKeys, KeySet, Provider};
+use crate::table::Live;
+use crate::upstream::IssuerClient;
 
 /// The interval between fetches, before up to 10% of jitter is added.
 const INTERVAL: Duration = Duration::from_secs(300);
@@ -33,9 +30,6 @@ const INTERVAL: Duration = Duration::from_secs(300);
 const RETRY: Duration = Duration::from_secs(10);
 /// The interval at which the table is checked for new issuers.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout for one HTTP request.
-const TIMEOUT: Duration = Duration::from_secs(5);
-const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 const REDIRECTS_MAX: usize = 3;
 
 /// The background task that fetches the keys of token issuers.
@@ -56,7 +50,12 @@ struct Stored {
     /// The time of the fetch, in seconds since the Unix epoch.
     fetched_at: u64,
     jwks: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provider: Option<Provider>,
 }
+
+/// An issuer's JWKS and endpoints.
+type Fetched = Result<(Value, Option<Provider>), String>;
 
 type File = BTreeMap<String, Stored>;
 
@@ -120,18 +119,25 @@ impl Issuers {
         };
         let fetched_at = UNIX_EPOCH + Duration::from_secs(known.fetched_at);
         if let Ok(set) = KeySet::parse(known.jwks.to_string().as_bytes(), fetched_at) {
-            self.keys.set(source.clone(), set);
+            self.keys
+                .set(source.clone(), set.with_provider(known.provider.clone()));
         }
     }
 
     /// Stores the result of a fetch. Returns false if the fetch failed or the keys are invalid.
-    fn take(&self, source: &KeySource, fetched: Result<Value, String>, stored: &mut File) -> bool {
+    fn take(&self, source: &KeySource, fetched: Fetched, stored: &mut File) -> bool {
         let url = source.url().unwrap_or_default();
         let now = SystemTime::now();
-        let parsed =
-            fetched.and_then(|jwks| Ok((KeySet::parse(jwks.to_string().as_bytes(), now)?, jwks)));
+        let parsed = fetched.and_then(|(jwks, provider)| {
+            Ok((
+                KeySet::parse(jwks.to_string().as_bytes(), now)?,
+                jwks,
+                provider,
+            ))
+        });
         match parsed {
-            Ok((set, jwks)) => {
+            Ok((set, jwks, provider)) => {
+                let set = set.with_provider(provider.clone());
                 let fetched_at = now
                     .duration_since(UNIX_EPOCH)
                     .map_or(0, |since| since.as_secs());
@@ -140,7 +146,14 @@ impl Issuers {
                     .issuer_keys_last_success
                     .with_label_values(&[url.as_str()]);
                 gauge.set(i64::try_from(fetched_at).unwrap_or(i64::MAX));
-                stored.insert(stored_name(source), Stored { fetched_at, jwks });
+                stored.insert(
+                    stored_name(source),
+                    Stored {
+                        fetched_at,
+                        jwks,
+                        provider,
+                    },
+                );
                 self.keys.set(source.clone(), set);
                 true
             }
@@ -177,25 +190,21 @@ fn write(file: &Path, stored: &File) {
     }
 }
 
-async fn fetch(source: KeySource, live: Arc<Live>) -> (KeySource, Result<Value, String>) {
+async fn fetch(source: KeySource, live: Arc<Live>) -> (KeySource, Fetched) {
     let fetched = fetch_keys(&source, &live).await;
     (source, fetched)
 }
 
-async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Result<Value, String> {
+async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Fetched {
     let url = source.url().ok_or("inline keys are not fetched")?;
-    let (location, tls) = match source {
-        KeySource::WithTls(location, tls) => (&**location, Arc::clone(&tls.settings)),
-        _ => (source, Arc::default()),
+    let location = match source {
+        KeySource::WithTls(location, _) => location,
+        _ => source,
     };
-    let client = Client {
-        live,
-        tls,
-        first: parse_url(&url)?,
-    };
-    let document = client.get(&url).await?;
+    let client = IssuerClient { live, source };
+    let document = get(client, &url).await?;
     let KeySource::Issuer(issuer) = location else {
-        return Ok(document);
+        return Ok((document, None));
     };
     // Without this check, one issuer could impersonate another (OpenID Connect Discovery 4.3).
     if document.get("issuer").and_then(Value::as_str) != Some(issuer) {
@@ -208,99 +217,48 @@ async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Result<Value, Strin
         .get("jwks_uri")
         .and_then(Value::as_str)
         .ok_or_else(|| format!("{url} has no jwks_uri"))?;
-    client.get(keys).await
+    Ok((
+        get(client, keys).await?,
+        Provider::deserialize(&document).ok(),
+    ))
 }
 
-/// An HTTP client for the documents of one issuer.
-struct Client<'a> {
-    live: &'a Arc<Live>,
-    tls: Arc<ServiceTls>,
-    /// The configured URL. `tls.hostname` applies only to this URL's host.
-    first: Uri,
-}
-
-impl Client<'_> {
-    /// Fetches a JSON document, following redirects.
-    async fn get(&self, url: &str) -> Result<Value, String> {
-        let mut uri = parse_url(url)?;
-        for _ in 0..=REDIRECTS_MAX {
-            let response = self.send(&uri).await?;
-            if !response.status().is_redirection() {
-                return serde_json::from_slice(response.body())
-                    .map_err(|error| format!("{url} did not return valid JSON: {error}"));
-            }
-            // The location is not logged, because its query may contain a signature.
-            let location = response
-                .headers()
-                .get(LOCATION)
-                .and_then(|value| value.to_str().ok());
-            let next = location.and_then(|location| resolve(&uri, location));
-            uri = next.ok_or_else(|| {
-                format!(
-                    "{url} responded with {} and no valid Location",
-                    response.status()
-                )
-            })?;
-            if uri.scheme_str() != Some("https") {
-                return Err(format!(
-                    "{url} redirects to a URL that is not https; set `jwksUrl` to the direct \
-                     URL of the keys"
-                ));
-            }
+/// Fetches a JSON document, following redirects.
+async fn get(client: IssuerClient<'_>, url: &str) -> Result<Value, String> {
+    let mut uri = parse_url(url)?;
+    for _ in 0..=REDIRECTS_MAX {
+        let is_accepted = |status: StatusCode| status == StatusCode::OK || status.is_redirection();
+        let response = client
+            .send(&uri, Request::default(), is_accepted)
+            .await
+            .map_err(|error| error.message)?;
+        if !response.status().is_redirection() {
+            return serde_json::from_slice(response.body())
+                .map_err(|error| format!("{url} did not return valid JSON: {error}"));
         }
-        Err(format!(
-            "{url} redirects more than {REDIRECTS_MAX} times; set `jwksUrl` to the direct URL \
-             of the keys"
-        ))
-    }
-
-    async fn send(&self, uri: &Uri) -> Result<Response<Bytes>, String> {
-        let host = uri.host().unwrap_or_default();
-        let address =
-            ServerAddress::of_url(uri).ok_or_else(|| format!("{uri} is not an HTTP URL"))?;
-        if !address.is_private() {
+        // The location is not logged, because its query may contain a signature.
+        let location = response
+            .headers()
+            .get(LOCATION)
+            .and_then(|value| value.to_str().ok());
+        let next = location.and_then(|location| resolve(&uri, location));
+        uri = next.ok_or_else(|| {
+            format!(
+                "{url} responded with {} and no valid Location",
+                response.status()
+            )
+        })?;
+        if uri.scheme_str() != Some("https") {
             return Err(format!(
-                "{address} is not https, so its keys could be forged"
+                "{url} redirects to a URL that is not https; set `jwksUrl` to the direct \
+                     URL of the keys"
             ));
         }
-        let mut request = Request::get(uri.path_and_query().map_or("/", |target| target.as_str()));
-        // An issuer may derive its name from `Host`, so send the port only if the URL has one.
-        if uri.port().is_some() {
-            request = request.header(HOST, address.authority());
-        }
-        let request = request
-            .header(ACCEPT, "application/json")
-            .body(Full::<Bytes>::default());
-        let request = request.map_err(|error| format!("{address}: {error}"))?;
-        let is_first_host = self
-            .first
-            .host()
-            .is_some_and(|first| first.eq_ignore_ascii_case(host));
-        let hostname = self.tls.hostname.clone().filter(|_| is_first_host);
-        let servers = RegistryServers {
-            addresses: vec![address],
-            tls: Arc::new(ServiceTls {
-                hostname,
-                ..(*self.tls).clone()
-            }),
-        };
-        let name = Name::new("issuer").map_err(|error| error.to_string())?;
-        let connector = Connector::new(
-            servers,
-            ServiceId {
-                name,
-                created_revision: Revision::ZERO,
-            },
-            Arc::clone(self.live),
-        );
-        let mut client = HttpClient::new(&connector)
-            .reading(RESPONSE_BYTES_MAX)
-            .accepting(|status| status == http::StatusCode::OK || status.is_redirection());
-        client
-            .send(request, TIMEOUT)
-            .await
-            .map_err(|error| error.message)
     }
+    Err(format!(
+        "{url} redirects more than {REDIRECTS_MAX} times; set `jwksUrl` to the direct URL \
+             of the keys"
+    ))
 }
 
 fn parse_url(url: &str) -> Result<Uri, String> {

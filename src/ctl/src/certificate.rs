@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::apply::print_written;
-use super::arguments::{AutoArguments, CertificateCommand};
+use super::arguments::{AutoArguments, CertificateCommand, MiddlewareCommand};
 use super::client::Client;
 use super::node_warning::in_flags;
 use super::print::{out, warning};
@@ -50,6 +50,12 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
         }
         CertificateCommand::RenewFiles(arguments) => super::certs::renew(arguments),
         CertificateCommand::CheckIngresses(arguments) => super::ingress::check(arguments).map(drop),
+        CertificateCommand::Middleware(command) => match command {
+            MiddlewareCommand::Logout(arguments) => {
+                super::invalidations::log_out(client, arguments).await
+            }
+            MiddlewareCommand::Script(command) => super::script::run(command),
+        },
         CertificateCommand::KeepSecrets(arguments) => super::chart_secrets::keep(arguments).await,
         CertificateCommand::Set {
             name,

@@ -34,6 +34,7 @@ mod formats;
 mod history;
 mod ingress;
 mod init;
+mod invalidations;
 mod kubernetes;
 mod node_warning;
 mod overview;
@@ -45,6 +46,7 @@ mod reading;
 mod registries;
 mod rollback;
 mod route;
+mod script;
 mod secret_sources;
 mod secrets;
 mod show;
@@ -173,7 +175,7 @@ fn chain(error: &anyhow::Error) -> String {
 }
 
 async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
-    // This command needs no connection, so an unusable RAFTGATE_CERT must not stop it.
+    // These commands need no connection, so an unusable RAFTGATE_CERT must not stop them.
     if let ClientCommand::Certificate(arguments::CertificateCommand::RenewFiles(renew)) = &command {
         return certs::renew(renew).map(|()| ExitCode::SUCCESS);
     }
@@ -181,6 +183,12 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         &command
     {
         return ingress::check(check);
+    }
+    if let ClientCommand::Certificate(arguments::CertificateCommand::Middleware(
+        arguments::MiddlewareCommand::Script(command),
+    )) = &command
+    {
+        return script::run(command).map(|()| ExitCode::SUCCESS);
     }
     let client = Client::new(connection)?;
     let result = match command {

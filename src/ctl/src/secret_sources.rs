@@ -17,6 +17,8 @@ use crate::model::secret_text::HIDDEN;
 
 const FROM_ENV: &str = "fromEnv";
 const FROM_FILE: &str = "fromFile";
+/// The only field that can name a file although it is not a secret.
+const SCRIPT_SOURCE: &str = "/script/source";
 
 /// The maximum size of a secret's file. It stops the reading of a wrong file or a device; the
 /// fields have lower limits.
@@ -42,9 +44,9 @@ enum Problem {
     Unset(String),
     #[error("cannot read {}: {source}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{0} is larger than {FILE_BYTES_MAX} bytes; name a file that contains only the secret")]
+    #[error("{0} is larger than {FILE_BYTES_MAX} bytes; name a file that contains only this value")]
     TooLarge(String),
-    #[error("{0} is empty; put the secret in it")]
+    #[error("{0} is empty; put the value in it")]
     Empty(String),
     #[error("{0} is not UTF-8 text; save it as UTF-8, or convert a binary key to PEM")]
     NotText(String),
@@ -52,7 +54,8 @@ enum Problem {
 
 /// Resolves the references in all secret fields of `spec`. A relative path starts at `directory`.
 pub(super) fn resolve(kind: Kind, spec: &mut Value, directory: &Path) -> Result<(), SourceError> {
-    for walk::FoundSecret { pointer, .. } in walk::secrets(kind, spec) {
+    let secrets = walk::secrets(kind, spec).into_iter().map(|it| it.pointer);
+    for pointer in secrets.chain((kind == Kind::Policy).then(|| SCRIPT_SOURCE.to_owned())) {
         let Some(field) = spec.pointer_mut(&pointer) else {
             continue;
         };

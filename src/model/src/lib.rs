@@ -24,6 +24,7 @@ mod idempotency;
 mod ids;
 pub mod kinds;
 pub mod limits;
+pub mod login;
 pub mod managed;
 mod method;
 mod outcome;

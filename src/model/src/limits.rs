@@ -33,11 +33,19 @@ use std::time::Duration;
 /// | 22 | `Listener`, `TCPRoute` and `TLSRoute`; a service's `protocol: tcp` and `proxyProtocol`; more than 32 `listeners` in a route |
 /// | 23 | a `Discovery` of type Kubernetes; `managedBy`; `offeredTo`; a service's `tls.subjectAltNames` |
 /// | 24 | a `Discovery` with `ingress`; `managedBy` in policies and consumers; `style` and `signInUrl` in `externalAuth` |
+/// | 25 | `authentication.oidc` |
+/// | 26 | a policy's `script` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    25
+    27
 } else {
-    24
+    26
 };
+
+/// The feature level required for a policy's `script`.
+pub const SCRIPT_LEVEL: u32 = 26;
+
+/// The feature level required for logins with OpenID Connect.
+pub const LOGIN_LEVEL: u32 = 25;
 
 /// The feature level required for Ingresses, and for the resources that they become.
 pub const INGRESS_LEVEL: u32 = 24;

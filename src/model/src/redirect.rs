@@ -52,6 +52,35 @@ impl ClientOrigin {
                 .or(port),
         }
     }
+
+    /// Returns the host, without a port.
+    #[doc(hidden)]
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// Returns the origin as browsers write it, such as `https://example.com:8443`.
+    #[doc(hidden)]
+    pub fn text(&self) -> String {
+        let (scheme, default) = if self.is_https {
+            ("https", 443)
+        } else {
+            ("http", 80)
+        };
+        match self.port.filter(|port| *port != default) {
+            Some(port) => format!("{scheme}://{}:{port}", self.host),
+            None => format!("{scheme}://{}", self.host),
+        }
+    }
+
+    /// Returns true if browsers accept `Secure` cookies from this origin.
+    #[doc(hidden)]
+    pub fn is_trustworthy(&self) -> bool {
+        let address = self.host.trim_matches(['[', ']']).parse();
+        self.is_https
+            || self.host.rsplit('.').next() == Some("localhost")
+            || address.is_ok_and(|it: std::net::IpAddr| it.is_loopback())
+    }
 }
 
 /// A listener's redirect of all requests to HTTPS.

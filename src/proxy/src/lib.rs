@@ -39,6 +39,7 @@ mod tests;
 use raftgate_base::secrets;
 use raftgate_base::{backoff, config, descriptors, limits, observe};
 use raftgate_model as model;
+use raftgate_script as script;
 use raftgate_table::{policy, table};
 use raftgate_upstream::{upstream, wire};
 

@@ -6,6 +6,6 @@ pub mod upstream;
 pub mod wire;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{backoff, config, descriptors, observe, pb};
+use raftgate_base::{backoff, config, descriptors, observe, pb, secrets};
 use raftgate_model as model;
-use raftgate_table::table;
+use raftgate_table::{policy, table};

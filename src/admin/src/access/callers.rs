@@ -20,7 +20,7 @@ use super::{Principal, Proof};
 use crate::config::{AdminConfig, AdminToken};
 use crate::model::access::{Account, AccountDocument, Role, sha256, token_id};
 use crate::model::secret_text::{PLACEHOLDER_ERROR, is_placeholder};
-use crate::model::spec::KeySource;
+use crate::model::spec::{JwtMethod, KeySource};
 use crate::model::{Digest, Name, Timestamp};
 use crate::protocol::problem::Problem;
 use crate::tls::CallerName;
@@ -143,6 +143,11 @@ impl Callers {
     /// Returns the source of the OpenID provider's keys, which the node has to fetch.
     pub fn oidc_keys(&self) -> Option<&KeySource> {
         self.provider.as_ref().map(Provider::keys)
+    }
+
+    /// Returns the checks of the OpenID provider's tokens.
+    pub(crate) fn oidc_tokens(&self) -> Option<&Arc<JwtMethod>> {
+        self.provider.as_ref().map(Provider::tokens)
     }
 
     pub(crate) fn certificates_need_account(&self) -> bool {

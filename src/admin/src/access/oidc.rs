@@ -81,6 +81,11 @@ impl Provider {
         &self.method.keys
     }
 
+    /// Returns the checks of the provider's tokens.
+    pub(super) fn tokens(&self) -> &Arc<JwtMethod> {
+        &self.method
+    }
+
     /// Verifies a token and returns its identity.
     pub(super) async fn verify(&self, token: &str, checks: &Checks) -> Result<Identity, Problem> {
         let verified = checks.verify_token(token, &self.method).await;

@@ -5,6 +5,7 @@
 
 mod access;
 mod certificates;
+mod invalidations;
 mod overview;
 mod parameters;
 mod table;

@@ -4,7 +4,8 @@ use http::Method;
 
 use super::parameters::*;
 use super::{
-    Entry, Group, JSON, access, certificates, openapi_document, overview, schema_document,
+    Entry, Group, JSON, access, certificates, invalidations, openapi_document, overview,
+    schema_document,
 };
 use crate::api::openapi::{Body, Right};
 use crate::api::{self, WriteResult};
@@ -26,6 +27,7 @@ pub(super) fn entries() -> Vec<Entry> {
         history,
         of_endpoints,
         certificates::entries,
+        invalidations::entries,
         overview::entries,
         access::entries,
         cluster,

@@ -3,6 +3,8 @@
 //! The files contain no data, so they need no authentication. The page uses only the admin API, with
 //! relative URLs, so it also works under a path prefix.
 
+mod login;
+
 use std::sync::{Arc, LazyLock};
 
 use axum::Router;
@@ -28,13 +30,15 @@ pub(super) fn routes(is_enabled: bool) -> Router<Arc<Shared>> {
         let detail = "the console is switched off on this node by `admin.console`";
         return Router::new().route("/", get(async move || Problem::not_found(detail)));
     }
-    FILES.iter().fold(Router::new(), |router, &(name, bytes)| {
-        let path = match name {
-            "index.html" => "/".to_owned(),
-            _ => format!("/console/{name}"),
-        };
-        router.route(&path, get(async move |headers| file(name, bytes, &headers)))
-    })
+    FILES
+        .iter()
+        .fold(login::routes(), |router, &(name, bytes)| {
+            let path = match name {
+                "index.html" => "/".to_owned(),
+                _ => format!("/console/{name}"),
+            };
+            router.route(&path, get(async move |headers| file(name, bytes, &headers)))
+        })
 }
 
 fn file(name: &str, bytes: &'static [u8], request: &HeaderMap) -> Response {

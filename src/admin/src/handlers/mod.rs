@@ -10,6 +10,7 @@ pub(super) mod config_upload;
 pub(super) mod endpoints;
 pub(super) mod explain;
 pub(super) mod health;
+pub(super) mod invalidations;
 pub(super) mod members;
 pub(super) mod metrics;
 pub(super) mod misdirected;

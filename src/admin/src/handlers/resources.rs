@@ -21,6 +21,7 @@ use crate::protocol::headers::{
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{resource_text, text_at};
 use crate::protocol::yaml::{resource_yaml, spec_as_json};
+use crate::write::admission::scripts::may_have_script;
 use crate::write::admission::sealing::{Sealer, SecretUse};
 use crate::write::content::{Draft, check_limits};
 use crate::write::warnings::write_warnings::check_against_table;
@@ -89,8 +90,8 @@ pub(crate) async fn put(
         bytes,
         share: _share,
     } = received;
-    // Password hashing is slow regardless of the size of the body.
-    let cost = if secrets == SecretUse::Hashes {
+    // Password hashing and scripts are slow regardless of the size of the body.
+    let cost = if secrets == SecretUse::Hashes || may_have_script(&bytes) {
         usize::MAX
     } else {
         bytes.len()

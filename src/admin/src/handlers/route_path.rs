@@ -135,13 +135,15 @@ impl View<'_> {
         api::PathPolicy {
             name: if is_known { name } else { HIDDEN }.to_owned(),
             from: from.to_owned(),
-            sections: policy.map(|it| sections(&it.spec)).unwrap_or_default(),
+            sections: policy
+                .map(|it| sections(&it.spec, self.table.has_script(&it.name)))
+                .unwrap_or_default(),
             state: state.to_owned(),
         }
     }
 }
 
-fn sections(spec: &PolicySpec) -> Vec<String> {
+fn sections(spec: &PolicySpec, has_script: bool) -> Vec<String> {
     let PolicySpec {
         enabled: _,
         listeners: _,
@@ -163,6 +165,7 @@ fn sections(spec: &PolicySpec) -> Vec<String> {
         ("authentication", authentication.is_some()),
         ("externalAuth", external_auth.is_some()),
         ("access", access.is_some()),
+        ("script", has_script),
         ("cors", cors.is_some()),
         ("securityHeaders", security_headers.is_some()),
         ("compression", compression.is_some()),

@@ -20,6 +20,7 @@ use crate::protocol::call::Call;
 use crate::protocol::document::read_json;
 use crate::protocol::headers::no_conditions;
 use crate::protocol::problem::Problem;
+use crate::write::admission::scripts::may_have_script;
 use crate::write::admission::sealing::{Sealer, SecretUse, secret_use};
 use crate::write::content::{Content, Draft, Fields, at, check_limits, type_of};
 use crate::write::warnings::write_warnings::check_against_table;
@@ -40,7 +41,12 @@ pub(crate) async fn post(
         share: _share,
     } = received;
     let scope = call.principal.scope.clone();
-    let (preconditions, content) = match offload(bytes.len(), move || parse(&bytes, scope)).await? {
+    let cost = if may_have_script(&bytes) {
+        usize::MAX
+    } else {
+        bytes.len()
+    };
+    let (preconditions, content) = match offload(cost, move || parse(&bytes, scope)).await? {
         Parsed::Whole(parts) => *parts,
         Parsed::Unsealed { body, secrets } => {
             let sealer = Sealer::of_call(&shared, &call, secrets).await?;

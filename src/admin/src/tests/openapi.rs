@@ -56,6 +56,14 @@ async fn every_described_response_of_every_call_occurs() {
             "PUT /v1/certificates/b",
             json!({"acme": {"issuer": "a", "hosts": ["b.example"]}}),
         ),
+        (
+            "PUT /v1/policies/b",
+            json!({"authentication": {"oidc": {"issuer": "https://a.example", "clientId": "a"}}}),
+        ),
+        (
+            "POST /v1/logouts?wait=live",
+            json!({"policy": "b", "subject": "ada"}),
+        ),
         ("POST /v1/renewals", json!({"name": "b"})),
         ("POST /v1/acme-accounts", json!({"issuer": "a"})),
         ("POST /v1/explain", json!({"url": "http://a.example/"})),

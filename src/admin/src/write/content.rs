@@ -85,6 +85,13 @@ impl Draft {
         if !self.allows(|scope| scope.check_key(&key)) {
             return;
         }
+        // A team's script must not even be compiled unless its scope allows scripts.
+        if key.kind == Kind::Policy
+            && spec["script"].is_object()
+            && !self.allows(|scope| scope.check_document(&key, br#"{"script":{}}"#))
+        {
+            return;
+        }
         match document(&self.sealer, &key, spec, pointer) {
             Err(errors) if self.naming => {
                 self.errors.extend(

@@ -94,6 +94,14 @@ pub(super) struct OidcFile {
     pub(super) subject_claim: Option<String>,
     pub(super) groups_claim: Option<String>,
     pub(super) ca: Option<PathBuf>,
+    pub(super) console: Option<ConsoleLoginFile>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ConsoleLoginFile {
+    pub(super) client_secret_file: Option<PathBuf>,
+    pub(super) scopes: Option<Vec<String>>,
 }
 
 #[derive(Debug, Deserialize)]

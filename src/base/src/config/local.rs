@@ -19,6 +19,27 @@ pub struct LocalConfig {
     pub checks_slashes: BTreeSet<String>,
     /// The API servers of Kubernetes, by name.
     pub kubernetes: BTreeMap<String, KubernetesConnection>,
+    /// The section `admin.oidc.console`.
+    pub console_login: Option<ConsoleLogin>,
+}
+
+/// The settings with which the console sends its users to the provider of `admin.oidc`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConsoleLogin {
+    /// A file with the client's secret, which is read at each login. A public client has none.
+    pub client_secret_file: Option<PathBuf>,
+    /// The scopes to request in addition to `openid`.
+    pub scopes: Vec<String>,
+}
+
+impl ConsoleLogin {
+    pub(super) fn of(file: super::file::ConsoleLoginFile) -> ConsoleLogin {
+        let default_scopes = || vec!["email".to_owned(), "profile".to_owned()];
+        ConsoleLogin {
+            client_secret_file: file.client_secret_file,
+            scopes: file.scopes.unwrap_or_else(default_scopes),
+        }
+    }
 }
 
 /// Returns for each listener whether it lacks `escaped_slashes`.
@@ -34,10 +55,13 @@ pub(super) fn resolve(
     file: FilesFile,
     default_slashes: &[bool],
     (node, acme): (&NodeConfig, &AcmeConfig),
-    kubernetes: BTreeMap<String, KubernetesConnection>,
+    (kubernetes, console_login): (BTreeMap<String, KubernetesConnection>, Option<ConsoleLogin>),
     own_file: Option<&Path>,
 ) -> Checked<LocalConfig> {
     let mut roots = BTreeMap::new();
+    let client_secret = console_login
+        .as_ref()
+        .and_then(|it| it.client_secret_file.as_deref());
     for (name, path) in file.roots {
         let fail = |problem: String| ConfigError::key(format!("files.roots.{name}"), problem);
         let root = real(&path);
@@ -47,7 +71,8 @@ pub(super) fn resolve(
                 .unwrap_or(Path::new("/var/run/secrets/kubernetes.io"))
         });
         let mut private = private_paths(node, acme, own_file)
-            .chain(credentials.map(|it| ("the credentials in `kubernetes`", it)));
+            .chain(credentials.map(|it| ("the credentials in `kubernetes`", it)))
+            .chain(client_secret.map(|it| ("`admin.oidc.console.client_secret_file`", it)));
         if let Some((description, _)) =
             private.find(|(_, path)| real(path).starts_with(&root) || root.starts_with(real(path)))
         {
@@ -81,6 +106,7 @@ pub(super) fn resolve(
             .into_iter()
             .map(socket)
             .collect::<Checked<_>>()?,
+        console_login,
         checks_slashes: listeners.map(|(_, it)| it.name.clone()).collect(),
     })
 }

@@ -44,7 +44,7 @@ pub use addresses::disagreement;
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
 pub use kubernetes::KubernetesConnection;
 pub use listener_resources::ListenerResources;
-pub use local::LocalConfig;
+pub use local::{ConsoleLogin, LocalConfig};
 pub use source::{Overrides, gives_key};
 
 pub use crate::model::path::EscapedSlashes;

@@ -438,12 +438,13 @@ fn resolve(root: Table, own_file: Option<&Path>) -> Result<Configuration, Config
     let listeners = file.listener.iter_mut().enumerate();
     let roles = listeners.map(|(index, it)| listener_roles::resolve(index, it));
     let roles = roles.collect::<Result<Vec<_>, _>>()?;
+    let console_login = file.admin.oidc.as_mut().and_then(|it| it.console.take());
     let node = validate::resolve(file, &roles)?;
     let local = local::resolve(
         files,
         &default_slashes,
         (&node, &acme),
-        kubernetes,
+        (kubernetes, console_login.map(local::ConsoleLogin::of)),
         own_file,
     )?;
     Ok(Configuration {

@@ -9,7 +9,15 @@ use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// The crates whose root is the module of the same name.
-const SINGLE_MODULES: [&str; 6] = ["admin", "ctl", "ingress", "kubernetes", "model", "proxy"];
+const SINGLE_MODULES: [&str; 7] = [
+    "admin",
+    "ctl",
+    "ingress",
+    "kubernetes",
+    "model",
+    "proxy",
+    "script",
+];
 
 /// The crates that contain several modules.
 const GROUPS: [&str; 6] = ["api", "base", "controllers", "raft", "table", "upstream"];

@@ -13,6 +13,7 @@ use prometheus::{
 
 use super::counted_routes::CountedRoutes;
 use super::route_series::NamedRoutes;
+use super::script_failures::FailingScripts;
 use super::tail::Tails;
 use super::traffic::Traffic;
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -61,6 +62,7 @@ macro_rules! families {
             pub(super) traffic: Arc<Mutex<Traffic>>,
             /// The clients that follow this node's requests.
             pub tails: Arc<Tails>,
+            pub(super) failing_scripts: Arc<FailingScripts>,
             sampling: Arc<Mutex<()>>,
             $( $(#[doc = $doc])+ pub $field: $type, )+
         }
@@ -71,7 +73,7 @@ macro_rules! families {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
-                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), sampling: Arc::default(), $($field),+ }
+                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), failing_scripts: Arc::default(), sampling: Arc::default(), $($field),+ }
             }
         }
     };
@@ -176,9 +178,11 @@ families! {
     /// Unix time at which the keys of a token issuer were last fetched.
     issuer_keys_last_success: GaugeVec = "raftgate_issuer_keys_last_success_timestamp_seconds" ["issuer"];
     /// Requests rejected by a policy. `section` is addresses, respond, rateLimit, authentication,
-    /// externalAuth, access or missing (the policy does not exist). `consumer` is empty if no
+    /// externalAuth, access, script or missing (the policy does not exist). `consumer` is empty if no
     /// consumer was identified, and `*` after the first 1,000 consumers.
     policy_refusals: CounterVec = "raftgate_policy_refusals_total" ["policy", "section", "consumer"];
+    /// Requests that got 500 because a script failed.
+    script_failures: CounterVec = "raftgate_script_failures_total" ["policy"];
     /// Rate limit keys that this node has seen and whose bucket is not full.
     rate_limit_keys: GaugeVec = "raftgate_rate_limit_keys" ["policy"];
     /// Rate limit keys that have no requests left.

@@ -16,6 +16,7 @@ mod metrics;
 mod request_metrics;
 mod route_series;
 mod scheduling_monitor;
+mod script_failures;
 mod tail;
 mod traces;
 mod traffic;

@@ -246,6 +246,14 @@ impl Metrics {
         });
     }
 
+    /// Frees the series of deleted policies' scripts.
+    #[doc(hidden)]
+    pub fn free_scripts(&self, exists: impl Fn(&str) -> bool) {
+        remove_where(&self.script_failures, "policy", |name| !exists(name));
+        // This drops the old failures.
+        self.failing_scripts();
+    }
+
     /// Frees the series of deleted TCP and TLS routes.
     #[doc(hidden)]
     pub fn free_streams(&self, exists: impl Fn(&str) -> bool) {

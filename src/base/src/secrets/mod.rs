@@ -16,12 +16,14 @@
 //! in wrapped form, because backups would otherwise contain them.
 
 mod cluster_keys;
+mod cookie_key;
 mod file;
 mod key;
 mod keyring;
 mod token;
 
 pub use cluster_keys::{ClusterKey, ClusterKeys, ImportedKey};
+pub use cookie_key::CookieKey;
 pub use file::{KeyFileError, create_key_file};
 pub use keyring::{Keyring, OpenError, SealError, SecretLocation};
 pub use token::new_token;

@@ -30,6 +30,9 @@ pub enum CertificateCommand {
     /// The command `ingress check`, because `Command` is a released type.
     #[command(skip)]
     CheckIngresses(super::IngressArguments),
+    /// Further top-level commands, for the same reason.
+    #[command(skip)]
+    Middleware(super::MiddlewareCommand),
     /// Create or replace a Certificate resource from PEM files
     Set {
         /// The resource's name

@@ -7,6 +7,7 @@ mod client;
 mod entries;
 mod gateway;
 mod ingress;
+mod middleware;
 mod overview;
 mod reach;
 
@@ -36,6 +37,7 @@ pub use self::client::{ClientCommand, Connection};
 pub use self::entries::{ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;
 pub(super) use self::ingress::IngressArguments;
+pub(super) use self::middleware::{LogoutArguments, MiddlewareCommand, ScriptCommand};
 pub(super) use self::overview::{TailArguments, TopArguments};
 pub(super) use self::reach::{HistoryFilter, RollbackOptions};
 use crate::config::Overrides;
@@ -78,6 +80,8 @@ impl Arguments {
     /// definition and propagates the value to the global option.
     pub(super) fn definition() -> clap::Command {
         let command = Arguments::command().subcommand(ingress::command());
+        let about = command.get_about().cloned().unwrap_or_default();
+        let command = MiddlewareCommand::augment_subcommands(command).about(about);
         let options: Vec<Arg> = command.get_arguments().cloned().collect();
         // Local commands accept these as hidden options, but only in order to reject them with a
         // clear error.
@@ -98,7 +102,7 @@ impl Arguments {
                     "kubernetes",
                 )))
                 .args(hidden()),
-            name if ClientCommand::has_subcommand(name) => command,
+            name if connects(name) => command,
             _ => command.args(hidden()),
         })
     }
@@ -117,6 +121,12 @@ impl Arguments {
             Some(("kubernetes", it)) => {
                 CertificateCommand::KeepSecrets(SecretsArguments::from_arg_matches(it)?)
             }
+            _ if matches
+                .subcommand_name()
+                .is_some_and(MiddlewareCommand::has_subcommand) =>
+            {
+                CertificateCommand::Middleware(MiddlewareCommand::from_arg_matches(matches)?)
+            }
             _ => return Arguments::from_arg_matches(matches),
         };
         Ok(Arguments {
@@ -133,9 +143,7 @@ impl Arguments {
             .try_get_matches_from_mut(words)
             .map_err(without_secrets)?;
         let arguments = Arguments::of(&matches).map_err(|error| error.format(&mut command))?;
-        if let Some(name) = matches
-            .subcommand_name()
-            .filter(|name| !ClientCommand::has_subcommand(name))
+        if let Some(name) = matches.subcommand_name().filter(|name| !connects(name))
             && let Some(option) = CONNECTION_OPTIONS
                 .iter()
                 .find(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
@@ -155,6 +163,12 @@ impl Arguments {
         }
         Ok(arguments)
     }
+}
+
+/// Returns true if the top-level command with this name connects to a node.
+fn connects(name: &str) -> bool {
+    ClientCommand::has_subcommand(name)
+        || (MiddlewareCommand::has_subcommand(name) && name != "script")
 }
 
 /// Hides the offending argument in a usage error if it could be a key or token.

@@ -87,7 +87,7 @@ pub struct AccountDocument {
 impl AccountDocument {
     /// Validates a document, and converts its entries to the spelling that is stored.
     pub fn parse(document: &Value) -> Result<AccountDocument, Vec<FieldError>> {
-        let spec = AccountSpec::parse(&without_options(document.clone()))?;
+        let spec = AccountSpec::parse(&respelled(without_options(document.clone())))?;
         let options: AccountOptions = deserialize(document).map_err(|error| vec![error])?;
         let patterns = options.subject_patterns.iter().enumerate();
         let errors = patterns.filter_map(|(index, pattern)| {
@@ -131,6 +131,18 @@ impl AccountDocument {
     pub fn stored(&self) -> Result<Bytes, FieldError> {
         stored_form(&self.to_value())
     }
+}
+
+/// Converts `scripts: true` in a scope to its entry in `use`.
+fn respelled(mut document: Value) -> Value {
+    if let Some(scope) = document.get_mut("scope").and_then(Value::as_object_mut)
+        && scope.get("scripts").is_some_and(Value::is_boolean)
+        && scope.remove("scripts") == Some(Value::Bool(true))
+        && let Value::Array(entries) = scope.entry("use").or_insert(Value::Array(Vec::new()))
+    {
+        entries.push(super::scope::SCRIPTS.into());
+    }
+    document
 }
 
 fn without_options(mut document: Value) -> Value {

@@ -21,6 +21,8 @@ use crate::spec::{Document, FieldError, PathMatchType, hostname_or_wildcard, par
 use crate::{Kind, Name, ResourceKey, check_prefix, hostname};
 
 const ENTRIES_MAX: usize = 64;
+/// The entry of `use` that allows scripts.
+pub(super) const SCRIPTS: &str = "Scripts";
 
 /// The names, hosts and addresses that belong to an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -38,7 +40,8 @@ pub struct Scope {
     pub networks: Vec<String>,
     /// The resources of others to which it may refer, such as `Policy/login`. An entry such as
     /// `Discovery/consul/orders` allows one name in a registry, `Discovery/east/shop/*` a
-    /// Kubernetes namespace, `Files/www/shop` a directory, and `Socket/run/shop.sock` a Unix socket. `Listener/db` allows a `Named` or TCP listener.
+    /// Kubernetes namespace, `Files/www/shop` a directory, and `Socket/run/shop.sock` a Unix socket. `Listener/db` allows a `Named` or TCP listener,
+    /// and `Scripts` policies with a script.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub r#use: Vec<String>,
 }
@@ -210,6 +213,9 @@ impl Scope {
         let text_of = |name| visit.child(name).and_then(Document::as_str);
         match field.and_then(|field| field.reach) {
             None if field.is_some() => Err(unreadable()),
+            Some(_) if field.is_some_and(|it| it.name == "script") => {
+                self.check_entry(SCRIPTS, |it, own| it == own)
+            }
             None | Some(Reach::Harmless | Reach::MatchedHost | Reach::PastGuards) => Ok(()),
             Some(Reach::Endpoint) => match (text_of("root"), socket_path(text)) {
                 (Some(root), _) => self.check_directory(root, text_of("path").unwrap_or_default()),
@@ -392,7 +398,10 @@ fn host_entry(text: &str) -> Result<String, String> {
 }
 
 fn use_entry(text: &str) -> Result<String, String> {
-    let expected = "must be KIND/NAME, such as \"Policy/login\", or Discovery/REGISTRY/NAME, Files/ROOT/PATH or Socket/PATH";
+    let expected = "must be KIND/NAME, such as \"Policy/login\", or Discovery/REGISTRY/NAME, Files/ROOT/PATH, Socket/PATH or Scripts";
+    if text.eq_ignore_ascii_case(SCRIPTS) {
+        return Ok(SCRIPTS.to_owned());
+    }
     match text.split_once('/') {
         Some((kind, path)) if kind.eq_ignore_ascii_case("files") => {
             let path = relative(path)?;

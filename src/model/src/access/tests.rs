@@ -284,7 +284,8 @@ const PLAIN_TEXT: &str = "addresses.allow addresses.deny allow.claims allow.grou
     add.value requestHeaderModifier.remove responseHeaderModifier.remove path.replaceFullPath \
     path.replacePrefixMatch active.path active.service discovery.service discovery.tags \
     discovery.metadata set.template add.template cookie.name cookie.path header.name \
-    loadBalancing.hashOn errorPages.contentType errorPages.body";
+    loadBalancing.hashOn errorPages.contentType errorPages.body oidc.issuer oidc.clientId \
+    oidc.scopes oidc.claimHeaders oidc.groupsClaim oidc.groups oidc.claims";
 
 #[test]
 fn every_field_that_teams_write_has_a_rule_or_is_known_to_be_plain_text() {

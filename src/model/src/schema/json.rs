@@ -135,6 +135,11 @@ fn field_schema(field: &Field, usage: Use) -> Value {
     // Generated clients treat a field with `default` as always present, but a stored document
     // contains only the fields that were written.
     let mut schema = schema(&field.ty, usage);
+    if field.may_name_file && usage == Use::File {
+        let properties = json!({"fromFile": {"type": "string"}});
+        let file = json!({"type": "object", "properties": properties, "required": ["fromFile"], "additionalProperties": false});
+        schema = json!({"anyOf": [schema, file]});
+    }
     match (&field.default, usage) {
         (Some(default), Use::File) => schema["default"] = default.to_json(),
         (Some(default), Use::Api) => description += &format!(" Default: `{}`.", default.to_json()),

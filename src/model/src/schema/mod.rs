@@ -115,6 +115,8 @@ pub struct Field {
     pub reach: Option<Reach>,
     /// Whether the value often contains a credential, although it is stored as plain text.
     is_confidential: bool,
+    /// Whether a file for `raftgate apply` may have `{fromFile: PATH}` in place of the text.
+    may_name_file: bool,
     /// Whether the field is invalid here, and is only declared so that the parser can explain why.
     is_misplaced: bool,
 }
@@ -361,6 +363,7 @@ impl Field {
             contains_host: false,
             reach: None,
             is_confidential: false,
+            may_name_file: false,
             is_misplaced: false,
         }
     }
@@ -427,6 +430,14 @@ impl Field {
     pub(super) fn confidential(self) -> Field {
         Field {
             is_confidential: true,
+            ..self
+        }
+    }
+
+    /// Declares that the command line can read the field's text from a file.
+    pub(super) fn or_file(self) -> Field {
+        Field {
+            may_name_file: true,
             ..self
         }
     }

@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | `admit` | reject ambiguous requests, find the listener, normalise the path | `min_revision` waits for a revision; `before_routes` responds to ACME challenges and redirects to HTTPS |
 //! | `find_rule` | load the table once, for revision, rule and service; respond to preflights and redirect | |
-//! | `policies` | authenticate and authorize the client | `external_auth`; `credentials` and `identity` change the headers |
+//! | `policies` | authenticate and authorize the client | `external_auth`; `login`; `credentials` and `identity` change the headers |
+//! | `scripts` | run the policies' scripts; again after `respond` | `bodies` |
 //! | `prepare` | choose the backend, apply filters | `backend`, `session`, `first_report`, `variables`, `mirror` |
 //! | `forward` | choose an endpoint, send | `retry`, `outcome`; `overload` for services with limits |
 //! | `serve_file` | find and read a file, instead of `forward` | |
@@ -21,6 +22,7 @@ pub(crate) mod forward;
 mod policies;
 pub(super) mod prepare;
 pub(super) mod respond;
+mod scripts;
 mod serve_file;
 
 use std::convert::Infallible;
@@ -38,7 +40,7 @@ use self::find_rule::{find_rule, respond_directly};
 use self::forward::forward;
 use self::forward::overload::forward_limited;
 use self::policies::identity::CallerHeaders;
-use self::policies::{Enforced, ResponseHeaders, enforce, note_response_headers};
+use self::policies::{Enforced, ResponseHeaders, enforce, login, note_response_headers};
 use self::prepare::backend::choose_backend;
 use self::prepare::prepare;
 use self::prepare::variables::Variables;
@@ -119,6 +121,7 @@ pub(super) async fn serve(
             response_headers.compression(&mut head, body.size_hint().exact())
         }
         Content::File(body) => response_headers.compression(&mut head, body.size_hint().exact()),
+        Content::Buffered(body) => response_headers.compression(&mut head, Some(body.len() as u64)),
         Content::Whole(_) | Content::Tunnel(_) => None,
     };
     response_headers.write(head.headers_mut());
@@ -163,6 +166,7 @@ pub(super) async fn serve(
         )
         .compressed(coding),
         Content::File(body) => ResponseBody::file(body, record).compressed(coding),
+        Content::Buffered(body) => ResponseBody::whole(body, record).compressed(coding),
         Content::Tunnel(upstream) => {
             connection.set_tunnel(Tunnel { upstream, record });
             ResponseBody::none()
@@ -178,12 +182,12 @@ pub(super) async fn serve(
 async fn run<'c>(
     connection: &'c Rc<ClientConnection>,
     request: Request<ClientBody>,
-    present: HeaderSet,
+    mut present: HeaderSet,
     record: &mut ExchangeRecord,
     options: &mut &'c ListenerOptions,
     response_headers: &mut ResponseHeaders,
 ) -> Result<Reply, ProxyError> {
-    let (mut head, body) = request.into_parts();
+    let (mut head, mut body) = request.into_parts();
     let upgrade = Upgrade::of(&mut head, present, || connection.worker().random_id())?;
     let admitted = admit(connection, &head, present)?;
     *options = admitted.options;
@@ -196,10 +200,13 @@ async fn run<'c>(
     }
     remove_false_preflight(&mut head, &body);
     set_client_headers(connection, &mut head, &admitted, present);
-    if before_routes::applies(&head, &admitted)
-        && let Some(reply) = before_routes::respond(connection, &head, &admitted)?
-    {
-        return Ok(reply);
+    if before_routes::applies(&head, &admitted) {
+        if let Some(reply) = before_routes::respond(connection, &head, &admitted)? {
+            return Ok(reply);
+        }
+        if login::applies(connection, admitted.path.of(&head.uri)) {
+            return Box::pin(login::respond(connection.worker(), &head, &admitted)).await;
+        }
     }
 
     let matched = find_rule(connection, &mut head, &admitted, record)?;
@@ -222,7 +229,8 @@ async fn run<'c>(
         backend = Err(error);
     }
     let mut caller = None;
-    if policies::apply(&matched, backend.as_ref().ok(), present) {
+    let mut scripts = None;
+    if policies::apply(&matched, backend.as_ref().ok(), &head.headers, present) {
         let enforced = enforce(
             routed,
             &mut head,
@@ -231,8 +239,16 @@ async fn run<'c>(
             record,
         );
         match Box::pin(enforced).await? {
-            Enforced::Passes(identified) => caller = Some(identified),
+            Enforced::Passes(identified, found) => (caller, scripts) = (Some(identified), found),
             Enforced::Responds(reply) => return Ok(reply),
+        }
+        if let (Some(scripts), Some(caller)) = (&mut scripts, &mut caller) {
+            let request = (&mut head, &mut body);
+            let ran = scripts.on_request(routed, request, backend.as_ref().ok(), caller, record);
+            if let Some(reply) = Box::pin(ran).await? {
+                return Ok(reply);
+            }
+            present = HeaderSet::of(&head.headers);
         }
     }
 
@@ -253,14 +269,12 @@ async fn run<'c>(
     let prepared = prepare(routed, request, present, upgrade, &backend, caller, record)?;
     let (mut request, sending) = (prepared.request, prepared.options);
     if let Some(files) = files {
-        return Box::pin(serve_file(
-            routed,
-            &backend,
-            files.0,
-            request.map(drop),
-            &files.1,
-        ))
-        .await;
+        let served = serve_file(routed, &backend, files.0, request.map(drop), &files.1);
+        let reply = Box::pin(served).await?;
+        return match scripts {
+            None => Ok(reply),
+            Some(scripts) => Box::pin(scripts.on_response(routed, reply, record)).await,
+        };
     }
     if let Some(sub_path) = &mut backend.sub_path {
         sub_path.send(request.headers_mut())?;
@@ -275,13 +289,19 @@ async fn run<'c>(
         }
     };
     let upgrade = sending.upgrade.as_ref();
-    respond(
-        connection,
-        &backend,
-        forwarded,
-        prepared.takes_trailers,
-        upgrade,
-    )
+    let reply = || {
+        respond(
+            connection,
+            &backend,
+            forwarded,
+            prepared.takes_trailers,
+            upgrade,
+        )
+    };
+    match scripts {
+        None => reply(),
+        Some(scripts) => Box::pin(scripts.on_response(routed, reply()?, record)).await,
+    }
 }
 
 /// The facts that are fixed once a request has matched a rule.

@@ -11,7 +11,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Ver
 use crate::model::spec::{Compression, ContentCoding};
 
 /// The headers that carry digests of the uncompressed body. Compression invalidates these digests.
-const DIGESTS: [HeaderName; 3] = [
+pub(crate) const DIGESTS: [HeaderName; 3] = [
     HeaderName::from_static("content-digest"),
     HeaderName::from_static("digest"),
     HeaderName::from_static("content-md5"),

@@ -13,10 +13,11 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
+use super::error_page::Hint;
 use super::framing_error::FramingError;
 use crate::model::path::SlashRefusal;
 use crate::model::{MethodRefusal, Name, Revision};
-use crate::policy::Reason;
+use crate::policy::{CROSS_ORIGIN, Reason};
 use crate::upstream::{MissingSocket, NoEndpoint, Refused, SendFailure, TlsProblem};
 
 const PROXY_STATUS: HeaderName = HeaderName::from_static("proxy-status");
@@ -40,6 +41,8 @@ pub(crate) struct ProxyError {
     help: Vec<(HeaderName, HeaderValue)>,
     /// The policy whose rate limit was exceeded.
     violated_policy: Option<Name>,
+    /// Whether a browser shows the detail too.
+    is_for_people: bool,
 }
 
 impl ProxyError {
@@ -56,6 +59,7 @@ impl ProxyError {
             is_http_only: false,
             help: Vec::new(),
             violated_policy: None,
+            is_for_people: false,
         }
     }
 
@@ -160,6 +164,46 @@ impl ProxyError {
     /// Returns an error of a service with `files`.
     pub(crate) fn of_file(status: StatusCode, detail: &'static str) -> ProxyError {
         ProxyError::new(status, "proxy_internal_response", detail)
+    }
+
+    /// Returns 500 for a script that has failed. Only the log has the cause.
+    pub(crate) fn script_failed(policy: &Name) -> ProxyError {
+        ProxyError::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "proxy_internal_error",
+            format!("the script of policy {policy} has failed"),
+        )
+    }
+
+    /// Returns 503 for a body that exceeds the memory for scripts.
+    pub(crate) fn scripts_busy() -> ProxyError {
+        ProxyError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "proxy_internal_error",
+            "too many bodies are in memory for scripts",
+        )
+    }
+
+    /// Returns the error for a response that the gateway could not read to its end.
+    pub(crate) fn unread_response(
+        status: StatusCode,
+        error: &'static str,
+        detail: &'static str,
+    ) -> ProxyError {
+        ProxyError::new(status, error, detail)
+    }
+
+    /// Returns the error of a login or a logout.
+    pub(crate) fn of_login(status: StatusCode, detail: impl Into<Cow<'static, str>>) -> ProxyError {
+        let error = if status.is_server_error() {
+            "proxy_internal_error"
+        } else {
+            "http_request_denied"
+        };
+        ProxyError {
+            is_for_people: true,
+            ..ProxyError::new(status, error, detail)
+        }
     }
 
     /// Returns 405 for a request that would change a file.
@@ -314,6 +358,10 @@ impl ProxyError {
                 response.status_code,
                 "the gateway handles these requests itself",
             ),
+            Reason::Unauthenticated {
+                detail: CROSS_ORIGIN,
+                ..
+            } => denied(StatusCode::FORBIDDEN, CROSS_ORIGIN),
             Reason::Unauthenticated { challenges, .. } if challenges.is_empty() => denied(
                 StatusCode::FORBIDDEN,
                 "a valid client certificate is required",
@@ -540,6 +588,10 @@ impl ProxyError {
     /// Returns the proxy error type (RFC 9209 §2.3).
     pub(crate) fn error(&self) -> &'static str {
         self.error
+    }
+
+    pub(crate) fn hint(&self) -> Option<Hint> {
+        self.is_for_people.then(|| Hint(self.detail.to_string()))
     }
 
     pub(crate) fn is_http_only(&self) -> bool {

@@ -45,6 +45,10 @@ const OF_BODY: [HeaderName; 18] = [
     HeaderName::from_static("x-content-security-policy"),
 ];
 
+/// A cause that the built-in page shows, because the person can act on it. It is a response's extension.
+#[derive(Debug, Clone)]
+pub(crate) struct Hint(pub(crate) String);
+
 /// The source of an error response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source {
@@ -79,7 +83,11 @@ pub(crate) fn replace(
         .append(VARY, HeaderValue::from_static("accept"));
     (weight > 0).then(|| {
         describe(page, head.headers_mut());
-        render(page, status, request_id)
+        let hint = head
+            .extensions()
+            .get()
+            .filter(|_| std::ptr::eq(page, &*BUILT_IN));
+        render(page, status, request_id, hint)
     })
 }
 
@@ -117,7 +125,12 @@ fn describe(page: &ErrorPage, headers: &mut HeaderMap) {
     headers.insert(CONTENT_TYPE, page.content_type.clone());
 }
 
-fn render(page: &ErrorPage, status: StatusCode, request_id: &HeaderValue) -> Bytes {
+fn render(
+    page: &ErrorPage,
+    status: StatusCode,
+    request_id: &HeaderValue,
+    hint: Option<&Hint>,
+) -> Bytes {
     // The client can choose the ID. These references are plain text in HTML, JSON and scripts.
     let escape = |byte: &u8| match *byte {
         byte if byte.is_ascii_alphanumeric() || b"-_.:=+/".contains(&byte) => {
@@ -128,5 +141,10 @@ fn render(page: &ErrorPage, status: StatusCode, request_id: &HeaderValue) -> Byt
     let request_id: String = request_id.as_bytes().iter().map(escape).collect();
     let body = page.body.replace("{status}", status.as_str());
     let body = body.replace("{reason}", status.canonical_reason().unwrap_or("Error"));
-    body.replace("{requestId}", &request_id).into()
+    let mut body = body.replace("{requestId}", &request_id);
+    if let Some(Hint(hint)) = hint {
+        let hint = hint.replace('&', "&amp;").replace('<', "&lt;");
+        body = body.replacen("</h1>", &format!("</h1>\n<p>The cause: {hint}.</p>"), 1);
+    }
+    body.into()
 }

@@ -23,8 +23,10 @@ use super::exchange::exchange_record::counters::Counters;
 use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
 use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
+use crate::model::Name;
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::Checks;
+use crate::script::{Runner, STACK_BYTES};
 use crate::table::{Live, OpenListener};
 use crate::upstream::balance::Points;
 use crate::upstream::{EndpointRegistry, TlsClients, Upstreams};
@@ -109,6 +111,7 @@ pub(super) fn start_worker(setup: Setup) -> io::Result<oneshot::Receiver<()>> {
     };
     std::thread::Builder::new()
         .name(format!("proxy-{index}"))
+        .stack_size(STACK_BYTES)
         .spawn(run)?;
     starting
         .recv()
@@ -127,6 +130,9 @@ pub(super) struct Worker {
     pub(super) checks: Arc<Checks>,
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) mirrors: Mirrors,
+    pub(super) scripts: Runner,
+    /// The size of the bodies in memory for the scripts of each team or policy.
+    script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
     points: RefCell<Points>,
     random: RefCell<fastrand::Rng>,
     now: Cell<Instant>,
@@ -153,6 +159,8 @@ impl Worker {
             counters: Counters::new(&metrics),
             revision_waiters: RevisionWaiters::new(&live),
             mirrors: Mirrors::default(),
+            scripts: Runner::default(),
+            script_bytes: RefCell::default(),
             live,
             upstreams: Upstreams::new(clients, endpoints, metrics.upstream_connects.clone()),
             metrics,
@@ -197,6 +205,16 @@ impl Worker {
             Err(mpsc::error::SendError(Command::Serve(handed))) => Err(handed),
             Err(_) | Ok(()) => Ok(()),
         }
+    }
+
+    /// Returns the counter of the bodies that are in memory for the scripts of `owner`.
+    pub(super) fn script_bytes(&self, owner: &Name) -> Rc<Cell<usize>> {
+        Rc::clone(
+            self.script_bytes
+                .borrow_mut()
+                .entry(owner.clone())
+                .or_default(),
+        )
     }
 
     /// Returns the next point for choosing a backend by weight.
@@ -339,6 +357,11 @@ async fn run_worker(setup: Setup) {
         worker.upstreams.tick();
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&worker.live.load(), worker.now());
+            worker.scripts.sweep();
+            worker
+                .script_bytes
+                .borrow_mut()
+                .retain(|_, it| Rc::strong_count(it) > 1);
             slots.all.retain(|_, slot| !slot.is_over(index));
         }
         while slots.accepting.try_join_next().is_some() {}

@@ -6,7 +6,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::node::Node;
-use super::proposals::wait_live::Awaited;
 use crate::controller::{self, ProposalFailure, Replica, Reports, Role};
 use crate::model::{Command, State};
 
@@ -55,11 +54,7 @@ impl Replica for Node {
     }
 
     fn wait_status_live(&self, version: u64, deadline: Instant) -> BoxFuture<'_, ()> {
-        let awaited = Awaited {
-            status_version: version,
-            ..Awaited::default()
-        };
-        Box::pin(async move { drop(self.shared().wait_live(awaited, deadline).await) })
+        Box::pin(async move { drop(self.wait_status_served(version, deadline).await) })
     }
 
     fn reports(&self) -> &Reports {

@@ -297,6 +297,17 @@ impl Node {
         self.shared().wait_live(awaited, deadline).await
     }
 
+    /// Like [`Node::wait_live`], but waits until every member serves the given `version` of the status
+    /// documents.
+    #[doc(hidden)]
+    pub async fn wait_status_served(&self, version: u64, deadline: Instant) -> Vec<MemberLive> {
+        let awaited = Awaited {
+            status_version: version,
+            ..Awaited::default()
+        };
+        self.shared().wait_live(awaited, deadline).await
+    }
+
     /// Transfers leadership to a responsive voter that is caught up, and waits until `deadline` for
     /// a new leader. Returns true if another node has become the leader. On a follower, this does
     /// nothing and returns true.

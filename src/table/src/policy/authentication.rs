@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use http::HeaderValue;
 use http::header::AUTHORIZATION;
+use http::{HeaderName, HeaderValue};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
@@ -16,7 +16,8 @@ use super::credentials::{Lookup, in_cookie, in_header, in_query};
 use super::passwords::{Login, PasswordError, Passwords};
 use super::tokens::{Claims, TOKEN_BYTES_MAX, TokenError, claimed_issuer};
 use super::{
-    Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Verdict, replace_headers,
+    Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Sessions, Verdict,
+    replace_headers,
 };
 use crate::model::spec::is_group;
 use crate::model::spec::{
@@ -24,6 +25,9 @@ use crate::model::spec::{
     JwtMethod, TokenSubject,
 };
 use crate::table::{Consumer, Consumers, Credential};
+
+/// The reason for refusing a request that has no credential at all.
+pub const NO_CREDENTIAL: &str = "no credential was provided";
 
 impl Caller {
     fn of(consumer: Option<Arc<Consumer>>, credential: String) -> Caller {
@@ -78,11 +82,18 @@ pub(super) fn query_credentials(methods: &Authentication) -> impl Iterator<Item 
 /// Tries all authentication methods of one policy.
 pub(super) async fn authenticate(
     (methods, access): (&Authentication, &[AccessRule]),
+    sessions: Option<Sessions<'_>>,
     question: &Question<'_>,
     checks: &Checks,
     passed: &mut Passed,
 ) -> Verdict {
-    let refuses = |error: CredentialError| Verdict::Refuses(reason(methods, error));
+    let refuses = |error: CredentialError| {
+        let mut reason = reason(methods, error);
+        if let (Reason::Unauthenticated { challenges, .. }, Some(_)) = (&mut reason, sessions) {
+            challenges.push(HeaderValue::from_static("Cookie"));
+        }
+        Verdict::Refuses(reason)
+    };
     let mut is_known = false;
     let mut note = |found: Found| {
         if let Found::Caller(caller) = found {
@@ -131,16 +142,31 @@ pub(super) async fn authenticate(
                 caller,
                 hidden,
             })) => {
-                if let Some(claims) = &caller.claims {
-                    let headers = method.claim_headers.iter().filter_map(|(name, claim)| {
-                        Some((name.clone(), claim_header_value(claim.of(&claims.0)?)?))
-                    });
-                    replace_headers(&mut passed.claim_headers, headers.collect());
-                }
+                replace_headers(&mut passed.claim_headers, claim_headers(method, &caller));
                 passed.hidden.extend(hidden);
                 note(Found::Caller(caller));
             }
             Err(error) => return refuses(error),
+        }
+    }
+    if let Some(sessions) = sessions {
+        let method = &sessions.login.tokens;
+        match sessions.find(question) {
+            Ok(None) => {}
+            Ok(Some(claims)) => match token_caller(method, claims, question.consumers) {
+                Ok(mut caller) => {
+                    caller.credential = caller.credential.replacen("token", "session", 1).into();
+                    replace_headers(&mut passed.claim_headers, claim_headers(method, &caller));
+                    note(Found::Caller(caller));
+                }
+                Err(error) => return refuses(error),
+            },
+            Err(detail) => {
+                return Verdict::Refuses(Reason::Unauthenticated {
+                    challenges: Vec::new(),
+                    detail,
+                });
+            }
         }
     }
     if methods.certificate {
@@ -161,7 +187,7 @@ pub(super) async fn authenticate(
     if methods.anonymous {
         return Verdict::Exempt("anonymous access is allowed");
     }
-    refuses(CredentialError::Wrong("no credential was provided"))
+    refuses(CredentialError::Wrong(NO_CREDENTIAL))
 }
 
 fn reason(methods: &Authentication, error: CredentialError) -> Reason {
@@ -416,6 +442,16 @@ fn token_caller(
     caller.groups = caller.groups.iter().cloned().chain(claimed).collect();
     caller.claims = Some(claims);
     Ok(caller)
+}
+
+fn claim_headers(method: &JwtMethod, caller: &Caller) -> Vec<(HeaderName, HeaderValue)> {
+    let headers = method.claim_headers.iter().filter_map(|(name, claim)| {
+        Some((
+            name.clone(),
+            claim_header_value(claim.of(&caller.claims.as_ref()?.0)?)?,
+        ))
+    });
+    headers.collect()
 }
 
 /// Converts a claim into a header value, or returns `None` if it cannot be represented.

@@ -29,7 +29,7 @@ pub struct Connection<'a> {
 pub struct Closed {
     /// The policy.
     pub policy: Name,
-    /// The section, or `None` if the policy is missing.
+    /// The section, or `None` if the policy is missing or has a script.
     pub section: Option<Section>,
     /// The cause.
     pub detail: String,
@@ -48,12 +48,16 @@ pub fn section_for_requests(spec: &PolicySpec) -> Option<Section> {
         .find(|it| spec.enabled && it.is_in(spec))
 }
 
-fn first_for_requests(chain: &[AttachedPolicy]) -> Option<(usize, Section)> {
-    let mut all = chain.iter().enumerate();
-    all.find_map(|(index, it)| Some((index, section_for_requests(it.spec()?)?)))
-}
-
 impl<'a> Connection<'a> {
+    /// Returns the first policy that needs a request, with its section. A script has no [`Section`].
+    fn first_for_requests(&self, chain: &[AttachedPolicy]) -> Option<(usize, Option<Section>)> {
+        chain.iter().enumerate().find_map(|(index, it)| {
+            let section = section_for_requests(it.spec()?);
+            (section.is_some() || self.matched.snapshot.script_of(it).is_some())
+                .then_some((index, section))
+        })
+    }
+
     fn question(self) -> Question<'a> {
         static NO_HEADERS: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
         Question {
@@ -74,10 +78,10 @@ impl<'a> Connection<'a> {
     ///
     /// Returns the first rejection.
     pub async fn decide(self, chain: &[AttachedPolicy], checks: &Checks) -> Result<(), Closed> {
-        if let Some((index, section)) = first_for_requests(chain) {
+        if let Some((index, section)) = self.first_for_requests(chain) {
             return Err(Closed {
                 policy: chain[index].name.clone(),
-                section: Some(section),
+                section,
                 detail: NEEDS_REQUEST.to_owned(),
             });
         }
@@ -91,10 +95,10 @@ impl<'a> Connection<'a> {
 
     /// Returns the steps of [`Connection::decide`], without counting the connection.
     pub async fn explain(self, chain: &[AttachedPolicy], checks: &Checks) -> Vec<Step> {
-        if let Some((policy, section)) = first_for_requests(chain) {
+        if let Some((policy, section)) = self.first_for_requests(chain) {
             return vec![Step {
                 policy,
-                section: Some(section),
+                section,
                 verdict: format!("refuses: {NEEDS_REQUEST}"),
             }];
         }

@@ -31,6 +31,18 @@ pub async fn explain_with(
     checks: &Checks,
     tests_credentials: bool,
 ) -> Vec<Step> {
+    explain_passed(chain, question, checks, tests_credentials)
+        .await
+        .0
+}
+
+/// Like [`explain_with`], and also returns the result unless a step refuses the request.
+pub async fn explain_passed(
+    chain: &[AttachedPolicy],
+    question: &Question<'_>,
+    checks: &Checks,
+    tests_credentials: bool,
+) -> (Vec<Step>, Option<Passed>) {
     let refuses = |reason: &Reason| format!("refuses: {}", reason.detail());
     let missing = chain
         .iter()
@@ -86,5 +98,5 @@ pub async fn explain_with(
             verdict,
         });
     }
-    explanation
+    (explanation, (!is_refused).then_some(evaluation.passed))
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use jsonwebtoken::{Algorithm, DecodingKey};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -39,8 +40,22 @@ pub struct IssuerKeys {
 #[derive(Debug)]
 pub struct KeySet {
     keys: Vec<IssuerKey>,
+    provider: Option<Arc<Provider>>,
     /// The time at which the keys were fetched.
     pub fetched_at: SystemTime,
+}
+
+/// The fields of an issuer's discovery document that a login needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Provider {
+    /// The URL to which browsers are sent.
+    pub authorization_endpoint: String,
+    /// The URL at which a code is redeemed.
+    pub token_endpoint: String,
+    /// The URL of the claims that the ID token lacks.
+    pub userinfo_endpoint: Option<String>,
+    /// The ways in which a client can present its secret.
+    pub token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
 
 /// A public key and the algorithms that it can verify.
@@ -74,7 +89,21 @@ impl KeySet {
                 "none of the {} keys in the JWKS can verify a token",
                 listed.len()
             )),
-            false => Ok(KeySet { keys, fetched_at }),
+            false => Ok(KeySet {
+                keys,
+                provider: None,
+                fetched_at,
+            }),
+        }
+    }
+
+    /// Adds the issuer's endpoints.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_provider(self, provider: Option<Provider>) -> KeySet {
+        KeySet {
+            provider: provider.map(Arc::new),
+            ..self
         }
     }
 
@@ -128,6 +157,14 @@ impl IssuerKeys {
                 || set.fetched_at.elapsed().is_ok_and(|age| age < KEPT)
         };
         present.filter(is_fresh)
+    }
+
+    /// Returns the endpoints of an issuer, after a short wait if they have not been fetched yet.
+    pub(super) async fn provider(&self, source: &KeySource) -> Option<Arc<Provider>> {
+        match self.get(source) {
+            Some(set) if set.provider.is_some() => set.provider.clone(),
+            known => self.newer(source, known.as_ref()).await?.provider.clone(),
+        }
     }
 
     /// Stores fetched keys and wakes the requests that are waiting for them.

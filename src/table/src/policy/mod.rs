@@ -34,6 +34,7 @@ mod passwords;
 mod preflight;
 mod rate_limits;
 mod refusal;
+mod sessions;
 mod tokens;
 
 use std::net::IpAddr;
@@ -43,20 +44,26 @@ use std::time::Instant;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
+pub use self::authentication::NO_CREDENTIAL;
 use self::authentication::{authenticate, query_credentials};
 pub use self::client::{ClientCertificate, client_address};
 pub use self::connections::{Closed, Connection, section_for_requests};
 pub use self::credentials::{cookie_value, cookie_values, parameter_value};
-pub use self::explanation::explain_with;
 pub use self::explanation::{Step, explain};
-pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet};
+pub use self::explanation::{explain_passed, explain_with};
+pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet, Provider};
 use self::passwords::Passwords;
 pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
 pub use self::refusal::{Reason, Refusal};
+pub use self::sessions::{
+    CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, SessionError, Sessions, is_cross_origin, login_cookie,
+    login_cookies,
+};
 pub use self::tokens::Claims;
 pub use self::tokens::TokenError;
 use self::tokens::Tokens;
 use crate::limits::Limits;
+use crate::model::Name;
 use crate::model::spec::{
     AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse, PolicySpec,
 };
@@ -261,6 +268,10 @@ enum Verdict {
     Refuses(Reason),
 }
 
+/// The maximum number of login cookies that are removed from a request. Browsers keep at most 180
+/// cookies for a site.
+const LOGIN_COOKIES_MAX: usize = 200;
+
 const EXEMPT_PREFLIGHT: Verdict = Verdict::Exempt("CORS preflights are exempt");
 
 /// Returns the sections that can reject a request, in evaluation order, each with its policy and
@@ -311,6 +322,13 @@ pub async fn decide(
         preflight: None,
         passed: Passed::default(),
     };
+    if question.matched.snapshot.has_logins() {
+        let names = login_cookies(question.headers).take(LOGIN_COOKIES_MAX);
+        evaluation
+            .passed
+            .hidden
+            .extend(names.map(|(name, _)| Hidden::Cookie(name.into())));
+    }
     for (_, attached, section) in steps(chain) {
         if let Verdict::Refuses(reason) = evaluation.ask(attached, section).await {
             let caller = evaluation.passed.callers.pop();
@@ -363,8 +381,12 @@ impl<S: AuthService> Evaluation<'_, S> {
             Section::Authentication => match &spec.authentication {
                 None => Verdict::Passes,
                 Some(methods) => {
-                    self.authentication(methods, spec.access.as_deref().unwrap_or_default())
-                        .await
+                    self.authentication(
+                        &attached.name,
+                        methods,
+                        spec.access.as_deref().unwrap_or_default(),
+                    )
+                    .await
                 }
             },
             Section::ExternalAuth => match &spec.external_auth {
@@ -378,7 +400,12 @@ impl<S: AuthService> Evaluation<'_, S> {
         }
     }
 
-    async fn authentication(&mut self, methods: &Authentication, access: &[AccessRule]) -> Verdict {
+    async fn authentication(
+        &mut self,
+        policy: &Name,
+        methods: &Authentication,
+        access: &[AccessRule],
+    ) -> Verdict {
         if methods.exempt_preflights
             && let Some(announced) = preflight::announced_method(methods, self.question)
         {
@@ -386,8 +413,17 @@ impl<S: AuthService> Evaluation<'_, S> {
             self.passed.hidden.extend(query_credentials(methods));
             return EXEMPT_PREFLIGHT;
         }
+        let table = &*self.question.matched.snapshot;
+        let host = self.question.host;
+        let sessions = table.login(policy).map(|login| Sessions {
+            table,
+            policy,
+            login,
+            host,
+        });
         authenticate(
             (methods, access),
+            sessions,
             self.question,
             self.checks,
             &mut self.passed,
@@ -554,6 +590,19 @@ impl<S: AuthService> Evaluation<'_, S> {
 }
 
 impl Caller {
+    /// Returns the result of a script's `caller()`.
+    #[doc(hidden)]
+    pub fn for_scripts(&self) -> serde_json::Value {
+        let mut caller = serde_json::json!({"groups": self.groups, "claims": {}});
+        if let Some(consumer) = &self.consumer {
+            caller["consumer"] = consumer.name.as_str().into();
+        }
+        if let Some(claims) = &self.claims {
+            caller["claims"] = (*claims.0).clone();
+        }
+        caller
+    }
+
     fn described(&self) -> String {
         match &self.consumer {
             Some(consumer) => format!("consumer {}, by {}", consumer.name, self.credential),

@@ -18,7 +18,7 @@ use jsonwebtoken::{
 use serde_json::Value;
 
 use super::Checks;
-use super::issuer_keys::{IssuerKeys, KeySet};
+use super::issuer_keys::{IssuerKeys, KeySet, Provider};
 use crate::model::spec::{JwtMethod, SharedSecret, SignatureAlgorithm};
 
 /// The maximum token size. Longer tokens are rejected without being parsed.
@@ -96,6 +96,12 @@ impl Checks {
             return Err(TokenError::Refused("the token is too long"));
         }
         self.tokens.verify(token, method, &self.issuers).await
+    }
+
+    /// Returns the endpoints of the issuer of `method`, if it has any and they could be fetched.
+    #[doc(hidden)]
+    pub async fn provider(&self, method: &JwtMethod) -> Option<Arc<Provider>> {
+        self.issuers.provider(&method.keys).await
     }
 }
 

@@ -164,7 +164,7 @@ impl Matched {
             own_chains.iter().all(|chain| {
                 chain
                     .iter()
-                    .any(|own| own.name == *name && own.can_refuse())
+                    .any(|own| own.name == *name && snapshot.can_refuse(own))
             })
         };
         let others = snapshot
@@ -172,7 +172,7 @@ impl Matched {
             .into_iter()
             .flatten();
         others
-            .filter(|attached| attached.can_refuse())
+            .filter(|attached| snapshot.can_refuse(attached))
             .map(|attached| attached.name)
             .find(|name| !is_passed(name))
     }

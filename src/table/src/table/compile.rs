@@ -27,6 +27,7 @@ use super::index::rule::{
 };
 use super::listeners::ListenerResource;
 use super::policies::Policy;
+use super::policy_secrets::open_policy_secrets;
 use crate::model::kinds::SettingsReader;
 use crate::model::spec::{
     Document, FieldError, Filter, HeaderModifier, MostlyOne, Parsed, PathMatch, PathMatchType,
@@ -161,14 +162,15 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
         },
         Kind::Policy => match parse_policy_settings(&document) {
-            Ok(parsed) => {
+            Ok(mut parsed) => {
+                let reason =
+                    open_policy_secrets(&resource.key.name, &mut parsed.spec, keyring).err();
                 let (spec, modifiers) = parsed.spec;
-                let mut policy = Policy {
+                let policy = Policy {
                     name: resource.key.name.clone(),
                     created_revision: resource.created_revision,
                     spec,
                 };
-                let reason = policy.open_secrets(keyring).err();
                 (
                     Compiled::Policy(Arc::new(policy), unless_default(modifiers)),
                     reason.map(Arc::from),

@@ -65,8 +65,10 @@ mod identity_templates;
 mod index;
 mod listeners;
 mod live;
+mod logins;
 mod monitored;
 mod policies;
+mod policy_secrets;
 mod preflight;
 mod request;
 pub mod rewrite;
@@ -96,6 +98,7 @@ pub use listeners::{
 pub use live::{Live, PUBLICATIONS_MAX, Publication};
 pub use monitored::MonitoredServices;
 pub use policies::{AttachedPolicy, Attachment, Policy};
+pub use policy_secrets::open_policy_secrets;
 pub use request::{Captures, Matched};
 pub use services::FALLBACK_CHAIN_MAX;
 pub use snapshot::{Counts, Snapshot};

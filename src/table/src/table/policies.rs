@@ -7,16 +7,15 @@
 use std::sync::Arc;
 
 use http::HeaderName;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use super::identity_templates::identity_headers;
 use super::index::rule::{CompiledRule, Service};
 use super::listeners::unmarked;
 use super::request::Matched;
 use super::snapshot::Snapshot;
-use crate::model::spec::{Filter, KeySource, PolicyModifiers, PolicyRef, PolicySpec, Secret};
-use crate::model::{Kind, Name, Revision};
-use crate::secrets::{Keyring, SecretLocation};
+use crate::model::spec::{Filter, KeySource, PolicyModifiers, PolicyRef, PolicySpec, Script};
+use crate::model::{Name, Revision};
 
 /// A policy, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,47 +28,7 @@ pub struct Policy {
     pub spec: PolicySpec,
 }
 
-/// The location of a token issuer's secret in a policy.
-const ISSUER_SECRET: &str = "authentication/jwt/secret";
-
 impl Policy {
-    /// Decrypts the secrets of token issuers. If that fails for an issuer, returns the reason. The
-    /// policy must still be applied, so that it refuses the issuer's tokens.
-    pub(super) fn open_secrets(&mut self, keyring: &Keyring) -> Result<(), String> {
-        let location = SecretLocation {
-            kind: Kind::Policy,
-            name: &self.name,
-            field: ISSUER_SECRET,
-        };
-        let issuers = self
-            .spec
-            .authentication
-            .iter_mut()
-            .flat_map(|it| &mut it.jwt);
-        let mut result = Ok(());
-        for (index, issuer) in issuers.enumerate() {
-            let Some(shared) = &mut Arc::make_mut(issuer).secret else {
-                continue;
-            };
-            let Secret::Sealed(sealed) = &shared.secret else {
-                continue;
-            };
-            match keyring.open(location, sealed) {
-                Ok(plain) => {
-                    shared.secret =
-                        Secret::Plain(String::from_utf8_lossy(&plain).into_owned().into())
-                }
-                Err(error) => result = Err(format!("/authentication/jwt/{index}/secret: {error}")),
-            }
-        }
-        result
-    }
-
-    /// Returns true if the policy has a guard and attaches itself to listeners.
-    pub(super) fn guards_listeners(&self) -> bool {
-        !self.spec.listeners.is_empty() && has_guard(&self.spec)
-    }
-
     /// Returns the headers that this policy uses to identify the caller to backends.
     pub fn identity_headers(&self) -> impl Iterator<Item = &HeaderName> {
         let issuers = self
@@ -137,11 +96,6 @@ impl AttachedPolicy {
         Some(&policy.spec).filter(|spec| spec.enabled)
     }
 
-    /// Returns true if the policy applies and has a guard, or is missing and so fails closed.
-    pub(super) fn can_refuse(&self) -> bool {
-        self.is_missing() || self.spec().is_some_and(has_guard)
-    }
-
     /// Returns true if the policy should apply but does not exist or cannot be parsed.
     pub fn is_missing(&self) -> bool {
         self.policy.is_none() && self.switched_off_by.is_none()
@@ -158,7 +112,9 @@ pub(super) struct Policies {
     identifying: OrdMap<Name, Arc<Policy>>,
     /// The header modifiers of the policies that have any.
     pub(super) modifiers: OrdMap<Name, Arc<PolicyModifiers>>,
-    /// The headers in which each policy's templates name the caller.
+    /// The policies that have a login.
+    pub(super) logins: OrdSet<Name>,
+    /// The headers in which each policy's templates or login name the caller.
     templates: OrdMap<Name, Vec<HeaderName>>,
     /// The number of policies with an `authentication` section.
     authenticating: usize,
@@ -168,8 +124,18 @@ impl Policies {
     pub(super) fn insert(&mut self, policy: Arc<Policy>, modifiers: Option<Arc<PolicyModifiers>>) {
         self.remove(&policy.name);
         if let Some(modifiers) = modifiers {
-            let headers =
+            let mut headers =
                 Vec::from_iter(modifiers.filters.iter().flat_map(identity_headers).cloned());
+            if let Some(login) = &modifiers.login {
+                self.logins.insert(policy.name.clone());
+                headers.extend(
+                    login
+                        .tokens
+                        .claim_headers
+                        .iter()
+                        .map(|(name, _)| name.clone()),
+                );
+            }
             self.templates
                 .extend((!headers.is_empty()).then(|| (policy.name.clone(), headers)));
             self.modifiers.insert(policy.name.clone(), modifiers);
@@ -195,12 +161,23 @@ impl Policies {
         self.identifying.remove(name);
         self.modifiers.remove(name);
         self.templates.remove(name);
+        self.logins.remove(name);
     }
 
     pub(super) fn guard_listeners(&self) -> bool {
         self.of_listeners
             .values()
-            .any(|policy| policy.guards_listeners())
+            .any(|policy| self.guards_listeners(policy))
+    }
+
+    /// Returns true if the policy has a guard and attaches itself to listeners.
+    pub(super) fn guards_listeners(&self, policy: &Policy) -> bool {
+        let has_script = || {
+            self.modifiers
+                .get(&policy.name)
+                .is_some_and(|it| it.script.is_some())
+        };
+        !policy.spec.listeners.is_empty() && (has_guard(&policy.spec) || has_script())
     }
 
     pub(super) fn get(&self, name: &Name) -> Option<&Arc<Policy>> {
@@ -232,6 +209,7 @@ impl Snapshot {
             .filter_map(|policy| policy.spec.authentication.as_ref());
         methods
             .flat_map(|authentication| &authentication.jwt)
+            .chain(self.logins().map(|(_, login)| &login.tokens))
             .map(|method| &method.keys)
     }
 
@@ -287,6 +265,48 @@ impl Snapshot {
         attached
             .spec()
             .and(self.policies.modifiers.get(&attached.name))
+    }
+
+    /// Returns the script of a policy, if the policy applies.
+    #[doc(hidden)]
+    pub fn script_of(&self, attached: &AttachedPolicy) -> Option<&Arc<Script>> {
+        self.modifiers_of(attached)?.script.as_ref()
+    }
+
+    /// Returns true if a policy has a script, whether or not it is enabled.
+    #[doc(hidden)]
+    pub fn has_script(&self, policy: &Name) -> bool {
+        self.policies
+            .modifiers
+            .get(policy)
+            .is_some_and(|it| it.script.is_some())
+    }
+
+    /// Returns the scripts of `chain` in the order in which they see a request. Those of the service
+    /// come last, so that no other script sees a credential that they set.
+    #[doc(hidden)]
+    pub fn scripts<'c>(
+        &self,
+        chain: &'c [AttachedPolicy],
+    ) -> Vec<(&'c AttachedPolicy, &Arc<Script>)> {
+        let scripts = chain
+            .iter()
+            .filter_map(|it| Some((it, self.script_of(it)?)));
+        let mut scripts = Vec::from_iter(scripts);
+        scripts.sort_by_key(|(attached, _)| match attached.from {
+            Attachment::Listener => 0,
+            Attachment::Route => 1,
+            Attachment::Rule(_) => 2,
+            Attachment::Service => 3,
+        });
+        scripts
+    }
+
+    /// Returns true if the policy applies and has a guard, or is missing and so fails closed.
+    pub(super) fn can_refuse(&self, attached: &AttachedPolicy) -> bool {
+        attached.is_missing()
+            || attached.spec().is_some_and(has_guard)
+            || self.script_of(attached).is_some()
     }
 
     /// Returns the policies that have identity headers and are named by any rule for `service`.

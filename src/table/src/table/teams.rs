@@ -64,17 +64,28 @@ impl Teams {
             .iter()
             .any(|team| team.is_editor && team.scope.overlaps_host(host))
     }
+
+    /// Returns the teams that have a prefix of `name`.
+    fn owners<'a>(&'a self, name: &Name) -> impl Iterator<Item = &'a Team> + Clone {
+        let lengths = self.prefix_lengths.iter();
+        let prefixes = lengths.filter_map(|length| name.as_str().get(..*length));
+        let indexes = prefixes.filter_map(|prefix| self.by_prefix.get(prefix));
+        indexes.flatten().map(|index| &self.all[*index])
+    }
 }
 
 impl Snapshot {
+    /// Returns the account of a team that owns the resources with this name.
+    #[doc(hidden)]
+    pub fn team_of(&self, name: &Name) -> Option<&Name> {
+        let owner = self.teams.owners(name).min_by_key(|team| !team.is_editor);
+        owner.map(|team| &team.name)
+    }
+
     /// Returns the account of the team that owns `route`, if it does not also own `service`.
     #[doc(hidden)]
     pub fn guest(&self, route: &Name, service: &Name) -> Option<&Name> {
-        let teams = &*self.teams;
-        let lengths = teams.prefix_lengths.iter();
-        let prefixes = lengths.filter_map(|length| route.as_str().get(..*length));
-        let indexes = prefixes.filter_map(|prefix| teams.by_prefix.get(prefix));
-        let mut owners = indexes.flatten().map(|index| &teams.all[*index]);
+        let mut owners = self.teams.owners(route);
         // Other roles count only without an editor, as after an admin has demoted the team.
         let has_editor = owners.clone().any(|team| team.is_editor);
         let guest =

@@ -56,7 +56,10 @@ pub use error::{Delivery, ExchangeError, SendError, SendFailure};
 pub use http1::{Http1Error, Switched, write_field};
 pub use monitor::{EndpointMonitor, EndpointRegistry, EndpointStatus};
 pub use overload::{Admission, Refused, ServiceLoad};
-pub use servers::{Connection as ServerConnection, Connector, HttpClient, HttpError};
+pub use servers::{
+    CodeFlow, Connection as ServerConnection, Connector, HttpClient, HttpError, IssuerClient,
+    LoginError, Tokens,
+};
 pub use service::InFlight;
 pub use service::{NoEndpoint, Upstreams};
 pub use tls::{ServerProtocol, TlsClients, TlsProblem};

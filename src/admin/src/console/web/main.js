@@ -6,6 +6,7 @@
 
 import { kinds, whoami } from './core/calls.js';
 import { patch } from './core/dom.js';
+import { resumeLogin } from './core/login.js';
 import { place } from './core/place.js';
 import { redraw, start } from './core/store.js';
 import { failure, notFound } from './parts/states.js';
@@ -56,6 +57,7 @@ function page() {
   return error?.status === 401 ? signInView(error) : splash(error);
 }
 
+resumeLogin();
 document.body.replaceChildren();
 start(() => {
   patch(document.body, page());

@@ -7,6 +7,7 @@
 
 mod censor;
 mod https;
+mod scripts;
 mod stream;
 
 use std::borrow::Cow;
@@ -267,12 +268,14 @@ async fn policies(
         query: question.query.as_deref(),
         host: &question.host,
         matched,
-        client: client_address(&question.headers, &question.trusted_proxies),
+        client: question.client(),
         certificate: None,
         consumers: snapshot.consumers(),
     };
     let may_test = client.scope.is_none() && Right::Write.roles().contains(&client.role);
-    let steps = policy::explain_with(&chain, &policy_request, &shared.checks, may_test).await;
+    let (mut steps, result) =
+        policy::explain_passed(&chain, &policy_request, &shared.checks, may_test).await;
+    steps.extend(scripts::steps(matched, &chain, question, result, client).await);
     policy_steps(steps, &chain, &passed, question.listener.name())
 }
 
@@ -304,7 +307,12 @@ fn policy_steps(
         Some(api::PolicyStep {
             policy: attached.name.to_string(),
             from,
-            section: step.section.map(Section::as_str).map(str::to_owned),
+            // A script has no `Section`, because that type is released.
+            section: step
+                .section
+                .map(Section::as_str)
+                .or((!attached.is_missing()).then_some("script"))
+                .map(str::to_owned),
             verdict: step.verdict,
         })
     });
@@ -468,6 +476,10 @@ impl Question {
             }
             None => (is_preserved && self.has_dot_segment).then(|| PRESERVED_DOTS.to_owned()),
         }
+    }
+
+    fn client(&self) -> Option<IpAddr> {
+        client_address(&self.headers, &self.trusted_proxies)
     }
 
     fn view(&self) -> RequestView<'_> {

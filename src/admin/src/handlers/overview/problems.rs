@@ -23,6 +23,7 @@ pub(super) enum Rule {
     RouteFailing,
     EndpointExcluded,
     BreakerOpen,
+    ScriptFailing,
     ResourceNotServed,
     ListenerFailed,
     RegistryFailing,

@@ -126,7 +126,20 @@ fn serving_problems(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
         let alert = Rule::BreakerOpen.critical(text, "Too many requests failed.");
         alert.about(Kind::Service, service.as_str())
     });
-    not_served.take(LISTED_MAX).chain(breakers).collect()
+    let scripts = shared.admin.metrics.failing_scripts().into_iter();
+    let scripts = scripts
+        .filter(|(policy, _)| table.has_script(policy))
+        .map(|(policy, cause)| {
+            let text = format!("The script of policy {policy} has failed in the last minute");
+            Rule::ScriptFailing
+                .warning(text, cause)
+                .about(Kind::Policy, policy.as_str())
+        });
+    not_served
+        .take(LISTED_MAX)
+        .chain(breakers)
+        .chain(scripts.take(LISTED_MAX))
+        .collect()
 }
 
 /// The nodes that exclude each endpoint of a service.

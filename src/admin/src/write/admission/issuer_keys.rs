@@ -23,6 +23,11 @@ pub(crate) fn check_issuer_keys(
     policy: &Value,
     stored: &Value,
 ) -> Result<Vec<String>, Vec<FieldError>> {
+    let [login, old] = [policy, stored].map(|it| &it["authentication"]["oidc"]);
+    if login["clientSecret"].is_object() && old.is_object() && login["issuer"] != old["issuer"] {
+        let message = "cannot keep the stored secret when `issuer` changes, because the new provider would receive it; provide the secret as text";
+        return Err(vec![at("/authentication/oidc/clientSecret", message)]);
+    }
     let is_shared = |key: &Value| key["k"].is_string();
     let mut warnings = Vec::new();
     for (index, issuer) in issuers(policy).enumerate() {

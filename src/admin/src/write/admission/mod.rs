@@ -8,6 +8,7 @@ mod consumers;
 mod discoveries;
 mod issuer_keys;
 pub(crate) mod placeholders;
+pub(crate) mod scripts;
 pub(crate) mod sealing;
 
 use std::time::SystemTime;
@@ -175,12 +176,15 @@ fn admit(
         }
         Kind::Policy => {
             let mut parsed = parse_policy(spec)?;
+            let has_script = spec["script"].is_object();
             let stored = sealer.stored_document(key).unwrap_or_default();
             parsed.warnings.extend(check_issuer_keys(spec, &stored)?);
             document
                 .missing_backends
-                .add_policy(&key.name, &parsed.spec);
-            document.streams.add_policy(&key.name, &parsed.spec);
+                .add_policy(&key.name, has_script || parsed.spec.respond.is_some());
+            document
+                .streams
+                .add_policy(&key.name, &parsed.spec, has_script);
             document.limit_captures.add_policy(&key.name, &parsed.spec);
             let listeners = parsed.spec.listeners.iter();
             let named = listeners.filter(|name| *name != ALL_LISTENERS);
@@ -212,6 +216,14 @@ fn admit(
     }
     document.bytes = canonical(protected.as_ref().unwrap_or(spec)).map_err(|error| vec![error])?;
     check_unmasked(key.kind, &borrowed, &document.bytes)?;
+    if key.kind == Kind::Policy && spec["script"].is_object() {
+        scripts::check_script(
+            &key.name,
+            protected.as_ref().unwrap_or(spec),
+            &sealer.keyring,
+            &sealer.script_micros,
+        )?;
+    }
     document.references = references(key.kind, &borrowed);
     for reference in &mut document.references {
         reference.pointer.insert_str(0, pointer);

@@ -5,6 +5,7 @@
 //! client changes the secret concurrently, the later write wins, as with any other field. A
 //! certificate chain is checked against its private key here, while the plaintext key is available.
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -41,7 +42,9 @@ const OTHERS_MAX: usize = 16;
 /// Seals the secrets in one write.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sealer {
-    keyring: Arc<Keyring>,
+    pub(super) keyring: Arc<Keyring>,
+    /// The time that the write's scripts have taken so far.
+    pub(super) script_micros: Arc<AtomicU64>,
     /// The state in which retained secrets are looked up.
     pub(crate) state: State,
     /// The hashes of all consumers, which are indexed only if a write moves a credential.
@@ -111,6 +114,7 @@ impl Sealer {
             keyring,
             state,
             hashes: Arc::default(),
+            script_micros: Arc::default(),
         }
     }
 

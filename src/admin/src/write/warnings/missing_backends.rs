@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::limit_captures::policies_of;
-use crate::model::spec::{Filter, PolicySpec, RouteSpec};
+use crate::model::spec::{Filter, RouteSpec};
 use crate::model::{Name, ResourceKey};
 use crate::table::Snapshot;
 
@@ -36,8 +36,8 @@ impl MissingBackends {
         }
     }
 
-    pub(crate) fn add_policy(&mut self, name: &Name, spec: &PolicySpec) {
-        self.responds.insert(name.clone(), spec.respond.is_some());
+    pub(crate) fn add_policy(&mut self, name: &Name, may_respond: bool) {
+        self.responds.insert(name.clone(), may_respond);
     }
 
     pub(crate) fn append(&mut self, other: MissingBackends) {
@@ -53,7 +53,7 @@ impl MissingBackends {
             let stored = || {
                 table
                     .policy(name)
-                    .map(|policy| policy.spec.respond.is_some())
+                    .map(|policy| policy.spec.respond.is_some() || table.has_script(name))
             };
             self.responds.get(name).copied().or_else(stored) != Some(false)
         };

@@ -22,9 +22,15 @@ pub(crate) struct Streams {
     /// The services that HTTP routes send requests to, each with one such route.
     requested: BTreeMap<Name, ResourceKey>,
     /// The policies that need requests, each with such a section.
-    guards: BTreeMap<Name, (Section, PolicySpec)>,
+    guards: BTreeMap<Name, (&'static str, PolicySpec)>,
     /// The policies of the services that have any.
     services: BTreeMap<Name, Vec<Name>>,
+}
+
+/// Returns a section of a policy that closes every connection.
+fn closing_section(spec: &PolicySpec, has_script: bool) -> Option<&'static str> {
+    let section = section_for_requests(spec).map(Section::as_str);
+    section.or((has_script && spec.enabled).then_some("script"))
 }
 
 impl Streams {
@@ -42,9 +48,9 @@ impl Streams {
             .extend(backends.map(|it| (it.name.clone(), key.clone())));
     }
 
-    pub(crate) fn add_policy(&mut self, name: &Name, spec: &PolicySpec) {
+    pub(crate) fn add_policy(&mut self, name: &Name, spec: &PolicySpec, has_script: bool) {
         self.guards
-            .extend(section_for_requests(spec).map(|it| (name.clone(), (it, spec.clone()))));
+            .extend(closing_section(spec, has_script).map(|it| (name.clone(), (it, spec.clone()))));
     }
 
     pub(crate) fn add_service(&mut self, name: &Name, policies: &[Name], is_tcp: bool) {
@@ -174,11 +180,11 @@ impl Streams {
 
     fn closing(&self, table: &Snapshot, route: &ResourceKey, policy: &Name) -> Option<String> {
         let written = self.guards.get(policy).map(|(section, _)| *section);
-        let section = written.or_else(|| section_for_requests(&table.policy(policy)?.spec))?;
+        let section = written
+            .or_else(|| closing_section(&table.policy(policy)?.spec, table.has_script(policy)))?;
         Some(format!(
-            "{route}: its connections are closed, because `{}` of Policy \"{policy}\" needs an HTTP \
-             request; only `addresses`, `respond` and a `rateLimit` by address apply to connections",
-            section.as_str()
+            "{route}: its connections are closed, because `{section}` of Policy \"{policy}\" needs an HTTP \
+             request; only `addresses`, `respond` and a `rateLimit` by address apply to connections"
         ))
     }
 

@@ -68,6 +68,7 @@ pub(super) fn spec() -> Type {
         )
         .reach(Reach::PastGuards),
         Field::new("access", access(), "The callers that are allowed.").harmless(),
+        super::script::field(),
         Field::new(
             "cors",
             cors(),
@@ -190,6 +191,7 @@ fn authentication() -> Type {
             "the issuer's tokens would pass the `access` rules of all teams; refer to a shared \
              policy",
         )),
+        super::login::field(),
         Field::new(
             "certificate",
             Type::object([]),

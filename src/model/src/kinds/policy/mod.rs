@@ -6,10 +6,12 @@ pub(crate) mod error_pages;
 pub(super) mod fields;
 pub(crate) mod jwk;
 pub(crate) mod jwt;
+pub(crate) mod login;
 pub(crate) mod modifiers;
 pub(crate) mod networks;
 mod offers;
 pub(super) mod parse;
+pub(crate) mod script;
 pub(crate) mod shared_secret;
 pub(crate) mod spec;
 
@@ -53,7 +55,9 @@ pub fn parse_policy_settings(
 ) -> Result<Parsed<(PolicySpec, PolicyModifiers)>, Vec<FieldError>> {
     cursor::parse(KIND.spec(), &document.into(), |cursor, report| {
         let spec = parse::policy(cursor, report);
-        spec.zip(Some(modifiers::parse(cursor, report)))
+        let access = spec.as_ref().and_then(|spec| spec.access.as_deref());
+        let modifiers = modifiers::parse(cursor, access.unwrap_or_default(), report);
+        spec.zip(modifiers)
     })
 }
 

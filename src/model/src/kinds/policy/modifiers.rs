@@ -1,6 +1,10 @@
 //! The sections of a `Policy` that change headers, as the filters of the same names do.
 
+use std::sync::Arc;
+
 use super::auth_options::{self, AuthOptions};
+use super::login::{self, Login};
+use super::script::{self, Script};
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
 use crate::kinds::route::parse::filters::modifier;
@@ -8,7 +12,7 @@ use crate::limits::APPLICATIONS_LEVEL;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach};
-use crate::spec::{Filter, HeaderEdits};
+use crate::spec::{AccessRule, Filter, HeaderEdits};
 
 /// The header modifiers and other settings of a policy, which the released `PolicySpec` lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -19,6 +23,10 @@ pub struct PolicyModifiers {
     pub edits: HeaderEdits,
     /// The later fields of `externalAuth`.
     pub auth: AuthOptions,
+    /// The field `authentication.oidc`.
+    pub login: Option<Login>,
+    /// The section `script`.
+    pub script: Option<Arc<Script>>,
 }
 
 pub(super) fn request_field() -> Field {
@@ -39,7 +47,11 @@ pub(super) fn response_field() -> Field {
     .since(APPLICATIONS_LEVEL)
 }
 
-pub(super) fn parse(policy: &Cursor<'_>, report: &mut Report) -> PolicyModifiers {
+pub(super) fn parse(
+    policy: &Cursor<'_>,
+    access: &[AccessRule],
+    report: &mut Report,
+) -> Option<PolicyModifiers> {
     let mut modifiers = PolicyModifiers::default();
     if let Some(field) = policy.peek("requestHeaderModifier") {
         let parsed = modifier(&field, true, None, report);
@@ -57,5 +69,13 @@ pub(super) fn parse(policy: &Cursor<'_>, report: &mut Report) -> PolicyModifiers
     if let Some(field) = policy.peek("externalAuth") {
         modifiers.auth = auth_options::parse(&field, report);
     }
-    modifiers
+    let login = policy.peek("authentication").and_then(|it| it.peek("oidc"));
+    let login = login.map(|field| login::parse(&field, access, report));
+    if let Some(field) = policy.peek("script") {
+        modifiers.script = Some(Arc::new(script::parse(&field, report)?));
+    }
+    if let Some(login) = login {
+        modifiers.login = Some(login?);
+    }
+    Some(modifiers)
 }

@@ -19,6 +19,7 @@ pub(super) fn check(policy: &Object<'_>, report: &mut Report) {
         ["authentication", "apiKey", "forward"],
         ["authentication", "basic", "forward"],
         ["externalAuth", "", ""],
+        ["script", "secrets", ""],
         ["requestHeaderModifier", "set", ""],
         ["requestHeaderModifier", "add", ""],
     ];

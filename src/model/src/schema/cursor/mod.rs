@@ -145,6 +145,11 @@ impl<'a> Cursor<'a> {
             .ok()
     }
 
+    /// Returns true if the value's type has this field.
+    pub(crate) fn declares(&self, name: &str) -> bool {
+        self.ty.field(name).is_some()
+    }
+
     /// Returns true if the value is a string. Used for fields that accept several types.
     pub(crate) fn is_string(&self) -> bool {
         matches!(self.value, Document::String(_))

@@ -8,14 +8,12 @@ use super::Admitted;
 use crate::connection::ClientConnection;
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
-use crate::model::acme::CHALLENGE_PATH;
 use crate::model::redirect::HttpsRedirect;
 
-/// Returns true if [`respond`] may have a response. This check is all that other requests pay.
+/// Returns true if [`respond`] or a login may have a response. This check is all that other requests pay.
 #[inline]
 pub(crate) fn applies(head: &request::Parts, admitted: &Admitted<'_>) -> bool {
-    admitted.options.redirect_to_https.is_some()
-        || admitted.path.of(&head.uri).starts_with(CHALLENGE_PATH)
+    admitted.options.redirect_to_https.is_some() || admitted.path.of(&head.uri).starts_with("/.")
 }
 
 /// Returns the response, or `None` if the request goes to the routes. An unknown challenge does,

@@ -226,6 +226,23 @@ impl ExchangeRecord {
         }
     }
 
+    /// Records that a script has ended the exchange.
+    pub(crate) fn note_script(&mut self, policy: &Name, cause: impl FnOnce() -> String) {
+        if let Some(log) = &mut self.log {
+            log.policy = Some(policy.to_string());
+            log.refusal = Some(cause());
+        }
+    }
+
+    /// Records that a script has sent its own response.
+    pub(crate) fn note_script_refusal(&mut self, policy: &Name, status: StatusCode) {
+        let refusals = &self.connection.worker().metrics.policy_refusals;
+        refusals
+            .with_label_values(&[policy.as_str(), "script", ""])
+            .inc();
+        self.note_script(policy, || format!("responds with {}", status.as_str()));
+    }
+
     /// Keeps the request counted against the service's limits until the exchange ends.
     pub(crate) fn keep_admission(&mut self, admission: Admission) {
         self.admission = Some(Box::new(admission));

@@ -542,7 +542,7 @@ fn earlier<T: Ord>(one: Option<T>, other: Option<T>) -> Option<T> {
 ///
 /// A timer is created only if there is a deadline. The caller owns the future, because an async
 /// function moves its arguments more than once.
-async fn within<F: Future>(
+pub(super) async fn within<F: Future>(
     connection: &ClientConnection,
     deadline: Option<Instant>,
     mut future: Pin<&mut F>,

@@ -6,6 +6,7 @@ use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use memchr::memmem::find;
 
+use crate::exchange::scripts::Scripted;
 use crate::message::filter::names_request_field;
 use crate::message::overrides::remove_where;
 use crate::model::client_info::{is_consumer_claim, is_spelled_like};
@@ -31,6 +32,9 @@ pub(crate) struct CallerHeaders {
     removed: HeaderMap,
     callers: Vec<Caller>,
     claims: Vec<(HeaderName, HeaderValue)>,
+    /// The headers that the scripts of the service's policies have changed.
+    of_service_scripts: Vec<HeaderName>,
+    pub(crate) scripted: Scripted,
 }
 
 impl CallerHeaders {
@@ -80,6 +84,8 @@ impl CallerHeaders {
             removed: HeaderMap::new(),
             callers: Vec::new(),
             claims: Vec::new(),
+            of_service_scripts: Vec::new(),
+            scripted: Scripted::default(),
         };
         identity.removed = remove_where(headers, |name| {
             identity.are_about(name) && !is_credential(name)
@@ -90,6 +96,18 @@ impl CallerHeaders {
     /// Returns the values that the client sent in reserved headers.
     pub(crate) fn removed(&self) -> &HeaderMap {
         &self.removed
+    }
+
+    pub(crate) fn reserved(&self) -> &[HeaderName] {
+        &self.reserved
+    }
+
+    /// Reserves the headers that a script has changed, so that no trailer can repeat them.
+    pub(crate) fn add_scripted(&mut self, names: Vec<HeaderName>, is_of_service: bool) {
+        if is_of_service {
+            self.of_service_scripts.extend_from_slice(&names);
+        }
+        self.reserved.extend(names);
     }
 
     pub(crate) fn callers(&self) -> &[Caller] {
@@ -126,6 +144,9 @@ impl CallerHeaders {
     ) {
         let foreign = self.of_service.iter();
         let foreign = foreign.filter(|policy| !mirror.spec.policies.contains(&policy.name));
+        if foreign.clone().next().is_some() {
+            remove_where(headers, |name| self.of_service_scripts.contains(name));
+        }
         for own in foreign.flat_map(|policy| policy.identity_headers()) {
             for (_, secret) in self.claims.iter().filter(|(name, _)| name == own) {
                 let is_in =

@@ -5,6 +5,8 @@ mod auth_options;
 mod credentials;
 mod external_auth;
 pub(crate) mod identity;
+pub(super) mod login;
+pub(super) mod service_call;
 
 use std::sync::Arc;
 
@@ -20,6 +22,7 @@ use super::exchange_record::ExchangeRecord;
 use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
 use super::respond::{Content, Reply};
+use super::scripts::Scripts;
 use crate::message::compression::{CompressionOffer, offer_strong_tags};
 use crate::message::cors::Sharing;
 use crate::message::error::ProxyError;
@@ -29,7 +32,7 @@ use crate::message::rate_limit;
 use crate::message::security_headers::SecurityAdvice;
 use crate::model::client_info::X_FORWARDED_PROTO;
 use crate::model::spec::{ContentCoding, ErrorPage, FixedResponse, PolicySpec};
-use crate::policy::{LimitState, Passed, Question, Reason, client_address, decide};
+use crate::policy::{LimitState, Passed, Question, Reason, client_address, decide, login_cookies};
 use crate::table::{AttachedPolicy, Matched, is_grpc};
 
 /// The headers that a rule and its policies add to every response, including the gateway's own.
@@ -124,9 +127,14 @@ pub(super) fn note_response_headers(
     }
 }
 
-/// Returns true if a request has policies, or could bring headers that only policies may set.
+/// Returns true if a request has policies, or could bring headers that only policies may set or read.
 #[inline]
-pub(super) fn apply(matched: &Matched, backend: Option<&Backend<'_>>, present: HeaderSet) -> bool {
+pub(super) fn apply(
+    matched: &Matched,
+    backend: Option<&Backend<'_>>,
+    headers: &HeaderMap,
+    present: HeaderSet,
+) -> bool {
     let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
     let is_protected = |backend: &Backend<'_>| {
         let service = &backend.service;
@@ -134,13 +142,16 @@ pub(super) fn apply(matched: &Matched, backend: Option<&Backend<'_>>, present: H
             || !backend.passed().is_empty()
             || matched.snapshot.identifies_callers_to(service)
     };
-    is_claimed || matched.has_policies() || backend.is_some_and(is_protected)
+    let has_session = present.has(HeaderSet::COOKIE)
+        && matched.snapshot.has_logins()
+        && login_cookies(headers).next().is_some();
+    is_claimed || has_session || matched.has_policies() || backend.is_some_and(is_protected)
 }
 
 /// The result of enforcing the policies.
 pub(super) enum Enforced {
-    /// The request is allowed.
-    Passes(Box<CallerHeaders>),
+    /// The request is allowed, unless one of its scripts refuses it.
+    Passes(Box<CallerHeaders>, Option<Box<Scripts>>),
     /// The gateway handles the request itself.
     Responds(Reply),
 }
@@ -176,10 +187,12 @@ pub(super) async fn enforce(
         return Ok(Enforced::Responds(reply));
     }
     let mut caller_headers = CallerHeaders::new(&chain, matched, service, &mut head.headers);
-    if chain
-        .iter()
-        .filter_map(AttachedPolicy::spec)
-        .any(judges_method)
+    let scripts = Scripts::of(&matched.snapshot, &chain);
+    if scripts.is_some()
+        || chain
+            .iter()
+            .filter_map(AttachedPolicy::spec)
+            .any(judges_method)
     {
         remove_where(&mut head.headers, overrides_method);
     }
@@ -220,6 +233,11 @@ pub(super) async fn enforce(
         Err(mut refusal) => {
             record.note_refusal(&refusal);
             response_headers.limits = std::mem::take(&mut refusal.limits);
+            if let Some(login) = login::wanted(&matched.snapshot, &chain, &refusal, head) {
+                return Box::pin(login::begin(routed, head, login))
+                    .await
+                    .map(Enforced::Responds);
+            }
             return match refusal.reason {
                 // gRPC calls get a gRPC status instead of the policy's response.
                 reason if is_grpc(&head.method, &head.headers) => {
@@ -244,7 +262,7 @@ pub(super) async fn enforce(
     if let Some(backend) = backend {
         backend.add_modifiers(&chain);
     }
-    Ok(Enforced::Passes(Box::new(caller_headers)))
+    Ok(Enforced::Passes(Box::new(caller_headers), scripts))
 }
 
 /// Returns true if the policy may allow one method and refuse another.

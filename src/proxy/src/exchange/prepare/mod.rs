@@ -56,6 +56,10 @@ pub(super) fn prepare(
         admitted,
         matched,
     } = routed;
+    let scripted = caller.as_ref().map(|caller| &caller.scripted);
+    let path = scripted
+        .and_then(|it| it.path.as_ref())
+        .unwrap_or(&admitted.path);
     if !backend.is_plain() {
         for filters in backend.all_filters() {
             filter::remove_other_spellings(filters, &mut head.headers);
@@ -84,7 +88,7 @@ pub(super) fn prepare(
         if let Some(query) = backend.query() {
             head.uri = with_query(&head.uri, query)?;
         }
-        let target = apply_rule_filters(filters, &mut head, &admitted.path, matched)?;
+        let target = apply_rule_filters(filters, &mut head, path, matched)?;
         let is_ours = |name: &HeaderName| {
             caller.as_ref().is_some_and(|caller| caller.are_about(name))
                 || (matched.snapshot.has_authentication() && is_consumer_claim(name.as_str()))
@@ -93,12 +97,15 @@ pub(super) fn prepare(
                     .into_iter()
                     .any(|list| filter::names_request_field(list, name))
         };
-        let mut body = RequestBody::new(
-            body,
-            || Trailers::of_request(&head.headers, is_ours),
-            body_bytes_max(matched, admitted),
-        );
-        connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
+        let mut body = match scripted.and_then(|it| it.body.clone()) {
+            Some(whole) => RequestBody::whole(whole),
+            None => {
+                let trailers = || Trailers::of_request(&head.headers, is_ours);
+                let body = RequestBody::new(body, trailers, body_bytes_max(matched, admitted));
+                connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
+                body
+            }
+        };
         // A request with an optional upgrade is still mirrored, without the upgrade.
         if !upgrade.as_ref().is_some_and(Upgrade::is_needed) {
             let before = |place| {
@@ -106,7 +113,7 @@ pub(super) fn prepare(
                 if mirror::follows_query(matched, earlier) {
                     copy.uri = target.clone();
                 }
-                filtered_copy(earlier, copy, &admitted.path, matched)
+                filtered_copy(earlier, copy, path, matched)
             };
             let source = mirror::Source {
                 head: &head,
@@ -117,7 +124,7 @@ pub(super) fn prepare(
         }
         (target, body)
     };
-    apply_backend_filters(backend, &mut head, &admitted.path, matched, &target)?;
+    apply_backend_filters(backend, &mut head, path, matched, &target)?;
     // `grpc-timeout` may come from the client or from a filter.
     let may_have_timeout = present.has(HeaderSet::GRPC_TIMEOUT)
         || !backend.rule_filters.is_empty()

@@ -25,6 +25,8 @@ use crate::wire::Trailers;
 /// megabytes, and thousands of large responses could delay other requests for seconds. A smaller
 /// value makes large responses more expensive.
 const TURN_BYTES: usize = 512 * 1024;
+/// The size of the parts in which a body in memory is compressed.
+const PART_BYTES: usize = 64 * 1024;
 
 /// The reason why a response body ended early. Over HTTP/1.1 the only way to report it is to close
 /// the client's connection.
@@ -69,6 +71,8 @@ enum Source {
 pub(super) enum Streamed {
     Backend(UpstreamBody),
     File(FileBody),
+    /// The rest of a body in memory.
+    Buffered(Bytes),
 }
 
 impl Streamed {
@@ -80,6 +84,10 @@ impl Streamed {
         match self {
             Streamed::Backend(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::Broken),
             Streamed::File(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::File),
+            Streamed::Buffered(rest) => {
+                let part = rest.split_to(rest.len().min(PART_BYTES));
+                Poll::Ready((!part.is_empty()).then(|| Ok(Frame::data(part))))
+            }
         }
     }
 
@@ -87,6 +95,7 @@ impl Streamed {
         match self {
             Streamed::Backend(body) => body.is_end_stream(),
             Streamed::File(body) => body.is_end_stream(),
+            Streamed::Buffered(rest) => rest.is_empty(),
         }
     }
 
@@ -94,6 +103,7 @@ impl Streamed {
         match self {
             Streamed::Backend(body) => body.size_hint(),
             Streamed::File(body) => body.size_hint(),
+            Streamed::Buffered(rest) => SizeHint::with_exact(rest.len() as u64),
         }
     }
 }
@@ -178,9 +188,12 @@ impl ResponseBody {
         whole
     }
 
-    /// Compresses a streamed body with `coding`, if given.
+    /// Compresses the body with `coding`, if given.
     pub(crate) fn compressed(mut self, coding: Option<ContentCoding>) -> ResponseBody {
         let Some(coding) = coding else { return self };
+        if let Source::Whole(bytes) = self.source {
+            self.source = Source::Streamed(Streamed::Buffered(bytes));
+        }
         self.source = match self.source {
             Source::Streamed(body) => match CompressedBody::new(body, coding) {
                 Ok(body) => Source::Compressed(Box::new(body)),

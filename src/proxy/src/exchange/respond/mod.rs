@@ -61,6 +61,9 @@ pub(super) fn error_response(error: &ProxyError, is_grpc: bool) -> (Response<()>
     let mut response = Response::new(());
     *response.status_mut() = status;
     *response.headers_mut() = headers;
+    if let Some(hint) = error.hint() {
+        response.extensions_mut().insert(hint);
+    }
     (response, body)
 }
 
@@ -77,7 +80,7 @@ pub(super) fn show_error_page(
 ) {
     let source = match &reply.content {
         _ if record.has_error() => Source::Gateway,
-        Content::Backend { .. } | Content::File(_) => Source::Backend,
+        Content::Backend { .. } | Content::File(_) | Content::Buffered(_) => Source::Backend,
         Content::Whole(body) if body.is_empty() => Source::Policy,
         Content::Whole(_) | Content::Tunnel(_) => return,
     };
@@ -138,6 +141,8 @@ pub(super) enum Content {
         deadline: Option<Instant>,
     },
     File(FileBody),
+    /// A backend's body that is in memory.
+    Buffered(Bytes),
     Tunnel(Switched),
 }
 
@@ -165,7 +170,7 @@ impl Content {
             Content::Backend { body, .. } if body.size_hint().exact().is_none() => {
                 is_http10 || leaves_rest && !status.is_success()
             }
-            Content::Backend { .. } => leaves_rest,
+            Content::Backend { .. } | Content::Buffered(_) => leaves_rest,
         }
     }
 }

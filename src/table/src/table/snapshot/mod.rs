@@ -25,6 +25,7 @@ use super::index::key::{TextMap, text_map};
 use super::index::routes::Routes;
 use super::index::rule::{Candidate, CompiledRule, Service};
 use super::listeners::{ListenerResources, NAMED_MARK, unmarked};
+use super::logins::OpenLoginKey;
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
 use super::request::Matched;
@@ -74,6 +75,7 @@ pub struct Snapshot {
     not_generated: Rejected,
     pub(super) certificates: Certificates,
     pub(super) acme: Acme,
+    pub(super) login_key: OpenLoginKey,
     pub(super) policies: Policies,
     consumers: Consumers,
     pub(super) listeners: ListenerResources,
@@ -135,6 +137,7 @@ impl Snapshot {
             not_generated: Rejected::new(),
             certificates: Certificates::default(),
             acme: Acme::default(),
+            login_key: OpenLoginKey::default(),
             policies: Policies::default(),
             consumers: Consumers::default(),
             listeners: ListenerResources::new(),

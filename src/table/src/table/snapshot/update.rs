@@ -37,6 +37,7 @@ impl Snapshot {
     pub(super) fn stamp(mut self, state: &State) -> Snapshot {
         self.refresh_guards();
         self.acme.follow(state.status(), &self.keyring);
+        self.login_key.follow(state.status(), &self.keyring);
         self.teams = self.teams.following(state.access());
         self.feature_level = state.feature_level();
         self.revision = state.revision();
@@ -91,10 +92,10 @@ impl Snapshot {
                 self.discoveries.insert(resource.key.name.clone());
             }
             Compiled::Policy(policy, modifiers) => {
-                if policy.guards_listeners() {
+                self.policies.insert(Arc::clone(&policy), modifiers);
+                if self.policies.guards_listeners(&policy) {
                     self.guards.note_listener_guard();
                 }
-                self.policies.insert(policy, modifiers);
             }
             Compiled::Consumer(consumer, is_managed) => {
                 self.consumers.remove(&consumer.name);

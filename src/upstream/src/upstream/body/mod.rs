@@ -136,6 +136,8 @@ pub enum RequestBody {
 #[derive(Debug)]
 pub struct Stream {
     incoming: ClientBody,
+    /// The unsent body, if it is in memory instead of in `incoming`.
+    whole: Option<Bytes>,
     trailers: Trailers,
     progress: Rc<BodyProgress>,
     /// The number of bytes still allowed, and the total limit.
@@ -161,9 +163,27 @@ impl RequestBody {
         let trailers = trailers();
         RequestBody::Stream(Box::new(Stream {
             incoming,
+            whole: None,
             trailers,
             progress,
             allowed,
+            taps: Vec::new(),
+            hold: None,
+        }))
+    }
+
+    /// Wraps a body that is already in memory.
+    #[doc(hidden)]
+    pub fn whole(bytes: Bytes) -> RequestBody {
+        if bytes.is_empty() {
+            return RequestBody::Empty;
+        }
+        RequestBody::Stream(Box::new(Stream {
+            incoming: ClientBody::Empty,
+            whole: Some(bytes),
+            trailers: Trailers::OfHead,
+            progress: BodyProgress::new(),
+            allowed: None,
             taps: Vec::new(),
             hold: None,
         }))
@@ -310,8 +330,15 @@ impl Stream {
         self.hold = None;
     }
 
+    pub(super) fn is_end_stream(&self) -> bool {
+        self.whole.is_none() && self.incoming.is_end_stream()
+    }
+
     pub(super) fn size_hint(&self) -> SizeHint {
-        self.incoming.size_hint()
+        match &self.whole {
+            Some(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            None => self.incoming.size_hint(),
+        }
     }
 
     pub(super) fn poll_frame(
@@ -323,7 +350,11 @@ impl Stream {
             self.hold = None;
         }
         self.progress.set(BodyState::Awaited);
-        let frame = match ready!(Pin::new(&mut self.incoming).poll_frame(cx)) {
+        let polled = match self.whole.take() {
+            Some(bytes) => Some(Ok(Frame::data(bytes))),
+            None => ready!(Pin::new(&mut self.incoming).poll_frame(cx)),
+        };
+        let frame = match polled {
             None => {
                 self.complete();
                 return Poll::Ready(None);
@@ -392,7 +423,7 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             RequestBody::Empty => true,
-            RequestBody::Stream(stream) => stream.incoming.is_end_stream(),
+            RequestBody::Stream(stream) => stream.is_end_stream(),
             RequestBody::Replay(replay) => replay.is_end_stream(),
             RequestBody::Copy(copy) => copy.is_end_stream(),
         }

@@ -3,6 +3,7 @@
 import { hasToken, setToken } from '../core/api.js';
 import { h, withFields } from '../core/dom.js';
 import { sentence } from '../core/format.js';
+import { beginLogin, login } from '../core/login.js';
 import { redraw, reset } from '../core/store.js';
 import { button, field } from '../parts/basics.js';
 import { banner, failure, loading } from '../parts/states.js';
@@ -23,14 +24,16 @@ function signIn({ token = '' }) {
 
 /** @param {ApiError} refusal */
 export function signInView(refusal) {
-  const reason = isMalformed ? 'a token consists of visible ASCII characters, without spaces' : hasToken() && refusal.message;
+  if (login.isBusy) return splash();
+  const reason = isMalformed ? 'a token consists of visible ASCII characters, without spaces' : (login.failure ?? (hasToken() && refusal.message));
   const form = h(
     'form.stack',
     { onsubmit: withFields(signIn) },
-    h('p.muted', 'Sign in with a token of the admin API. An admin creates one with ', h('code', 'raftgate token create'), '.'),
+    login.issuer && button(`Sign in with ${new URL(login.issuer).host}`, { type: 'button', class: 'primary', onclick: beginLogin }),
+    h('p.muted', login.issuer ? 'Or use' : 'Sign in with', ' a token of the admin API. An admin creates one with ', h('code', 'raftgate token create'), '.'),
     reason && h('div', { role: 'alert' }, banner('bad', sentence(reason))),
     field('Token', { name: 'token', type: 'password', required: true, autofocus: true }),
-    button('Sign in', { type: 'submit', class: 'primary' }),
+    button('Sign in', { type: 'submit', class: login.issuer ? '' : 'primary' }),
     h('p.small', 'The token is kept until you close this tab.'),
   );
   return h('main.gate', h('div.card', h('h1.brand', brand()), form));

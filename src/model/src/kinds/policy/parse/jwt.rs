@@ -209,7 +209,7 @@ fn key_source(object: &Object<'_>, issuer: &str, report: &mut Report) -> Option<
 }
 
 /// Reads `tls` and attaches it to the key source.
-fn with_tls(
+pub(crate) fn with_tls(
     cursor: &Cursor<'_>,
     source: Option<KeySource>,
     report: &mut Report,
@@ -274,7 +274,7 @@ fn warn_of_unusable_keys(
 }
 
 /// Accepts only HTTPS and loopback URLs, because other responses could be forged.
-fn safe_url(text: &str) -> Result<String, String> {
+pub(crate) fn safe_url(text: &str) -> Result<String, String> {
     let shape = "must be a URL that begins with https://";
     let uri: Uri = text.parse().map_err(|_| shape.to_owned())?;
     let host = uri.host().ok_or_else(|| shape.to_owned())?;
@@ -293,7 +293,7 @@ fn safe_url(text: &str) -> Result<String, String> {
 }
 
 /// Parses `claimHeaders`, an object that maps header names to claims.
-fn claim_headers(
+pub(crate) fn claim_headers(
     object: &Object<'_>,
     report: &mut Report,
 ) -> Option<Box<[(HeaderName, ClaimPath)]>> {

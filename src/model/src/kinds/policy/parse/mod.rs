@@ -197,13 +197,13 @@ fn authentication(cursor: &Cursor<'_>, report: &mut Report) -> Option<Authentica
                  different header for one of them",
         );
     }
-    if ["apiKey", "basic", "jwt", "certificate"]
+    if ["apiKey", "basic", "jwt", "oidc", "certificate"]
         .iter()
         .all(|method| object.get(method).is_none())
     {
         cursor.fail(
             report,
-            "has no method, so every request would be refused: add `apiKey`, `basic`, `jwt` or \
+            "has no method, so every request would be refused: add `apiKey`, `basic`, `jwt`, `oidc` or \
              `certificate`",
         );
     }

@@ -1,0 +1,67 @@
+//! Compiles a policy's script and runs its examples. Only the node that receives a write does this, so
+//! applying an entry runs no script.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use crate::model::Name;
+use crate::model::spec::{FieldError, parse_policy_settings};
+use crate::secrets::Keyring;
+use crate::table::open_policy_secrets;
+use crate::write::content::at;
+
+/// The time for all scripts of one write.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(20);
+
+/// Returns true if a body may contain a script, whose check is slow regardless of its size.
+pub(crate) fn may_have_script(body: &[u8]) -> bool {
+    [&b"\"script\""[..], b"\\u"]
+        .iter()
+        .any(|marker| memchr::memmem::find(body, marker).is_some())
+}
+
+/// Checks the script of a valid policy whose secrets are sealed. `spent_micros` is the write's total.
+pub(super) fn check_script(
+    name: &Name,
+    policy: &Value,
+    keyring: &Keyring,
+    spent_micros: &AtomicU64,
+) -> Result<(), Vec<FieldError>> {
+    let mut parsed = parse_policy_settings(policy)?.spec;
+    // The script reports its own secrets that stay sealed.
+    drop(open_policy_secrets(name, &mut parsed, keyring));
+    let Some(script) = &parsed.1.script else {
+        return Ok(());
+    };
+    if Duration::from_micros(spent_micros.load(Ordering::Relaxed)) > WRITE_TIME_MAX {
+        return Err(vec![at(
+            "/script",
+            "the scripts of this write take too long to check; write them separately",
+        )]);
+    }
+    let started = Instant::now();
+    let checked = crate::script::check(name, script);
+    spent_micros.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
+    let results = checked.map_err(|failure| vec![at("/script/source", failure.to_string())])?;
+    let errors = results
+        .into_iter()
+        .zip(&script.examples)
+        .enumerate()
+        .filter_map(|(index, (result, example))| {
+            let name = example
+                .name
+                .as_ref()
+                .map(|name| format!("{name:?}: "))
+                .unwrap_or_default();
+            Some(at(
+                format!("/script/examples/{index}"),
+                name + &result.err()?,
+            ))
+        });
+    match errors.collect::<Vec<_>>() {
+        errors if errors.is_empty() => Ok(()),
+        errors => Err(errors),
+    }
+}

@@ -1,0 +1,32 @@
+//! The calls that invalidate something on all nodes, without a revision.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::MemberLive;
+
+/// A request to end sessions. It has either `subject` or `all`.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Logout {
+    /// The name of a policy with `authentication.oidc`.
+    pub policy: String,
+    /// The user's `sub` claim or email address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<String>,
+    /// Whether the sessions of all users end.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub all: bool,
+}
+
+/// The response to an invalidation, which is committed.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Invalidation {
+    /// With `wait=live`, whether every member has confirmed it, including the ephemeral ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub live: Option<bool>,
+    /// With `wait=live`, the result for each member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<Vec<MemberLive>>,
+}

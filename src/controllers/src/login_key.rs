@@ -1,0 +1,100 @@
+//! Creates the key of the login cookies, and encrypts it again after a change of the sealing key.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use tokio::time::{Instant, sleep};
+use zeroize::Zeroizing;
+
+use crate::controller::{Controller, ControllerThread, Leadership};
+use crate::model::Status;
+use crate::model::acme::Stored as _;
+use crate::model::login::{KEY_ID, LoginKey};
+use crate::raft::Node;
+use crate::secrets::random_bytes;
+use crate::table::Live;
+use crate::table::acme::{open_copies, secret_location};
+
+/// The minimum time between two checks.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The maximum time between two checks, and so between retries of a failed write.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The time after which a key that the leader cannot decrypt is replaced, which ends all sessions.
+const REPLACE_AFTER: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of sealing keys for which a copy is kept.
+const COPIES_MAX: usize = 3;
+
+/// Starts the thread that maintains the key while `node` is the leader.
+pub fn start(node: Node, live: Arc<Live>) -> io::Result<ControllerThread> {
+    ControllerThread::start(node, || Keeper { live })
+}
+
+struct Keeper {
+    live: Arc<Live>,
+}
+
+impl Controller for Keeper {
+    const NAME: &'static str = "login-key";
+
+    async fn run(&self, leader: Leadership) {
+        let mut published = self.live.published();
+        let mut keys_added = self.live.keyring().added();
+        let replace_at = Instant::now() + REPLACE_AFTER;
+        let changed = || {
+            self.changed(
+                leader.states().borrow().status(),
+                Instant::now() > replace_at,
+            )
+        };
+        loop {
+            published.mark_unchanged();
+            // The empty write applies a key that an earlier leader has committed.
+            if self.live.load().has_logins()
+                && changed().is_some()
+                && leader.write_status(Vec::new(), WRITE_TIMEOUT).await.is_ok()
+                && let Some(key) = changed()
+                && let Err(error) = leader
+                    .write_status(vec![key.put(KEY_ID)], WRITE_TIMEOUT)
+                    .await
+            {
+                tracing::debug!(%error, "failed to write the key for logins");
+            }
+            sleep(PAUSE).await;
+            tokio::select! {
+                Ok(()) = published.changed() => {}
+                Ok(()) = keys_added.changed() => {}
+                () = sleep(CHECK_INTERVAL) => {}
+            }
+        }
+    }
+}
+
+impl Keeper {
+    /// Returns the document to write, unless the stored one has a copy for the current sealing key.
+    fn changed(&self, status: &Status, may_replace: bool) -> Option<LoginKey> {
+        let keyring = self.live.keyring();
+        let key = LoginKey::key(KEY_ID);
+        let mut copies = LoginKey::read(status, KEY_ID)
+            .map(|it| it.copies)
+            .unwrap_or_default();
+        let secret = match open_copies(&keyring, &key, &copies) {
+            Ok(secret) => Zeroizing::new(String::from_utf8_lossy(&secret).into_owned()),
+            Err(_) if copies.is_empty() || may_replace => {
+                copies.clear();
+                Zeroizing::new(STANDARD.encode(random_bytes::<32>().ok()?))
+            }
+            Err(_) => return None,
+        };
+        let copy = keyring.seal(secret_location(&key), &secret, None).ok()?;
+        if copies.iter().any(|other| other.key_id == copy.key_id) {
+            return None;
+        }
+        copies.insert(0, copy);
+        copies.truncate(COPIES_MAX);
+        Some(LoginKey { copies })
+    }
+}

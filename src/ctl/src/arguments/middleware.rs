@@ -1,0 +1,42 @@
+//! Arguments of the commands for logins and scripts.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+/// The commands that the released `Command` lacks.
+#[derive(Debug, Subcommand)]
+pub enum MiddlewareCommand {
+    /// End the sessions of a user who has logged in through a policy
+    Logout(LogoutArguments),
+    /// Test the scripts of policies
+    #[command(subcommand)]
+    Script(ScriptCommand),
+}
+
+/// Arguments of `logout`.
+#[derive(Debug, Args)]
+pub struct LogoutArguments {
+    /// The policy that has `authentication.oidc`
+    pub policy: String,
+    /// The user's `sub` claim or email address
+    #[arg(long, value_name = "NAME", required_unless_present = "all")]
+    pub subject: Option<String>,
+    /// End the sessions of all users
+    #[arg(long, conflicts_with = "subject")]
+    pub all: bool,
+    /// Wait for all nodes, and fail unless each confirms
+    #[arg(long)]
+    pub wait: bool,
+}
+
+/// Commands under `script`.
+#[derive(Debug, Subcommand)]
+pub enum ScriptCommand {
+    /// Run the examples of the scripts in resource files; needs no cluster
+    Test {
+        /// A file with policies, a directory, or - for stdin
+        #[arg(value_name = "FILE", required = true)]
+        files: Vec<PathBuf>,
+    },
+}

@@ -1,0 +1,55 @@
+//! The commands that invalidate something on all nodes.
+
+use anyhow::ensure;
+use itertools::Itertools as _;
+use serde::Serialize;
+
+use super::arguments::LogoutArguments;
+use super::client::Client;
+use super::print::out;
+use crate::api::{Invalidation, Logout};
+
+pub(super) async fn log_out(client: &Client, arguments: &LogoutArguments) -> anyhow::Result<()> {
+    let body = Logout {
+        policy: arguments.policy.clone(),
+        subject: arguments.subject.clone(),
+        all: arguments.all,
+    };
+    let user = arguments.subject.as_deref().unwrap_or("all users");
+    let action = format!("the logout of {user} from policy {}", arguments.policy);
+    send(client, "/v1/logouts", &body, arguments.wait, &action).await
+}
+
+async fn send(
+    client: &Client,
+    path: &str,
+    body: &impl Serialize,
+    waits: bool,
+    action: &str,
+) -> anyhow::Result<()> {
+    let query = if waits { "?wait=live" } else { "" };
+    let result: Invalidation = client.ask(&format!("{path}{query}"), body).await?;
+    if !waits {
+        out(format!("{action} is committed"));
+        return Ok(());
+    }
+    let members = result.members.unwrap_or_default();
+    let missing = members.iter().filter(|it| !it.live);
+    let missing = missing.map(|it| {
+        format!(
+            "node {}: {}",
+            it.id,
+            it.reason.as_deref().unwrap_or_default()
+        )
+    });
+    ensure!(
+        result.live == Some(true),
+        "{action} is committed, but these nodes have not confirmed it, and apply it only when they catch up:\n  {}",
+        missing.format("\n  ")
+    );
+    out(format!(
+        "{action} is confirmed by all nodes ({})",
+        members.len()
+    ));
+    Ok(())
+}

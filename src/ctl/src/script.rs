@@ -1,0 +1,81 @@
+//! The command `script test`, which runs the examples of scripts without a cluster.
+
+use std::path::PathBuf;
+
+use anyhow::{anyhow, ensure};
+use itertools::Itertools as _;
+use serde_json::Value;
+
+use super::arguments::ScriptCommand;
+use super::print::out;
+use super::reading::Reading;
+use crate::model::schema::respell::respelled;
+use crate::model::spec::parse_policy_settings;
+use crate::model::{Kind, Name};
+
+pub(super) fn run(ScriptCommand::Test { files }: &ScriptCommand) -> anyhow::Result<()> {
+    // Reading blocks, which a thread of the runtime must not do.
+    let policies = std::thread::scope(|scope| scope.spawn(|| policies(files)).join());
+    let policies = policies.map_err(|_| anyhow!("the files were not read completely"))??;
+    let names = files.iter().map(|path| path.display()).join(", ");
+    ensure!(!policies.is_empty(), "{names}: no Policy has a `script`");
+    let (mut total, mut failed) = (0, 0);
+    for policy in &policies {
+        let name = Name::new(policy["name"].as_str().unwrap_or_default())?;
+        for (title, result) in results(&name, &policy["spec"]) {
+            total += 1;
+            failed += usize::from(result.is_err());
+            out(result.map_or_else(
+                |error| format!("FAILED  {name}: {title}: {error}"),
+                |()| format!("ok      {name}: {title}"),
+            ));
+        }
+    }
+    ensure!(failed == 0, "{failed} of {total} checks failed");
+    Ok(())
+}
+
+fn policies(files: &[PathBuf]) -> anyhow::Result<Vec<Value>> {
+    let mut reading = Reading::of(files.to_vec(), Vec::new());
+    let mut policies = Vec::new();
+    while let Some(batch) = reading.next_blocking()? {
+        let resources = batch.into_iter().map(|mut item| item.take_value());
+        policies.extend(
+            resources.filter(|it| {
+                it["kind"] == Kind::Policy.as_str() && !it["spec"]["script"].is_null()
+            }),
+        );
+    }
+    Ok(policies)
+}
+
+/// Returns the title and the result of each check.
+fn results(name: &Name, spec: &Value) -> Vec<(String, Result<(), String>)> {
+    let respelled = || respelled(Kind::Policy.info().spec(), spec);
+    let parsed = parse_policy_settings(spec)
+        .or_else(|errors| parse_policy_settings(&respelled().ok_or(errors)?));
+    let script = match parsed {
+        Ok(parsed) => parsed.spec.1.script.unwrap_or_default(),
+        Err(errors) => {
+            return errors
+                .into_iter()
+                .map(|it| (format!("/spec{}", it.path), Err(it.message)))
+                .collect();
+        }
+    };
+    match raftgate_script::check(name, &script) {
+        Err(failure) => vec![("source".to_owned(), Err(failure.to_string()))],
+        Ok(results) if results.is_empty() => {
+            vec![("the script loads, but has no examples".to_owned(), Ok(()))]
+        }
+        Ok(results) => {
+            let titles = script.examples.iter().enumerate();
+            let titles = titles.map(|(index, it)| {
+                it.name
+                    .clone()
+                    .unwrap_or_else(|| format!("examples/{index}"))
+            });
+            titles.zip(results).collect()
+        }
+    }
+}

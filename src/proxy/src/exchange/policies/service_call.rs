@@ -1,0 +1,170 @@
+//! Sends a policy's own request to a service, over the worker's connections, and reads the whole
+//! response. The service's limits, breaker and health apply, but not its policies.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use tokio::time::{Instant, timeout_at};
+
+use crate::exchange::forward::outcome::{is_provoked, note_status};
+use crate::exchange::forward::overload;
+use crate::exchange::prepare::backend::{names_endpoint, set_host};
+use crate::exchange::prepare::first_report::await_first_report;
+use crate::model::Name;
+use crate::table::{Matched, Service};
+use crate::upstream::{InFlight, RequestBody, Reuse, UpstreamBody, Upstreams};
+use crate::worker::Worker;
+
+/// The maximum number of attempts if a connection cannot be opened or is closed before a response
+/// arrives.
+const TRIES_MAX: usize = 3;
+
+/// The reason why a call has no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum CallError {
+    NoService,
+    OverLimit,
+    NoCertificate,
+    NoEndpoint,
+    NoConnection,
+    InvalidRequest,
+    TimedOut,
+    Closed,
+    Truncated,
+    TooLarge,
+}
+
+/// A call to a service in the table that matched the request.
+pub(crate) struct ServiceCall<'a> {
+    pub(crate) worker: &'a Rc<Worker>,
+    pub(crate) matched: &'a Matched,
+    pub(crate) service: &'a Name,
+    pub(crate) timeout: Duration,
+    /// Whether the request is sent again although the service may have received it.
+    pub(crate) is_repeatable: bool,
+    pub(crate) response_bytes_max: usize,
+}
+
+impl ServiceCall<'_> {
+    /// Sends the request that `build` returns for each attempt.
+    pub(crate) async fn send(
+        &self,
+        build: impl Fn() -> Option<Request<RequestBody>>,
+    ) -> Result<Response<Bytes>, CallError> {
+        let deadline = Instant::now() + self.timeout;
+        let Matched { snapshot, rule, .. } = self.matched;
+        let service = snapshot.service(self.service).ok_or(CallError::NoService)?;
+        let service = &match service.awaits_registry {
+            true => await_first_report(self.worker, service, Some(self.timeout)).await,
+            false => Arc::clone(service),
+        };
+        let mut admission = None;
+        if let Some(policy) = &service.spec.overload {
+            let guest = snapshot.guest(&rule.route, &service.id.name);
+            let admitted = timeout_at(
+                deadline,
+                overload::admit(self.worker, service, policy, guest),
+            )
+            .await;
+            admission = admitted
+                .ok()
+                .and_then(Result::ok)
+                .ok_or(CallError::OverLimit)?;
+        }
+        let mut is_excused = false;
+        let outcome = self
+            .exchange(service, build, deadline, &mut is_excused)
+            .await;
+        if let Some(admission) = admission.as_mut().filter(|_| !is_excused) {
+            let has_failed = outcome
+                .as_ref()
+                .map_or(true, |it| it.status().is_server_error());
+            overload::note_outcome(admission, service, has_failed);
+        }
+        outcome
+    }
+
+    /// Tries the service's endpoints. Sets `is_excused` if the client may have caused the failure.
+    async fn exchange(
+        &self,
+        service: &Arc<Service>,
+        build: impl Fn() -> Option<Request<RequestBody>>,
+        deadline: Instant,
+        is_excused: &mut bool,
+    ) -> Result<Response<Bytes>, CallError> {
+        let certificate = self.matched.snapshot.client_certificate(service);
+        let certificate = certificate.map_err(|_| CallError::NoCertificate)?;
+        let upstreams = &self.worker.upstreams;
+        upstreams.follow_starts(service, &self.matched.snapshot);
+        let connect_timeout = service.spec.connect_timeout;
+        let mut tried = Vec::new();
+        let mut reuse = Reuse::Any;
+        loop {
+            let endpoint = upstreams.endpoint(service, certificate, &tried);
+            let endpoint = endpoint.map_err(|_| CallError::NoEndpoint)?;
+            tried.push(Rc::clone(&endpoint));
+            let in_flight = Upstreams::begin_request(service, &endpoint);
+            let may_retry = |is_stale: bool| {
+                tried.len() < TRIES_MAX && (is_stale || upstreams.has_untried(service, &tried))
+            };
+            let connection =
+                match timeout_at(deadline, endpoint.connection(connect_timeout, reuse)).await {
+                    Ok(Ok(connection)) => connection,
+                    Ok(Err(_)) if may_retry(false) => continue,
+                    Ok(Err(_)) => return Err(CallError::NoConnection),
+                    Err(_) => {
+                        endpoint.give_up(connect_timeout);
+                        return Err(CallError::TimedOut);
+                    }
+                };
+            let request = build();
+            *is_excused = request.is_none();
+            let mut request = request.ok_or(CallError::InvalidRequest)?;
+            if names_endpoint(self.matched, service, [&[], &[]]) {
+                set_host(request.headers_mut(), &endpoint);
+            }
+            let sent = connection.send(&endpoint, Box::new(request), |_| {});
+            let error = match timeout_at(deadline, sent).await {
+                Ok(Ok(response)) => {
+                    note_status(upstreams, service, &endpoint, response.status());
+                    *is_excused = is_provoked(response.status());
+                    match in_flight {
+                        Some(request) if response.status().is_server_error() && !*is_excused => {
+                            upstreams.note_failed_request(request);
+                        }
+                        request => request.iter().for_each(InFlight::note_response),
+                    }
+                    return timeout_at(deadline, self.read(response))
+                        .await
+                        .unwrap_or(Err(CallError::TimedOut));
+                }
+                Ok(Err(error)) => error,
+                Err(_) => {
+                    upstreams.note_error(service, &endpoint, &"no response in time");
+                    return Err(CallError::TimedOut);
+                }
+            };
+            if error.is_of_endpoint() {
+                upstreams.note_error(service, &endpoint, &error.failure);
+            }
+            if !may_retry(error.is_reused) || !(self.is_repeatable || error.is_unsent) {
+                *is_excused = error.failure.is_of_request();
+                return Err(CallError::Closed);
+            }
+            reuse = Reuse::No;
+        }
+    }
+
+    async fn read(&self, response: Response<UpstreamBody>) -> Result<Response<Bytes>, CallError> {
+        let (head, body) = response.into_parts();
+        match Limited::new(body, self.response_bytes_max).collect().await {
+            Ok(body) => Ok(Response::from_parts(head, body.to_bytes())),
+            Err(error) if error.is::<LengthLimitError>() => Err(CallError::TooLarge),
+            Err(_) => Err(CallError::Truncated),
+        }
+    }
+}

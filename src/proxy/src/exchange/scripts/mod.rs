@@ -1,0 +1,453 @@
+//! The script phases of an exchange: after the other policies for the request, and in the opposite order
+//! for the response. This module provides the bodies and calls that the scripts wait for.
+
+mod bodies;
+
+use std::mem::{replace, take};
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::header::{
+    ACCEPT_ENCODING, ACCEPT_RANGES, CONTENT_LENGTH, CONTENT_TYPE, ETAG, EXPECT, HOST, IF_RANGE,
+    RANGE, TRAILER,
+};
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, request};
+use hyper::body::Body as _;
+
+use self::bodies::{ReadError, Share};
+use super::Routed;
+use super::exchange_record::ExchangeRecord;
+use super::find_rule::body_bytes_max;
+use super::policies::identity::CallerHeaders;
+use super::policies::service_call::{CallError, ServiceCall};
+use super::prepare::NormalPath;
+use super::prepare::backend::Backend;
+use super::respond::{Content, Reply};
+use crate::message::compression::DIGESTS;
+use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
+use crate::message::overrides::remove_where;
+use crate::message::{filter, headers};
+use crate::model::Name;
+use crate::model::client_info::{X_FORWARDED_PROTO, is_spelled_like};
+use crate::model::spec::Script;
+use crate::policy::client_address;
+use crate::script::{Call, Facts, Job, Message, Start, Step};
+use crate::table::{AttachedPolicy, Attachment, Snapshot, is_grpc};
+use crate::upstream::{ClientBody, RequestBody};
+use crate::wire::Trailers;
+
+/// The size of a call's response that every script can read. `maxBody` may allow more.
+const CALL_RESPONSE_BYTES: usize = 1024 * 1024;
+
+/// The changes of a request that its headers do not show.
+#[derive(Debug, Default)]
+pub(crate) struct Scripted {
+    /// The body, if a script has read it.
+    pub(crate) body: Option<Bytes>,
+    pub(crate) path: Option<NormalPath>,
+}
+
+/// The scripts of one exchange.
+#[derive(Debug, Default)]
+pub(super) struct Scripts {
+    /// The scripts that have not run yet, each with its policy and whether that is the service's.
+    waiting: Vec<(Name, Arc<Script>, bool)>,
+    /// The scripts that have seen the request, and need the response.
+    #[expect(clippy::vec_box, reason = "a job is large, and moves for each step")]
+    started: Vec<Box<Job>>,
+    shares: Vec<Share>,
+    is_head: bool,
+}
+
+/// The source of a body that no script has read yet.
+enum Unread<'a> {
+    Request(&'a mut ClientBody),
+    Response(&'a mut Content),
+}
+
+impl Scripts {
+    /// Returns the scripts of `chain`, if it has any.
+    pub(super) fn of(table: &Snapshot, chain: &[AttachedPolicy]) -> Option<Box<Scripts>> {
+        let scripts = table.scripts(chain).into_iter();
+        let waiting = Vec::from_iter(scripts.map(|(it, script)| {
+            (
+                it.name.clone(),
+                Arc::clone(script),
+                it.from == Attachment::Service,
+            )
+        }));
+        (!waiting.is_empty()).then(|| {
+            Box::new(Scripts {
+                waiting,
+                ..Scripts::default()
+            })
+        })
+    }
+
+    /// Runs `envoy_on_request` of all scripts. Returns the response if one of them has sent its own.
+    pub(super) async fn on_request(
+        &mut self,
+        routed: Routed<'_>,
+        (head, body): (&mut request::Parts, &mut ClientBody),
+        backend: Option<&Backend<'_>>,
+        caller: &mut CallerHeaders,
+        record: &mut ExchangeRecord,
+    ) -> Result<Option<Reply>, ProxyError> {
+        let facts = Arc::new(facts(routed, head, backend, caller));
+        self.is_head = head.method == Method::HEAD;
+        // Otherwise `Connection` could later remove a header that a script has checked or set.
+        headers::remove_hop_by_hop(&mut head.headers, HeaderSet::CONNECTION);
+        headers::join_cookies(&mut head.headers, HeaderSet::COOKIE);
+        head.headers
+            .insert(headers::X_REQUEST_ID, record.request_id());
+        head.headers
+            .insert(HOST, routed.admitted.authority.field.clone());
+        let target = normal_target(routed, &head.uri)?;
+        let start = Start::Request(head.method.clone(), target.clone());
+        let mut message = Message::new(start, take(&mut head.headers), body.is_end_stream());
+        for (policy, script, is_of_service) in take(&mut self.waiting) {
+            let job = Job::new(policy, script, Arc::clone(&facts), message);
+            let (mut job, response) = self.run(routed, job, Unread::Request(body), record).await?;
+            if let Some(response) = response {
+                record.note_script_refusal(&job.policy, response.status());
+                return Ok(Some(own_reply(*response)));
+            }
+            message = take(&mut job.message);
+            let changed = take(&mut message.changed);
+            let is_other_spelling = |name: &_| {
+                !changed.contains(name) && changed.iter().any(|own| is_spelled_like(name, own))
+            };
+            remove_where(&mut message.headers, is_other_spelling);
+            caller.add_scripted(changed, is_of_service);
+            if job.needs_response() {
+                self.started.push(job);
+            }
+        }
+        if self.started.iter().any(|job| job.script.body_bytes_max > 0) {
+            // A script must see the whole body as it is.
+            for name in [ACCEPT_ENCODING, RANGE, IF_RANGE] {
+                message.headers.remove(name);
+            }
+        }
+        caller.scripted = write_request(message, &target, head);
+        Ok(None)
+    }
+
+    /// Runs `envoy_on_response` of the scripts that have it.
+    pub(super) async fn on_response(
+        mut self: Box<Self>,
+        routed: Routed<'_>,
+        reply: Reply,
+        record: &mut ExchangeRecord,
+    ) -> Result<Reply, ProxyError> {
+        let Reply {
+            mut head,
+            mut content,
+        } = reply;
+        let had_no_body = has_no_body(head.status());
+        let mut message = Message::new(
+            Start::Response(head.status()),
+            take(head.headers_mut()),
+            false,
+        );
+        while let Some(mut job) = self.started.pop() {
+            job.message = message;
+            message = self
+                .run(routed, job, Unread::Response(&mut content), record)
+                .await?
+                .0
+                .message;
+        }
+        if let Start::Response(status) = message.start {
+            *head.status_mut() = status;
+        }
+        let headers = &mut message.headers;
+        if message.has_new_body {
+            for name in [ETAG, ACCEPT_RANGES].into_iter().chain(DIGESTS) {
+                headers.remove(name);
+            }
+        }
+        match (has_no_body(head.status()), message.body) {
+            (true, _) if had_no_body => {}
+            (true, _) => {
+                headers.remove(CONTENT_LENGTH);
+                content = Content::Buffered(Bytes::new());
+            }
+            // The length describes the body of a GET, which the script might change.
+            (false, Some(_)) if self.is_head => drop(headers.remove(CONTENT_LENGTH)),
+            (false, Some(body)) => {
+                headers.remove(TRAILER);
+                headers.insert(CONTENT_LENGTH, body.len().into());
+                content = Content::Buffered(body);
+            }
+            (false, None) if had_no_body => drop(headers.remove(CONTENT_LENGTH)),
+            (false, None) => {}
+        }
+        *head.headers_mut() = message.headers;
+        Ok(Reply { head, content })
+    }
+
+    /// Runs one function to its end, and returns the job and the script's own response.
+    async fn run(
+        &mut self,
+        routed: Routed<'_>,
+        mut job: Box<Job>,
+        mut unread: Unread<'_>,
+        record: &mut ExchangeRecord,
+    ) -> Result<(Box<Job>, Option<Box<Response<Bytes>>>), ProxyError> {
+        let worker = routed.connection.worker();
+        let table = &routed.matched.snapshot;
+        let policy = job.policy.clone();
+        let team = table.team_of(&policy);
+        let share = || Share::of(worker.script_bytes(team.unwrap_or(&policy)));
+        loop {
+            let step;
+            (job, step) = worker.scripts.step(job, team).await.map_err(|failure| {
+                record.note_script(&policy, || failure.to_string());
+                worker.metrics.note_script_failure(
+                    &policy,
+                    table.revision,
+                    failure.line,
+                    failure.to_string(),
+                );
+                ProxyError::script_failed(&policy)
+            })?;
+            match step {
+                Step::Done => {
+                    if let Some(body) = job
+                        .message
+                        .body
+                        .as_ref()
+                        .filter(|_| job.message.has_new_body)
+                    {
+                        self.shares
+                            .push_mut(share())
+                            .grow(body.len())
+                            .map_err(|_| ProxyError::scripts_busy())?;
+                    }
+                    return Ok((job, None));
+                }
+                Step::Responds(response) => return Ok((job, Some(response))),
+                Step::NeedsBody => {
+                    let share = self.shares.push_mut(share());
+                    let body =
+                        Box::pin(unread.read(routed, share, job.script.body_bytes_max, record))
+                            .await;
+                    job.message.body = Some(body.inspect_err(|error| {
+                        record.note_script(&policy, || error.detail().to_owned())
+                    })?);
+                }
+                Step::Calls(call) => {
+                    let mut share = share();
+                    share
+                        .grow(call.request.body().len())
+                        .map_err(|_| ProxyError::scripts_busy())?;
+                    job.call_response = Some(Box::pin(send(routed, &job.script, *call)).await);
+                }
+            }
+        }
+    }
+}
+
+impl Unread<'_> {
+    async fn read(
+        &mut self,
+        routed: Routed<'_>,
+        share: &mut Share,
+        bytes_max: usize,
+        record: &ExchangeRecord,
+    ) -> Result<Bytes, ProxyError> {
+        let connection = routed.connection;
+        let content = match self {
+            Unread::Request(body) => {
+                let limit = body_bytes_max(routed.matched, routed.admitted)
+                    .and_then(|it| usize::try_from(it).ok());
+                let body =
+                    RequestBody::new(replace(body, ClientBody::Empty), || Trailers::OfHead, None);
+                connection.follow(body.progress(), || false);
+                let deadline = routed
+                    .matched
+                    .rule
+                    .rule
+                    .timeouts()
+                    .request
+                    .map(|it| record.started() + it);
+                let read = share
+                    .read(
+                        connection,
+                        pin!(body),
+                        bytes_max.min(limit.unwrap_or(bytes_max)),
+                        deadline,
+                    )
+                    .await;
+                return read.map_err(|error| match error {
+                    ReadError::TooLarge => ProxyError::body_too_large(),
+                    ReadError::OverBudget => ProxyError::scripts_busy(),
+                    ReadError::Broken => ProxyError::body_broken(),
+                    ReadError::Late => ProxyError::request_timeout(),
+                });
+            }
+            Unread::Response(content) => content,
+        };
+        let read = match content {
+            Content::Backend { body, deadline } => {
+                share
+                    .read(connection, std::pin::Pin::new(body), bytes_max, *deadline)
+                    .await
+            }
+            Content::File(body) => {
+                share
+                    .read(connection, std::pin::Pin::new(body), bytes_max, None)
+                    .await
+            }
+            Content::Whole(body) | Content::Buffered(body) if body.len() > bytes_max => {
+                Err(ReadError::TooLarge)
+            }
+            Content::Whole(body) | Content::Buffered(body) => Ok(body.clone()),
+            Content::Tunnel(_) => Ok(Bytes::new()),
+        };
+        read.map_err(|error| match error {
+            ReadError::TooLarge => ProxyError::unread_response(
+                StatusCode::BAD_GATEWAY,
+                "http_response_body_size",
+                "the response is larger than the script's maxBody",
+            ),
+            ReadError::OverBudget => ProxyError::scripts_busy(),
+            ReadError::Broken => ProxyError::unread_response(
+                StatusCode::BAD_GATEWAY,
+                "http_response_incomplete",
+                "the response was truncated",
+            ),
+            ReadError::Late => ProxyError::unread_response(
+                StatusCode::GATEWAY_TIMEOUT,
+                "http_response_timeout",
+                "the response did not end in time",
+            ),
+        })
+    }
+}
+
+fn has_no_body(status: StatusCode) -> bool {
+    status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
+}
+
+fn facts(
+    routed: Routed<'_>,
+    head: &request::Parts,
+    backend: Option<&Backend<'_>>,
+    caller: &CallerHeaders,
+) -> Facts {
+    let Routed {
+        connection,
+        admitted,
+        matched,
+    } = routed;
+    let rewrites_path = |filters| filter::url_rewrite(filters).is_some_and(|it| it.path.is_some());
+    Facts {
+        protocol: match head.version {
+            Version::HTTP_2 => "HTTP/2",
+            Version::HTTP_10 => "HTTP/1.0",
+            _ => "HTTP/1.1",
+        },
+        is_https: head
+            .headers
+            .get(X_FORWARDED_PROTO)
+            .is_some_and(|it| it == "https"),
+        client: match connection.is_trusted() {
+            true => client_address(&head.headers, &admitted.options.trusted_proxies),
+            false => Some(connection.peer()),
+        },
+        peer: Some(connection.peer()),
+        route: Some(matched.rule.route.clone()),
+        caller: caller.callers().first().map(|it| it.for_scripts()),
+        identity_headers: caller.reserved().to_vec(),
+        is_path_fixed: backend.is_some_and(|it| {
+            it.files().is_some() || it.all_filters().into_iter().any(rewrites_path)
+        }),
+        is_grpc: is_grpc(&head.method, &head.headers),
+    }
+}
+
+/// Returns the normalised path, which the rule has matched, with the query.
+fn normal_target(routed: Routed<'_>, uri: &Uri) -> Result<PathAndQuery, ProxyError> {
+    let target = match (&routed.admitted.path.0, uri.path_and_query()) {
+        (None, Some(target)) => Ok(target.clone()),
+        _ => {
+            let path = routed.admitted.path.of(uri);
+            uri.query()
+                .map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"))
+                .try_into()
+        }
+    };
+    target.map_err(|_| ProxyError::bad_request("the path is not valid"))
+}
+
+/// Moves the scripts' result into `head`. `target` is the one that they received.
+fn write_request(message: Message, target: &PathAndQuery, head: &mut request::Parts) -> Scripted {
+    let mut scripted = Scripted::default();
+    head.headers = message.headers;
+    if let Start::Request(method, new) = message.start {
+        head.method = method;
+        if new != *target {
+            scripted.path = Some(NormalPath(None));
+            head.uri = new.into();
+        }
+    }
+    scripted.body = message
+        .body
+        .filter(|body| message.has_new_body || !body.is_empty());
+    if let Some(body) = &scripted.body {
+        for name in [EXPECT, TRAILER] {
+            head.headers.remove(name);
+        }
+        head.headers.insert(CONTENT_LENGTH, body.len().into());
+    }
+    scripted
+}
+
+fn own_reply(response: Response<Bytes>) -> Reply {
+    let (mut head, body) = response.into_parts();
+    if !body.is_empty() {
+        // Otherwise a browser could guess that a client's text in it is a page.
+        head.headers
+            .entry(CONTENT_TYPE)
+            .or_insert(HeaderValue::from_static("text/plain"));
+    }
+    Reply {
+        head: Response::from_parts(head, ()),
+        content: Content::Whole(body),
+    }
+}
+
+/// Makes a script's call. As in Envoy, a failure becomes a response with 503 or 504.
+async fn send(routed: Routed<'_>, script: &Script, call: Call) -> Response<Bytes> {
+    let (mut head, body) = call.request.into_parts();
+    if !body.is_empty() || !head.method.is_safe() {
+        head.headers.insert(CONTENT_LENGTH, body.len().into());
+    }
+    let sender = ServiceCall {
+        worker: routed.connection.worker(),
+        matched: routed.matched,
+        service: &call.service,
+        timeout: call.timeout,
+        is_repeatable: head.method.is_idempotent(),
+        response_bytes_max: script.body_bytes_max.max(CALL_RESPONSE_BYTES),
+    };
+    let build = || {
+        Some(Request::from_parts(
+            head.clone(),
+            RequestBody::whole(body.clone()),
+        ))
+    };
+    sender.send(build).await.unwrap_or_else(|error| {
+        let mut response = Response::new(Bytes::from(format!("the call has failed: {error:?}")));
+        *response.status_mut() = match error {
+            CallError::TimedOut => StatusCode::GATEWAY_TIMEOUT,
+            _ => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        response
+    })
+}

@@ -1,0 +1,58 @@
+//! Measures a script's CPU time, and stops it at the limit.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// The time below which the wall clock stands for the CPU clock, which needs a system call.
+const NEGLIGIBLE: Duration = Duration::from_micros(100);
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime)
+        .try_into()
+        .unwrap_or_default()
+}
+
+/// The CPU time that one step may use.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    limit: Duration,
+    started: Instant,
+    cpu_at_start: Duration,
+    /// The earliest time at which the limit can be reached.
+    next_check: Cell<Instant>,
+    is_spent: Cell<bool>,
+}
+
+impl Budget {
+    pub(crate) fn new(limit: Duration) -> Budget {
+        let started = Instant::now();
+        Budget {
+            limit,
+            started,
+            cpu_at_start: cpu_time(),
+            next_check: Cell::new(started + limit),
+            is_spent: Cell::new(false),
+        }
+    }
+
+    pub(crate) fn used(&self) -> Duration {
+        match self.started.elapsed() {
+            elapsed if elapsed < NEGLIGIBLE => elapsed,
+            _ => cpu_time().saturating_sub(self.cpu_at_start),
+        }
+    }
+
+    /// Returns true if the limit is reached. The time in which other threads ran does not count.
+    pub(crate) fn is_spent(&self) -> bool {
+        let now = Instant::now();
+        if !self.is_spent.get() && now >= self.next_check.get() {
+            match self.limit.checked_sub(self.used()) {
+                Some(left) => self.next_check.set(now + left),
+                None => self.is_spent.set(true),
+            }
+        }
+        self.is_spent.get()
+    }
+}

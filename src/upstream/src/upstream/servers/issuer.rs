@@ -1,0 +1,93 @@
+//! An HTTP client for the URLs of a token issuer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{ACCEPT, HOST};
+use http::{HeaderValue, Request, Response, StatusCode, Uri};
+use http_body_util::Full;
+
+use super::{Connector, HttpClient, HttpError};
+use crate::model::spec::{KeySource, RegistryServers, ServerAddress, ServiceTls};
+use crate::model::{Name, Revision};
+use crate::table::{Live, ServiceId};
+
+/// The timeout for one request.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
+
+/// A client that uses the TLS settings of one issuer.
+#[derive(Debug, Clone, Copy)]
+pub struct IssuerClient<'a> {
+    /// The live table, which has the client certificates.
+    pub live: &'a Arc<Live>,
+    /// The issuer.
+    pub source: &'a KeySource,
+}
+
+impl IssuerClient<'_> {
+    /// Sends `request` to `uri`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `uri` is neither HTTPS nor on this machine, or if there is no accepted response.
+    pub async fn send(
+        self,
+        uri: &Uri,
+        mut request: Request<Full<Bytes>>,
+        is_accepted: fn(StatusCode) -> bool,
+    ) -> Result<Response<Bytes>, HttpError> {
+        let fail = |message| HttpError {
+            status: None,
+            message,
+        };
+        let address =
+            ServerAddress::of_url(uri).ok_or_else(|| fail(format!("{uri} is not an HTTP URL")))?;
+        if !address.is_private() {
+            return Err(fail(format!(
+                "{address} is not https, so its keys could be forged"
+            )));
+        }
+        *request.uri_mut() = uri
+            .path_and_query()
+            .cloned()
+            .map(Uri::from)
+            .unwrap_or_default();
+        let headers = request.headers_mut();
+        // An issuer may derive its name from `Host`, so send the port only if the URL has one.
+        if uri.port().is_some()
+            && let Ok(authority) = HeaderValue::try_from(address.authority())
+        {
+            headers.insert(HOST, authority);
+        }
+        headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
+        let servers = RegistryServers {
+            addresses: vec![address],
+            tls: Arc::new(self.tls_for(uri)),
+        };
+        let id = ServiceId {
+            name: Name::new("issuer").map_err(|error| fail(error.to_string()))?,
+            created_revision: Revision::ZERO,
+        };
+        let connector = Connector::new(servers, id, Arc::clone(self.live));
+        let mut client = HttpClient::new(&connector)
+            .reading(RESPONSE_BYTES_MAX)
+            .accepting(is_accepted);
+        client.send(request, TIMEOUT).await
+    }
+
+    /// Returns the TLS settings. Their `hostname` applies only to the host of the configured URL.
+    fn tls_for(self, uri: &Uri) -> ServiceTls {
+        let mut tls = self
+            .source
+            .tls()
+            .map(|it| (*it.settings).clone())
+            .unwrap_or_default();
+        let first = self.source.url().and_then(|url| url.parse::<Uri>().ok());
+        let hosts = first.as_ref().and_then(Uri::host).zip(uri.host());
+        tls.hostname
+            .take_if(|_| !hosts.is_some_and(|(first, host)| first.eq_ignore_ascii_case(host)));
+        tls
+    }
+}
