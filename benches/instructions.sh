@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Instructions in user mode that the proxy's worker spends on one GET, by valgrind. Compare programs of one profile. Needs valgrind, nginx and curl.
 # Usage: [TAIL=QUERY] benches/instructions.sh PROGRAM...    (with TAIL, eight clients follow /v1/tail?QUERY)
-# With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`. POLICY=limit, key or jwt adds a policy, which needs openssl.
+# With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`. POLICY=limit, key, script or jwt adds a policy, which needs openssl.
 set -euo pipefail
 . "$(dirname "$0")/three-nodes.sh"
 need valgrind nginx curl
@@ -12,13 +12,14 @@ case ${POLICY-} in
     '') ;;
     limit) policy='rateLimit: {requests: 10000000, per: 1s}' ;;
     key) policy='authentication: {apiKey: {}}' header="X-API-Key: $secret" ;;
+    script) policy='script: {source: "function envoy_on_request(h) h:headers():replace([[x-b]], h:headers():get([[:path]])) end"}' ;;
     jwt)
         modulus=$(openssl genrsa 2048 | tee "$work/key.pem" | openssl rsa -noout -modulus | cut -d= -f2 | basenc --base16 -d | encoded)
         policy="authentication: {jwt: [{issuer: login, audiences: [orders], keys: {keys: [{kty: RSA, n: $modulus, e: AQAB}]}}]}"
         text=$(echo '{"alg":"RS256"}' | encoded).$(echo '{"iss":"login","aud":"orders","sub":"a","exp":9999999999}' | encoded)
         header="Authorization: Bearer $text.$(printf %s "$text" | openssl dgst -sha256 -sign "$work/key.pem" | encoded)"
         ;;
-    *) echo "POLICY must be limit, key or jwt" >&2; exit 2 ;;
+    *) echo "POLICY must be limit, key, script or jwt" >&2; exit 2 ;;
 esac
 start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) return 200 ok; }"
 for program in "$@"; do

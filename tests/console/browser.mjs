@@ -17,7 +17,7 @@ const alias = (family, font) => `<match><test name="family"><string>${family}</s
 const fonts = [...['sans', 'sans-serif', 'system-ui'].map((family) => alias(family, 'Inter')), ...['monospace', 'Monospace'].map((family) => alias(family, 'JetBrains Mono'))];
 writeFileSync('fonts.conf', `<fontconfig><dir>/usr/share/fonts</dir><cachedir>${process.cwd()}/fonts</cachedir>${fonts.join('')}</fontconfig>`);
 
-const browser = await puppeteer.launch({
+export const browser = await puppeteer.launch({
   executablePath: execFileSync('which', ['chromium'], { encoding: 'utf8' }).trim(),
   env: { ...process.env, FONTCONFIG_FILE: `${process.cwd()}/fonts.conf` },
   args: [...(process.getuid() === 0 ? ['--no-sandbox'] : []), '--disable-gpu', '--no-proxy-server', '--font-render-hinting=none', '--disable-lcd-text'],
@@ -28,6 +28,7 @@ async function serveSources(page) {
   const session = await page.createCDPSession();
   await session.send('Fetch.enable', { patterns: [{ urlPattern: '*/console/*' }, { resourceType: 'Document' }] });
   session.on('Fetch.requestPaused', ({ requestId, request }) => {
+    if (request.url.endsWith('/console/login')) return session.send('Fetch.continueRequest', { requestId });
     const name = request.url.split('/console/')[1] ?? 'index.html';
     const body = readFileSync(inProject(`src/admin/src/console/web/${name}`), 'base64');
     session.send('Fetch.fulfillRequest', { requestId, body, responseCode: 200, responseHeaders: [{ name: 'content-type', value: TYPES[name.split('.').pop()] }] });
