@@ -52,6 +52,9 @@ struct Stored {
     jwks: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     provider: Option<Provider>,
+    /// The issuer that the document names. Two spellings of it have one URL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    issuer: Option<String>,
 }
 
 /// An issuer's JWKS and endpoints.
@@ -114,7 +117,9 @@ impl Issuers {
 
     /// Loads a source's keys from the cache file's contents.
     fn load_cached(&self, source: &KeySource, stored: &File) {
-        let Some(known) = stored.get(&stored_name(source)) else {
+        let known = stored.get(&stored_name(source));
+        let is_same = |it: &&Stored| it.issuer.is_none() || it.issuer.as_deref() == issuer(source);
+        let Some(known) = known.filter(is_same) else {
             return;
         };
         let fetched_at = UNIX_EPOCH + Duration::from_secs(known.fetched_at);
@@ -152,6 +157,7 @@ impl Issuers {
                         fetched_at,
                         jwks,
                         provider,
+                        issuer: issuer(source).map(str::to_owned),
                     },
                 );
                 self.keys.set(source.clone(), set);
@@ -172,6 +178,15 @@ fn stored_name(source: &KeySource) -> String {
     source
         .tls()
         .map_or_else(|| url.clone(), |tls| format!("{url} {}", tls.digest))
+}
+
+/// Returns the issuer whose discovery document names the keys.
+fn issuer(source: &KeySource) -> Option<&str> {
+    match source {
+        KeySource::WithTls(location, _) => issuer(location),
+        KeySource::Issuer(issuer) => Some(issuer),
+        _ => None,
+    }
 }
 
 /// Reads the cache file. A missing or invalid file counts as empty, because the keys can be fetched
@@ -197,13 +212,9 @@ async fn fetch(source: KeySource, live: Arc<Live>) -> (KeySource, Fetched) {
 
 async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Fetched {
     let url = source.url().ok_or("inline keys are not fetched")?;
-    let location = match source {
-        KeySource::WithTls(location, _) => location,
-        _ => source,
-    };
     let client = IssuerClient { live, source };
     let document = get(client, &url).await?;
-    let KeySource::Issuer(issuer) = location else {
+    let Some(issuer) = issuer(source) else {
         return Ok((document, None));
     };
     // Without this check, one issuer could impersonate another (OpenID Connect Discovery 4.3).

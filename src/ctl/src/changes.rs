@@ -1,5 +1,7 @@
 //! Formats the changes of a write or dry run, field by field.
 
+use std::iter::zip;
+
 use serde_json::Value;
 
 use super::print::{BAD, DIM, GOOD, WARN, styled};
@@ -42,6 +44,26 @@ pub(super) fn change_lines(changes: &[Change], verb: &str) -> Vec<String> {
     lines
 }
 
+/// Appends the part of two texts that lies between their common first and last lines.
+fn changed_lines(old: &str, new: &str, path: &str, lines: &mut Vec<String>) {
+    let [old, new] = [old, new].map(|text| Vec::from_iter(text.lines()));
+    let is_same = |(one, other): &(&&str, &&str)| one == other;
+    let start = zip(&old, &new).take_while(is_same).count();
+    let [old, new] = [&old[start..], &new[start..]];
+    let end = zip(old.iter().rev(), new.iter().rev())
+        .take_while(is_same)
+        .count();
+    lines.push(format!("  {path}, from line {}:", start + 1));
+    for (sign, style, text) in [('-', BAD, old), ('+', GOOD, new)] {
+        let printed = |line: &&str| format!("    {sign} {}", line.replace(char::is_control, " "));
+        lines.extend(
+            text[..text.len() - end]
+                .iter()
+                .map(|line| styled(style, &printed(line)).to_string()),
+        );
+    }
+}
+
 /// Appends one line per difference, showing the path and both values.
 fn differences(before: &Value, after: &Value, path: &mut String, lines: &mut Vec<String>) {
     let length = path.len();
@@ -67,6 +89,11 @@ fn differences(before: &Value, after: &Value, path: &mut String, lines: &mut Vec
         (Value::Array(old), Value::Array(new)) => {
             (0..old.len().max(new.len()))
                 .for_each(|index| descend(&index, old.get(index), new.get(index)));
+        }
+        (Value::String(old), Value::String(new))
+            if old.lines().count() > 1 && old.lines().ne(new.lines()) =>
+        {
+            changed_lines(old, new, path, lines);
         }
         _ => {
             let format_value = |value: &Value| {

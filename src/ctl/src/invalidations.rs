@@ -36,11 +36,10 @@ async fn send(
     let members = result.members.unwrap_or_default();
     let missing = members.iter().filter(|it| !it.live);
     let missing = missing.map(|it| {
-        format!(
-            "node {}: {}",
-            it.id,
-            it.reason.as_deref().unwrap_or_default()
-        )
+        // An ephemeral node is no exception here, because it may still have clients.
+        let reason = it.reason.as_deref().unwrap_or_default();
+        let reason = reason.trim_end_matches(", but the node is ephemeral");
+        format!("node {}: {reason}", it.id)
     });
     ensure!(
         result.live == Some(true),

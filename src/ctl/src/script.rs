@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{anyhow, ensure};
 use itertools::Itertools as _;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::arguments::ScriptCommand;
 use super::print::out;
@@ -40,11 +40,14 @@ fn policies(files: &[PathBuf]) -> anyhow::Result<Vec<Value>> {
     let mut policies = Vec::new();
     while let Some(batch) = reading.next_blocking()? {
         let resources = batch.into_iter().map(|mut item| item.take_value());
-        policies.extend(
-            resources.filter(|it| {
-                it["kind"] == Kind::Policy.as_str() && !it["spec"]["script"].is_null()
-            }),
-        );
+        // A misspelled section is reported rather than skipped.
+        let has_script = |spec: &Map<_, _>| {
+            spec.keys()
+                .any(|key: &String| key.to_lowercase().starts_with("scr"))
+        };
+        policies.extend(resources.filter(|it| {
+            it["kind"] == Kind::Policy.as_str() && it["spec"].as_object().is_some_and(has_script)
+        }));
     }
     Ok(policies)
 }
@@ -64,7 +67,7 @@ fn results(name: &Name, spec: &Value) -> Vec<(String, Result<(), String>)> {
         }
     };
     match raftgate_script::check(name, &script) {
-        Err(failure) => vec![("source".to_owned(), Err(failure.to_string()))],
+        Err(failure) => vec![("loading".to_owned(), Err(failure.to_string()))],
         Ok(results) if results.is_empty() => {
             vec![("the script loads, but has no examples".to_owned(), Ok(()))]
         }

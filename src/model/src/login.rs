@@ -10,6 +10,8 @@ use super::{Digest, Name, Status, Timestamp};
 
 /// The ID of the only [`LoginKey`].
 pub const KEY_ID: &str = "key";
+/// The path to which a provider returns the browser.
+pub const CALLBACK_PATH: &str = "/.raftgate/callback";
 
 /// The time for which a logout is kept: a day more than the longest `sessionLifetime`.
 const LOGOUT_KEPT_MILLIS: u64 = 31 * 24 * 3_600_000;

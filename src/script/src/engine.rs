@@ -83,6 +83,12 @@ fn failure(script: &Script, error: &mlua::Error) -> Failure {
         mlua::Error::MemoryError(_) => {
             format!("it needs more than {} MiB of memory", MEMORY_MAX >> 20)
         }
+        mlua::Error::BadArgument { cause, .. } => match &**cause {
+            mlua::Error::FromLuaConversionError { from, to, .. } => {
+                format!("an argument must be a {}, but is {from}", to.to_lowercase())
+            }
+            other => other.to_string(),
+        },
         other => other.to_string(),
     };
     let text = text.split("\nstack traceback:").next().unwrap_or_default();
@@ -100,6 +106,11 @@ impl Engine {
     pub(crate) fn new(script: &Arc<Script>) -> Result<Engine, Failure> {
         let mut engine = Engine::empty(script).map_err(|error| failure(script, &error))?;
         let source = script.source.trim_start_matches('\u{feff}');
+        if !source.contains(char::is_whitespace) && source.contains(".lua") {
+            return Err(Failure::new(
+                "this is a file's name, not a program; write `source: {fromFile: PATH}`",
+            ));
+        }
         let chunk = engine
             .lua
             .load(source)
@@ -113,6 +124,15 @@ impl Engine {
             .resume(&thread, MultiValue::new(), LOAD_TIME_MAX, LOAD_TIME_MAX)
             .1?;
         engine.functions = FUNCTIONS.map(|name| engine.lua.globals().raw_get(name).ok());
+        let globals = engine.lua.globals();
+        let mut names = globals.pairs::<String, Function>().flatten();
+        let is_misspelled = |name: &str| name.starts_with("envoy_on") && !FUNCTIONS.contains(&name);
+        if let Some((name, _)) = names.find(|(name, _)| is_misspelled(name)) {
+            let name = printable(script, &name);
+            return Err(Failure::new(format!(
+                "the gateway never calls {name}; name it envoy_on_request or envoy_on_response"
+            )));
+        }
         if engine.functions.iter().all(Option::is_none) {
             return Err(Failure::new(
                 "it defines neither of the global functions envoy_on_request and envoy_on_response",

@@ -39,6 +39,8 @@ pub struct Facts {
     pub is_path_fixed: bool,
     /// Whether the bodies are streams of gRPC messages.
     pub is_grpc: bool,
+    /// Whether the request opens a tunnel, in which a body would be read as its first bytes.
+    pub is_upgrade: bool,
 }
 
 /// The state of a script in one exchange, from the request to the response.

@@ -76,6 +76,7 @@ fn run_example(policy: &Name, script: &Script, example: &Example) -> Result<(), 
         engines: Engines::default(),
         calls: example.calls.iter(),
         sent: None,
+        logged: Vec::new(),
     };
     let compared = match exchange.run(policy, &script, example) {
         Err(Stop::Failed(_)) if example.status == StatusCode::INTERNAL_SERVER_ERROR => Ok(()),
@@ -83,7 +84,10 @@ fn run_example(policy: &Name, script: &Script, example: &Example) -> Result<(), 
         Err(Stop::Unexpected(text)) => Err(text),
         Ok(received) => exchange.compare(example, &received),
     };
-    compared.map_err(|text| printable(&script, &text))
+    compared.map_err(|text| match exchange.logged.join("; ") {
+        logged if logged.is_empty() => printable(&script, &text),
+        logged => printable(&script, &format!("{text} (logged: {logged})")),
+    })
 }
 
 enum Stop {
@@ -98,6 +102,7 @@ struct Exchange<'a> {
     calls: std::slice::Iter<'a, ExampleMessage>,
     /// The request that the backend has received.
     sent: Option<Message>,
+    logged: Vec<String>,
 }
 
 impl Exchange<'_> {
@@ -153,6 +158,7 @@ impl Exchange<'_> {
         loop {
             let step;
             (job, step) = self.engines.step(job);
+            self.logged.extend(job.logs.drain(..).map(|(_, text)| text));
             match step.map_err(Stop::Failed)? {
                 Step::NeedsBody if body.len() <= job.script.body_bytes_max => {
                     job.message.body = Some(body.clone())

@@ -115,7 +115,19 @@ fn a_failure_names_its_line_and_cause() {
             "string.rep = nil",
             "line 2: attempt to modify a readonly table",
         ),
-        ("require('./x')", "line 2: attempt to call a nil value"),
+        ("require('./x')", "line 2: there are no modules"),
+        (
+            "h:headers():add('a', nil)",
+            "line 2: an argument must be a string, but is nil",
+        ),
+        (
+            "print('at', 1, nil) error('no')",
+            "line 2: no (logged: at 1 nil)",
+        ),
+        (
+            "end function envoy_on_reponse(h)",
+            "the gateway never calls envoy_on_reponse",
+        ),
         (
             "h:trailers()",
             "line 2: attempt to call missing method 'trailers'",
@@ -162,7 +174,7 @@ fn deeply_nested_source_is_refused_without_a_crash() {
 
 #[test]
 fn the_sandbox_has_only_the_listed_globals() {
-    let absent = "{'io', 'debug', 'package', 'require', 'loadstring', 'load', 'dofile', 'getfenv', 'coroutine', 'buffer'}";
+    let absent = "{'io', 'debug', 'package', 'loadstring', 'load', 'dofile', 'getfenv', 'coroutine', 'buffer'}";
     let statements = format!(
         "for _, name in {absent} do assert(_G[name] == nil, name) end assert(not os.getenv and not os.execute)"
     );

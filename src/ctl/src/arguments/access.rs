@@ -79,7 +79,7 @@ pub struct AccountArguments {
     /// Network that contains its endpoints; may be repeated
     #[arg(long = "network", value_name = "CIDR", value_delimiter = ',')]
     pub networks: Vec<String>,
-    /// Resource of others to which it may refer; may be repeated
+    /// Resource of others to which it may refer, or `Scripts`; may be repeated
     #[arg(long = "use", value_name = "KIND/NAME", value_delimiter = ',')]
     pub uses: Vec<String>,
     /// Limit for resources, expressions, bytes, tails or acmeHosts, such as `bytes=4MiB`; `none`

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 
 /// The commands that the released `Command` lacks.
 #[derive(Debug, Subcommand)]
@@ -16,14 +16,15 @@ pub enum MiddlewareCommand {
 
 /// Arguments of `logout`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("users").required(true)))]
 pub struct LogoutArguments {
     /// The policy that has `authentication.oidc`
     pub policy: String,
     /// The user's `sub` claim or email address
-    #[arg(long, value_name = "NAME", required_unless_present = "all")]
+    #[arg(long, value_name = "NAME", group = "users")]
     pub subject: Option<String>,
     /// End the sessions of all users
-    #[arg(long, conflicts_with = "subject")]
+    #[arg(long, group = "users")]
     pub all: bool,
     /// Wait for all nodes, and fail unless each confirms
     #[arg(long)]

@@ -20,6 +20,7 @@ use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, FromLuaMulti, IntoLuaMulti, Lua, LuaString, Result, Table, Value};
 
 use crate::job::{Job, Step, printable};
+use crate::message::Start;
 use crate::model::Timestamp;
 use crate::model::spec::{SCRIPT_BODY_BYTES_MAX, Script, Secret};
 
@@ -86,7 +87,7 @@ pub(crate) fn install(lua: &Lua, current: &Current, script: &Script) -> Result<T
     let secrets = script.secrets.iter().map(|(name, secret)| match secret {
         Secret::Plain(text) => Ok((name.as_str(), text.as_str())),
         _ => Err(Error::runtime(format!(
-            "the secret {name:?} cannot be decrypted here"
+            "the secret {name:?} cannot be decrypted here; use a file that has its text or `fromEnv`"
         ))),
     });
     globals.raw_set(
@@ -268,6 +269,9 @@ fn buffer(object: Object<'_>) -> Result<Table> {
     )?;
     object.add("setBytes", |_, job, (_, text): (This, LuaString)| {
         body(job)?;
+        if job.facts.is_upgrade && matches!(job.message.start, Start::Request(..)) {
+            return Err(Error::runtime("a WebSocket's handshake cannot have a body"));
+        }
         job.message.has_new_body = true;
         Ok(job.message.body.insert(copied(&text)?).len())
     })?;

@@ -59,8 +59,16 @@ handle.streamInfo = constant(table.freeze(private.streamInfo))
 table.freeze(buffer)
 table.freeze(handle)
 
-function _G.print(text)
-	private.log("Info", tostring(text))
+function _G.print(...)
+	local texts = table.pack(...)
+	for index = 1, texts.n do
+		texts[index] = tostring(texts[index])
+	end
+	private.log("Info", table.concat(texts, " "))
+end
+
+function _G.require()
+	error("there are no modules; use the globals json and crypto", 2)
 end
 
 -- One search takes time in proportion to the product of both lengths.
@@ -89,6 +97,6 @@ function table.sort(list, ...)
 	return sort(list, ...)
 end
 
-for _, name in { "collectgarbage", "coroutine", "debug", "getfenv", "loadstring", "newproxy", "require", "setfenv" } do
+for _, name in { "collectgarbage", "coroutine", "debug", "getfenv", "loadstring", "newproxy", "setfenv" } do
 	_G[name] = nil
 end

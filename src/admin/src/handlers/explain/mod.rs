@@ -28,6 +28,7 @@ use crate::api::{self, field_names};
 use crate::config::LocalConfig;
 use crate::listeners::Listener;
 use crate::model::client_info::{self, ClientInfo};
+use crate::model::login::CALLBACK_PATH;
 use crate::model::path::{
     EscapedSlashes, PRESERVED_DOTS, PathError, SlashRefusal, check_slashes, escaped_for_clients,
     has_dot_segment, is_whole_server, normalize,
@@ -51,6 +52,7 @@ const SOURCE_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 const PASSED_ON: &str =
     "a TLS listener takes the new connections for this host; try the URL with tls://";
+const ONLY_FOR_LOGINS: &str = "the gateway accepts only the return from a login at this path";
 
 /// `POST /v1/explain`
 pub(crate) async fn post(
@@ -87,9 +89,11 @@ pub(crate) async fn post(
         .filter(|it| it.address == question.listener.address && it.address.port() != 0);
     let sharing: Vec<_> = sharing.cloned().collect();
     let is_passed_on = snapshot.stream_listener(&sharing, &question.host).is_some();
+    let is_login_path = snapshot.has_logins() && question.path == CALLBACK_PATH;
     let refusal = is_passed_on
         .then_some((StatusCode::MISDIRECTED_REQUEST, PASSED_ON))
-        .or(question.refusal());
+        .or(question.refusal())
+        .or(is_login_path.then_some((StatusCode::BAD_REQUEST, ONLY_FOR_LOGINS)));
     let mut explanation = snapshot.explain(&view);
     let redirect = https::listener_redirect(&snapshot, &question).filter(|_| refusal.is_none());
     if refusal.is_some() || redirect.is_some() {
@@ -275,6 +279,14 @@ async fn policies(
     let may_test = client.scope.is_none() && Right::Write.roles().contains(&client.role);
     let (mut steps, result) =
         policy::explain_passed(&chain, &policy_request, &shared.checks, may_test).await;
+    for step in &mut steps {
+        let login = chain
+            .get(step.policy)
+            .and_then(|it| snapshot.login(&it.name));
+        if login.is_some() && step.verdict.ends_with(policy::NO_CREDENTIAL) {
+            step.verdict += "; a browser is sent to the provider instead";
+        }
+    }
     steps.extend(scripts::steps(matched, &chain, question, result, client).await);
     policy_steps(steps, &chain, &passed, question.listener.name())
 }

@@ -8,7 +8,7 @@ use super::members::Reports;
 use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
 use crate::Shared;
 use crate::api::Alert;
-use crate::model::{Kind, NodeId, Timestamp};
+use crate::model::{Kind, NodeId, ResourceKey, Timestamp};
 use crate::observe::RecentTraffic;
 use crate::protocol::render::{now, system_time};
 use crate::table::{Service, Snapshot};
@@ -115,11 +115,26 @@ fn node_problems(shared: &Shared) -> Vec<Alert> {
 fn serving_problems(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
     let failed = table.not_compiled();
     let failed = failed.map(|(key, reason)| (key.clone(), reason.to_owned()));
-    let not_served = failed.chain(table.waiting()).map(|(key, reason)| {
-        let text = format!("{} {} is not served", key.kind, key.name);
-        let alert = Rule::ResourceNotServed.warning(text, reason);
-        alert.about(key.kind, key.name.as_str())
+    let keys = &shared.admin.issuer_keys;
+    let logins = table
+        .logins()
+        .filter(|(_, it)| keys.get(&it.tokens.keys).is_none());
+    let logins = logins.map(|(name, _)| {
+        let reason =
+            "its provider's keys have not been received; check `issuer`, and see the node's log";
+        (
+            ResourceKey::new(Kind::Policy, name.clone()),
+            reason.to_owned(),
+        )
     });
+    let not_served = failed
+        .chain(table.waiting())
+        .chain(logins)
+        .map(|(key, reason)| {
+            let text = format!("{} {} is not served", key.kind, key.name);
+            let alert = Rule::ResourceNotServed.warning(text, reason);
+            alert.about(key.kind, key.name.as_str())
+        });
     let breakers = shared.admin.endpoints.open_breakers().into_iter();
     let breakers = breakers.map(|(service, _)| {
         let text = format!("The breaker of service {service} is open");

@@ -177,6 +177,11 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Script> 
     let secrets = members(&object, "secrets", secret, report);
     let services = object.each("services", Cursor::name, report);
     let examples = object.each("examples", example, report);
+    let mut replaced = examples.iter().flat_map(|it| it.secrets.keys());
+    if let Some(name) = replaced.find(|name| !secrets.contains_key(*name)) {
+        let unknown = format!("an example has the secret {name:?}, which is not in `secrets`");
+        object.get("examples")?.check::<()>(report, Err(unknown))?;
+    }
     Some(Script {
         source: source?.to_owned(),
         body_bytes_max: body_bytes_max?,

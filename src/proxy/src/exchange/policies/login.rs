@@ -16,6 +16,7 @@ use crate::exchange::Routed;
 use crate::exchange::admit::Admitted;
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
+use crate::model::login::CALLBACK_PATH;
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Login, Secret};
 use crate::model::{Name, Timestamp};
@@ -28,7 +29,6 @@ use crate::table::{AttachedPolicy, Snapshot};
 use crate::upstream::{CodeFlow, LoginError};
 use crate::worker::Worker;
 
-const CALLBACK_PATH: &str = "/.raftgate/callback";
 const LOGOUT_PATH: &str = "/.raftgate/logout";
 
 const ATTEMPT_LIFETIME: Duration = Duration::from_secs(600);

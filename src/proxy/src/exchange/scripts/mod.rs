@@ -91,12 +91,15 @@ impl Scripts {
     pub(super) async fn on_request(
         &mut self,
         routed: Routed<'_>,
-        (head, body): (&mut request::Parts, &mut ClientBody),
+        (head, body, is_upgrade): (&mut request::Parts, &mut ClientBody, bool),
         backend: Option<&Backend<'_>>,
         caller: &mut CallerHeaders,
         record: &mut ExchangeRecord,
     ) -> Result<Option<Reply>, ProxyError> {
-        let facts = Arc::new(facts(routed, head, backend, caller));
+        let facts = Arc::new(Facts {
+            is_upgrade,
+            ..facts(routed, head, backend, caller)
+        });
         self.is_head = head.method == Method::HEAD;
         // Otherwise `Connection` could later remove a header that a script has checked or set.
         headers::remove_hop_by_hop(&mut head.headers, HeaderSet::CONNECTION);
@@ -368,6 +371,7 @@ fn facts(
             it.files().is_some() || it.all_filters().into_iter().any(rewrites_path)
         }),
         is_grpc: is_grpc(&head.method, &head.headers),
+        is_upgrade: false,
     }
 }
 

@@ -366,7 +366,7 @@ pub(crate) fn group(text: &str) -> Result<Box<str>, String> {
     match is_group(text) {
         true => Ok(text.into()),
         false => Err(
-            "a group name must consist of visible ASCII characters, without spaces or commas"
+            "a group name must consist of visible ASCII characters, without spaces or commas; `access` can match other names through `claims`"
                 .to_owned(),
         ),
     }
