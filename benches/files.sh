@@ -22,18 +22,14 @@ within 10 "$program" certificate set all --cert cert.pem --key key.pem --default
 printf '%s\n' '{kind: Service, name: site, spec: {files: {root: www}}}' --- '{kind: Route, name: site, spec: {rules: [{backendRefs: [site]}]}}' |
     "$program" apply -f - --wait > /dev/null
 
-ticks() { awk '{print $14 + $15}' "/proc/$1/stat"; }
-# Usage: cost PID PORT FILE. Prints the microseconds of CPU time per request.
+# Usage: cost PID PORT FILE
 cost() {
-    local before count
     curl -fsk --noproxy '*' "https://127.0.0.1:$2/$3" | cmp - "www/$3"
-    before=$(ticks "$1")
-    count=$(wrk -t 1 -c 16 -d 2s "https://127.0.0.1:$2/$3" | awk '/requests in/ {print $1}')
-    awk "BEGIN {printf \"%.1f\", ($(ticks "$1") - $before) * 1000000 / $(getconf CLK_TCK) / $count}"
+    cpu_per_request "$1" "https://127.0.0.1:$2/$3"
 }
 # A file that has just changed is hashed for each request.
 sleep 2
 for file in 1KiB.js 1MiB.js; do
     for _ in 1 2 3 4 5; do echo "$(cost "${node_pids[1]}" "$PROXY_PORT" $file) $(cost "$(pgrep -P "${pids[0]}")" 18570 $file)"; done |
-        awk '{printf "%.2f raftgate %s µs, nginx %s µs\n", $1 / $2, $1, $2}' | sort -n | sed -n "3s/^/$file, median round: /p"
+        median_ratio $file
 done

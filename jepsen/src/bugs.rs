@@ -55,7 +55,7 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 15] = [
+const CASES: [Case; 16] = [
     case(
         "flush-without-sync",
         "I1",
@@ -160,6 +160,14 @@ const CASES: [Case; 15] = [
         "tokens",
         "partition-leader-minority",
         &["I12"],
+        0,
+    ),
+    case(
+        "purge-misses-fetches",
+        "final",
+        "cache",
+        "kill-leader",
+        &["final"],
         0,
     ),
 ];

@@ -142,7 +142,7 @@ impl fmt::Display for Totals {
 }
 
 /// The workloads. Each is also run with `none` and with `mix`.
-const WORKLOADS: [&str; 11] = [
+const WORKLOADS: [&str; 12] = [
     "register",
     "txn",
     "set",
@@ -154,6 +154,7 @@ const WORKLOADS: [&str; 11] = [
     "tokens",
     "ephemeral",
     "listeners",
+    "cache",
 ];
 
 /// The number of columns in the table of tests.
@@ -462,7 +463,7 @@ mod tests {
             requests.iter().map(Request::name).collect();
         assert_eq!(
             (names.len(), requests.len()),
-            (22 + Fault::ALL.len(), 22 + Fault::ALL.len())
+            (24 + Fault::ALL.len(), 24 + Fault::ALL.len())
         );
         assert!(
             requests

@@ -332,6 +332,7 @@ async fn set_up(
         limits: Arc::default(),
         tokens: Arc::default(),
         listeners: Arc::default(),
+        cache: Arc::default(),
         stop,
     };
     Ok(match workload::initial_writes(&context).await? {
@@ -395,6 +396,9 @@ async fn conclude(
         }
         if context.workload == Workload::Listeners {
             wrong.extend(workload::listeners::conclude(context).await);
+        }
+        if context.workload == Workload::Cache {
+            wrong.extend(workload::cache::conclude(context));
         }
         played.invariant = match context.workload {
             Workload::Limits => Some(workload::limits::conclude(context).await?),

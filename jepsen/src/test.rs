@@ -29,6 +29,7 @@ pub(crate) enum Workload {
     Tokens,
     Ephemeral,
     Listeners,
+    Cache,
 }
 
 /// The output of the checkers.

@@ -210,8 +210,8 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         Workload::Watch => "I10",
         Workload::Traffic => "I7",
         Workload::Membership => report::MEMBERSHIP,
-        // This verdict covers the endpoints and the listeners, and fails if none was checked.
-        Workload::Endpoints | Workload::Listeners => report::FINAL,
+        // This verdict covers the endpoints, listeners and purges, and fails if none was checked.
+        Workload::Endpoints | Workload::Listeners | Workload::Cache => report::FINAL,
         Workload::Limits => report::LIMITS,
         Workload::Tokens => report::TOKENS,
         Workload::Ephemeral => ephemeral::EPHEMERAL,

@@ -66,6 +66,7 @@ pub(super) fn context(cluster: Cluster, is_over: bool) -> FaultContext {
         limits: Arc::default(),
         tokens: Arc::default(),
         listeners: Arc::default(),
+        cache: Arc::default(),
         stop,
     })
 }

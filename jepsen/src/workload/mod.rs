@@ -4,6 +4,7 @@
 //! number, so the same seed produces the same operations. However, a write's precondition is the
 //! last revision that the client saw, so preconditions vary between runs.
 
+pub(crate) mod cache;
 mod choice;
 mod drive;
 pub(crate) mod endpoints;
@@ -72,6 +73,8 @@ pub(crate) struct TestContext {
     pub(crate) tokens: Arc<Mutex<TokenLog>>,
     /// The observations of the `listeners` workload.
     pub(crate) listeners: Arc<Mutex<listeners::ListenerLog>>,
+    /// The observations of the `cache` workload.
+    pub(crate) cache: Arc<Mutex<cache::CacheLog>>,
     /// The signal that tells the clients to stop.
     pub(crate) stop: watch::Receiver<bool>,
 }
@@ -146,9 +149,11 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
             Workload::Traffic if index < context.nodes => {
                 clients.spawn(traffic::write_at(context, client, choice, index + 1))
             }
-            Workload::Traffic | Workload::Limits | Workload::Tokens | Workload::Listeners => {
-                clients.spawn(traffic::write(context, client, choice))
-            }
+            Workload::Traffic
+            | Workload::Limits
+            | Workload::Tokens
+            | Workload::Listeners
+            | Workload::Cache => clients.spawn(traffic::write(context, client, choice)),
         };
     }
     if context.workload == Workload::Watch {
@@ -171,6 +176,9 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     }
     if context.workload == Workload::Listeners {
         listeners::start(context, &mut clients);
+    }
+    if context.workload == Workload::Cache {
+        cache::start(context, &mut clients);
     }
     if context.workload == Workload::Tokens {
         tokens::start(context, &mut clients)?;

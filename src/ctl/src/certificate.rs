@@ -54,6 +54,7 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             MiddlewareCommand::Logout(arguments) => {
                 super::invalidations::log_out(client, arguments).await
             }
+            MiddlewareCommand::Cache(command) => super::invalidations::purge(client, command).await,
             MiddlewareCommand::Script(command) => super::script::run(command),
         },
         CertificateCommand::KeepSecrets(arguments) => super::chart_secrets::keep(arguments).await,

@@ -59,7 +59,7 @@ fn changed_lines(old: &str, new: &str, path: &str, lines: &mut Vec<String>) {
         lines.extend(
             text[..text.len() - end]
                 .iter()
-                .map(|line| styled(style, &printed(line)).to_string()),
+                .map(|line| styled(style, printed(line))),
         );
     }
 }

@@ -4,10 +4,10 @@ use anyhow::ensure;
 use itertools::Itertools as _;
 use serde::Serialize;
 
-use super::arguments::LogoutArguments;
+use super::arguments::{CacheCommand, LogoutArguments};
 use super::client::Client;
 use super::print::out;
-use crate::api::{Invalidation, Logout};
+use crate::api::{Invalidation, Logout, Purge};
 
 pub(super) async fn log_out(client: &Client, arguments: &LogoutArguments) -> anyhow::Result<()> {
     let body = Logout {
@@ -18,6 +18,30 @@ pub(super) async fn log_out(client: &Client, arguments: &LogoutArguments) -> any
     let user = arguments.subject.as_deref().unwrap_or("all users");
     let action = format!("the logout of {user} from policy {}", arguments.policy);
     send(client, "/v1/logouts", &body, arguments.wait, &action).await
+}
+
+pub(super) async fn purge(client: &Client, command: &CacheCommand) -> anyhow::Result<()> {
+    let CacheCommand::Purge {
+        route,
+        url,
+        prefix,
+        tag,
+        wait,
+    } = command;
+    let body = Purge {
+        route: route.clone(),
+        url: url.clone(),
+        prefix: prefix.clone(),
+        tag: tag.clone(),
+    };
+    send(
+        client,
+        "/v1/purges",
+        &body,
+        *wait,
+        &format!("the purge of route {route}"),
+    )
+    .await
 }
 
 async fn send(

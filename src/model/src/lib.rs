@@ -31,6 +31,7 @@ mod outcome;
 pub mod path;
 pub mod pem;
 mod published;
+pub mod purge;
 mod record;
 pub mod redirect;
 mod resource;

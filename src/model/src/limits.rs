@@ -35,11 +35,15 @@ use std::time::Duration;
 /// | 24 | a `Discovery` with `ingress`; `managedBy` in policies and consumers; `style` and `signInUrl` in `externalAuth` |
 /// | 25 | `authentication.oidc` |
 /// | 26 | a policy's `script` |
+/// | 27 | a policy's `cache`, and purges |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    27
+    28
 } else {
-    26
+    27
 };
+
+/// The feature level required for a policy's `cache`, and for purges.
+pub const CACHE_LEVEL: u32 = 27;
 
 /// The feature level required for a policy's `script`.
 pub const SCRIPT_LEVEL: u32 = 26;

@@ -27,6 +27,7 @@ pub use super::kinds::grpc_route::{parse_grpc_route, read_grpc_route};
 pub use super::kinds::listener::parse_listener;
 pub use super::kinds::listener::spec::*;
 pub use super::kinds::policy::auth_options::AuthOptions;
+pub use super::kinds::policy::cache::CacheSettings;
 pub use super::kinds::policy::compression::{Compression, ContentCoding};
 pub use super::kinds::policy::error_pages::ErrorPage;
 pub use super::kinds::policy::jwk::{Jwk, JwkError, KeyMaterial};

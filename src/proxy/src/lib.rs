@@ -15,11 +15,13 @@
 //! | `connection` | runs hyper (HTTP/1.1) or h2 (HTTP/2) with deadlines, and tunnels | timeouts, flood protection |
 //! | `stream` | passes on the connections of TCP and TLS routes | their policies, log and metrics |
 //! | `exchange` | the phases of one request; read `exchange::run` | a step in the life of a request |
+//! | `cache` | the rules and the store of the response cache | what is stored, and for how long |
 //! | `message` | headers, paths, redirects, CORS, gRPC status, error responses | a filter |
 //!
 //! Imports between these folders are not layered, because the worker and the connection are passed
 //! to most of them. The exception is `message`, which uses none of the others.
 
+mod cache;
 mod connection;
 mod exchange;
 mod files;

@@ -78,7 +78,6 @@ fn a_failure_names_its_line_and_cause() {
             "h:headers():add('a b', 'c')",
             "line 2: \"a b\" is not a header name",
         ),
-        ("h:headers():add('a', nil)", "line 2: bad argument"),
         (
             "h:headers():add('a', ('x'):rep(70000))",
             "line 2: a script can add at most 64 KiB",

@@ -316,6 +316,8 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         Workload::Limits,
         Workload::Tokens,
         Workload::Ephemeral,
+        Workload::Listeners,
+        Workload::Cache,
     ];
     let requested = keyword(map, "workload")?;
     Ok(Test {

@@ -299,5 +299,6 @@ pub(crate) fn workload_name(workload: Workload) -> &'static str {
         Workload::Tokens => "tokens",
         Workload::Ephemeral => "ephemeral",
         Workload::Listeners => "listeners",
+        Workload::Cache => "cache",
     }
 }

@@ -2,7 +2,7 @@
 
 use http::Method;
 
-use super::parameters::WAIT;
+use super::parameters::{NAME, WAIT};
 use super::{Entry, Group};
 use crate::api;
 use crate::api::openapi::Right;
@@ -13,6 +13,10 @@ pub(super) fn entries() -> Vec<Entry> {
     let group = Group {
         tag: Kind::Policy.plural(),
         right: Right::Write,
+    };
+    let routes = Group {
+        tag: Kind::Route.plural(),
+        ..group
     };
     vec![
         group
@@ -27,5 +31,29 @@ pub(super) fn entries() -> Vec<Entry> {
             .body::<api::Logout>()
             .returns::<api::Invalidation>(200, "The logout is committed.")
             .fails(&[404, 504]),
+        routes
+            .call(
+                Method::POST,
+                "/v1/purges",
+                invalidations::purge,
+                "purgeCache",
+                "Remove a route's cached responses on all nodes",
+            )
+            .accepts(&[WAIT])
+            .body::<api::Purge>()
+            .returns::<api::Invalidation>(200, "The purge is committed.")
+            .fails(&[404, 409, 504]),
+        routes
+            .needing(Right::Read)
+            .call(
+                Method::GET,
+                "/v1/routes/{name}/cache",
+                invalidations::cache_use,
+                "getCacheUse",
+                "Count a route's hits and misses on all nodes",
+            )
+            .accepts(&[NAME])
+            .returns::<api::CacheUse>(200, "The counts.")
+            .fails(&[404]),
     ]
 }

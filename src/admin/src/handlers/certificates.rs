@@ -185,7 +185,11 @@ fn account(table: &Snapshot, issuer: &Issuer, keyring: &Keyring) -> api::AcmeAcc
 }
 
 /// Returns a table that is at least as new as `state`.
-async fn table_of(shared: &Shared, call: &Call, state: &State) -> Result<Arc<Snapshot>, Problem> {
+pub(super) async fn table_of(
+    shared: &Shared,
+    call: &Call,
+    state: &State,
+) -> Result<Arc<Snapshot>, Problem> {
     let published = wait_published(shared, state.revision(), call.deadline).await;
     published
         .map_err(|_| Problem::unavailable("this node does not serve the latest revision yet"))?;

@@ -1,27 +1,38 @@
 //! The calls that invalidate something on all nodes. They write status documents, which no rollback
 //! reverts.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{Request, State as Shares};
 use axum::response::Response;
 use bytes::Bytes;
-use http::StatusCode;
+use http::{StatusCode, Uri};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::certificates::table_of;
+use super::overview::members::{Query, Reports};
+use super::target::Segments;
 use crate::Shared;
 use crate::api::{self, field_names};
+use crate::model::limits::CACHE_LEVEL;
 use crate::model::login::Logout;
-use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges};
+use crate::model::path::{EscapedSlashes, escaped_for_clients, normalize};
+use crate::model::purge::{Purge, Selector};
+use crate::model::spec::FieldError;
+use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges, hostname};
 use crate::protocol::body::Received;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now};
+use crate::table::Snapshot;
 use crate::write::content::{Fields, at};
 use crate::write::write_result::Served;
 use crate::write::{Shape, propose, result_of};
+
+const URL_BYTES_MAX: usize = 2048;
 
 /// `POST /v1/logouts`
 pub(crate) async fn log_out(
@@ -60,6 +71,132 @@ pub(crate) async fn log_out(
         Logout::changes(state.status(), &policy, subject, now()),
     )
     .await
+}
+
+/// `POST /v1/purges`
+pub(crate) async fn purge(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let body: api::Purge = read(&shared, &call, request).await?;
+    call.principal.check_name(Kind::Route, &body.route)?;
+    let selector = selector(&body).map_err(|error| Problem::invalid(vec![error]))?;
+    let state = call.read(&shared).await?;
+    if state.feature_level() < CACHE_LEVEL {
+        return Err(Problem::conflict(format!(
+            "the cache needs feature level {CACHE_LEVEL}; see `raftgate cluster raise-feature-level`"
+        )));
+    }
+    let table = table_of(&shared, &call, &state).await?;
+    let exists = |name: &str| has_route(&table, name);
+    if !exists(&body.route) {
+        return Err(no_route(&body.route));
+    }
+    commit(
+        &shared,
+        &call,
+        Purge::changes(state.status(), &body.route, selector, exists),
+    )
+    .await
+}
+
+/// `GET /v1/routes/{name}/cache`
+pub(crate) async fn cache_use(
+    Shares(shared): Shares<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    call.principal.check_name(Kind::Route, &name)?;
+    let table = shared.admin.live.load();
+    if !has_route(&table, &name) {
+        return Err(no_route(&name));
+    }
+    let reports = Reports::<BTreeMap<String, u64>>::of_all(&shared, &Query::Cache(name)).await;
+    let mut body = api::CacheUse {
+        missing: reports.missing,
+        ..api::CacheUse::default()
+    };
+    for (result, count) in reports.received.into_iter().flat_map(|(_, counts)| counts) {
+        *body.requests.entry(result).or_default() += count;
+    }
+    Ok(json_at(StatusCode::OK, table.revision, &body))
+}
+
+fn has_route(table: &Snapshot, name: &str) -> bool {
+    Name::in_effect(name).is_ok_and(|name| {
+        table
+            .rules_of(&ResourceKey::new(Kind::Route, name))
+            .is_some()
+    })
+}
+
+fn no_route(name: &str) -> Problem {
+    Problem::not_found(format!(
+        "Route {name:?} does not exist; see `raftgate get routes`"
+    ))
+}
+
+fn selector(body: &api::Purge) -> Result<Selector, FieldError> {
+    match (&body.url, &body.prefix, &body.tag) {
+        (None, None, None) => Ok(Selector::All),
+        (Some(url), None, None) => {
+            host_and_target(url, "/url").map(|(host, target)| Selector::Url(host, target))
+        }
+        (None, Some(url), None) => {
+            host_and_target(url, "/prefix").map(|(host, target)| Selector::Prefix(host, target))
+        }
+        (None, None, Some(tag))
+            if (1..=256).contains(&tag.len()) && !tag.contains([',', ' ', '\t']) =>
+        {
+            Ok(Selector::Tag(tag.clone()))
+        }
+        (None, None, Some(_)) => Err(at(
+            "/tag",
+            "must be one tag of up to 256 bytes, without commas or spaces",
+        )),
+        _ => Err(at("", "set only one of `url`, `prefix` and `tag`")),
+    }
+}
+
+/// Converts a URL or a path to the form in which the proxy sees it.
+fn host_and_target(url: &str, field: &str) -> Result<(Option<String>, String), FieldError> {
+    if url.len() > URL_BYTES_MAX {
+        return Err(at(
+            field,
+            format!("must have at most {URL_BYTES_MAX} bytes; use a shorter `prefix`"),
+        ));
+    }
+    if url.ends_with('*') {
+        return Err(at(
+            field,
+            "`*` is not a wildcard here; use `prefix` without it",
+        ));
+    }
+    let invalid = || {
+        at(
+            field,
+            "must be a URL such as https://example.com/a?b, or a path that starts with /",
+        )
+    };
+    let (host, rest) = match url.split_once("://").filter(|_| !url.starts_with('/')) {
+        Some((_, rest)) => rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len())),
+        None if url.starts_with('/') => ("", url),
+        None => return Err(invalid()),
+    };
+    let host = hostname::to_ascii(host);
+    let host = hostname::host_of(&host)
+        .filter(|it| !it.is_empty())
+        .map(|it| hostname::without_dot(it).to_ascii_lowercase());
+    let uri: Uri = escaped_for_clients(&format!("http://a{rest}"))
+        .parse()
+        .map_err(|_| invalid())?;
+    let path = normalize(uri.path(), EscapedSlashes::Keep).map_err(|_| invalid())?;
+    Ok((
+        host,
+        uri.query()
+            .map_or_else(|| path.to_string(), |query| format!("{path}?{query}")),
+    ))
 }
 
 async fn read<T: DeserializeOwned>(

@@ -136,14 +136,22 @@ impl View<'_> {
             name: if is_known { name } else { HIDDEN }.to_owned(),
             from: from.to_owned(),
             sections: policy
-                .map(|it| sections(&it.spec, self.table.has_script(&it.name)))
+                .map(|it| {
+                    sections(
+                        &it.spec,
+                        [
+                            self.table.has_script(&it.name),
+                            self.table.has_cache(&it.name),
+                        ],
+                    )
+                })
                 .unwrap_or_default(),
             state: state.to_owned(),
         }
     }
 }
 
-fn sections(spec: &PolicySpec, has_script: bool) -> Vec<String> {
+fn sections(spec: &PolicySpec, [has_script, has_cache]: [bool; 2]) -> Vec<String> {
     let PolicySpec {
         enabled: _,
         listeners: _,
@@ -166,6 +174,7 @@ fn sections(spec: &PolicySpec, has_script: bool) -> Vec<String> {
         ("externalAuth", external_auth.is_some()),
         ("access", access.is_some()),
         ("script", has_script),
+        ("cache", has_cache),
         ("cors", cors.is_some()),
         ("securityHeaders", security_headers.is_some()),
         ("compression", compression.is_some()),

@@ -19,6 +19,33 @@ pub struct Logout {
     pub all: bool,
 }
 
+/// A request to remove cached responses. Without `url`, `prefix` or `tag`, it covers the whole route.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Purge {
+    /// The name of a Route.
+    pub route: String,
+    /// A URL, or a path for all hosts, with its query.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// The start of such a URL or path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub prefix: Option<String>,
+    /// A tag from the responses' `Cache-Tag`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tag: Option<String>,
+}
+
+/// The use of the cache by a route's requests, since the nodes started.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct CacheUse {
+    /// The number of requests by result: hit, stale, revalidated, miss or bypass.
+    pub requests: std::collections::BTreeMap<String, u64>,
+    /// The members that have not reported.
+    pub missing: Vec<super::MissingNode>,
+}
+
 /// The response to an invalidation, which is committed.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]

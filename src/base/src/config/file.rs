@@ -39,9 +39,17 @@ pub(super) struct NodeFile {
     #[serde(default)]
     pub(super) files: FilesFile,
     #[serde(default)]
+    pub(super) cache: CacheFile,
+    #[serde(default)]
     pub(super) kubernetes: BTreeMap<String, KubernetesFile>,
     pub(super) on_storage_failure: Option<StorageFailureChoice>,
     pub(super) log: Option<String>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CacheFile {
+    pub(super) memory: Option<Size>,
 }
 
 fn default_data_dir() -> PathBuf {

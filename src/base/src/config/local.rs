@@ -21,6 +21,26 @@ pub struct LocalConfig {
     pub kubernetes: BTreeMap<String, KubernetesConnection>,
     /// The section `admin.oidc.console`.
     pub console_login: Option<ConsoleLogin>,
+    /// The key `cache.memory`, in bytes.
+    pub cache_memory: Option<u64>,
+}
+
+impl LocalConfig {
+    /// Returns the memory for cached responses, in bytes.
+    pub fn cache_bytes(&self) -> u64 {
+        self.cache_memory.unwrap_or(128 * 1024 * 1024)
+    }
+}
+
+/// Validates `cache.memory`.
+pub(super) fn cache_memory(file: &super::file::CacheFile) -> Checked<Option<u64>> {
+    match file.memory.map(|size| size.0) {
+        Some(..1_048_576) => Err(ConfigError::key(
+            "cache.memory",
+            "must be at least \"1MiB\"",
+        )),
+        bytes => Ok(bytes),
+    }
 }
 
 /// The settings with which the console sends its users to the provider of `admin.oidc`.
@@ -107,6 +127,7 @@ pub(super) fn resolve(
             .map(socket)
             .collect::<Checked<_>>()?,
         console_login,
+        cache_memory: None,
         checks_slashes: listeners.map(|(_, it)| it.name.clone()).collect(),
     })
 }

@@ -439,14 +439,16 @@ fn resolve(root: Table, own_file: Option<&Path>) -> Result<Configuration, Config
     let roles = listeners.map(|(index, it)| listener_roles::resolve(index, it));
     let roles = roles.collect::<Result<Vec<_>, _>>()?;
     let console_login = file.admin.oidc.as_mut().and_then(|it| it.console.take());
+    let cache_memory = local::cache_memory(&file.cache)?;
     let node = validate::resolve(file, &roles)?;
-    let local = local::resolve(
+    let mut local = local::resolve(
         files,
         &default_slashes,
         (&node, &acme),
         (kubernetes, console_login.map(local::ConsoleLogin::of)),
         own_file,
     )?;
+    local.cache_memory = cache_memory;
     Ok(Configuration {
         node,
         later: LaterSections {

@@ -68,16 +68,14 @@ impl KnownBug {
     /// Returns true if `RAFTGATE_KNOWN_BUG` enables this bug.
     #[cfg(feature = "known-bugs")]
     pub fn is_on(self) -> bool {
-        static NAME: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-        let name = NAME.get_or_init(|| {
-            let name = std::env::var("RAFTGATE_KNOWN_BUG").unwrap_or_default();
-            tracing::warn!(
-                name,
-                "this program was built with known bugs and is only meant for tests"
-            );
-            name
-        });
-        name == self.name()
+        selected() == self.name()
+    }
+
+    /// Returns true if a cached response counts as fetched when it arrives, so that a purge misses the
+    /// fetches in flight. It is not a variant, because this type is released.
+    #[doc(hidden)]
+    pub fn purge_misses_fetches() -> bool {
+        selected() == "purge-misses-fetches"
     }
 
     /// Returns false, because this build has no deliberate bugs.
@@ -85,6 +83,22 @@ impl KnownBug {
     pub const fn is_on(self) -> bool {
         false
     }
+}
+
+/// Returns the name of the bug that is on.
+fn selected() -> &'static str {
+    static NAME: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+    if !cfg!(feature = "known-bugs") {
+        return "";
+    }
+    NAME.get_or_init(|| {
+        let name = std::env::var("RAFTGATE_KNOWN_BUG").unwrap_or_default();
+        tracing::warn!(
+            name,
+            "this program was built with known bugs and is only meant for tests"
+        );
+        name
+    })
 }
 
 /// Sleeps for a random time of up to `RAFTGATE_SYNC_DELAY_MS` before the log is synced, to widen

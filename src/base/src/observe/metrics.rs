@@ -181,6 +181,10 @@ families! {
     /// externalAuth, access, script or missing (the policy does not exist). `consumer` is empty if no
     /// consumer was identified, and `*` after the first 1,000 consumers.
     policy_refusals: CounterVec = "raftgate_policy_refusals_total" ["policy", "section", "consumer"];
+    /// Requests of rules with a cache. `result` is hit, stale, revalidated, miss or bypass.
+    cache_requests: CounterVec = "raftgate_cache_requests_total" ["route", "result"];
+    /// The memory that cached responses use.
+    cache_bytes: Gauge = "raftgate_cache_bytes";
     /// Requests that got 500 because a script failed.
     script_failures: CounterVec = "raftgate_script_failures_total" ["policy"];
     /// Rate limit keys that this node has seen and whose bucket is not full.

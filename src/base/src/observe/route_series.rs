@@ -188,6 +188,9 @@ impl Metrics {
     /// Frees the series of deleted routes. If all labels are in use, also frees the series of idle
     /// routes.
     pub fn free_routes(&self, now: Instant, exists: impl Fn(&str) -> bool) {
+        remove_where(&self.cache_requests, "route", |name| {
+            name != OTHER_ROUTES && !exists(name)
+        });
         let lacks_counters = self.counted_routes.is_full();
         let lacks_histograms = self.timed_routes.is_full();
         // The lock is acquired separately for each route, so that workers never wait for a whole
@@ -244,6 +247,31 @@ impl Metrics {
         remove_where(&self.policy_refusals, "consumer", |name| {
             deleted.contains(name)
         });
+    }
+
+    /// Returns a route's counts of cached requests, by result.
+    #[doc(hidden)]
+    pub fn cache_results(&self, route: &str) -> HashMap<String, u64> {
+        let families = self.cache_requests.collect();
+        let counts = families
+            .iter()
+            .flat_map(|it| it.get_metric())
+            .filter_map(|series| {
+                let label = |name| {
+                    Some(
+                        series
+                            .get_label()
+                            .iter()
+                            .find(|it| it.name() == name)?
+                            .value(),
+                    )
+                };
+                (label("route")? == route).then_some((
+                    label("result")?.to_owned(),
+                    series.get_counter().get_value() as u64,
+                ))
+            });
+        counts.collect()
     }
 
     /// Frees the series of deleted policies' scripts.

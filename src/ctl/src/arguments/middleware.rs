@@ -1,4 +1,4 @@
-//! Arguments of the commands for logins and scripts.
+//! Arguments of the commands for logins, scripts and the cache.
 
 use std::path::PathBuf;
 
@@ -7,11 +7,36 @@ use clap::{ArgGroup, Args, Subcommand};
 /// The commands that the released `Command` lacks.
 #[derive(Debug, Subcommand)]
 pub enum MiddlewareCommand {
+    /// Manage the response cache
+    #[command(subcommand)]
+    Cache(CacheCommand),
     /// End the sessions of a user who has logged in through a policy
     Logout(LogoutArguments),
     /// Test the scripts of policies
     #[command(subcommand)]
     Script(ScriptCommand),
+}
+
+/// Commands under `cache`.
+#[derive(Debug, Subcommand)]
+pub enum CacheCommand {
+    /// Remove a route's cached responses on all nodes
+    Purge {
+        /// The route
+        route: String,
+        /// Only those for this URL, or this path on all hosts
+        #[arg(long, group = "selector")]
+        url: Option<String>,
+        /// Only those whose URL or path starts with this text
+        #[arg(long, group = "selector", value_name = "URL")]
+        prefix: Option<String>,
+        /// Only those with this tag in Cache-Tag
+        #[arg(long, group = "selector")]
+        tag: Option<String>,
+        /// Wait for all nodes, and fail unless each confirms
+        #[arg(long)]
+        wait: bool,
+    },
 }
 
 /// Arguments of `logout`.

@@ -37,7 +37,9 @@ pub use self::client::{ClientCommand, Connection};
 pub use self::entries::{ConsumerCommand, EndpointCommand};
 pub(super) use self::gateway::GatewayArgument;
 pub(super) use self::ingress::IngressArguments;
-pub(super) use self::middleware::{LogoutArguments, MiddlewareCommand, ScriptCommand};
+pub(super) use self::middleware::{
+    CacheCommand, LogoutArguments, MiddlewareCommand, ScriptCommand,
+};
 pub(super) use self::overview::{TailArguments, TopArguments};
 pub(super) use self::reach::{HistoryFilter, RollbackOptions};
 use crate::config::Overrides;

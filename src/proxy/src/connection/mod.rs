@@ -189,6 +189,15 @@ impl ClientConnection {
         }
     }
 
+    /// Returns a connection without a client, for a request that outlasts its exchange.
+    pub(super) fn detached(&self) -> Rc<ClientConnection> {
+        Rc::new(ClientConnection::new(
+            Rc::clone(&self.peer),
+            Protocol::Http1,
+            None,
+        ))
+    }
+
     pub(super) fn worker(&self) -> &Rc<Worker> {
         &self.peer.worker
     }

@@ -8,6 +8,7 @@
 //! | `scripts` | run the policies' scripts; again after `respond` | `bodies` |
 //! | `prepare` | choose the backend, apply filters | `backend`, `session`, `first_report`, `variables`, `mirror` |
 //! | `forward` | choose an endpoint, send | `retry`, `outcome`; `overload` for services with limits |
+//! | `cached` | respond from the cache, or `forward` and store | `lookup`, `fetch` |
 //! | `serve_file` | find and read a file, instead of `forward` | |
 //! | `respond` | apply response filters, show an error page | `body`, `compressed_body` |
 //! | `exchange_record` | count, log and trace the exchange | `counters`, `trace` |
@@ -16,6 +17,7 @@
 //! counted, logged and traced, when its [`ResponseBody`] is dropped.
 
 pub(super) mod admit;
+mod cached;
 pub(super) mod exchange_record;
 mod find_rule;
 pub(crate) mod forward;
@@ -35,6 +37,7 @@ use hyper::body::Body as _;
 use self::admit::{
     Admitted, admit, before_routes, remove_false_preflight, respond_as_last_hop, set_client_headers,
 };
+use self::cached::forward_cached;
 use self::exchange_record::ExchangeRecord;
 use self::find_rule::{find_rule, respond_directly};
 use self::forward::forward;
@@ -46,6 +49,7 @@ use self::prepare::prepare;
 use self::prepare::variables::Variables;
 use self::respond::body::ResponseBody;
 use self::respond::{Content, Reply, error_response, respond, show_error_page, trailers_after};
+use self::scripts::Scripts;
 use self::serve_file::{follow_fallbacks, serve_file};
 use super::connection::tunnel::Tunnel;
 use super::connection::{ClientConnection, Protocol};
@@ -122,6 +126,9 @@ pub(super) async fn serve(
         }
         Content::File(body) => response_headers.compression(&mut head, body.size_hint().exact()),
         Content::Buffered(body) => response_headers.compression(&mut head, Some(body.len() as u64)),
+        Content::Filling { body, .. } => {
+            response_headers.compression(&mut head, body.size_hint().exact())
+        }
         Content::Whole(_) | Content::Tunnel(_) => None,
     };
     response_headers.write(head.headers_mut());
@@ -167,6 +174,9 @@ pub(super) async fn serve(
         .compressed(coding),
         Content::File(body) => ResponseBody::file(body, record).compressed(coding),
         Content::Buffered(body) => ResponseBody::whole(body, record).compressed(coding),
+        Content::Filling { body, deadline } => {
+            ResponseBody::filling(body, deadline.map(Into::into), record).compressed(coding)
+        }
         Content::Tunnel(upstream) => {
             connection.set_tunnel(Tunnel { upstream, record });
             ResponseBody::none()
@@ -266,26 +276,41 @@ async fn run<'c>(
     let files = backend
         .files()
         .map(|files| Box::new((files, head.uri.clone())));
+    let cache = caller.as_mut().and_then(|it| it.cache.take());
     let request = (head, body);
-    let prepared = prepare(routed, request, present, upgrade, &backend, caller, record)?;
-    let (mut request, sending) = (prepared.request, prepared.options);
+    let mut prepared = prepare(routed, request, present, upgrade, &backend, caller, record)?;
     if let Some(files) = files {
-        let served = serve_file(routed, &backend, files.0, request.map(drop), &files.1);
+        let served = serve_file(
+            routed,
+            &backend,
+            files.0,
+            prepared.request.map(drop),
+            &files.1,
+        );
         let reply = Box::pin(served).await?;
-        return match scripts {
-            None => Ok(reply),
-            Some(scripts) => Box::pin(scripts.on_response(routed, reply, record)).await,
-        };
+        return Box::pin(Scripts::on_response(scripts, routed, reply, record)).await;
     }
     if let Some(sub_path) = &mut backend.sub_path {
-        sub_path.send(request.headers_mut())?;
+        sub_path.send(prepared.request.headers_mut())?;
+    }
+    if let Some(lookup) = cache {
+        let reply = Box::pin(forward_cached(routed, lookup, &backend, prepared, record)).await?;
+        return Box::pin(Scripts::on_response(scripts, routed, reply, record)).await;
     }
 
+    let (request, sending) = (prepared.request, prepared.options);
     let rule = &matched.rule.rule;
     let forwarded = match &backend.service.spec.overload {
         None => forward(connection, rule, &backend, request, &sending, None, record).await?,
         Some(policy) => {
-            let limited = forward_limited(routed, policy, &backend, request, &sending, record);
+            let limited = forward_limited(
+                (connection, rule),
+                policy,
+                &backend,
+                request,
+                &sending,
+                record,
+            );
             Box::pin(limited).await?
         }
     };
@@ -301,7 +326,7 @@ async fn run<'c>(
     };
     match scripts {
         None => reply(),
-        Some(scripts) => Box::pin(scripts.on_response(routed, reply()?, record)).await,
+        Some(_) => Box::pin(Scripts::on_response(scripts, routed, reply()?, record)).await,
     }
 }
 

@@ -214,8 +214,9 @@ fn a_client_that_reads_nothing_is_closed_after_the_idle_timeout() {
         },
         &backend,
     );
-    let mut client = gateway.connect();
+    // The gateway's clock starts when it accepts the connection.
     let begun = Instant::now();
+    let mut client = gateway.connect();
     client.send("GET / HTTP/1.1\r\nHost: a\r\n\r\n");
     ended.recv_timeout(Duration::from_secs(20)).unwrap();
     // The connection closes after one timeout period, not two.

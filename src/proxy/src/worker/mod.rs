@@ -23,6 +23,7 @@ use super::exchange::exchange_record::counters::Counters;
 use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
 use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
+use crate::cache::store::{SharedStore, Store};
 use crate::model::Name;
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::Checks;
@@ -60,6 +61,7 @@ pub(super) struct Setup {
     pub(super) metrics: Metrics,
     pub(super) sinks: RequestSinks,
     pub(super) checks: Arc<Checks>,
+    pub(super) cache: Arc<SharedStore>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
     /// The command channels of all workers.
@@ -131,6 +133,9 @@ pub(super) struct Worker {
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
+    shared_cache: Arc<SharedStore>,
+    /// The store, as of the last sweep.
+    cache: RefCell<Option<Arc<Store>>>,
     /// The size of the bodies in memory for the scripts of each team or policy.
     script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
     points: RefCell<Points>,
@@ -152,7 +157,7 @@ impl Worker {
         endpoints: Arc<EndpointRegistry>,
         metrics: Metrics,
         sinks: RequestSinks,
-        checks: Arc<Checks>,
+        (checks, shared_cache): (Arc<Checks>, Arc<SharedStore>),
         workers: Arc<[mpsc::UnboundedSender<Command>]>,
     ) -> Worker {
         Worker {
@@ -160,6 +165,8 @@ impl Worker {
             revision_waiters: RevisionWaiters::new(&live),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
+            shared_cache,
+            cache: RefCell::default(),
             script_bytes: RefCell::default(),
             live,
             upstreams: Upstreams::new(clients, endpoints, metrics.upstream_connects.clone()),
@@ -204,6 +211,28 @@ impl Worker {
         match other.send(Command::Serve(handed)) {
             Err(mpsc::error::SendError(Command::Serve(handed))) => Err(handed),
             Err(_) | Ok(()) => Ok(()),
+        }
+    }
+
+    /// Returns the store of the response cache.
+    pub(super) fn cache(&self) -> Arc<Store> {
+        let current = || {
+            self.shared_cache
+                .get(self.live.local_config().cache_bytes())
+        };
+        Arc::clone(self.cache.borrow_mut().get_or_insert_with(current))
+    }
+
+    /// Frees what scripts no longer need, and lets the cache follow a reload.
+    fn sweep_middleware(&self) {
+        self.scripts.sweep();
+        self.script_bytes
+            .borrow_mut()
+            .retain(|_, it| Rc::strong_count(it) > 1);
+        if self.cache.take().is_some() {
+            self.metrics
+                .cache_bytes
+                .set(self.cache().used_bytes().cast_signed());
         }
     }
 
@@ -317,11 +346,18 @@ async fn run_worker(setup: Setup) {
         metrics,
         sinks,
         checks,
+        cache,
         workers,
         ..
     } = setup;
     let worker = Rc::new(Worker::new(
-        live, clients, endpoints, metrics, sinks, checks, workers,
+        live,
+        clients,
+        endpoints,
+        metrics,
+        sinks,
+        (checks, cache),
+        workers,
     ));
     let mut slots = ListenerSlots {
         worker: Rc::clone(&worker),
@@ -357,11 +393,7 @@ async fn run_worker(setup: Setup) {
         worker.upstreams.tick();
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&worker.live.load(), worker.now());
-            worker.scripts.sweep();
-            worker
-                .script_bytes
-                .borrow_mut()
-                .retain(|_, it| Rc::strong_count(it) > 1);
+            worker.sweep_middleware();
             slots.all.retain(|_, slot| !slot.is_over(index));
         }
         while slots.accepting.try_join_next().is_some() {}

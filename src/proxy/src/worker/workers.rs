@@ -85,6 +85,7 @@ impl Proxy {
         );
         let monitor = monitor.map_err(StartError::Monitor)?;
         let checks = Arc::new(Checks::new(options.issuer_keys, options.limits));
+        let cache = Arc::default();
         let mut ended = Vec::new();
         for (index, commands) in commands.into_iter().enumerate() {
             let setup = Setup {
@@ -99,6 +100,7 @@ impl Proxy {
                 metrics: options.metrics.clone(),
                 sinks: options.sinks.clone(),
                 checks: Arc::clone(&checks),
+                cache: Arc::clone(&cache),
                 draining: draining.subscribe(),
                 commands,
                 workers: Arc::clone(&workers),

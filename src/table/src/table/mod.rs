@@ -70,6 +70,7 @@ mod monitored;
 mod policies;
 mod policy_secrets;
 mod preflight;
+mod purges;
 mod request;
 pub mod rewrite;
 mod services;

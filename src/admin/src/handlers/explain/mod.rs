@@ -5,6 +5,7 @@
 //! a validation error. If the proxy does not forward the request's method, no rule matches, and the
 //! status and reason are reported in `refused`.
 
+mod cache;
 mod censor;
 mod https;
 mod scripts;
@@ -287,8 +288,22 @@ async fn policies(
             step.verdict += "; a browser is sent to the provider instead";
         }
     }
+    let of_cache = cache::step(
+        matched,
+        &chain,
+        question,
+        result.as_ref(),
+        service.map(|it| &**it),
+    );
     steps.extend(scripts::steps(matched, &chain, question, result, client).await);
-    policy_steps(steps, &chain, &passed, question.listener.name())
+    let describe = |steps| policy_steps(steps, &chain, &passed, question.listener.name());
+    let of_cache = describe(Vec::from_iter(of_cache))
+        .into_iter()
+        .map(|step| api::PolicyStep {
+            section: Some("cache".to_owned()),
+            ..step
+        });
+    describe(steps).into_iter().chain(of_cache).collect()
 }
 
 /// Describes the steps of the policies in `chain`, which belong to these services and this listener.

@@ -45,6 +45,8 @@ pub(crate) enum Query {
     EndTail(u64),
     /// Requests the state of the `Listener` resources.
     Ports,
+    /// Requests a route's counts of cached requests.
+    Cache(String),
 }
 
 impl Query {
@@ -64,6 +66,7 @@ impl Query {
             }
             Query::Audit(limit) => text(&shared.audit.latest(limit)),
             Query::Ports => text(&super::ports::of_this_node(shared)),
+            Query::Cache(route) => text(&metrics.cache_results(&route)),
             Query::AuditGap => text(&shared.audit.gap()),
             Query::PollTail(id, filter) => {
                 let polled = metrics.tails.poll(id, filter, Instant::now());

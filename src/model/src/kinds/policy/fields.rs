@@ -69,6 +69,7 @@ pub(super) fn spec() -> Type {
         .reach(Reach::PastGuards),
         Field::new("access", access(), "The callers that are allowed.").harmless(),
         super::script::field(),
+        super::cache::field(),
         Field::new(
             "cors",
             cors(),

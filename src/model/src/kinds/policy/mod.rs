@@ -1,6 +1,7 @@
 //! The `Policy` kind: checks of requests, and processing of responses.
 
 pub(crate) mod auth_options;
+pub(crate) mod cache;
 pub(crate) mod compression;
 pub(crate) mod error_pages;
 pub(super) mod fields;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::auth_options::{self, AuthOptions};
+use super::cache::{self, CacheSettings};
 use super::login::{self, Login};
 use super::script::{self, Script};
 use crate::kinds::route::fields::modifier as modifier_fields;
@@ -27,6 +28,8 @@ pub struct PolicyModifiers {
     pub login: Option<Login>,
     /// The section `script`.
     pub script: Option<Arc<Script>>,
+    /// The section `cache`.
+    pub cache: Option<CacheSettings>,
 }
 
 pub(super) fn request_field() -> Field {
@@ -71,6 +74,9 @@ pub(super) fn parse(
     }
     let login = policy.peek("authentication").and_then(|it| it.peek("oidc"));
     let login = login.map(|field| login::parse(&field, access, report));
+    modifiers.cache = policy
+        .peek("cache")
+        .and_then(|field| cache::parse(&field, report));
     if let Some(field) = policy.peek("script") {
         modifiers.script = Some(Arc::new(script::parse(&field, report)?));
     }

@@ -176,7 +176,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Script> 
     let config = members(&object, "config", |field, _| json_of(field), report);
     let secrets = members(&object, "secrets", secret, report);
     let services = object.each("services", Cursor::name, report);
-    let examples = object.each("examples", example, report);
+    let examples: Vec<Example> = object.each("examples", example, report);
     let mut replaced = examples.iter().flat_map(|it| it.secrets.keys());
     if let Some(name) = replaced.find(|name| !secrets.contains_key(*name)) {
         let unknown = format!("an example has the secret {name:?}, which is not in `secrets`");

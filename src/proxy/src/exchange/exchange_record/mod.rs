@@ -56,6 +56,8 @@ pub(crate) struct ExchangeRecord {
     pub(super) outcome: Outcome,
     /// The guard that counts the last attempt against its endpoint, until the body or tunnel ends.
     pub(super) in_flight: Option<InFlight>,
+    /// Whether the request is the gateway's own, and so is neither counted nor logged.
+    is_background: bool,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -144,8 +146,18 @@ impl ExchangeRecord {
             admission: None,
             outcome: Outcome::Failure,
             in_flight: None,
+            is_background: false,
             connection: Rc::clone(connection),
         })
+    }
+
+    /// Starts the record for a request that no client waits for.
+    pub(crate) fn in_background(connection: &Rc<ClientConnection>) -> Box<ExchangeRecord> {
+        let request = Request::new(ClientBody::Empty);
+        let mut record =
+            ExchangeRecord::begin(connection, &request, HeaderSet::of(request.headers()));
+        record.is_background = true;
+        record
     }
 
     /// Returns the time at which the request headers were fully received.
@@ -524,6 +536,9 @@ impl Drop for ExchangeRecord {
         let worker = connection.worker();
         let duration = self.started.elapsed().as_secs_f64();
         worker.metrics.requests_active.dec();
+        if self.is_background {
+            return;
+        }
         worker.metrics.request_duration.observe(duration);
         self.count(&worker.counters, duration);
         if let Some(fields) = self.log.take() {

@@ -1,25 +1,26 @@
 //! The forwarding phase for a service with limits or a circuit breaker: admits the request and
 //! records its outcome.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use http::Request;
 
 use super::outcome::Outcome;
 use super::{Forwarded, SendOptions, forward};
-use crate::exchange::Routed;
+use crate::connection::ClientConnection;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
 use crate::model::Name;
-use crate::model::spec::OverloadPolicy;
+use crate::model::spec::{OverloadPolicy, Rule};
 use crate::table::Service;
 use crate::upstream::{Admission, Refused, RequestBody};
 use crate::worker::Worker;
 
 /// Calls [`forward`] if the service's limits and breaker admit the request.
 pub(crate) async fn forward_limited(
-    routed: Routed<'_>,
+    (connection, rule): (&Rc<ClientConnection>, &Rule),
     policy: &Arc<OverloadPolicy>,
     backend: &Backend<'_>,
     request: Box<Request<RequestBody>>,
@@ -27,13 +28,13 @@ pub(crate) async fn forward_limited(
     record: &mut ExchangeRecord,
 ) -> Result<Forwarded, ProxyError> {
     let service = &backend.service;
-    let worker = routed.connection.worker();
+    let worker = connection.worker();
     let admission = admit(worker, service, policy, backend.guest())
         .await
         .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;
     let forwarded = forward(
-        routed.connection,
-        &routed.matched.rule.rule,
+        connection,
+        rule,
         backend,
         request,
         options,

@@ -6,6 +6,7 @@ use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use memchr::memmem::find;
 
+use crate::exchange::cached::lookup::Lookup;
 use crate::exchange::scripts::Scripted;
 use crate::message::filter::names_request_field;
 use crate::message::overrides::remove_where;
@@ -35,6 +36,8 @@ pub(crate) struct CallerHeaders {
     /// The headers that the scripts of the service's policies have changed.
     of_service_scripts: Vec<HeaderName>,
     pub(crate) scripted: Scripted,
+    /// The request's view of the cache, if its rule has one.
+    pub(crate) cache: Option<Box<Lookup>>,
 }
 
 impl CallerHeaders {
@@ -86,6 +89,7 @@ impl CallerHeaders {
             claims: Vec::new(),
             of_service_scripts: Vec::new(),
             scripted: Scripted::default(),
+            cache: None,
         };
         identity.removed = remove_where(headers, |name| {
             identity.are_about(name) && !is_credential(name)
@@ -104,6 +108,9 @@ impl CallerHeaders {
 
     /// Reserves the headers that a script has changed, so that no trailer can repeat them.
     pub(crate) fn add_scripted(&mut self, names: Vec<HeaderName>, is_of_service: bool) {
+        if let Some(lookup) = self.cache.as_mut().filter(|_| !names.is_empty()) {
+            lookup.note_scripted_headers();
+        }
         if is_of_service {
             self.of_service_scripts.extend_from_slice(&names);
         }

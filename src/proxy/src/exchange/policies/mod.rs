@@ -18,6 +18,7 @@ use self::credentials::hide;
 use self::external_auth::AuthServices;
 use self::identity::CallerHeaders;
 use super::Routed;
+use super::cached::lookup::Lookup;
 use super::exchange_record::ExchangeRecord;
 use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
@@ -261,6 +262,8 @@ pub(super) async fn enforce(
     caller_headers.accept(callers, claim_headers, &mut head.headers);
     if let Some(backend) = backend {
         backend.add_modifiers(&chain);
+        caller_headers.cache =
+            Lookup::begin(routed, &chain, head, backend, caller_headers.callers());
     }
     Ok(Enforced::Passes(Box::new(caller_headers), scripts))
 }

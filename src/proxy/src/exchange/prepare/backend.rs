@@ -56,7 +56,44 @@ struct Rare<'a> {
     query: Option<String>,
 }
 
+/// The parts of a [`Backend`] that a request needs after its exchange has ended.
+pub(crate) struct DetachedBackend {
+    service: Arc<Service>,
+    certificate: Option<Arc<Certificate>>,
+    filters: Vec<Filter>,
+    key: Option<u64>,
+}
+
+impl DetachedBackend {
+    pub(crate) fn attach(self, matched: &Matched) -> Backend<'_> {
+        Backend {
+            matched,
+            options: matched
+                .snapshot
+                .service_options(&self.service.id.name)
+                .map(|it| &**it),
+            service: self.service,
+            certificate: self.certificate,
+            rule_filters: Cow::Owned(self.filters),
+            filters: Cow::Borrowed(&[]),
+            session: None,
+            key: self.key,
+            sub_path: None,
+            rare: None,
+        }
+    }
+}
+
 impl<'a> Backend<'a> {
+    pub(crate) fn detached(&self) -> DetachedBackend {
+        DetachedBackend {
+            service: Arc::clone(&self.service),
+            certificate: self.certificate.clone(),
+            filters: self.all_filters().concat(),
+            key: self.key,
+        }
+    }
+
     pub(crate) fn files(&self) -> Option<&'a Files> {
         self.options?.files.as_ref()
     }

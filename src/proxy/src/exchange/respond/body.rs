@@ -10,6 +10,7 @@ use thiserror::Error;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::compressed_body::CompressedBody;
+use crate::cache::fill::FillingBody;
 use crate::exchange::exchange_record::ExchangeRecord;
 use crate::files::body::FileBody;
 use crate::message::grpc;
@@ -73,6 +74,7 @@ pub(super) enum Streamed {
     File(FileBody),
     /// The rest of a body in memory.
     Buffered(Bytes),
+    Filling(Box<FillingBody>),
 }
 
 impl Streamed {
@@ -84,6 +86,9 @@ impl Streamed {
         match self {
             Streamed::Backend(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::Broken),
             Streamed::File(body) => Pin::new(body).poll_frame(cx).map_err(BodyError::File),
+            Streamed::Filling(body) => Pin::new(&mut **body)
+                .poll_frame(cx)
+                .map_err(BodyError::Broken),
             Streamed::Buffered(rest) => {
                 let part = rest.split_to(rest.len().min(PART_BYTES));
                 Poll::Ready((!part.is_empty()).then(|| Ok(Frame::data(part))))
@@ -95,6 +100,7 @@ impl Streamed {
         match self {
             Streamed::Backend(body) => body.is_end_stream(),
             Streamed::File(body) => body.is_end_stream(),
+            Streamed::Filling(body) => body.is_end_stream(),
             Streamed::Buffered(rest) => rest.is_empty(),
         }
     }
@@ -103,6 +109,7 @@ impl Streamed {
         match self {
             Streamed::Backend(body) => body.size_hint(),
             Streamed::File(body) => body.size_hint(),
+            Streamed::Filling(body) => body.size_hint(),
             Streamed::Buffered(rest) => SizeHint::with_exact(rest.len() as u64),
         }
     }
@@ -184,6 +191,20 @@ impl ResponseBody {
         let mut whole = ResponseBody::whole(Bytes::new(), record);
         if !body.is_end_stream() {
             whole.source = Source::Streamed(Streamed::File(body));
+        }
+        whole
+    }
+
+    /// Creates a body that streams while the cache stores it.
+    pub(crate) fn filling(
+        body: Box<FillingBody>,
+        deadline: Option<Instant>,
+        record: Box<ExchangeRecord>,
+    ) -> ResponseBody {
+        let mut whole = ResponseBody::whole(Bytes::new(), record);
+        if !body.is_end_stream() {
+            whole.source = Source::Streamed(Streamed::Filling(body));
+            whole.deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
         }
         whole
     }

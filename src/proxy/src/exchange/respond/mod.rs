@@ -15,6 +15,7 @@ use hyper::body::Body;
 use super::exchange_record::ExchangeRecord;
 use super::forward::Forwarded;
 use super::prepare::backend::Backend;
+use crate::cache::fill::FillingBody;
 use crate::connection::{ClientConnection, Protocol};
 use crate::files::body::FileBody;
 use crate::listener::ListenerOptions;
@@ -80,7 +81,10 @@ pub(super) fn show_error_page(
 ) {
     let source = match &reply.content {
         _ if record.has_error() => Source::Gateway,
-        Content::Backend { .. } | Content::File(_) | Content::Buffered(_) => Source::Backend,
+        Content::Backend { .. }
+        | Content::File(_)
+        | Content::Buffered(_)
+        | Content::Filling { .. } => Source::Backend,
         Content::Whole(body) if body.is_empty() => Source::Policy,
         Content::Whole(_) | Content::Tunnel(_) => return,
     };
@@ -143,6 +147,11 @@ pub(super) enum Content {
     File(FileBody),
     /// A backend's body that is in memory.
     Buffered(Bytes),
+    /// A backend's body that the cache is storing.
+    Filling {
+        body: Box<FillingBody>,
+        deadline: Option<Instant>,
+    },
     Tunnel(Switched),
 }
 
@@ -170,6 +179,7 @@ impl Content {
             Content::Backend { body, .. } if body.size_hint().exact().is_none() => {
                 is_http10 || leaves_rest && !status.is_success()
             }
+            Content::Filling { body, .. } => is_http10 && body.size_hint().exact().is_none(),
             Content::Backend { .. } | Content::Buffered(_) => leaves_rest,
         }
     }
@@ -205,6 +215,26 @@ pub(super) fn respond(
         session.write(&backend.service.id.name, reply.head.headers_mut());
     }
     reply
+}
+
+/// Builds the client's response from the headers that the cache has.
+pub(super) fn respond_with(
+    backend: &Backend<'_>,
+    mut head: Response<()>,
+    content: Content,
+) -> Reply {
+    let version = std::mem::replace(head.version_mut(), Version::HTTP_11);
+    let headers = head.headers_mut();
+    if let Some(sub_path) = &backend.sub_path {
+        sub_path.restore(&backend.service, headers);
+    }
+    let present = HeaderSet::of(headers);
+    headers::prepare_response(headers, present, version, backend.all_filters());
+    edit_response(backend, headers);
+    if let Some(session) = &backend.session {
+        session.write(&backend.service.id.name, headers);
+    }
+    Reply { head, content }
 }
 
 /// Applies the `cookies` and `location` of the policies and the rule.

@@ -141,11 +141,14 @@ impl Scripts {
 
     /// Runs `envoy_on_response` of the scripts that have it.
     pub(super) async fn on_response(
-        mut self: Box<Self>,
+        scripts: Option<Box<Scripts>>,
         routed: Routed<'_>,
         reply: Reply,
         record: &mut ExchangeRecord,
     ) -> Result<Reply, ProxyError> {
+        let Some(mut scripts) = scripts.filter(|it| !it.started.is_empty()) else {
+            return Ok(reply);
+        };
         let Reply {
             mut head,
             mut content,
@@ -156,9 +159,9 @@ impl Scripts {
             take(head.headers_mut()),
             false,
         );
-        while let Some(mut job) = self.started.pop() {
+        while let Some(mut job) = scripts.started.pop() {
             job.message = message;
-            message = self
+            message = scripts
                 .run(routed, job, Unread::Response(&mut content), record)
                 .await?
                 .0
@@ -180,7 +183,7 @@ impl Scripts {
                 content = Content::Buffered(Bytes::new());
             }
             // The length describes the body of a GET, which the script might change.
-            (false, Some(_)) if self.is_head => drop(headers.remove(CONTENT_LENGTH)),
+            (false, Some(_)) if scripts.is_head => drop(headers.remove(CONTENT_LENGTH)),
             (false, Some(body)) => {
                 headers.remove(TRAILER);
                 headers.insert(CONTENT_LENGTH, body.len().into());
@@ -299,6 +302,16 @@ impl Unread<'_> {
             Content::Backend { body, deadline } => {
                 share
                     .read(connection, std::pin::Pin::new(body), bytes_max, *deadline)
+                    .await
+            }
+            Content::Filling { body, deadline } => {
+                share
+                    .read(
+                        connection,
+                        std::pin::Pin::new(&mut **body),
+                        bytes_max,
+                        *deadline,
+                    )
                     .await
             }
             Content::File(body) => {

@@ -28,6 +28,7 @@ use super::listeners::{ListenerResources, NAMED_MARK, unmarked};
 use super::logins::OpenLoginKey;
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
+use super::purges::Purges;
 use super::request::Matched;
 use super::services::AllOptions;
 use super::streams::Streams;
@@ -76,6 +77,7 @@ pub struct Snapshot {
     pub(super) certificates: Certificates,
     pub(super) acme: Acme,
     pub(super) login_key: OpenLoginKey,
+    pub(super) purges: Purges,
     pub(super) policies: Policies,
     consumers: Consumers,
     pub(super) listeners: ListenerResources,
@@ -138,6 +140,7 @@ impl Snapshot {
             certificates: Certificates::default(),
             acme: Acme::default(),
             login_key: OpenLoginKey::default(),
+            purges: Purges::default(),
             policies: Policies::default(),
             consumers: Consumers::default(),
             listeners: ListenerResources::new(),

@@ -38,6 +38,7 @@ impl Snapshot {
         self.refresh_guards();
         self.acme.follow(state.status(), &self.keyring);
         self.login_key.follow(state.status(), &self.keyring);
+        self.purges.follow(state.status());
         self.teams = self.teams.following(state.access());
         self.feature_level = state.feature_level();
         self.revision = state.revision();

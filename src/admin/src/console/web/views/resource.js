@@ -13,6 +13,7 @@ import { isRoute, requestFilter, titleOf } from '../parts/kinds.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { problemList, problemsOf } from '../parts/problems.js';
 import { banner, failure, findings, hasPassed, loaded, verdict } from '../parts/states.js';
+import { cacheCard } from './cache.js';
 import { editor } from './editor.js';
 import { explainCard } from './explain.js';
 import { historyPanels } from './history.js';
@@ -129,7 +130,7 @@ function content(kind, name, tab) {
  * @param {string} name
  */
 function summary(kind, name) {
-  if (isRoute(kind.name)) return [pathCard(kind, name), h('div.columns.route', trafficCard(kind, name), explainCard(exampleRequest(kind, name), name))];
+  if (isRoute(kind.name)) return [pathCard(kind, name), h('div.columns.route', trafficCard(kind, name), explainCard(exampleRequest(kind, name), name)), cacheCard(kind, name)];
   const users = !isGenerated(name) && usersCard(kind.name, name);
   if (kind.name === 'Service') return [endpointsCard(name), trafficCard(kind, name), users];
   return [kind.name === 'Certificate' && certificateStates(name), kind.name === 'Discovery' && registryCard(name), !isGenerated(name) && documentCard(kind, name), users];

@@ -1,0 +1,71 @@
+//! Describes how an explained request would use the cache.
+
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+
+use super::Question;
+use crate::policy::{Audience, Passed, Step, cache_bypass, identity_by_rule};
+use crate::table::{AttachedPolicy, Matched, Service};
+
+/// Returns the step of the policy whose cache applies. `passed` is `None` if a guard refuses the request.
+pub(super) fn step(
+    matched: &Matched,
+    chain: &[AttachedPolicy],
+    question: &Question,
+    passed: Option<&Passed>,
+    service: Option<&Service>,
+) -> Option<Step> {
+    let table = &matched.snapshot;
+    let (policy, settings) = table.cache_of(chain)?;
+    let headers = &question.headers;
+    let has_body = headers.contains_key(TRANSFER_ENCODING)
+        || headers.get(CONTENT_LENGTH).is_some_and(|it| it != "0");
+    let options = service.and_then(|it| table.service_options(&it.id.name));
+    let of_files = options
+        .and_then(|it| it.files.as_ref())
+        .map(|_| "files are not cached");
+    let rule = &matched.rule.rule;
+    let of_policies = chain
+        .iter()
+        .filter_map(|it| table.modifiers_of(it))
+        .flat_map(|it| &it.filters);
+    let filters = rule
+        .filters
+        .iter()
+        .chain(rule.backend_refs.iter().flat_map(|it| &it.filters))
+        .chain(of_policies);
+    let identity = identity_by_rule(
+        passed.is_some_and(|it| !it.callers.is_empty()),
+        chain,
+        filters,
+    );
+    let otherwise = if settings.is_per_caller {
+        "; others are stored per caller"
+    } else {
+        ""
+    };
+    let mut verdict = match (
+        cache_bypass(&question.method, headers, has_body).or(of_files),
+        Audience::of(identity, headers),
+    ) {
+        _ if passed.is_none() => "not reached".to_owned(),
+        (Some(reason), _) => format!("passes: bypasses the cache, because {reason}"),
+        (_, Audience::Identified(reason)) => format!(
+            "passes: shares only responses with `public` or `s-maxage`, because {reason}{otherwise}"
+        ),
+        (_, Audience::WithCookies) => format!(
+            "passes: stores only responses with `public` or `s-maxage`, because the request has cookies{otherwise}"
+        ),
+        (_, Audience::Anonymous) if settings.default_ttl.is_zero() => {
+            "passes: uses the cache for responses that state a lifetime".to_owned()
+        }
+        (_, Audience::Anonymous) => "passes: uses the cache".to_owned(),
+    };
+    if verdict.starts_with("passes: uses") && !table.scripts(chain).is_empty() {
+        verdict += "; if a script changes a header, only with `public` or `s-maxage`";
+    }
+    Some(Step {
+        policy,
+        section: None,
+        verdict,
+    })
+}

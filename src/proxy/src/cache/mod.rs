@@ -1,0 +1,18 @@
+//! The response cache of one node: a shared cache by RFC 9111, in memory.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `rules` | decides from a response's headers whether, for whom and for how long it is stored |
+//! | `entry` | one stored response, and the requests that it matches |
+//! | `store` | the entries of all workers, within `cache.memory` |
+//! | `flights` | lets concurrent misses wait for one fetch |
+//! | `fill` | copies a body into an entry while it streams to the client |
+//!
+//! `exchange::cached` uses them for a request. There is no disk, no heuristic lifetime and no partial
+//! entry.
+
+pub(crate) mod entry;
+pub(crate) mod fill;
+pub(crate) mod flights;
+pub(crate) mod rules;
+pub(crate) mod store;

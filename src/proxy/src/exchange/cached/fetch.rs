@@ -1,0 +1,292 @@
+//! Fetches or revalidates a response, and stores it if that is allowed.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use http::header::{
+    AGE, CACHE_CONTROL, DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, LAST_MODIFIED,
+    RANGE,
+};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use hyper::body::Body as _;
+
+use super::lookup::Lookup;
+use super::send;
+use crate::cache::entry::{Entry, Key, Origin};
+use crate::cache::fill::{FillingBody, fill};
+use crate::cache::flights::Flight;
+use crate::cache::rules::{Directives, Sharing, Terms};
+use crate::cache::store::{Reservation, Store};
+use crate::connection::ClientConnection;
+use crate::exchange::exchange_record::ExchangeRecord;
+use crate::exchange::forward::{Forwarded, SendOptions};
+use crate::exchange::prepare::backend::Backend;
+use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
+use crate::message::headers::remove_hop_by_hop;
+use crate::observe::KnownBug;
+use crate::table::Matched;
+use crate::upstream::RequestBody;
+
+/// The time limit for the headers of a response that no client waits for.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The headers that describe the stored body, so that a 304 does not change them (RFC 9111 §3.2).
+const OF_BODY: [&str; 5] = [
+    "content-encoding",
+    "content-length",
+    "content-md5",
+    "content-range",
+    "etag",
+];
+
+/// The result of a fetch.
+pub(super) enum Fetched {
+    /// The backend has confirmed the stale entry, and these are its new headers.
+    Confirmed(Response<()>, Bytes),
+    /// The response is being stored.
+    Filling(Response<()>, FillingBody, Option<Instant>),
+    /// The response is not stored, for this reason.
+    Unstored(Forwarded, &'static str),
+}
+
+/// One request to the backend.
+pub(super) struct Fetch<'a> {
+    pub(super) connection: &'a Rc<ClientConnection>,
+    pub(super) matched: &'a Matched,
+    pub(super) backend: &'a Backend<'a>,
+    pub(super) lookup: &'a Lookup,
+    pub(super) store: &'a Arc<Store>,
+    /// The entry that the response replaces.
+    pub(super) stale: Option<&'a (Key, Arc<Entry>)>,
+}
+
+/// Returns true for the statuses that `stale-if-error` covers (RFC 5861 §4).
+pub(super) fn is_outage(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 500 | 502 | 503 | 504)
+}
+
+impl Fetch<'_> {
+    /// Sends `request`, with the conditions of the stale entry if there is one.
+    pub(super) async fn run(
+        &self,
+        mut request: Box<Request<RequestBody>>,
+        options: &SendOptions,
+        flight: Flight,
+        record: &mut ExchangeRecord,
+    ) -> Result<Fetched, ProxyError> {
+        let headers = request.headers().clone();
+        let may_store = request.method() == Method::GET
+            && !Directives::of(&headers, &CACHE_CONTROL).has("no-store");
+        let origin = Origin {
+            context: &self.lookup.context,
+            headers: &headers,
+            requested_at: Instant::now(),
+            status_version: self.matched.snapshot.status().version(),
+        };
+        let is_conditional = may_store && self.add_conditions(&mut request);
+        let (mut response, deadline) = match send(
+            self.connection,
+            self.matched,
+            self.backend,
+            request,
+            options,
+            record,
+        )
+        .await
+        {
+            Ok(forwarded) => forwarded,
+            Err(error) => {
+                flight.give_up();
+                return Err(error);
+            }
+        };
+        let present = HeaderSet::of(response.headers());
+        if let Some((_, old)) = self
+            .stale
+            .filter(|_| is_conditional && response.status() == StatusCode::NOT_MODIFIED)
+        {
+            remove_hop_by_hop(response.headers_mut(), present);
+            let head = updated(old, &response);
+            // A 304 must not give a body more readers than its own response did.
+            let entry = self.entry_for(&head, &origin).ok();
+            match entry.filter(|(_, new)| new.terms.sharing == old.terms.sharing) {
+                Some((key, mut entry)) => {
+                    entry.body = old.body.clone();
+                    flight.finish(key, Arc::new(entry));
+                }
+                None => {
+                    self.forget_stale(None);
+                    flight.give_up();
+                }
+            }
+            return Ok(Fetched::Confirmed(head, old.body.clone()));
+        }
+        if !may_store {
+            return Ok(Fetched::Unstored((response, deadline), "request"));
+        }
+        let bytes_max = self
+            .lookup
+            .settings
+            .object_bytes_max
+            .min(self.store.object_bytes_max());
+        let size = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
+        let mut memory = Reservation::new(self.store);
+        let mut head = Response::new(());
+        (*head.status_mut(), *head.version_mut(), *head.headers_mut()) = (
+            response.status(),
+            response.version(),
+            response.headers().clone(),
+        );
+        remove_hop_by_hop(head.headers_mut(), present);
+        head.headers_mut().entry(DATE).or_insert_with(now);
+        let entry = match self.entry_for(&head, &origin) {
+            Ok(_) if size > bytes_max => Err("size"),
+            Ok(_) if !memory.grow_to(size) => Err("memory"),
+            // An error must not replace a copy that can stand in for it.
+            Ok(_)
+                if is_outage(head.status())
+                    && self
+                        .stale
+                        .is_some_and(|(_, it)| it.is_within(it.terms.stale_if_error)) =>
+            {
+                Err("status")
+            }
+            entry => entry,
+        };
+        let (key, mut entry) = match entry {
+            Ok(entry) => entry,
+            Err(reason) => {
+                if !is_outage(head.status()) && !matches!(head.status().as_u16(), 206 | 304) {
+                    self.forget_stale(None);
+                }
+                flight.give_up();
+                return Ok(Fetched::Unstored((response, deadline), reason));
+            }
+        };
+        self.forget_stale(Some(&key));
+        if KnownBug::purge_misses_fetches() {
+            entry.status_version = self.connection.worker().live.load().status().version();
+        }
+        let body = fill(
+            response.into_body(),
+            bytes_max,
+            memory,
+            move |body| match body {
+                Some(body) => {
+                    entry.body = body;
+                    flight.finish(key, Arc::new(entry));
+                }
+                None => flight.give_up(),
+            },
+        );
+        Ok(Fetched::Filling(head, body, deadline))
+    }
+
+    /// Replaces the client's conditions with those of the stale entry. Returns true if it has any.
+    fn add_conditions(&self, request: &mut Request<RequestBody>) -> bool {
+        let Some((_, entry)) = self.stale else {
+            return false;
+        };
+        let headers = request.headers_mut();
+        remove_conditions(headers);
+        for (condition, validator) in [(IF_NONE_MATCH, ETAG), (IF_MODIFIED_SINCE, LAST_MODIFIED)] {
+            headers.extend(entry.header(&validator).map(|it| (condition, it.clone())));
+        }
+        headers.contains_key(IF_NONE_MATCH) || headers.contains_key(IF_MODIFIED_SINCE)
+    }
+
+    fn entry_for(
+        &self,
+        head: &Response<()>,
+        origin: &Origin<'_>,
+    ) -> Result<(Key, Entry), &'static str> {
+        let lookup = self.lookup;
+        let terms = Terms::of(
+            head.status(),
+            head.headers(),
+            lookup.audience,
+            &lookup.settings,
+            SystemTime::now(),
+        )?;
+        let key = match terms.sharing {
+            Sharing::Caller => lookup.callers_key().ok_or("identity")?,
+            _ => lookup.key.clone(),
+        };
+        Ok((key, Entry::new(head, terms, origin)))
+    }
+
+    /// Removes the stale entry, unless a new one under the same key is about to replace it.
+    fn forget_stale(&self, new: Option<&Key>) {
+        if let Some((key, entry)) = self.stale.filter(|(key, _)| Some(key) != new) {
+            self.store.remove(key.clone(), entry);
+        }
+    }
+
+    /// Renews the stale entry in its own task.
+    pub(super) fn spawn(&self, request: &Request<RequestBody>, flight: Flight) {
+        let mut copy = Box::new(Request::new(RequestBody::Empty));
+        (*copy.uri_mut(), *copy.headers_mut()) = (request.uri().clone(), request.headers().clone());
+        for name in [RANGE, IF_RANGE, CACHE_CONTROL] {
+            copy.headers_mut().remove(name);
+        }
+        let connection = self.connection.detached();
+        let (matched, backend) = (self.matched.clone(), self.backend.detached());
+        let (lookup, store, stale) = (
+            self.lookup.clone(),
+            Arc::clone(self.store),
+            self.stale.cloned(),
+        );
+        tokio::task::spawn_local(async move {
+            let backend = backend.attach(&matched);
+            let fetch = Fetch {
+                connection: &connection,
+                matched: &matched,
+                backend: &backend,
+                lookup: &lookup,
+                store: &store,
+                stale: stale.as_ref(),
+            };
+            // No client reads interim responses.
+            let options = SendOptions {
+                is_http10: true,
+                ..SendOptions::default()
+            };
+            let mut record = ExchangeRecord::in_background(&connection);
+            drop(
+                tokio::time::timeout(
+                    BACKGROUND_TIMEOUT,
+                    fetch.run(copy, &options, flight, &mut record),
+                )
+                .await,
+            );
+        });
+    }
+}
+
+/// Removes the conditions to which the cache responds itself.
+pub(super) fn remove_conditions(headers: &mut http::HeaderMap) {
+    headers.remove(IF_NONE_MATCH);
+    headers.remove(IF_MODIFIED_SINCE);
+}
+
+fn now() -> HeaderValue {
+    HeaderValue::try_from(httpdate::fmt_http_date(SystemTime::now()))
+        .expect("a date is a valid value")
+}
+
+/// Returns the headers of an entry after a 304.
+fn updated<B>(entry: &Entry, confirmation: &Response<B>) -> Response<()> {
+    let mut head = entry.head();
+    let headers = head.headers_mut();
+    headers.remove(AGE);
+    headers.insert(DATE, now());
+    let mut new = confirmation.headers().clone();
+    for name in OF_BODY {
+        new.remove(name);
+    }
+    headers.extend(new);
+    head
+}

@@ -1,0 +1,445 @@
+//! The forwarding phase of a rule with a cache. It runs after the guards, scripts and request filters,
+//! and the response filters run for each hit.
+
+mod fetch;
+pub(super) mod lookup;
+
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{
+    AGE, CONTENT_LENGTH, CONTENT_LOCATION, CONTENT_RANGE, DATE, ETAG, IF_MODIFIED_SINCE,
+    IF_NONE_MATCH, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE,
+};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+
+use self::fetch::{Fetch, Fetched, is_outage, remove_conditions};
+use self::lookup::{Found, Lookup};
+use super::Routed;
+use super::exchange_record::ExchangeRecord;
+use super::forward::overload::forward_limited;
+use super::forward::{Forwarded, SendOptions, forward, within};
+use super::prepare::Prepared;
+use super::prepare::backend::Backend;
+use super::respond::{Content, Reply, respond, respond_with};
+use crate::cache::entry::{CACHE_TAG, Entry, Key, selecting};
+use crate::cache::flights::Turn;
+use crate::cache::rules::date;
+use crate::cache::store::Store;
+use crate::connection::ClientConnection;
+use crate::files::conditions::{Selection, Version};
+use crate::message::error::ProxyError;
+use crate::policy::cache_bypass;
+use crate::table::Matched;
+use crate::upstream::RequestBody;
+
+const CACHE_STATUS: HeaderName = HeaderName::from_static("cache-status");
+/// The number of fetches that a request waits for. One may be cancelled, and one be for other requests.
+const WAITS_MAX: usize = 3;
+
+/// A request that a cache handles.
+struct Cached<'a> {
+    routed: Routed<'a>,
+    backend: &'a Backend<'a>,
+    lookup: &'a Lookup,
+    store: &'a Arc<Store>,
+    is_get: bool,
+    takes_trailers: bool,
+    /// The client's conditions and range.
+    conditions: HeaderMap,
+}
+
+/// Sends a request to the backend, within the service's limits.
+async fn send(
+    connection: &Rc<ClientConnection>,
+    matched: &Matched,
+    backend: &Backend<'_>,
+    request: Box<Request<RequestBody>>,
+    options: &SendOptions,
+    record: &mut ExchangeRecord,
+) -> Result<Forwarded, ProxyError> {
+    let rule = &matched.rule.rule;
+    match &backend.service.spec.overload {
+        None => forward(connection, rule, backend, request, options, None, record).await,
+        Some(policy) => {
+            forward_limited(
+                (connection, rule),
+                policy,
+                backend,
+                request,
+                options,
+                record,
+            )
+            .await
+        }
+    }
+}
+
+/// Responds from the cache, or forwards the request.
+pub(super) async fn forward_cached(
+    routed: Routed<'_>,
+    mut lookup: Box<Lookup>,
+    backend: &Backend<'_>,
+    prepared: Prepared,
+    record: &mut ExchangeRecord,
+) -> Result<Reply, ProxyError> {
+    let Prepared {
+        request,
+        options,
+        takes_trailers,
+    } = prepared;
+    lookup.complete(&request);
+    let headers = request.headers();
+    let conditions = [IF_NONE_MATCH, IF_MODIFIED_SINCE, RANGE, IF_RANGE].into_iter();
+    let cached = Cached {
+        routed,
+        backend,
+        lookup: &lookup,
+        store: &routed.connection.worker().cache(),
+        is_get: request.method() == Method::GET,
+        takes_trailers,
+        conditions: conditions
+            .flat_map(|name| {
+                headers
+                    .get_all(&name)
+                    .into_iter()
+                    .map(move |it| (name.clone(), it.clone()))
+            })
+            .collect(),
+    };
+    let has_body = !matches!(request.body(), RequestBody::Empty);
+    if cache_bypass(request.method(), headers, has_body).is_some() {
+        return Box::pin(cached.bypass(request, &options, record)).await;
+    }
+    match cached.find(headers) {
+        Found::Entry(_, entry) if entry.is_within(Duration::ZERO) => {
+            Ok(cached.reuse(&entry, "hit", "hit"))
+        }
+        found => Box::pin(cached.miss(found, request, &options, record)).await,
+    }
+}
+
+impl Cached<'_> {
+    fn find(&self, headers: &HeaderMap) -> Found {
+        self.lookup
+            .find(self.store, &self.routed.matched.snapshot, headers)
+    }
+
+    /// Forwards a request that cannot use the cache. A change invalidates its URLs (RFC 9111 §4.4).
+    async fn bypass(
+        &self,
+        request: Box<Request<RequestBody>>,
+        options: &SendOptions,
+        record: &mut ExchangeRecord,
+    ) -> Result<Reply, ProxyError> {
+        let Routed {
+            connection,
+            matched,
+            ..
+        } = self.routed;
+        let is_safe = request.method().is_safe();
+        self.count("bypass");
+        let forwarded = send(connection, matched, self.backend, request, options, record).await?;
+        let reply = respond(
+            connection,
+            self.backend,
+            forwarded,
+            self.takes_trailers,
+            options.upgrade.as_ref(),
+        )?;
+        if !is_safe && reply.head.status().as_u16() < 400 {
+            let own = &self.lookup.key;
+            let named = [LOCATION, CONTENT_LOCATION]
+                .map(|name| Uri::try_from(reply.head.headers().get(name)?.as_bytes()).ok());
+            let named = named.iter().flatten().filter(|uri| {
+                uri.host()
+                    .is_none_or(|host| host.eq_ignore_ascii_case(&own.host))
+            });
+            for target in named
+                .filter_map(Uri::path_and_query)
+                .map(|it| it.as_str())
+                .chain([&*own.target])
+            {
+                for caller in [None].into_iter().chain(self.lookup.caller.map(Some)) {
+                    self.store.remove_all(&Key {
+                        target: target.into(),
+                        caller,
+                        ..own.clone()
+                    });
+                }
+            }
+        }
+        Ok(with_status(
+            reply,
+            if is_safe { "fwd=bypass" } else { "fwd=method" },
+        ))
+    }
+
+    /// Handles a request that has no fresh entry.
+    async fn miss(
+        &self,
+        mut found: Found,
+        mut request: Box<Request<RequestBody>>,
+        options: &SendOptions,
+        record: &mut ExchangeRecord,
+    ) -> Result<Reply, ProxyError> {
+        let Routed {
+            connection,
+            matched,
+            ..
+        } = self.routed;
+        let lookup = self.lookup;
+        let deadline = matched
+            .rule
+            .rule
+            .timeouts()
+            .request
+            .map(|it| record.started() + it);
+        let mut waits = 0;
+        loop {
+            let (stale, selected) = match found {
+                Found::Entry(_, entry) if entry.is_within(Duration::ZERO) => {
+                    return Ok(self.reuse(&entry, "hit", "hit"));
+                }
+                Found::Entry(key, entry) => {
+                    let selected = selecting(&entry.terms.vary, request.headers());
+                    (Some((key, entry)), Some(selected))
+                }
+                Found::Nothing(selected) => (None, selected),
+            };
+            let fetch = Fetch {
+                connection,
+                matched,
+                backend: self.backend,
+                lookup,
+                store: self.store,
+                stale: stale.as_ref(),
+            };
+            let usable = stale
+                .as_ref()
+                .map(|(_, entry)| entry)
+                .filter(|it| it.is_within(it.terms.stale_while_revalidate));
+            let is_whole = self.is_get && !self.conditions.contains_key(RANGE);
+            let group = (
+                &lookup.key,
+                lookup.caller,
+                &lookup.context,
+                lookup.audience,
+                selected.as_deref().unwrap_or_default(),
+            );
+            let turn = Turn::take(
+                self.store,
+                group,
+                usable.is_some() || (is_whole && waits < WAITS_MAX),
+            );
+            if let Some(entry) = usable {
+                if let Turn::Leads(flight) = turn {
+                    fetch.spawn(&request, flight);
+                }
+                return Ok(self.reuse(entry, "stale", "hit"));
+            }
+            let flight = match turn {
+                Turn::Waits(waiter) => {
+                    let result = within(connection, deadline, pin!(waiter.result())).await;
+                    let is_own = |(key, entry): &(Key, Arc<Entry>)| {
+                        lookup.accepts(key, entry, request.headers())
+                            && !entry.is_purged(key, &matched.snapshot)
+                    };
+                    let Some(result) = result else {
+                        let late = ProxyError::response_timeout(&self.backend.service.id.name);
+                        return self.or_stale(stale.as_ref(), Err(late));
+                    };
+                    if let Some((_, entry)) = result.filter(is_own) {
+                        return Ok(self.reuse(&entry, "hit", "fwd=uri-miss; collapsed"));
+                    }
+                    waits += 1;
+                    found = self.find(request.headers());
+                    continue;
+                }
+                Turn::Leads(flight) => {
+                    // Another fetch may have ended since the search.
+                    if let Found::Entry(_, entry) = self.find(request.headers())
+                        && entry.is_within(Duration::ZERO)
+                    {
+                        return Ok(self.reuse(&entry, "hit", "hit"));
+                    }
+                    // A 304 would leave the cache empty.
+                    remove_conditions(request.headers_mut());
+                    flight
+                }
+                Turn::Alone(flight) => flight,
+            };
+            let cause = match (&stale, selected) {
+                (Some(_), _) => "stale",
+                (None, Some(_)) => "vary-miss",
+                (None, None) => "uri-miss",
+            };
+            let fetched = fetch.run(request, options, flight, record).await;
+            return self.relay(fetched, stale.as_ref(), cause);
+        }
+    }
+
+    /// Builds the client's response from the result of its own fetch.
+    fn relay(
+        &self,
+        fetched: Result<Fetched, ProxyError>,
+        stale: Option<&(Key, Arc<Entry>)>,
+        cause: &str,
+    ) -> Result<Reply, ProxyError> {
+        match fetched {
+            Ok(Fetched::Confirmed(head, body)) => {
+                self.count("revalidated");
+                Ok(with_status(
+                    self.select(head, body),
+                    "fwd=stale; fwd-status=304",
+                ))
+            }
+            Ok(Fetched::Filling(mut head, body, deadline)) => {
+                self.count("miss");
+                let content = match self.selection(&head, 0) {
+                    Selection::NotModified => not_modified(&mut head),
+                    _ => Content::Filling {
+                        body: Box::new(body),
+                        deadline,
+                    },
+                };
+                Ok(with_status(
+                    respond_with(self.backend, head, content),
+                    &format!("fwd={cause}; stored"),
+                ))
+            }
+            Ok(Fetched::Unstored(forwarded, reason)) => {
+                let reply = respond(
+                    self.routed.connection,
+                    self.backend,
+                    forwarded,
+                    self.takes_trailers,
+                    None,
+                );
+                self.or_stale(
+                    stale,
+                    reply.map(|it| with_status(it, &format!("fwd={cause}; detail={reason}"))),
+                )
+            }
+            Err(error) => self.or_stale(stale, Err(error)),
+        }
+    }
+
+    /// Replaces an outage with the stale entry, if that is allowed.
+    fn or_stale(
+        &self,
+        stale: Option<&(Key, Arc<Entry>)>,
+        result: Result<Reply, ProxyError>,
+    ) -> Result<Reply, ProxyError> {
+        let status = result
+            .as_ref()
+            .map_or_else(ProxyError::status, |it| it.head.status());
+        if let Some((_, entry)) =
+            stale.filter(|(_, it)| is_outage(status) && it.is_within(it.terms.stale_if_error))
+        {
+            return Ok(self.reuse(
+                entry,
+                "stale",
+                &format!("fwd=stale; fwd-status={}", status.as_str()),
+            ));
+        }
+        self.count("miss");
+        result
+    }
+
+    fn reuse(&self, entry: &Entry, result: &str, status: &str) -> Reply {
+        self.count(result);
+        let age = entry.age().as_secs();
+        let mut head = entry.head();
+        head.headers_mut().insert(AGE, age.into());
+        let mut number = itoa::Buffer::new();
+        let ttl = number.format(entry.terms.lifetime.as_secs().cast_signed() - age.cast_signed());
+        with_status(
+            self.select(head, entry.body.clone()),
+            &[status, "; ttl=", ttl].concat(),
+        )
+    }
+
+    fn selection(&self, head: &Response<()>, size: usize) -> Selection {
+        if self.conditions.is_empty() || head.status() != StatusCode::OK {
+            return Selection::Whole;
+        }
+        let headers = head.headers();
+        let tag = headers
+            .get(ETAG)
+            .and_then(|it| it.to_str().ok())
+            .unwrap_or("\n");
+        let version = Version {
+            tag: tag.trim_start_matches("W/"),
+            modified: date(headers, LAST_MODIFIED).or_else(|| date(headers, DATE)),
+            size: size as u64,
+        };
+        // Only a strong validator proves that the client's part is from the same bytes.
+        let is_exact = !self.conditions.contains_key(IF_RANGE) || tag.starts_with('"');
+        version.select(&self.conditions, self.is_get && is_exact)
+    }
+
+    /// Responds with a stored body, or the part of it that the client's conditions select.
+    fn select(&self, mut head: Response<()>, mut body: Bytes) -> Reply {
+        match self.selection(&head, body.len()) {
+            Selection::NotModified => {
+                let content = not_modified(&mut head);
+                return respond_with(self.backend, head, content);
+            }
+            Selection::Part(part) => {
+                let range = format!("bytes {}-{}/{}", part.start, part.end - 1, body.len());
+                head.headers_mut().extend(
+                    HeaderValue::try_from(range)
+                        .ok()
+                        .map(|it| (CONTENT_RANGE, it)),
+                );
+                head.headers_mut().remove(CONTENT_LENGTH);
+                *head.status_mut() = StatusCode::PARTIAL_CONTENT;
+                body = body.slice(part.start as usize..part.end as usize);
+            }
+            // A server may ignore a range.
+            Selection::Whole | Selection::Unsatisfiable | Selection::PreconditionFailed => {}
+        }
+        match head.status() {
+            StatusCode::NO_CONTENT => drop(head.headers_mut().remove(CONTENT_LENGTH)),
+            _ => drop(
+                head.headers_mut()
+                    .entry(CONTENT_LENGTH)
+                    .or_insert_with(|| body.len().into()),
+            ),
+        }
+        respond_with(
+            self.backend,
+            head,
+            Content::Buffered(if self.is_get { body } else { Bytes::new() }),
+        )
+    }
+
+    fn count(&self, result: &str) {
+        let metrics = &self.routed.connection.worker().metrics;
+        let route = metrics.counted_routes.label(self.lookup.key.route.as_str());
+        metrics
+            .cache_requests
+            .with_label_values(&[route, result])
+            .inc();
+    }
+}
+
+fn not_modified(head: &mut Response<()>) -> Content {
+    *head.status_mut() = StatusCode::NOT_MODIFIED;
+    head.headers_mut().remove(CONTENT_LENGTH);
+    Content::Buffered(Bytes::new())
+}
+
+/// Adds this cache to `Cache-Status` (RFC 9211), and removes the tags, which are only for purges.
+fn with_status(mut reply: Reply, parameters: &str) -> Reply {
+    let headers = reply.head.headers_mut();
+    headers.remove(CACHE_TAG);
+    if let Ok(value) = HeaderValue::try_from(["raftgate; ", parameters].concat()) {
+        headers.append(CACHE_STATUS, value);
+    }
+    reply
+}

@@ -1,0 +1,94 @@
+//! Decides how a request may use the cache. The proxy and `explain` share these rules.
+
+use http::header::{AUTHORIZATION, COOKIE, IF_MATCH, IF_UNMODIFIED_SINCE, UPGRADE};
+use http::{HeaderMap, HeaderName, Method};
+
+use crate::model::spec::Filter;
+use crate::table::AttachedPolicy;
+
+/// The parts of header names that suggest a credential, which the backend may check itself.
+const CREDENTIAL_WORDS: [&str; 9] = [
+    "auth", "cert", "jwt", "key", "password", "secret", "session", "token", "user",
+];
+
+/// The degree to which a response may have been made for one client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Audience {
+    /// The request has nothing that identifies its client.
+    Anonymous,
+    /// The request has cookies, which may or may not matter.
+    WithCookies,
+    /// The request counts as having `Authorization`, for this reason.
+    Identified(&'static str),
+}
+
+/// Returns the reason why a request neither reads nor fills the cache.
+pub fn cache_bypass(method: &Method, headers: &HeaderMap, has_body: bool) -> Option<&'static str> {
+    if method != Method::GET && method != Method::HEAD {
+        Some("the method is neither GET nor HEAD")
+    } else if has_body {
+        Some("the request has a body")
+    } else if headers.contains_key(UPGRADE) {
+        Some("the request is an upgrade")
+    } else if headers.contains_key(IF_MATCH) || headers.contains_key(IF_UNMODIFIED_SINCE) {
+        Some("the request has a precondition")
+    } else {
+        None
+    }
+}
+
+/// Returns the reason why policies or filters can identify a request's client to the backend. The
+/// templates in `filters` must not be filled yet.
+pub fn identity_by_rule<'a>(
+    has_caller: bool,
+    chain: &[AttachedPolicy],
+    mut filters: impl Iterator<Item = &'a Filter>,
+) -> Option<&'static str> {
+    let mut specs = chain.iter().filter_map(AttachedPolicy::spec);
+    if has_caller {
+        Some("the caller is authenticated")
+    } else if specs.any(|spec| spec.external_auth.is_some()) {
+        Some("a service has authorized it")
+    } else if filters
+        .any(|it| matches!(it, Filter::RequestHeaderModifier(it) if !it.templates.is_empty()))
+    {
+        Some("a template sets a header")
+    } else {
+        None
+    }
+}
+
+fn may_be_credential(name: &HeaderName) -> bool {
+    let text = name.as_str();
+    let is_usual = text.starts_with("accept")
+        || text.starts_with("sec-")
+        || matches!(
+            text,
+            "host"
+                | "user-agent"
+                | "via"
+                | "x-forwarded-for"
+                | "x-forwarded-host"
+                | "x-forwarded-proto"
+                | "x-request-id"
+        );
+    name == AUTHORIZATION || (!is_usual && CREDENTIAL_WORDS.iter().any(|word| text.contains(word)))
+}
+
+impl Audience {
+    /// Classifies a request by the headers that the backend gets. `known` is an identity that they may
+    /// not show.
+    pub fn of(known: Option<&'static str>, headers: &HeaderMap) -> Audience {
+        let by_name = || {
+            headers
+                .keys()
+                .any(may_be_credential)
+                .then_some("a header may be a credential")
+        };
+        match known.or_else(by_name) {
+            Some(reason) => Audience::Identified(reason),
+            None if headers.contains_key(COOKIE) => Audience::WithCookies,
+            None => Audience::Anonymous,
+        }
+    }
+}

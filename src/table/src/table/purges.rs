@@ -1,0 +1,72 @@
+//! The purges of the response cache in a snapshot.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use super::policies::AttachedPolicy;
+use super::snapshot::Snapshot;
+use crate::model::purge::Purge;
+use crate::model::spec::CacheSettings;
+use crate::model::{Kind, Name, ResourceKey, Revision, Status};
+
+/// The purges of each route, oldest first. Cloning takes O(1) time.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Purges {
+    status: Status,
+    by_route: OrdMap<String, Arc<[Purge]>>,
+}
+
+impl Purges {
+    pub(super) fn follow(&mut self, status: &Status) {
+        let old = std::mem::replace(&mut self.status, status.clone());
+        let routes = BTreeSet::from_iter(status.changes_since(&old).filter_map(Purge::route_of));
+        for route in routes {
+            match Purge::of_route(status, route) {
+                purges if purges.is_empty() => self.by_route.remove(route),
+                purges => self.by_route.insert(route.to_owned(), purges.into()),
+            };
+        }
+    }
+}
+
+impl Snapshot {
+    /// Returns the purges that may cover a response whose fetch began at status `version`.
+    #[doc(hidden)]
+    pub fn purges_since(&self, route: &Name, version: u64) -> &[Purge] {
+        let purges = self
+            .purges
+            .by_route
+            .get(route.as_str())
+            .map_or(&[][..], |it| it);
+        &purges[purges.partition_point(|it| it.version < version)..]
+    }
+
+    /// Returns the closest policy of `chain` that has a cache, with its index.
+    #[doc(hidden)]
+    pub fn cache_of(&self, chain: &[AttachedPolicy]) -> Option<(usize, CacheSettings)> {
+        chain
+            .iter()
+            .enumerate()
+            .find_map(|(index, it)| Some((index, self.modifiers_of(it)?.cache?)))
+    }
+
+    /// Returns true if a policy has a cache, whether or not it is enabled.
+    #[doc(hidden)]
+    pub fn has_cache(&self, policy: &Name) -> bool {
+        self.policies
+            .modifiers
+            .get(policy)
+            .is_some_and(|it| it.cache.is_some())
+    }
+
+    /// Returns the revision of a route's last change, or zero if the route is generated.
+    #[doc(hidden)]
+    pub fn route_revision(&self, route: &Name) -> Revision {
+        let resource = self
+            .source
+            .get(&ResourceKey::new(Kind::Route, route.clone()));
+        resource.map_or(Revision::ZERO, |it| it.revision)
+    }
+}
