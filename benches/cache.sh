@@ -11,7 +11,7 @@ mkdir entries
 chmod -R a+rwX .
 start_nginx "proxy_cache_path $work/entries keys_zone=all:10m;
     server { listen 127.0.0.1:18570; add_header Cache-Control max-age=3600; return 200 $(printf %01024d 0); }
-    server { listen 127.0.0.1:18571; location / { proxy_pass http://127.0.0.1:18570; proxy_cache all; } }"
+    server { listen 127.0.0.1:18572; location / { proxy_pass http://127.0.0.1:18570; proxy_cache all; } }"
 FOUNDERS=1 TOP_KEYS='workers = 1' write_node 1
 start_node 1 "$program"
 pids+=("${node_pids[1]}")
@@ -21,7 +21,7 @@ within 10 "$program" route set all --to 127.0.0.1:18570 --wait
 echo "{kind: Policy, name: cached, spec: {listeners: ['*'], cache: {}}}" | "$program" apply -f - --wait > /dev/null
 
 for _ in 1 2 3 4 5; do
-    echo "$(cpu_per_request "${node_pids[1]}" "http://127.0.0.1:$PROXY_PORT/") $(cpu_per_request "$(pgrep -P "${pids[0]}" -f worker)" http://127.0.0.1:18571/)"
+    echo "$(cpu_per_request "${node_pids[1]}" "http://127.0.0.1:$PROXY_PORT/") $(cpu_per_request "$(pgrep -P "${pids[0]}" -f worker)" http://127.0.0.1:18572/)"
 done | median_ratio "a hit of 1 KiB"
 
 memory() { awk '/^RssAnon/ {print int($2 / 1024)}' "/proc/${node_pids[1]}/status"; }

@@ -40,7 +40,7 @@ export async function api(server, call, body, headers = {}) {
 
 // Writes a node's configuration. tests/cluster.sh describes the settings.
 export function writeNode(id, settings) {
-  const env = { ...process.env, CLUSTER_KEYS: 'name = "test"', ...settings };
+  const env = { ...process.env, CLUSTER_KEYS: `name = "test"\n${process.env.CLUSTER_KEYS ?? ''}`, ...settings };
   execFileSync('bash', ['-c', '. "$0" && write_node "$1"', inProject('tests/cluster.sh'), String(id)], { env });
 }
 

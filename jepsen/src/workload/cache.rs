@@ -22,6 +22,7 @@ use super::{Choice, TestContext};
 use crate::cluster::wait_for;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(10);
 /// The backend's delay for every other version, so that purges overtake fetches.
 const DELAY: Duration = Duration::from_millis(150);
@@ -133,11 +134,12 @@ async fn change(context: TestContext) {
         if let Some((name, value)) = choice.one_of(&selectors).flatten() {
             body[name] = value.into();
         }
-        let called = context.cluster.call(
+        let called = context.cluster.call_within(
             1 + choice.key(context.nodes),
             Method::POST,
-            "/v1/purges?wait=live&timeout=2s",
+            "/v1/purges?wait=live",
             &body,
+            PURGE_TIMEOUT,
         );
         if let Ok((200, result)) = called.await {
             let members = result["members"].as_array().into_iter().flatten();

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::arguments::{CacheCommand, LogoutArguments};
 use super::client::Client;
-use super::print::out;
+use super::print::{out, warning};
 use crate::api::{Invalidation, Logout, Purge};
 
 pub(super) async fn log_out(client: &Client, arguments: &LogoutArguments) -> anyhow::Result<()> {
@@ -53,6 +53,7 @@ async fn send(
 ) -> anyhow::Result<()> {
     let query = if waits { "?wait=live" } else { "" };
     let result: Invalidation = client.ask(&format!("{path}{query}"), body).await?;
+    result.warnings.iter().for_each(|text| warning(text));
     if !waits {
         out(format!("{action} is committed"));
         return Ok(());

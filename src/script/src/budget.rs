@@ -7,11 +7,26 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The time below which the wall clock stands for the CPU clock, which needs a system call.
 const NEGLIGIBLE: Duration = Duration::from_micros(100);
+/// The time for which one reading of the CPU clock serves as the start of further steps.
+const SAMPLE_LIFETIME: Duration = Duration::from_micros(500);
 
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime)
         .try_into()
         .unwrap_or_default()
+}
+
+/// Returns the thread's CPU time at `now`, or up to [`SAMPLE_LIFETIME`] more.
+fn cpu_time_at(now: Instant) -> Duration {
+    thread_local!(static SAMPLE: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) });
+    match SAMPLE.get() {
+        Some((at, time)) if now - at < SAMPLE_LIFETIME => time + (now - at),
+        _ => {
+            let time = cpu_time();
+            SAMPLE.set(Some((now, time)));
+            time
+        }
+    }
 }
 
 /// The CPU time that one step may use.
@@ -31,7 +46,7 @@ impl Budget {
         Budget {
             limit,
             started,
-            cpu_at_start: cpu_time(),
+            cpu_at_start: cpu_time_at(started),
             next_check: Cell::new(started + limit),
             is_spent: Cell::new(false),
         }

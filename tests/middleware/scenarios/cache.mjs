@@ -110,7 +110,7 @@ for (let round = 0; round < 300; round++) {
 assert.ok(reused > 0);
 
 // A header that steers the backend poisons nothing.
-for (const name of ['x-forwarded-host', 'x-forwarded-scheme', 'x-forwarded-prefix', 'x-original-url', 'x-http-method-override', 'x-host', 'forwarded', 'host']) {
+for (const name of ['x-forwarded-host', 'x-forwarded-scheme', 'x-forwarded-prefix', 'x-original-url', 'x-http-method-override', 'x-host', 'x-script-name', 'x_lang', 'front-end-https', 'forwarded', 'host']) {
   const path = url('open', fresh);
   await get(path, { [name]: name === 'forwarded' ? 'host=evil' : 'evil' });
   assert.doesNotMatch((await get(path)).text, /evil/, name);
@@ -126,6 +126,7 @@ for (const [name, query, headers, first, second] of [
   ['open', fresh, { 'cache-control': 'no-cache' }, 'fwd=uri-miss; stored', 'hit'],
   ['open', { ...fresh, size: 2000000, 'content-length': 2000000 }, {}, 'fwd=uri-miss; detail=size'],
   ['open', { ...fresh, size: 2000000 }, {}, 'fwd=uri-miss; stored'],
+  ['open', { ...fresh, vary: 'x-a', connection: 'vary' }, {}, 'fwd=uri-miss; detail=private'],
   ['open', fresh, { 'if-match': '*' }, 'fwd=bypass'],
 ]) {
   const path = url(name, query);
@@ -157,6 +158,7 @@ for (const path of [renewed, lenient, strict]) await get(path);
 await setTimeout(1100);
 assert.equal((await get(renewed)).json().count, 1);
 await until('the copy is renewed', async () => (await get(renewed)).json().count === 2);
+await get(lenient, { cookie: 'a=b' });
 for (const outage of [() => (state.isDown = true), () => apply([service('catalog', '127.0.0.1:1')])]) {
   outage();
   assert.deepEqual([await statusOf(1, lenient), (await statusOf(1, strict)) > 500], [200, true]);
@@ -170,5 +172,6 @@ assert.deepEqual(Object.keys(requests).sort(), ['bypass', 'hit', 'miss', 'revali
 assert.match((await send(admin(1), '/metrics')).text, new RegExp(`raftgate_cache_requests_total{result="hit",route="open"} ${requests.hit}\n`));
 assert.match(succeeds('explain http://a/open -X POST'), /neither GET nor HEAD/);
 assert.match(succeeds(`explain http://a/key -H x-api-key:${'ada'.repeat(8)}`), /authenticated/);
+assert.match(succeeds('explain http://a/open -H x-tenant-id:1'), /x-tenant-id may be a credential/);
 fails('apply -f -', /maxObjectSize.*64MiB/, { input: JSON.stringify(policy('p', { cache: { maxObjectSize: '1GiB' } })) });
 process.exit(0);

@@ -1,12 +1,14 @@
 // Changes content, awaits a purge, and reads at all nodes. ROUNDS sets the number of changes.
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { setTimeout } from 'node:timers/promises';
 
 import { browser } from '../../console/browser.mjs';
-import { admin, api, repeat, serve, startCluster, startNode, until } from '../../console/cluster.mjs';
+import { admin, api, groupOf, repeat, serve, startCluster, startNode, until } from '../../console/cluster.mjs';
 import { addEphemeral, apply, fails, policy, route, send, service, succeeds } from '../helpers.mjs';
 
+process.env.CLUSTER_KEYS = 'ephemeral_timeout = "10s"';
 const nodes = await startCluster();
 nodes.set(4, await addEphemeral(4));
 let version = 0;
@@ -34,6 +36,8 @@ for (const [options, expected] of [
   assert.match(succeeds(`cache purge shop${options} --wait`), /all nodes \(4\)/);
   for (const kind of 'ab') assert.deepEqual((await readAll(kind)).flatMap((it, index) => (it === version ? [index] : [])), expected, options);
 }
+apply([route('plain', [], 'origin')]);
+assert.match(succeeds('cache purge plain'), /no policy of route plain has a cache/);
 fails('cache purge none', /Route "none" does not exist/);
 fails('cache purge shop --url /shop/*', /use `prefix`/);
 fails('cache purge shop --url shop', /must be a URL/);
@@ -61,12 +65,19 @@ for (let round = 0; round < rounds; round++) {
   }
 }
 
-// A node that has missed a purge is named, and catches up.
+// A node that has missed a purge is named.
+await read(4, '/shop/kept');
 nodes.get(4).kill('SIGSTOP');
 version++;
 fails('cache purge shop --wait', /not confirmed.*\n *node \d+: no response/);
+// After its removal no purge waits for it, so it must not trust its cache.
+await until('node 4 is removed', () => /all nodes \(3\)/.test(succeeds('cache purge blog --wait')));
+const cutOff = (action) => execFileSync('nft', [action]);
+cutOff(`table inet cut { chain out { type filter hook output priority 0; meta skgid ${groupOf(4)} tcp dport 7081 drop; ip daddr 127.0.1.4 tcp dport 7081 drop; }; }`);
 nodes.get(4).kill('SIGCONT');
-await until('node 4 has caught up', async () => (await read(4, '/shop/slow')) === version);
+assert.equal(await read(4, '/shop/kept'), version);
+cutOff('delete table inet cut');
+await until('node 4 uses its cache again', async () => /hit/.test((await send(4, '/shop/kept')).headers['cache-status']));
 
 const page = await browser.newPage();
 await page.goto(`${admin(1)}/#/routes/shop`);

@@ -40,8 +40,8 @@ for (const framing of [{}, { 'transfer-encoding': 'chunked' }, { expect: '100-co
 }
 const tenant = (await send(2, '/tenant', { headers: { host: 'acme.example.com', 'x-tenant': '1', x_tenant: '1', connection: 'x-tenant' } })).json().headers;
 assert.deepEqual([tenant['x-tenant'], tenant.x_tenant], ['7', undefined]);
-const product = await send(2, '/hide-cost?100000', { headers: { 'accept-encoding': 'gzip' } });
-assert.deepEqual([JSON.parse(gunzipSync(product.bytes)), product.headers.etag], [{ name: 'n'.repeat(100000) }, undefined]);
+const product = await send(2, '/hide-cost?60000', { headers: { 'accept-encoding': 'gzip' } });
+assert.deepEqual([JSON.parse(gunzipSync(product.bytes)), product.headers.etag], [{ name: 'n'.repeat(60000) }, undefined]);
 assert.match(succeeds('explain http://a/tickets -X DELETE'), /script.*refuses: responds with 403/);
 assert.match(succeeds('explain http://a/tenant'), /calls tenants with GET \/tenants\/a/);
 

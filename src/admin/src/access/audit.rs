@@ -222,6 +222,11 @@ impl Trail {
         entry.dry_run = is_dry_run;
     }
 
+    /// Records the resource of a command that names none itself.
+    pub(crate) fn resource(&self, kind: crate::model::Kind, name: &str) {
+        self.facts().entry.resources.push(format!("{kind}/{name}"));
+    }
+
     /// Records the resources of a command that is about to be proposed.
     pub(crate) fn proposal(&self, body: &CommandBody) {
         let mut facts = self.facts();

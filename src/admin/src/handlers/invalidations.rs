@@ -9,6 +9,7 @@ use axum::extract::{Request, State as Shares};
 use axum::response::Response;
 use bytes::Bytes;
 use http::{StatusCode, Uri};
+use itertools::Itertools as _;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -16,18 +17,19 @@ use super::certificates::table_of;
 use super::overview::members::{Query, Reports};
 use super::target::Segments;
 use crate::Shared;
+use crate::access::accounts;
 use crate::api::{self, field_names};
 use crate::model::limits::CACHE_LEVEL;
 use crate::model::login::Logout;
 use crate::model::path::{EscapedSlashes, escaped_for_clients, normalize};
 use crate::model::purge::{Purge, Selector};
 use crate::model::spec::FieldError;
-use crate::model::{CommandBody, Kind, Name, ResourceKey, StatusChanges, hostname};
+use crate::model::{CommandBody, Kind, Name, ResourceKey, State, StatusChanges, hostname};
 use crate::protocol::body::Received;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now};
-use crate::table::Snapshot;
+use crate::table::{CompiledRule, Snapshot};
 use crate::write::content::{Fields, at};
 use crate::write::write_result::Served;
 use crate::write::{Shape, propose, result_of};
@@ -50,7 +52,7 @@ pub(crate) async fn log_out(
             "name one user, or set `all` instead",
         )]));
     }
-    let state = call.read(&shared).await?;
+    let state = current_state(&shared, &call).await?;
     let has_login = |name: &Name| {
         let policy = state.get(&ResourceKey::new(Kind::Policy, name.clone()));
         let spec = policy.and_then(|it| serde_json::from_slice::<Value>(&it.spec).ok());
@@ -65,10 +67,12 @@ pub(crate) async fn log_out(
                 body.policy
             ))
         })?;
+    call.trail.resource(Kind::Policy, policy.as_str());
     commit(
         &shared,
         &call,
         Logout::changes(state.status(), &policy, subject, now()),
+        Vec::new(),
     )
     .await
 }
@@ -82,7 +86,7 @@ pub(crate) async fn purge(
     let body: api::Purge = read(&shared, &call, request).await?;
     call.principal.check_name(Kind::Route, &body.route)?;
     let selector = selector(&body).map_err(|error| Problem::invalid(vec![error]))?;
-    let state = call.read(&shared).await?;
+    let state = current_state(&shared, &call).await?;
     if state.feature_level() < CACHE_LEVEL {
         return Err(Problem::conflict(format!(
             "the cache needs feature level {CACHE_LEVEL}; see `raftgate cluster raise-feature-level`"
@@ -93,12 +97,53 @@ pub(crate) async fn purge(
     if !exists(&body.route) {
         return Err(no_route(&body.route));
     }
-    commit(
-        &shared,
-        &call,
-        Purge::changes(state.status(), &body.route, selector, exists),
-    )
-    .await
+    call.trail.resource(Kind::Route, &body.route);
+    let warnings = Vec::from_iter(purge_warning(&shared, &table, &body.route, &selector));
+    let changes = Purge::changes(state.status(), &body.route, selector, exists);
+    commit(&shared, &call, changes, warnings).await
+}
+
+/// Returns the reason why a purge cannot match any response.
+fn purge_warning(
+    shared: &Shared,
+    table: &Snapshot,
+    route: &str,
+    selector: &Selector,
+) -> Option<String> {
+    let rules = table.rules_of(&ResourceKey::new(Kind::Route, Name::in_effect(route).ok()?))?;
+    let listeners = shared.admin.listeners();
+    let has_cache = |rule: &CompiledRule| {
+        let services = rule
+            .rule
+            .backend_refs
+            .iter()
+            .map(|it| table.service(&it.name).map(|it| &**it));
+        let mut chains = services
+            .cartesian_product(listeners.iter())
+            .map(|(service, listener)| table.policy_chain(rule, &listener.name, service));
+        chains.any(|chain| table.cache_of(&chain).is_some())
+    };
+    if !rules.iter().any(|it| has_cache(it)) {
+        return Some(format!("no policy of route {route} has a cache"));
+    }
+    let (Selector::Url(Some(host), _) | Selector::Prefix(Some(host), _)) = selector else {
+        return None;
+    };
+    let mut hosts = rules.first()?.hostnames().peekable();
+    let is_served = hosts.peek().is_none() || hosts.any(|own| hostname::intersect(own, host));
+    (!is_served).then(|| format!("route {route} does not serve the host {host}"))
+}
+
+/// Reads the state, and fails like a write if there is no quorum.
+async fn current_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
+    let state = shared.admin.cluster.read(call.deadline).await;
+    let state = state.map_err(|error| {
+        Problem::unavailable(format!(
+            "nothing was changed, because this needs a quorum: {error}"
+        ))
+    })?;
+    accounts::check(&call.principal, &state)?;
+    Ok(state)
 }
 
 /// `GET /v1/routes/{name}/cache`
@@ -170,7 +215,7 @@ fn host_and_target(url: &str, field: &str) -> Result<(Option<String>, String), F
     if url.ends_with('*') {
         return Err(at(
             field,
-            "`*` is not a wildcard here; use `prefix` without it",
+            "`*` is not a wildcard; use `prefix`, and leave out the `*`",
         ));
     }
     let invalid = || {
@@ -217,6 +262,7 @@ async fn commit(
     shared: &Shared,
     call: &Call,
     documents: Vec<(String, Option<Bytes>)>,
+    warnings: Vec<String>,
 ) -> Result<Response, Problem> {
     let waits = call.parameters.choice("wait", "live", "commit")?;
     let changes = StatusChanges {
@@ -225,7 +271,10 @@ async fn commit(
     };
     let outcome = propose(shared, call, CommandBody::ChangeStatus(changes)).await?;
     let revision = result_of(outcome, Shape::Single)?.revision;
-    let mut body = api::Invalidation::default();
+    let mut body = api::Invalidation {
+        warnings,
+        ..api::Invalidation::default()
+    };
     if waits {
         let version = call.read(shared).await?.status().version();
         let members = shared

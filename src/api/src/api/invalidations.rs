@@ -56,4 +56,6 @@ pub struct Invalidation {
     /// With `wait=live`, the result for each member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub members: Option<Vec<MemberLive>>,
+    /// The reasons why it may have had no effect.
+    pub warnings: Vec<String>,
 }

@@ -12,6 +12,7 @@ mod log_filter;
 mod log_targets;
 mod log_throttle;
 pub mod logging;
+mod membership;
 mod metrics;
 mod request_metrics;
 mod route_series;

@@ -51,7 +51,7 @@ pub(crate) struct Entry {
     version: Version,
     headers: Box<[(HeaderName, HeaderValue)]>,
     pub(crate) body: Bytes,
-    requested_at: Instant,
+    pub(crate) requested_at: Instant,
     /// The status version at which the fetch began.
     pub(crate) status_version: u64,
     /// The last status version that is known to have no purge for this entry.

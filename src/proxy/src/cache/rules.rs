@@ -217,10 +217,11 @@ impl Terms {
         if headers.contains_key(SET_COOKIE) {
             return Err("set-cookie");
         }
-        if headers
-            .get(CONTENT_TYPE)
-            .is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"))
-        {
+        if headers.get(CONTENT_TYPE).is_some_and(|it| {
+            it.as_bytes()
+                .to_ascii_lowercase()
+                .starts_with(b"text/event-stream")
+        }) {
             return Err("stream");
         }
         let by_dates = || {
@@ -274,6 +275,8 @@ impl Terms {
             terms.initial_age < lifetime + terms.stale_while_revalidate.max(terms.stale_if_error);
         if has_validator || is_useful {
             Ok(terms)
+        } else if is_unsure {
+            Err("no-cache")
         } else {
             Err("expired")
         }
@@ -345,10 +348,10 @@ mod tests {
                 Anonymous,
                 "Unidentified 0ns",
             ),
-            ("pragma: no-cache", Anonymous, "expired"),
+            ("pragma: no-cache", Anonymous, "no-cache"),
             ("expires: 0", Anonymous, "expired"),
             ("vary: a, *", Anonymous, "vary"),
-            ("content-type: text/event-stream", Anonymous, "stream"),
+            ("content-type: Text/Event-Stream", Anonymous, "stream"),
         ] {
             let pairs = lines.lines().map(|line| line.split_once(": ").unwrap());
             let headers = pairs

@@ -7,8 +7,22 @@ use crate::model::spec::Filter;
 use crate::table::AttachedPolicy;
 
 /// The parts of header names that suggest a credential, which the backend may check itself.
-const CREDENTIAL_WORDS: [&str; 9] = [
-    "auth", "cert", "jwt", "key", "password", "secret", "session", "token", "user",
+const CREDENTIAL_WORDS: [&str; 15] = [
+    "account",
+    "auth",
+    "cert",
+    "credential",
+    "email",
+    "jwt",
+    "key",
+    "login",
+    "password",
+    "secret",
+    "session",
+    "signature",
+    "tenant",
+    "token",
+    "user",
 ];
 
 /// The degree to which a response may have been made for one client.
@@ -58,7 +72,8 @@ pub fn identity_by_rule<'a>(
     }
 }
 
-fn may_be_credential(name: &HeaderName) -> bool {
+/// Returns true if a header's name suggests that it identifies the client.
+pub fn may_be_credential(name: &HeaderName) -> bool {
     let text = name.as_str();
     let is_usual = text.starts_with("accept")
         || text.starts_with("sec-")

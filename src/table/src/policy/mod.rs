@@ -47,7 +47,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
 pub use self::authentication::NO_CREDENTIAL;
 use self::authentication::{authenticate, query_credentials};
-pub use self::caching::{Audience, cache_bypass, identity_by_rule};
+pub use self::caching::{Audience, cache_bypass, identity_by_rule, may_be_credential};
 pub use self::client::{ClientCertificate, client_address};
 pub use self::connections::{Closed, Connection, section_for_requests};
 pub use self::credentials::{cookie_value, cookie_values, parameter_value};

@@ -1,9 +1,10 @@
 //! Describes how an explained request would use the cache.
 
-use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use http::header::{CONTENT_LENGTH, COOKIE, TRANSFER_ENCODING};
 
 use super::Question;
-use crate::policy::{Audience, Passed, Step, cache_bypass, identity_by_rule};
+use crate::model::spec::Filter;
+use crate::policy::{Passed, Step, cache_bypass, identity_by_rule, may_be_credential};
 use crate::table::{AttachedPolicy, Matched, Service};
 
 /// Returns the step of the policy whose cache applies. `passed` is `None` if a guard refuses the request.
@@ -36,8 +37,18 @@ pub(super) fn step(
     let identity = identity_by_rule(
         passed.is_some_and(|it| !it.callers.is_empty()),
         chain,
-        filters,
+        filters.clone(),
     );
+    let set = filters.filter_map(|filter| match filter {
+        Filter::RequestHeaderModifier(it) => Some(it.set.iter().chain(&it.add).map(|it| &it.name)),
+        _ => None,
+    });
+    let credential = headers
+        .keys()
+        .chain(set.flatten())
+        .find(|it| may_be_credential(it));
+    let credential = credential.map(|name| format!("{name} may be a credential"));
+    let identity = identity.or(credential.as_deref());
     let otherwise = if settings.is_per_caller {
         "; others are stored per caller"
     } else {
@@ -45,20 +56,20 @@ pub(super) fn step(
     };
     let mut verdict = match (
         cache_bypass(&question.method, headers, has_body).or(of_files),
-        Audience::of(identity, headers),
+        identity,
     ) {
         _ if passed.is_none() => "not reached".to_owned(),
         (Some(reason), _) => format!("passes: bypasses the cache, because {reason}"),
-        (_, Audience::Identified(reason)) => format!(
+        (_, Some(reason)) => format!(
             "passes: shares only responses with `public` or `s-maxage`, because {reason}{otherwise}"
         ),
-        (_, Audience::WithCookies) => format!(
+        _ if headers.contains_key(COOKIE) => format!(
             "passes: stores only responses with `public` or `s-maxage`, because the request has cookies{otherwise}"
         ),
-        (_, Audience::Anonymous) if settings.default_ttl.is_zero() => {
+        _ if settings.default_ttl.is_zero() => {
             "passes: uses the cache for responses that state a lifetime".to_owned()
         }
-        (_, Audience::Anonymous) => "passes: uses the cache".to_owned(),
+        _ => "passes: uses the cache".to_owned(),
     };
     if verdict.starts_with("passes: uses") && !table.scripts(chain).is_empty() {
         verdict += "; if a script changes a header, only with `public` or `s-maxage`";

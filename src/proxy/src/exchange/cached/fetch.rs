@@ -27,6 +27,7 @@ use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
 use crate::observe::KnownBug;
+use crate::policy::Audience;
 use crate::table::Matched;
 use crate::upstream::RequestBody;
 
@@ -142,7 +143,17 @@ impl Fetch<'_> {
         );
         remove_hop_by_hop(head.headers_mut(), present);
         head.headers_mut().entry(DATE).or_insert_with(now);
+        let is_lost =
+            |name| response.headers().contains_key(name) && !head.headers().contains_key(name);
         let entry = match self.entry_for(&head, &origin) {
+            // `Connection` has removed a header that may restrict the response.
+            Ok(_)
+                if ["cache-control", "set-cookie", "vary"]
+                    .into_iter()
+                    .any(is_lost) =>
+            {
+                Err("private")
+            }
             Ok(_) if size > bytes_max => Err("size"),
             Ok(_) if !memory.grow_to(size) => Err("memory"),
             // An error must not replace a copy that can stand in for it.
@@ -220,7 +231,13 @@ impl Fetch<'_> {
 
     /// Removes the stale entry, unless a new one under the same key is about to replace it.
     fn forget_stale(&self, new: Option<&Key>) {
-        if let Some((key, entry)) = self.stale.filter(|(key, _)| Some(key) != new) {
+        // A response for one caller says nothing about the copy that others share.
+        let is_own =
+            |key: &Key| key.caller.is_some() || self.lookup.audience == Audience::Anonymous;
+        if let Some((key, entry)) = self
+            .stale
+            .filter(|(key, _)| Some(key) != new && is_own(key))
+        {
             self.store.remove(key.clone(), entry);
         }
     }

@@ -16,7 +16,7 @@ use crate::message::overrides::{describes_target, overrides_method, overrides_pa
 use crate::model::client_info::is_claim;
 use crate::model::spec::{CacheSettings, Filter};
 use crate::policy::{Audience, Caller, identity_by_rule};
-use crate::table::{AttachedPolicy, Snapshot};
+use crate::table::AttachedPolicy;
 
 /// The headers that differ between one caller's requests, and do not say who the caller is.
 const NOT_OF_CALLER: [&str; 14] = [
@@ -62,15 +62,19 @@ fn may_steer(name: &HeaderName) -> bool {
     let text = name.as_str();
     match text {
         "x-forwarded-for" | "x-real-ip" | "x-request-id" | "via" => false,
-        _ if !text.starts_with('x') => name == HOST,
+        // Some backends read these names as others, which `Vary` may list.
+        _ if text.contains(['_', '.']) => true,
+        _ if !text.starts_with('x') => name == HOST || text == "front-end-https",
         _ => {
             is_claim(text)
                 || describes_target(name)
                 || overrides_path(name)
                 || overrides_method(name)
-                || ["host", "scheme", "proto", "prefix", "url"]
-                    .iter()
-                    .any(|it| text.contains(it))
+                || [
+                    "host", "scheme", "proto", "prefix", "url", "uri", "path", "script", "ssl",
+                ]
+                .iter()
+                .any(|it| text.contains(it))
         }
     }
 }
@@ -97,6 +101,12 @@ impl Lookup {
             backend.service.id.created_revision.0,
         ];
         context.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+        let times = [
+            settings.default_ttl,
+            settings.stale_while_revalidate,
+            settings.stale_if_error,
+        ];
+        context.extend(times.into_iter().flat_map(|it| it.as_secs().to_le_bytes()));
         append(&mut context, backend.service.id.name.as_str().as_bytes());
         append(&mut context, admitted.options.name.as_bytes());
         let filters = backend.all_filters().into_iter().flatten();
@@ -198,11 +208,16 @@ impl Lookup {
     }
 
     /// Searches the caller's entries, and then the shared ones.
-    pub(super) fn find(&self, store: &Store, table: &Snapshot, headers: &HeaderMap) -> Found {
+    pub(super) fn find(
+        &self,
+        store: &Store,
+        headers: &HeaderMap,
+        is_purged: impl Fn(&Key, &Entry) -> bool,
+    ) -> Found {
         let mut selected = None;
         for key in self.callers_key().iter().chain([&self.key]) {
             for entry in store.get(key).iter().flat_map(|it| it.iter()) {
-                if entry.is_purged(key, table) {
+                if is_purged(key, entry) {
                     store.remove(key.clone(), entry);
                 } else if self.accepts(key, entry, headers) {
                     return Found::Entry(key.clone(), Arc::clone(entry));

@@ -125,7 +125,14 @@ pub(super) async fn forward_cached(
 impl Cached<'_> {
     fn find(&self, headers: &HeaderMap) -> Found {
         self.lookup
-            .find(self.store, &self.routed.matched.snapshot, headers)
+            .find(self.store, headers, |key, entry| self.is_purged(key, entry))
+    }
+
+    /// Returns true if a purge covers an entry, or may have succeeded without this node.
+    fn is_purged(&self, key: &Key, entry: &Entry) -> bool {
+        let metrics = &self.routed.connection.worker().metrics;
+        entry.is_purged(key, &self.routed.matched.snapshot)
+            || metrics.may_have_been_removed(entry.requested_at)
     }
 
     /// Forwards a request that cannot use the cache. A change invalidates its URLs (RFC 9111 §4.4).
@@ -245,8 +252,7 @@ impl Cached<'_> {
                 Turn::Waits(waiter) => {
                     let result = within(connection, deadline, pin!(waiter.result())).await;
                     let is_own = |(key, entry): &(Key, Arc<Entry>)| {
-                        lookup.accepts(key, entry, request.headers())
-                            && !entry.is_purged(key, &matched.snapshot)
+                        lookup.accepts(key, entry, request.headers()) && !self.is_purged(key, entry)
                     };
                     let Some(result) = result else {
                         let late = ProxyError::response_timeout(&self.backend.service.id.name);

@@ -42,6 +42,7 @@ impl Uplink {
             return RETRY_INTERVAL;
         };
         let voter = voters[index as usize];
+        let sent = Instant::now();
         let exchanged = shared.exchange_status(raft, voter, false).await;
         log(voter, exchanged.as_ref().err());
         shared
@@ -49,6 +50,13 @@ impl Uplink {
             .set_voter(exchanged.is_ok().then_some(voter));
         if exchanged.is_ok() && shared.leader_with_quorum().is_some() {
             self.leaderless_since = None;
+            if shared.tiers.is_ephemeral(shared.node_id()) {
+                // The leader learns of this exchange through the voter, and so a little later.
+                let timeout = shared.roster.timeout.borrow().saturating_sub(INTERVAL);
+                shared
+                    .metrics
+                    .renew_membership(shared.node_id(), sent.into_std(), timeout);
+            }
             // Report the first table soon, so that a new node does not look outdated.
             if shared.published.borrow().revision.0 == 0 && shared.states.borrow().revision().0 > 0
             {
