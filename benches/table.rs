@@ -147,7 +147,7 @@ fn main() {
     };
     println!(
         "{:>9}  {:<9} {:>21} {:>17} {:>15} {:>10} {:>11}",
-        "routes", "shape", "look-up ns", "change us", "10,000 ms", "build ms", "bytes/route"
+        "routes", "shape", "lookup ns", "change us", "10,000 ms", "build ms", "bytes/route"
     );
     let of_size = |size: usize| SHAPES.map(|shape| (shape, size));
     sizes

@@ -43,7 +43,7 @@
 //! | `ctl`, `admin`, `proxy` | [`ctl`]: the command line, a client of the admin API; [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher |
 //! | `controllers` | [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates |
 //! | `raft` | [`raft`]: proposals, linearizable reads, peers; [`store`]: the data directory; `controller`: the runner for work that only the leader does, and leases |
-//! | `upstream` | [`upstream`]: endpoints, load balancing, connections; [`wire`]: HTTP framing; `dns`: host names |
+//! | `upstream` | [`upstream`]: endpoints, load balancing, connections; [`wire`]: HTTP framing; `dns`: hostnames |
 //! | `table` | [`table`]: the state compiled for matching; [`policy`]: access control |
 //! | `api` | `api`: the admin API's requests and responses; `documents`: resources in JSON and YAML |
 //! | `base` | [`limits`]: rate limit buckets; [`secrets`]: private-key encryption; [`tls`]: node certificates; [`config`], [`observe`], [`pb`], [`descriptors`] |

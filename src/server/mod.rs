@@ -330,6 +330,7 @@ impl Server {
             has_restarted,
             lacks_peer_tls: certificates.peer.is_none(),
             warnings: config.audit_warning().into_iter().collect(),
+            data_dir: Some(config.data_dir.clone()),
         };
         let admin = AdminThreads::start(bound.admin, secured, state, options)
             .map_err(system("the admin API's threads"))?;

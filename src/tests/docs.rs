@@ -249,6 +249,69 @@ fn every_call_of_the_admin_api_has_its_line() {
     }
 }
 
+/// After adding a kind, run this test with `RECORD=1`.
+#[test]
+fn the_lists_of_kinds_are_current() {
+    let list = |names: &[&str]| {
+        let (last, others) = names.split_last().unwrap();
+        format!("`{}` or `{last}`", others.join("`, `"))
+    };
+    let lists = [
+        ("kinds", list(&Kind::ALL.map(|it| it.as_str()))),
+        ("plurals", list(&Kind::ALL.map(|it| it.plural()))),
+    ];
+    let mut count = 0;
+    for page in pages() {
+        for (name, list) in &lists {
+            let text = fs::read_to_string(&page).unwrap();
+            let Some((before, rest)) = text.split_once(&format!("<!-- {name} -->")) else {
+                continue;
+            };
+            let (found, after) = rest.split_once(&format!("<!-- /{name} -->")).unwrap();
+            count += 1;
+            if found != list {
+                assert!(
+                    std::env::var_os("RECORD").is_some(),
+                    "{page:?} is outdated: run with RECORD=1"
+                );
+                fs::write(
+                    &page,
+                    format!("{before}<!-- {name} -->{list}<!-- /{name} -->{after}"),
+                )
+                .unwrap();
+            }
+        }
+    }
+    assert!(count >= 3);
+}
+
+#[test]
+fn the_manual_has_one_spelling_of_each_word() {
+    let others = [
+        "host name",
+        "user name",
+        "look-up",
+        "behavior",
+        "optimiz",
+        "normaliz",
+        "recogniz",
+    ];
+    let percentages = (0..10).map(|digit| format!("{digit} %"));
+    let others = Vec::from_iter(others.map(str::to_owned).into_iter().chain(percentages));
+    for page in pages()
+        .iter()
+        .filter(|it| it.parent().unwrap().ends_with("docs"))
+    {
+        let text = fs::read_to_string(page).unwrap().to_lowercase();
+        let prose = String::from_iter(text.split('`').step_by(2));
+        assert_eq!(
+            others.iter().find(|it| prose.contains(*it)),
+            None,
+            "{page:?}"
+        );
+    }
+}
+
 #[test]
 fn examples_parse() {
     let mut resources = 0;

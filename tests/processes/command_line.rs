@@ -147,7 +147,7 @@ async fn typos_are_reported_with_suggestions() {
         (
             "raftgate route set b --host 'b test'",
             1,
-            &["--host: a host name"],
+            &["--host: a hostname"],
         ),
         (
             "raftgate route set a --host shop.example.com --path /cart/ --to shop",

@@ -15,7 +15,7 @@
 //! - 11: DNS with TLS and a key
 //! - 12: TLS and query parameters for tokens, and exempt preflights
 //! - 13: priorities, and options for health checks and registries
-//! - 14: `_` in host names, and shared secrets for tokens
+//! - 14: `_` in hostnames, and shared secrets for tokens
 //! - 15: accounts, and the message of a revision
 //! - 16: ACME issuers and status documents
 

@@ -1,4 +1,4 @@
-//! Tests endpoints that are specified by host name, using real DNS servers.
+//! Tests endpoints that are specified by hostname, using real DNS servers.
 //!
 //! The tests must run as root in order to give a node its own DNS server.
 

@@ -24,7 +24,9 @@ pub(crate) fn blocks<'p>(page: &'p str, language: &str) -> Vec<&'p str> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
 async fn the_examples_of_the_manual_return_the_documented_statuses() {
-    let page = fs::read_to_string(PAGE).unwrap() + include_str!("../../docs/rate-limits.md");
+    let page = fs::read_to_string(PAGE).unwrap()
+        + include_str!("../../docs/authentication.md")
+        + include_str!("../../docs/rate-limits.md");
     let mut cluster = Cluster::prepare_light();
     let log = cluster.path().join("access.log");
     cluster.prepare_single(

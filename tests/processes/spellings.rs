@@ -60,9 +60,9 @@ async fn files_are_applied_and_deleted() {
             &["127.0.0.1:1 -> shop_web_1:80"],
         ),
         (
-            "raftgate describe; raftgate describe svc shop",
+            "raftgate describe; raftgate describe policy shop",
             1,
-            &["Service (services, svc", "get svc shop"],
+            &["Service (services, svc", "get policy NAME"],
         ),
         (
             "echo 'items: []' | raftgate delete -f -",

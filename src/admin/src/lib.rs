@@ -128,6 +128,7 @@ struct Shared {
     backups: Arc<Semaphore>,
     /// The credential and limit checks that `/v1/explain` uses.
     checks: Checks,
+    machine: observe::Machine,
     /// One permit per watch.
     watches: Arc<Budget>,
     /// One permit per call that waits for the latest accounts.
@@ -174,6 +175,8 @@ pub struct ServingOptions {
     pub lacks_peer_tls: bool,
     /// The warnings about the node's configuration that `/v1/status` shows.
     pub warnings: Vec<String>,
+    /// The data directory, whose free space `/v1/status` shows.
+    pub data_dir: Option<std::path::PathBuf>,
 }
 
 /// Builds the router of the admin API. The current runtime also handles the queries of other
@@ -212,6 +215,7 @@ pub fn router_of_node(admin: AdminState, options: ServingOptions) -> Router {
         overlaps: Overlaps::default(),
         lacks_peer_tls: options.lacks_peer_tls,
         warnings: options.warnings,
+        machine: observe::Machine::new(options.data_dir),
     });
     if let Ok(runtime) = Handle::try_current() {
         let responder = Responder {

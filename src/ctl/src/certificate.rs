@@ -57,6 +57,12 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             MiddlewareCommand::Cache(command) => super::invalidations::purge(client, command).await,
             MiddlewareCommand::Script(command) => super::script::run(command),
         },
+        CertificateCommand::CheckStatus(output) => {
+            super::overview::status::run(client, *output, true).await
+        }
+        CertificateCommand::DescribeResource(kind, name) => {
+            super::overview::describe::run(client, kind, name).await
+        }
         CertificateCommand::KeepSecrets(arguments) => super::chart_secrets::keep(arguments).await,
         CertificateCommand::Set {
             name,

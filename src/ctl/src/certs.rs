@@ -404,7 +404,7 @@ mod tests {
             assert!(
                 error
                     .to_string()
-                    .contains(&format!("\"{host}\" is not a valid host name")),
+                    .contains(&format!("\"{host}\" is not a valid hostname")),
                 "{error}"
             );
         }

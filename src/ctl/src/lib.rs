@@ -294,7 +294,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
         }
-        ClientCommand::Status { output } => overview::status::run(&client, output).await,
+        ClientCommand::Status { output } => overview::status::run(&client, output, false).await,
         ClientCommand::Top(arguments) => overview::top::run(&client, arguments).await,
         ClientCommand::Tail(arguments) => overview::tail::run(&client, arguments).await,
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,

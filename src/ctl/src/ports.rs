@@ -9,7 +9,7 @@ use crate::api::Ports;
 
 /// Prints the failures of all listeners, or only of `wanted` if it is given.
 pub(super) async fn print_ports(client: &Client, wanted: Option<&str>) -> anyhow::Result<()> {
-    let Some(Ports { nodes, missing }) = find_at(client, "/v1/ports").await? else {
+    let Some(Ports { nodes, missing, .. }) = find_at(client, "/v1/ports").await? else {
         return Ok(());
     };
     let mut lines = Vec::new();

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-/// Converts a host name to the ASCII form that clients send (UTS 46): `bücher.example` becomes
+/// Converts a hostname to the ASCII form that clients send (UTS 46): `bücher.example` becomes
 /// `xn--bcher-kva.example`. An invalid name is returned unchanged, so that validation rejects it.
 pub fn to_ascii(host: &str) -> Cow<'_, str> {
     if host.is_ascii() {

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// | 11 | `tls` and a key for a `Discovery` of type DNS |
 /// | 12 | a token issuer's `tls` and `queryParam`; `authentication.exemptPreflights` |
 /// | 13 | endpoint `priority`; health-check `headers` and `statuses`; a `Discovery`'s `records`, `routes.tags` and `routes.metadata` |
-/// | 14 | `_` in host names; a token issuer's `secret` |
+/// | 14 | `_` in hostnames; a token issuer's `secret` |
 /// | 15 | accounts, and the message of a revision |
 /// | 16 | `ACMEIssuer`, a certificate's `acme`, and status documents |
 /// | 17 | balancing policies and `slowStart`; `sessionPersistence`; `errorPages`; header templates; `sendPrefix` and `restorePrefix`; groups of expressions in paths |
@@ -89,7 +89,7 @@ pub const ACME_LEVEL: u32 = 16;
 /// The feature level required for accounts, and for the message of a revision.
 pub const ACCESS_LEVEL: u32 = 15;
 
-/// The feature level required for host names that contain `_`.
+/// The feature level required for hostnames that contain `_`.
 pub const UNDERSCORE_LEVEL: u32 = 14;
 
 /// The feature level required for a token issuer's `secret`.

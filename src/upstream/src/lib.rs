@@ -1,5 +1,5 @@
 //! The gateway as a client: endpoints and connections ([`upstream`]), HTTP framing ([`wire`]), and
-//! host names ([`dns`]).
+//! hostnames ([`dns`]).
 
 pub mod dns;
 pub mod upstream;

@@ -6,7 +6,7 @@ use super::parameters::{CONSISTENCY, CONTINUE, LIMIT, NAME, SELECTION, header, q
 use super::{Entry, Group};
 use crate::api;
 use crate::api::openapi::{Body, Parameter, Right, Values};
-use crate::handlers::overview::{audit, status, tail, traffic};
+use crate::handlers::overview::{audit, recent, status, tail, traffic};
 use crate::handlers::reads::PAGE_ITEMS_MAX;
 use crate::handlers::{route_path, search};
 use crate::model::Kind;
@@ -113,6 +113,30 @@ pub(super) fn entries() -> Vec<Entry> {
             .accepts(&TRAFFIC)
             .returns::<api::Traffic>(200, "The traffic.")
             .fails(&[404]),
+        group
+            .call(
+                Method::GET,
+                "/v1/errors",
+                recent::errors,
+                "getRecentErrors",
+                "Read the recent 4xx and 5xx responses of all members",
+            )
+            .accepts(&ROUTE_FILTERS)
+            .returns::<api::RecentErrors>(200, "The responses."),
+        Group {
+            tag: Kind::Consumer.plural(),
+            ..group
+        }
+        .call(
+            Method::GET,
+            "/v1/consumers/{name}/use",
+            recent::consumer_use,
+            "getConsumerUse",
+            "Count a consumer's requests on all members",
+        )
+        .accepts(&[NAME])
+        .returns::<api::ConsumerUse>(200, "The counts.")
+        .fails(&[404]),
         group
             .call(
                 Method::GET,

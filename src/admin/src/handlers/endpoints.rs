@@ -89,7 +89,17 @@ pub(super) fn view(
         }
         let priority = priorities.get(address).copied().unwrap_or_default();
         let (requests, failures) = shared.admin.endpoints.attempts(found, &status.id);
+        let recent = shared.admin.endpoints.recent_requests(found, &status.id);
+        let recent = api::EndpointTraffic {
+            rate: recent.requests as f64 * 1000.0 / recent.millis.max(1000) as f64,
+            failure_share: recent.failures as f64 / recent.requests.max(1) as f64,
+            latency: recent
+                .response_micros
+                .checked_div(recent.responses)
+                .map(|it| it as f64 / 1e6),
+        };
         api::Endpoint {
+            recent: Some(recent),
             requests,
             failures,
             health,

@@ -15,6 +15,7 @@ pub(super) mod members;
 pub(super) mod metrics;
 pub(super) mod misdirected;
 pub(super) mod overview;
+mod policy_summary;
 pub(super) mod reads;
 pub(super) mod registration;
 pub(super) mod registries;

@@ -8,13 +8,14 @@ use axum::response::Response;
 use http::StatusCode;
 use itertools::Itertools as _;
 
+use super::policy_summary::sections;
 use super::target::Segments;
 use crate::Shared;
 use crate::access::Principal;
 use crate::api;
 use crate::listeners::Listener;
 use crate::model::secret_text::HIDDEN;
-use crate::model::spec::{BackendRef, Filter, PolicySpec, RouteMatch, format_duration};
+use crate::model::spec::{BackendRef, Filter, RouteMatch, format_duration};
 use crate::model::{Kind, Name, ResourceKey, hostname};
 use crate::policy::steps;
 use crate::protocol::call::Call;
@@ -41,25 +42,70 @@ pub(crate) async fn get(
     let rules = table.rules_of(&key);
     let rules = (rules.or(not_served.as_ref().map(|_| &[][..]))).ok_or_else(not_found)?;
     let listeners = shared.admin.listeners();
-    let is_used = |listener: &&Listener| rules.first().is_some_and(|it| serves(listener, it));
-    let view = View {
-        table: &table,
-        client: &call.principal,
-        listeners: listeners.iter().filter(is_used).collect(),
-    };
-    let listeners = view.listeners.iter().map(|listener| api::PathListener {
-        name: listener.name.clone(),
-        port: listener.open.port(),
-        tls: listener.tls,
-    });
+    let view = View::new(&table, &call.principal, &listeners, rules);
     let hostnames = rules.iter().take(1).flat_map(|rule| rule.hostnames());
     let body = api::RoutePath {
         hostnames: hostnames.map(str::to_owned).collect(),
-        listeners: listeners.collect(),
+        listeners: view.listeners.iter().copied().map(listener).collect(),
         rules: rules.iter().map(|rule| view.rule(rule)).collect(),
         not_served: not_served.map(|reason| call.principal.censor(&reason)),
     };
     Ok(json_at(StatusCode::OK, table.revision, &body))
+}
+
+pub(super) fn listener(listener: &Listener) -> api::PathListener {
+    api::PathListener {
+        name: listener.name.clone(),
+        port: listener.open.port(),
+        tls: listener.tls,
+    }
+}
+
+/// Summarises the policies of a route that is served.
+pub(super) fn protection(
+    table: &Snapshot,
+    client: &Principal,
+    listeners: &[Listener],
+    route: &ResourceKey,
+) -> Option<api::Protection> {
+    let rules = table.rules_of(route)?;
+    let view = View::new(table, client, listeners, rules);
+    let rules = rules
+        .iter()
+        .map(|rule| view.rule(rule))
+        .filter(|it| !it.redirects)
+        .collect_vec();
+    let is_guard = |policy: &api::PathPolicy| {
+        let restricts = |section: &String| {
+            ["addresses", "authentication", "externalAuth", "access"].contains(&section.as_str())
+        };
+        policy.state == "applies" && policy.sections.iter().any(restricts)
+    };
+    let is_guarded = |rule: &&api::PathRule| {
+        rule.policies.iter().any(is_guard)
+            || (!rule.backends.is_empty()
+                && rule
+                    .backends
+                    .iter()
+                    .all(|it| it.policies.iter().any(is_guard)))
+    };
+    let guarded = match rules.iter().filter(is_guarded).count() {
+        0 => "none",
+        count if count < rules.len() => "some",
+        _ => "all",
+    };
+    let policies = rules.iter().flat_map(|rule| {
+        rule.policies
+            .iter()
+            .chain(rule.backends.iter().flat_map(|it| &it.policies))
+    });
+    let policies = policies
+        .filter(|it| it.state != "off")
+        .map(|it| it.name.clone());
+    Some(api::Protection {
+        policies: policies.unique().collect(),
+        guarded: guarded.to_owned(),
+    })
 }
 
 /// Returns true if `listener` can pass a request to the route of `rule`.
@@ -79,7 +125,21 @@ struct View<'a> {
     listeners: Vec<&'a Listener>,
 }
 
-impl View<'_> {
+impl<'a> View<'a> {
+    fn new(
+        table: &'a Snapshot,
+        client: &'a Principal,
+        listeners: &'a [Listener],
+        rules: &[Arc<CompiledRule>],
+    ) -> View<'a> {
+        let is_used = |listener: &&Listener| rules.first().is_some_and(|it| serves(listener, it));
+        View {
+            table,
+            client,
+            listeners: listeners.iter().filter(is_used).collect(),
+        }
+    }
+
     fn rule(&self, compiled: &CompiledRule) -> api::PathRule {
         let rule = &compiled.rule;
         let listeners = self.listeners.iter().map(|it| it.name.as_str());
@@ -132,56 +192,21 @@ impl View<'_> {
             None if attached.is_missing() => "missing",
             None => "off",
         };
+        let (sections, settings): (Vec<_>, Vec<_>) = policy
+            .iter()
+            .flat_map(|it| sections(self.table, &it.name, &it.spec))
+            .unzip();
         api::PathPolicy {
             name: if is_known { name } else { HIDDEN }.to_owned(),
             from: from.to_owned(),
-            sections: policy
-                .map(|it| {
-                    sections(
-                        &it.spec,
-                        [
-                            self.table.has_script(&it.name),
-                            self.table.has_cache(&it.name),
-                        ],
-                    )
-                })
-                .unwrap_or_default(),
+            sections: sections.into_iter().map(str::to_owned).collect(),
+            summary: settings
+                .iter()
+                .filter(|_| self.client.sees(name))
+                .join("; "),
             state: state.to_owned(),
         }
     }
-}
-
-fn sections(spec: &PolicySpec, [has_script, has_cache]: [bool; 2]) -> Vec<String> {
-    let PolicySpec {
-        enabled: _,
-        listeners: _,
-        addresses,
-        respond,
-        rate_limit,
-        authentication,
-        external_auth,
-        access,
-        cors,
-        security_headers,
-        compression,
-        error_pages,
-    } = spec;
-    let sections = [
-        ("addresses", addresses.is_some()),
-        ("respond", respond.is_some()),
-        ("rateLimit", rate_limit.is_some()),
-        ("authentication", authentication.is_some()),
-        ("externalAuth", external_auth.is_some()),
-        ("access", access.is_some()),
-        ("script", has_script),
-        ("cache", has_cache),
-        ("cors", cors.is_some()),
-        ("securityHeaders", security_headers.is_some()),
-        ("compression", compression.is_some()),
-        ("errorPages", !error_pages.is_empty()),
-    ];
-    let present = sections.into_iter().filter(|(_, is_set)| *is_set);
-    present.map(|(name, _)| name.to_owned()).collect()
 }
 
 fn condition(found: &RouteMatch) -> api::PathCondition {

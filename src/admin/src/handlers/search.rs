@@ -17,6 +17,7 @@ use serde_json::Value;
 use super::overview::members::{Query, Reports};
 use super::overview::report::{NodeReport, endpoint_count};
 use super::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
+use super::route_path::protection;
 use crate::Shared;
 use crate::api::{self, Page, SearchHit};
 use crate::model::schema::walk::references_in;
@@ -60,7 +61,17 @@ pub(crate) async fn get(
     let search = Search::read(&call)?;
     let state = state_for(&shared, &call).await?;
     let revision = state.revision();
-    let mut page = offload(usize::MAX, move || Ok(search.page(&state))).await?;
+    let (table, listeners) = (shared.admin.live.load(), shared.admin.listeners());
+    let find = move || {
+        let mut page = search.page(&state);
+        for hit in &mut page.items {
+            let route = key(&format!("{}/{}", hit.kind, hit.name));
+            hit.protection =
+                route.and_then(|it| protection(&table, &call.principal, &listeners, &it));
+        }
+        Ok(page)
+    };
+    let mut page = offload(usize::MAX, find).await?;
     add_health(&shared, &mut page.items).await;
     Ok(json_at(StatusCode::OK, revision, &page))
 }
@@ -224,6 +235,7 @@ impl Search {
             cells: columns.map(|column| (column.cell)(&spec)).collect(),
             field,
             health: None,
+            protection: None,
         })
     }
 }

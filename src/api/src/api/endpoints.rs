@@ -67,6 +67,20 @@ pub struct Endpoint {
     pub requests: u64,
     /// The number of those requests that got a 5xx response or none, unless the client caused that.
     pub failures: u64,
+    /// The requests of the last 20 to 40 seconds, or null if the node is too old to report them.
+    pub recent: Option<EndpointTraffic>,
+}
+
+/// The recent requests to an endpoint.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct EndpointTraffic {
+    /// The requests per second, including retries.
+    pub rate: f64,
+    /// The share of failures, from 0 to 1.
+    pub failure_share: f64,
+    /// The mean time until a response's headers arrived in seconds, or null without a response.
+    pub latency: Option<f64>,
 }
 
 /// An endpoint's health as one node sees it.

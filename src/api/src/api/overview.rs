@@ -58,6 +58,24 @@ pub struct NodeStatus {
     pub member: Member,
     /// The traffic of the last 30 to 40 seconds, or null if the member did not report it.
     pub traffic: Option<Figures>,
+    /// The member's use of its machine, or null if it did not report it.
+    pub process: Option<Process>,
+}
+
+/// A node's use of its machine.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Process {
+    /// The time since the node started, in seconds.
+    pub uptime: u64,
+    /// The average number of busy cores, over at least ten seconds if the node is that old.
+    pub cpu: f64,
+    /// The resident memory.
+    pub memory_bytes: Option<u64>,
+    /// The free space in the data directory's file system.
+    pub disk_free_bytes: Option<u64>,
+    /// The size of that file system.
+    pub disk_bytes: Option<u64>,
 }
 
 /// A problem that needs attention.
@@ -81,6 +99,8 @@ pub struct Alert {
     pub detail: String,
     /// The revision that changed the resource shortly before the problem began, if there is one.
     pub revision: Option<Revision>,
+    /// Whether a later change seems to have ended the problem, which the figures do not show yet.
+    pub recovering: bool,
 }
 
 impl Alert {

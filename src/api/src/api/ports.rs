@@ -12,6 +12,8 @@ use crate::model::{NodeId, Revision};
 pub struct Ports {
     /// The members that responded, by ID.
     pub nodes: Vec<NodePorts>,
+    /// The HTTP and HTTPS listeners of the responding node.
+    pub listeners: Vec<super::PathListener>,
     /// The members that did not respond.
     pub missing: Vec<MissingNode>,
 }

@@ -71,6 +71,8 @@ pub struct PathPolicy {
     pub from: String,
     /// The policy's sections, such as `rateLimit`.
     pub sections: Vec<String>,
+    /// The main settings in a few words, such as `200 per 1s by address`. Empty outside the scope.
+    pub summary: String,
     /// The effect: `applies`, `off`, or `missing`, which fails closed.
     pub state: String,
 }

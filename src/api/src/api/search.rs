@@ -53,6 +53,19 @@ pub struct SearchHit {
     /// The health of a `Service` that the responding node serves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<ServiceHealth>,
+    /// The policies of a route that the responding node serves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Protection>,
+}
+
+/// The policies that apply to a route, including those of its listeners and services.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Protection {
+    /// The names of the policies.
+    pub policies: Vec<String>,
+    /// The rules that restrict their callers: `all`, `some` or `none`. Redirects do not count.
+    pub guarded: String,
 }
 
 /// The health of a service on all nodes that responded.

@@ -71,7 +71,7 @@ pub(super) fn resolve(file: AcmeFile) -> Checked<AcmeConfig> {
     }
     let proxy = file.proxy.map(|url| {
         let problem =
-            "must be http://HOST:PORT, with an optional user name and password as in any URL";
+            "must be http://HOST:PORT, with an optional username and password as in any URL";
         proxy(url.trim()).ok_or_else(|| ConfigError::key("acme.proxy", problem))
     });
     Ok(AcmeConfig {

@@ -268,11 +268,6 @@ fn check_ephemeral(file: &ClusterFile, node_id: Option<u64>) -> Checked<()> {
             "cluster.join",
             "is missing; an ephemeral node needs the peer addresses of voters (--join A,B,C)",
         )
-    } else if file.ephemeral_timeout.is_some() {
-        (
-            "cluster.ephemeral_timeout",
-            "has no effect on an ephemeral node; set it on the voters",
-        )
     } else {
         return Ok(());
     };

@@ -64,6 +64,8 @@ macro_rules! families {
             pub tails: Arc<Tails>,
             pub(super) failing_scripts: Arc<FailingScripts>,
             pub(super) membership: Arc<super::membership::Membership>,
+            pub(super) recent_errors: Arc<super::recent_errors::RecentErrors>,
+            pub(super) consumer_uses: Arc<super::consumer_use::ConsumerUses>,
             sampling: Arc<Mutex<()>>,
             $( $(#[doc = $doc])+ pub $field: $type, )+
         }
@@ -74,7 +76,7 @@ macro_rules! families {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
-                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), failing_scripts: Arc::default(), membership: Arc::default(), sampling: Arc::default(), $($field),+ }
+                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), failing_scripts: Arc::default(), membership: Arc::default(), recent_errors: Arc::default(), consumer_uses: Arc::default(), sampling: Arc::default(), $($field),+ }
             }
         }
     };

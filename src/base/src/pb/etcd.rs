@@ -106,7 +106,7 @@ pub struct Event {
 /// The request of `/etcdserverpb.Auth/Authenticate`.
 #[derive(Clone, PartialEq, Message)]
 pub struct AuthenticateRequest {
-    /// The user name.
+    /// The username.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The password.

@@ -30,7 +30,7 @@ const DAYS_MAX: u32 = 36_500;
 #[derive(Debug, Error)]
 pub enum AuthorityError {
     /// A host is neither a valid DNS name nor an IP address.
-    #[error("\"{0}\" is not a valid host name or IP address")]
+    #[error("\"{0}\" is not a valid hostname or IP address")]
     Host(String),
     /// A client name is invalid.
     #[error("\"{0}\" is not a valid name: use 1 to 64 visible ASCII characters other than `/`")]
@@ -79,7 +79,7 @@ pub enum Subject<'a> {
         cluster: &'a str,
         /// The node's id.
         id: NodeId,
-        /// The host names and IP addresses at which the node is reached.
+        /// The hostnames and IP addresses at which the node is reached.
         hosts: &'a [String],
     },
     /// An admin API client. The history records the client's writes under this name.

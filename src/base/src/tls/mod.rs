@@ -8,7 +8,7 @@
 //! signature is not enough, because the same CA may also sign admin API client certificates. A
 //! peer's certificate must therefore identify its node by including the URI
 //! `raftgate://CLUSTER/node/N` among its subject alternative names. The connecting side also checks
-//! the certificate against the host name that it dialed and the node ID that it expects.
+//! the certificate against the hostname that it dialed and the node ID that it expects.
 //!
 //! **Admin API clients** ([`AdminTls`]) may present a certificate signed by `client_ca`. The
 //! certificate is optional, because health probes have none and clients may use a token instead.

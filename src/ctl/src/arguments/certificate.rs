@@ -33,6 +33,12 @@ pub enum CertificateCommand {
     /// Further top-level commands, for the same reason.
     #[command(skip)]
     Middleware(super::MiddlewareCommand),
+    /// The command `status --check`, for the same reason.
+    #[command(skip)]
+    CheckStatus(super::Output),
+    /// The command `describe KIND NAME`, for the same reason.
+    #[command(skip)]
+    DescribeResource(String, String),
     /// Create or replace a Certificate resource from PEM files
     Set {
         /// The resource's name

@@ -27,7 +27,7 @@ pub enum CertsCommand {
         /// Node ID (key `node_id`)
         #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         id: u64,
-        /// Host name or IP address that peers and clients use to reach the node, without a port;
+        /// Hostname or IP address that peers and clients use to reach the node, without a port;
         /// may be repeated
         #[arg(long = "host", value_name = "NAME|IP", required = true)]
         hosts: Vec<String>,

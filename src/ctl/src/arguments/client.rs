@@ -209,6 +209,9 @@ impl ClientCommand {
                 | ClientCommand::FilteredHistory { .. }
                 | ClientCommand::History { .. }
                 | ClientCommand::Status { .. }
+                | ClientCommand::Certificate(
+                    CertificateCommand::CheckStatus(_) | CertificateCommand::DescribeResource(..)
+                )
                 | ClientCommand::Top(_)
                 | ClientCommand::Tail(_)
                 | ClientCommand::Watch { .. }
@@ -399,10 +402,10 @@ pub struct DeleteArguments {
 pub struct RouteArguments {
     /// The route's name
     pub name: String,
-    /// Host name to match; may be repeated. A new route matches every host by default
+    /// Hostname to match; may be repeated. A new route matches every host by default
     #[arg(long = "host", value_name = "HOST")]
     pub hosts: Vec<String>,
-    /// Match every host, removing the route's current host names
+    /// Match every host, removing the route's current hostnames
     #[arg(long, conflicts_with = "hosts")]
     pub any_host: bool,
     /// Path prefix, or a template if it contains `{...}`; defaults to `/` for a new route

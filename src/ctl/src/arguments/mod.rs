@@ -98,6 +98,12 @@ impl Arguments {
             });
         command.mut_subcommands(|command| match command.get_name() {
             "certificate" => command.args(renamed.clone()),
+            "status" => {
+                let check = Arg::new("check")
+                    .long("check")
+                    .action(clap::ArgAction::SetTrue);
+                command.arg(check.help("Exit with a failure if there are problems"))
+            }
             "certs" => command
                 .subcommand(RenewArguments::augment_args(clap::Command::new("renew")))
                 .subcommand(SecretsArguments::augment_args(clap::Command::new(
@@ -129,7 +135,23 @@ impl Arguments {
             {
                 CertificateCommand::Middleware(MiddlewareCommand::from_arg_matches(matches)?)
             }
-            _ => return Arguments::from_arg_matches(matches),
+            _ => {
+                let arguments = Arguments::from_arg_matches(matches)?;
+                let checks = matches
+                    .subcommand_matches("status")
+                    .is_some_and(|it| it.get_flag("check"));
+                match arguments.command {
+                    Command::Client(ClientCommand::Status { output }) if checks => {
+                        CertificateCommand::CheckStatus(output)
+                    }
+                    Command::Describe(DescribeArguments {
+                        path: Some(kind),
+                        name: Some(name),
+                        ..
+                    }) => CertificateCommand::DescribeResource(kind, name),
+                    _ => return Ok(arguments),
+                }
+            }
         };
         Ok(Arguments {
             command: Command::Client(ClientCommand::Certificate(command)),
@@ -170,6 +192,7 @@ impl Arguments {
 /// Returns true if the top-level command with this name connects to a node.
 fn connects(name: &str) -> bool {
     ClientCommand::has_subcommand(name)
+        || name == "describe"
         || (MiddlewareCommand::has_subcommand(name) && name != "script")
 }
 
@@ -200,7 +223,7 @@ pub enum Command {
     Init(InitArguments),
     /// Validate a node's configuration or resource files, without a running node
     Check(CheckArguments),
-    /// Show the documentation of a resource kind or one of its fields
+    /// Show the documentation of a kind or field, or the state of a route or service
     Describe(DescribeArguments),
     /// Print the JSON Schema of resource files, for editors and validators
     Schema,
@@ -273,11 +296,10 @@ pub struct DescribeArguments {
     /// Kind or field, such as `route.rules.matches` [default: list the kinds]
     #[arg(value_name = "KIND[.FIELD]")]
     pub path: Option<String>,
-    /// A resource name, as in `kubectl describe`. It is accepted only to suggest `get`
-    #[arg(hide = true)]
+    /// A route or service, to show its traffic, endpoints and errors instead
     pub name: Option<String>,
     /// List the nested fields at every depth, without their descriptions
-    #[arg(long, short, requires = "path")]
+    #[arg(long, short, requires = "path", conflicts_with = "name")]
     pub recursive: bool,
 }
 

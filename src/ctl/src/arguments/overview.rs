@@ -56,6 +56,9 @@ pub struct TailArguments {
     /// Exit after this many requests
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
+    /// Print all columns in full, instead of fitting 80 characters
+    #[arg(long)]
+    pub wide: bool,
     /// Output format; `json` prints one request per line
     #[arg(long, short, value_enum, default_value_t = Output::Table)]
     pub output: Output,

@@ -77,6 +77,9 @@ async fn show(
         false => None,
     };
     print_hints(screen, nodes);
+    if shop.is_some() {
+        print_shop_hints(screen, nodes);
+    }
     print_console(screen, nodes, arguments.traffic);
     match &shop {
         None => watch(screen, nodes).await?,
@@ -153,6 +156,28 @@ fn print_hints(screen: &Screen, nodes: &Nodes) {
         nodes.dir().display(),
         styled(STRONG, "Ctrl-C")
     ));
+}
+
+fn print_shop_hints(screen: &Screen, nodes: &Nodes) {
+    let (proxy, stream) = (nodes.node(0).proxy, nodes.node(0).stream);
+    screen.say(format!("\n{}", styled(STRONG, "The shop:")));
+    for (command, description) in [
+        (format!("-H host:www.example.com {proxy}"), "a file"),
+        (
+            format!("-H host:eu.cdn.example.com {proxy}"),
+            "the cache; repeat it",
+        ),
+        (
+            format!("-H host:api.example.com {proxy}/search"),
+            "a script refuses",
+        ),
+        (stream.to_string(), "a TCP route"),
+    ] {
+        screen.say(format!(
+            "  curl -i {command}  {}",
+            styled(DIM, format!("# {description}"))
+        ));
+    }
 }
 
 fn print_console(screen: &Screen, nodes: &Nodes, has_traffic: bool) {

@@ -21,6 +21,9 @@ use crate::client::Client;
 
 /// The number of nodes.
 const COUNT: usize = 3;
+/// The only file of the root `site`.
+const PAGE: &str =
+    "<!doctype html>\n<title>Shop</title>\n<h1>This page is a file on each node</h1>\n";
 
 /// The time allowed for a node to stop gracefully before it is killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
@@ -34,6 +37,8 @@ pub(super) struct Node {
     pub(super) id: u64,
     pub(super) proxy: SocketAddr,
     pub(super) admin: SocketAddr,
+    /// The address of the listener for TCP routes.
+    pub(super) stream: SocketAddr,
     peer: SocketAddr,
     config: PathBuf,
     log: PathBuf,
@@ -77,7 +82,8 @@ impl Nodes {
     /// Chooses addresses and writes the configuration files.
     pub(super) async fn prepare() -> anyhow::Result<Nodes> {
         let dir = Directory::make(&env::temp_dir()).context("cannot create a data directory")?;
-        let [peers, admins, proxies] = addresses().context("cannot find free loopback ports")?;
+        let [peers, admins, proxies, streams] =
+            addresses().context("cannot find free loopback ports")?;
         let mut nodes = Vec::new();
         for index in 0..COUNT {
             let id = index as u64 + 1;
@@ -87,12 +93,17 @@ impl Nodes {
                 id,
                 proxy: proxies[index],
                 admin: admins[index],
+                stream: streams[index],
                 peer: peers[index],
                 config,
                 log,
                 child: None,
             });
         }
+        let site = dir.path().join("site");
+        fs::create_dir(&site)
+            .and_then(|()| fs::write(site.join("index.html"), PAGE))
+            .context("cannot write the site")?;
         let members = nodes
             .iter()
             .map(|node| format!("{} = \"{}\"", node.id, node.peer))
@@ -299,21 +310,24 @@ fn configuration(node: &Node, dir: &Path, members: &str) -> String {
         proxy,
         admin,
         peer,
+        stream,
         ..
     } = node;
     // A JSON string is also a valid TOML string.
     let data = json!(dir.join(format!("node{id}")).to_string_lossy());
+    let site = json!(dir.join("site").to_string_lossy());
     format!(
         "node_id = {id}\ndata_dir = {data}\n\n[cluster]\nname = \"demo\"\npeer_address = \"{peer}\"\ninitial_members = {{ {members} }}\n\n\
-         [admin]\naddress = \"{admin}\"\n\n[[listener]]\naddress = \"{proxy}\"\ndebug_headers = true\ndrain_timeout = \"2s\"\n"
+         [admin]\naddress = \"{admin}\"\n\n[[listener]]\naddress = \"{proxy}\"\ndebug_headers = true\ndrain_timeout = \"2s\"\n\n\
+         [[listener]]\nname = \"streams\"\naddress = \"{stream}\"\nprotocol = \"tcp\"\ndrain_timeout = \"2s\"\n\n[files]\nroots = {{ site = {site} }}\n"
     )
 }
 
-/// Returns the peer, admin and proxy addresses. Uses the default ports if all of them are free, and
+/// Returns the peer, admin, proxy and stream addresses. Uses the default ports if all of them are free, and
 /// ephemeral ports otherwise.
-fn addresses() -> io::Result<[Vec<SocketAddr>; 3]> {
+fn addresses() -> io::Result<[Vec<SocketAddr>; 4]> {
     let loopback = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let preferred: Vec<SocketAddr> = [7081, 9081, 8081]
+    let preferred: Vec<SocketAddr> = [7081, 9081, 8081, 6081]
         .into_iter()
         .flat_map(|first| (first..first + 3).map(loopback))
         .collect();
@@ -333,7 +347,7 @@ fn addresses() -> io::Result<[Vec<SocketAddr>; 3]> {
         }
     };
     let group = |index: usize| found[index * COUNT..(index + 1) * COUNT].to_vec();
-    Ok([group(0), group(1), group(2)])
+    Ok([0, 1, 2, 3].map(group))
 }
 
 #[cfg(test)]

@@ -39,9 +39,10 @@ const BACKENDS: [(&str, u64, f64); 6] = [
 ];
 
 /// The weight, method, host and path of each kind of request. `#` stands for a number.
-const REQUESTS: [(usize, Method, &str, &str); 7] = [
-    (32, Method::GET, "shop.example.com", "/catalog/items/#"),
-    (20, Method::GET, "api.example.com", "/search"),
+const REQUESTS: [(usize, Method, &str, &str); 8] = [
+    (4, Method::GET, "www.example.com", "/"),
+    (28, Method::GET, "shop.example.com", "/catalog/items/#"),
+    (20, Method::GET, "api.example.com", "/search?q=#"),
     (14, Method::GET, "eu.cdn.example.com", "/images/#.webp"),
     (10, Method::GET, "shop.example.com", "/checkout/#"),
     (16, Method::POST, "shop.example.com", "/checkout/#/pay"),
@@ -168,9 +169,12 @@ async fn generate_load(http: reqwest::Client, proxies: Vec<SocketAddr>) {
     let started = Instant::now();
     let client = async |proxy: &SocketAddr| {
         while let Some((_, method, host, path)) = fastrand::choice(&weighted) {
-            let path = path.replace('#', &fastrand::u16(1..1000).to_string());
+            let path = path.replace('#', &fastrand::u16(1..60).to_string());
             let request = http.request(method.clone(), format!("http://{proxy}{path}"));
-            let request = request.header("host", *host).header("x-api-key", API_KEY);
+            let mut request = request.header("host", *host);
+            if host.starts_with("partners.") {
+                request = request.header("x-api-key", API_KEY);
+            }
             // Failures are part of the demo, and the user may have killed the node.
             if let Ok(response) = request.send().await {
                 let _ = response.bytes().await;

@@ -6,6 +6,9 @@
     - {kind: Service, name: checkout-v1, spec: {endpoints: [{address: "{medium-1}"}, {address: "{medium-2}"}]}}
     - {kind: Service, name: media, spec: {endpoints: [{address: "{fast-1}"}]}}
     - {kind: Policy, name: shop-headers, spec: {securityHeaders: {}}}
+    - {kind: Service, name: site, spec: {files: {root: site}}}
+    - {kind: Route, name: site, spec: {hostnames: [www.example.com], rules: [{backendRefs: [{name: site}]}]}}
+    - {kind: Policy, name: cached, spec: {cache: {defaultTtl: 30s}}}
     - {kind: Policy, name: pay-limit, spec: {rateLimit: {requests: 200, per: 1s}}}
     - kind: Route
       name: shop-catalog
@@ -15,16 +18,30 @@
         rules: [{matches: [{path: {value: /catalog}}], backendRefs: [{name: catalog}]}]
     - kind: Route
       name: media
-      spec: {hostnames: ["*.cdn.example.com"], rules: [{backendRefs: [{name: media}]}]}
+      spec: {hostnames: ["*.cdn.example.com"], policies: [cached], rules: [{backendRefs: [{name: media}]}]}
 - message: Add search
   items:
     - kind: Service
       name: search
       spec: {endpoints: [{address: "{medium-1}"}, {address: "{medium-2}"}, {address: "{closed}"}]}
+    - {kind: Service, name: search-index, spec: {endpoints: [{address: "{fast-2}"}]}}
+    - {kind: TCPRoute, name: search-index, spec: {listeners: [streams], rules: [{backendRefs: [{name: search-index}]}]}}
+    - kind: Policy
+      name: needs-query
+      spec:
+        script:
+          source: |
+            function envoy_on_request(h)
+              if not h:headers():get(":path"):find("[?&]q=") then
+                h:respond({[":status"] = "400"}, "a search needs the parameter q\n")
+              end
+            end
+          examples: [{request: {path: /search}, status: 400}, {request: {path: "/search?q=tea"}}]
     - kind: Route
       name: search-api
       spec:
         hostnames: [api.example.com]
+        policies: [needs-query]
         rules: [{matches: [{path: {value: /search}}], backendRefs: [{name: search}]}]
 - message: Open the API to partners
   items:

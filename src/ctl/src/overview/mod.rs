@@ -1,5 +1,6 @@
-//! The commands that show all nodes together: `status`, `top` and `tail`.
+//! The commands that show all nodes together: `status`, `top`, `tail` and `describe KIND NAME`.
 
+pub(super) mod describe;
 pub(super) mod status;
 pub(super) mod tail;
 pub(super) mod top;

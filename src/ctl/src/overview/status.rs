@@ -1,6 +1,9 @@
 //! The `status` command, which shows the problems and the nodes.
 
+use anyhow::bail;
 use itertools::Itertools as _;
+use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::{FIGURE_HEADINGS, figure_cells, printable, warn_missing};
 use crate::api::{Alert, NodeStatus, Status};
@@ -10,11 +13,22 @@ use crate::print::{
     BAD, DIM, GOOD, STRONG, WARN, or_dash, out, print_or_parse, styled, table, warning,
 };
 
-/// Runs `status`.
-pub(crate) async fn run(client: &Client, output: Output) -> anyhow::Result<()> {
-    let Some(status) = print_or_parse::<Status>(client.get("/v1/status").await?, output)? else {
-        return Ok(());
-    };
+/// Runs `status`. With `checks`, it fails if there is a problem that is not recovering.
+pub(crate) async fn run(client: &Client, output: Output, checks: bool) -> anyhow::Result<()> {
+    let body: Value = client.get("/v1/status").await?;
+    let status = Status::deserialize(&body)?;
+    if let Some(status) = print_or_parse::<Status>(body, output)? {
+        print(&status);
+    }
+    let recovering = status.problems.iter().filter(|it| it.recovering).count();
+    match status.problem_count.saturating_sub(recovering) {
+        1 if checks => bail!("the cluster has a problem"),
+        count @ 2.. if checks => bail!("the cluster has {count} problems"),
+        _ => Ok(()),
+    }
+}
+
+fn print(status: &Status) {
     let is_live = |node: &&NodeStatus| {
         node.member.reachable && node.member.published >= Some(status.revision)
     };
@@ -47,23 +61,25 @@ pub(crate) async fn run(client: &Client, output: Output) -> anyhow::Result<()> {
     }
     out("");
     let headings = ["NODE", "ROLE", "ADMIN ADDRESS", "REVISION"];
-    let rows: Vec<_> = status.nodes.iter().map(|it| row(it, &status)).collect();
+    let rows: Vec<_> = status.nodes.iter().map(|it| row(it, status)).collect();
     table(&[headings, FIGURE_HEADINGS].concat(), &rows);
     status
         .warnings
         .iter()
         .for_each(|text| warning(&printable(text)));
     warn_missing(&status.missing);
-    Ok(())
 }
 
-fn print_problem(alert: &Alert) {
+pub(super) fn print_problem(alert: &Alert) {
     let style = if alert.severity == "critical" {
         BAD
     } else {
         WARN
     };
-    let severity = styled(style, format!("{}:", alert.severity));
+    let severity = match alert.recovering {
+        true => styled(GOOD, "recovering:"),
+        false => styled(style, format!("{}:", alert.severity)),
+    };
     let since = alert
         .since
         .as_ref()

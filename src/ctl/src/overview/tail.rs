@@ -2,6 +2,7 @@
 
 use std::io;
 
+use itertools::Itertools as _;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -9,8 +10,10 @@ use super::{milliseconds, printable, with_parameters};
 use crate::api::TailNotice;
 use crate::arguments::{Output, TailArguments};
 use crate::client::Client;
-use crate::print::{columns, ignore_broken_pipe, note, write, write_event};
+use crate::print::{STRONG, columns, ignore_broken_pipe, note, styled, write, write_event};
 
+/// The number of characters in a line, unless `--wide` is given.
+const WIDTH: usize = 80;
 const HEADINGS: [&str; 8] = [
     "TIME", "NODE", "STATUS", "DURATION", "ROUTE", "ENDPOINT", "REQUEST", "ERROR",
 ];
@@ -35,6 +38,12 @@ pub(crate) async fn run(client: &Client, arguments: TailArguments) -> anyhow::Re
         match TailNotice::deserialize(&event) {
             Ok(notice) if notice.notice == "ended" => note(format!("ended: {}", notice.detail)),
             Ok(notice) => note(notice.detail),
+            Err(_) if arguments.output == Output::Table && !arguments.wide => {
+                let headings = headings.take().map(|it| styled(STRONG, narrow_line(it)));
+                write(&Vec::from_iter(
+                    headings.into_iter().chain(narrow_lines(&event)),
+                ))?;
+            }
             Err(_) if arguments.output == Output::Table => {
                 // One long path must not widen all later lines.
                 widths[6] = 0;
@@ -45,6 +54,38 @@ pub(crate) async fn run(client: &Client, arguments: TailArguments) -> anyhow::Re
         Ok(())
     };
     ignore_broken_pipe(client.download_lines(&path, print).await.map(drop))
+}
+
+/// Shortens a text to `width` characters.
+fn clipped(text: &str, width: usize) -> String {
+    match text.chars().count() > width {
+        true => text.chars().take(width - 1).chain(['…']).collect(),
+        false => text.to_owned(),
+    }
+}
+
+/// Formats the main cells of a [`row`].
+fn narrow_line(cells: &[impl AsRef<str>]) -> String {
+    let [time, status, duration, route, request] =
+        [0, 2, 3, 4, 6].map(|index| cells[index].as_ref());
+    let line = format!(
+        "{time:8.8} {status:6} {duration:>8} {:15} {request}",
+        clipped(route, 15)
+    );
+    clipped(&line, WIDTH)
+}
+
+/// Returns a request's line. A failure gets a second one, with its node, endpoint and reason.
+fn narrow_lines(request: &Value) -> Vec<String> {
+    let cells = row(request);
+    let (node, endpoint, reason) = (&cells[1], &cells[5], &cells[7]);
+    let has_failed = !reason.is_empty() || request["status"].as_u64() >= Some(500);
+    let place = format!("node {node}");
+    let facts = [&place, endpoint, reason]
+        .into_iter()
+        .filter(|it| !matches!(it.as_str(), "" | "-"));
+    let second = has_failed.then(|| clipped(&format!("{:9}{}", "", facts.format(", ")), WIDTH));
+    [narrow_line(&cells)].into_iter().chain(second).collect()
 }
 
 fn row(request: &Value) -> Vec<String> {

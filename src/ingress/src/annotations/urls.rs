@@ -78,7 +78,7 @@ pub(super) fn absolute(text: &str) -> Result<Uri, String> {
             && it.authority().is_some_and(|it| !it.as_str().contains('@'))
     };
     url.filter(is_usable)
-        .ok_or_else(|| "must be an HTTP or HTTPS URL without a user name".to_owned())
+        .ok_or_else(|| "must be an HTTP or HTTPS URL without a username".to_owned())
 }
 
 /// Returns a `requestRedirect`. The target is a path or a URL, whose path may be `$request_uri`.

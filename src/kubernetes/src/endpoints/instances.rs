@@ -111,7 +111,7 @@ pub(super) fn parse_name(name: &str) -> Option<(Id, Option<&str>)> {
     Some((Id::new(ObjectKind::Service, namespace, name), port))
 }
 
-/// Returns the IP addresses or host names of a Service's load balancer.
+/// Returns the IP addresses or hostnames of a Service's load balancer.
 fn balancer_addresses(service: &Object) -> Vec<String> {
     let status = service.status();
     let entries = status["loadBalancer"]["ingress"]

@@ -160,7 +160,7 @@ impl Scope {
         checked.map_err(|error| error.at(key))
     }
 
-    /// Checks that `address` is an IP address in one of the networks. A host name is refused,
+    /// Checks that `address` is an IP address in one of the networks. A hostname is refused,
     /// because its owner could point it anywhere.
     pub fn check_address(&self, address: &str) -> Checked {
         let ip = address

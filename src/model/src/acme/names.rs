@@ -1,4 +1,4 @@
-//! The host names that CAs refuse.
+//! The hostnames that CAs refuse.
 
 use std::net::IpAddr;
 

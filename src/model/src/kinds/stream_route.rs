@@ -96,7 +96,7 @@ pub fn parse_stream_route(
     cursor::parse(kind.info().spec(), document, |cursor, report| {
         if kind == Kind::TCP_ROUTE {
             if let Some(field) = cursor.peek("hostnames") {
-                field.fail(report, "a TCP connection has no host name; use a TLSRoute");
+                field.fail(report, "a TCP connection has no hostname; use a TLSRoute");
             }
             if cursor.peek("listeners").is_none_or(|it| it.is_empty_list()) {
                 report.error("/listeners", "is required: name the route's TCP listeners");

@@ -1,26 +1,26 @@
-//! Validates host names and addresses.
+//! Validates hostnames and addresses.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::report::shown;
 
-/// The maximum length of a host name (RFC 1123 §2.1).
+/// The maximum length of a hostname (RFC 1123 §2.1).
 const HOSTNAME_BYTES_MAX: usize = 253;
 
-/// The maximum length of an address: a host name, a colon and a port.
+/// The maximum length of an address: a hostname, a colon and a port.
 pub(super) const ADDRESS_BYTES_MAX: usize = HOSTNAME_BYTES_MAX + ":65535".len();
 
 /// The maximum length of a label (RFC 1035 §2.3.4).
 const LABEL_BYTES_MAX: usize = 63;
 
-/// Validates a lower-case host name (RFC 1123, not an IP address), like Gateway API's
+/// Validates a lower-case hostname (RFC 1123, not an IP address), like Gateway API's
 /// `PreciseHostname`. Underscores are allowed too, because the names of containers have them.
 pub(crate) fn hostname(text: &str) -> Result<String, String> {
     well_formed(text)?;
     in_lower_case(text)
 }
 
-/// Validates a host name whose first label may be `*`, like Gateway API's `Hostname`. The error is
+/// Validates a hostname whose first label may be `*`, like Gateway API's `Hostname`. The error is
 /// a message for the user.
 pub fn hostname_or_wildcard(text: &str) -> Result<String, String> {
     well_formed(text.strip_prefix("*.").unwrap_or(text))?;
@@ -31,7 +31,7 @@ fn in_lower_case(text: &str) -> Result<String, String> {
     match text.to_ascii_lowercase() {
         lower if lower == text => Ok(lower),
         lower => Err(format!(
-            "a host name must be written in lower case: {lower:?}"
+            "a hostname must be written in lower case: {lower:?}"
         )),
     }
 }
@@ -40,7 +40,7 @@ fn well_formed(text: &str) -> Result<(), String> {
     if let Some((_, rest)) = text.split_once("://") {
         let host = rest.split(['/', ':', '?']).next().unwrap_or_default();
         return Err(format!(
-            "must be a host name, not a URL: write {}",
+            "must be a hostname, not a URL: write {}",
             shown(host)
         ));
     }
@@ -49,12 +49,12 @@ fn well_formed(text: &str) -> Result<(), String> {
         && well_formed(host).is_ok()
     {
         return Err(format!(
-            "must be a host name without a port: write {}",
+            "must be a hostname without a port: write {}",
             shown(host)
         ));
     }
     if text.parse::<Ipv4Addr>().is_ok() || text.contains([':', '[']) {
-        return Err("must be a host name without a port, not an IP address".to_owned());
+        return Err("must be a hostname without a port, not an IP address".to_owned());
     }
     if text.contains('*') {
         return Err(
@@ -65,12 +65,12 @@ fn well_formed(text: &str) -> Result<(), String> {
     }
     if text.is_empty() || text.len() > HOSTNAME_BYTES_MAX {
         return Err(format!(
-            "a host name must have 1 to {HOSTNAME_BYTES_MAX} characters"
+            "a hostname must have 1 to {HOSTNAME_BYTES_MAX} characters"
         ));
     }
     if !text.split('.').all(is_label) {
         return Err(format!(
-            "a host name must consist of dot-separated labels of 1 to {LABEL_BYTES_MAX} \
+            "a hostname must consist of dot-separated labels of 1 to {LABEL_BYTES_MAX} \
              letters, digits, hyphens and underscores, with no hyphen at either end"
         ));
     }
@@ -79,7 +79,7 @@ fn well_formed(text: &str) -> Result<(), String> {
         .next()
         .is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()))
     {
-        return Err("the last label of a host name must not be a number".to_owned());
+        return Err("the last label of a hostname must not be a number".to_owned());
     }
     Ok(())
 }

@@ -52,9 +52,9 @@ pub enum Type {
     Text(RangeInclusive<usize>),
     /// A [`Name`](super::Name) that does not refer to a resource.
     Name,
-    /// A host name.
+    /// A hostname.
     Host,
-    /// A host name or an IP address, with a port.
+    /// A hostname or an IP address, with a port.
     Address,
     /// One of a fixed set of strings.
     Choice(Choices),
@@ -108,7 +108,7 @@ pub struct Field {
     since_for: Option<(&'static str, u32)>,
     /// A test for values of the field that a later feature level introduced, with that level.
     since_if: Option<(ValueTest, u32)>,
-    /// Whether the field's text contains a host name, as a URL does.
+    /// Whether the field's text contains a hostname, as a URL does.
     contains_host: bool,
     /// The rule for accounts with a scope, which cannot write a field that has none. A reference
     /// needs none, because its type is the rule.
@@ -314,7 +314,7 @@ impl fmt::Display for Type {
             Type::Status => f.write_str("status or range of statuses"),
             Type::Text(_) => f.write_str("string"),
             Type::Name => f.write_str("name"),
-            Type::Host => f.write_str("host name"),
+            Type::Host => f.write_str("hostname"),
             Type::Address => f.write_str("host:port"),
             Type::Choice(choices) => {
                 write!(
@@ -405,7 +405,7 @@ impl Field {
         }
     }
 
-    /// Declares that the field's text contains a host name.
+    /// Declares that the field's text contains a hostname.
     pub(super) fn containing_host(self) -> Field {
         Field {
             contains_host: true,
@@ -442,7 +442,7 @@ impl Field {
         }
     }
 
-    /// Returns true if the field's values are host names or contain them.
+    /// Returns true if the field's values are hostnames or contain them.
     pub(super) fn has_hosts(&self) -> bool {
         self.contains_host || matches!(self.ty.element(), Type::Host | Type::Address)
     }

@@ -201,7 +201,7 @@ async fn run<'c>(
     let upgrade = Upgrade::of(&mut head, present, || connection.worker().random_id())?;
     let admitted = admit(connection, &head, present)?;
     *options = admitted.options;
-    record.note_host(admitted.authority.host());
+    record.note_target(admitted.authority.host(), head.uri.path());
     if !headers::count_down(&head.method, &mut head.headers) {
         return respond_as_last_hop(&head.method);
     }

@@ -17,7 +17,7 @@ use tokio_rustls::server::TlsStream;
 use super::authority::{Authority, Issued};
 use crate::model::Kind;
 
-/// The host name in the test certificates.
+/// The hostname in the test certificates.
 pub(super) const NAME: &str = "orders.internal";
 
 /// The TLS settings of a front.

@@ -138,6 +138,7 @@ pub(super) struct Worker {
     cache: RefCell<Option<Arc<Store>>>,
     /// The size of the bodies in memory for the scripts of each team or policy.
     script_bytes: RefCell<HashMap<Name, Rc<Cell<usize>>>>,
+    pub(super) consumer_uses: RefCell<crate::observe::PendingUses>,
     points: RefCell<Points>,
     random: RefCell<fastrand::Rng>,
     now: Cell<Instant>,
@@ -168,6 +169,7 @@ impl Worker {
             shared_cache,
             cache: RefCell::default(),
             script_bytes: RefCell::default(),
+            consumer_uses: RefCell::default(),
             live,
             upstreams: Upstreams::new(clients, endpoints, metrics.upstream_connects.clone()),
             metrics,
@@ -394,6 +396,11 @@ async fn run_worker(setup: Setup) {
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&worker.live.load(), worker.now());
             worker.sweep_middleware();
+            let now = crate::model::Timestamp::of(std::time::SystemTime::now());
+            worker
+                .consumer_uses
+                .borrow_mut()
+                .flush(&worker.metrics, now);
             slots.all.retain(|_, slot| !slot.is_over(index));
         }
         while slots.accepting.try_join_next().is_some() {}

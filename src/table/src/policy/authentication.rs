@@ -269,13 +269,13 @@ fn owner(consumers: &Consumers, credential: &Credential) -> Option<Arc<Consumer>
         .cloned()
 }
 
-/// Checks a password. The consumers that `access` names come first, if several have the user name.
+/// Checks a password. The consumers that `access` names come first, if several have the username.
 async fn basic(
     question: &Question<'_>,
     access: &[AccessRule],
     passwords: &Passwords,
 ) -> Result<Found, CredentialError> {
-    const MALFORMED: CredentialError = CredentialError::Wrong("malformed user name and password");
+    const MALFORMED: CredentialError = CredentialError::Wrong("malformed username and password");
     let Some(encoded) =
         in_header(question.headers, &AUTHORIZATION, "Basic").map_err(CredentialError::Wrong)?
     else {

@@ -159,7 +159,7 @@ pub struct Caller {
     /// The consumer, or `None` if the certificate or token is valid but does not belong to a
     /// consumer.
     pub consumer: Option<Arc<Consumer>>,
-    /// A description of the credential used, such as a key name or user name. Never a secret.
+    /// A description of the credential used, such as a key name or username. Never a secret.
     pub credential: Box<str>,
     /// The claims of the caller's token, if any.
     pub claims: Option<Claims>,

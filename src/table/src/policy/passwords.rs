@@ -111,7 +111,7 @@ impl Passwords {
     ///
     /// Fails if the queue is full or the client has tried too many wrong passwords.
     pub(super) async fn check(&self, login: Login<'_>) -> Result<bool, PasswordError> {
-        // The hash has a fixed length and the user name is length-prefixed, so the input is
+        // The hash has a fixed length and the username is length-prefixed, so the input is
         // unambiguous.
         let user = Sha256::new()
             .chain_update(self.key)

@@ -23,7 +23,7 @@ pub struct Consumer {
 pub enum Credential {
     /// The SHA-256 of an API key, in hexadecimal.
     ApiKey(Box<str>),
-    /// A user name. The password must still be checked.
+    /// A username. The password must still be checked.
     Username(Box<str>),
     /// A name in a certificate.
     Certificate(CertificateName),

@@ -1,7 +1,7 @@
 //! Resolves the endpoints in a service's spec to addresses, and divides each endpoint's weight
 //! among its addresses.
 //!
-//! An endpoint with a host name becomes one endpoint per resolved address. These addresses share
+//! An endpoint with a hostname becomes one endpoint per resolved address. These addresses share
 //! the original weight equally.
 
 use std::fmt;
@@ -15,13 +15,13 @@ use crate::model::spec;
 /// The value to which the largest weight is scaled if the weights must be rounded.
 const ROUNDED_MAX: f64 = 1_000_000_000.0;
 
-/// Identifies an endpoint of a service by its address in the spec and, for a resolved host name, by
+/// Identifies an endpoint of a service by its address in the spec and, for a resolved hostname, by
 /// one of its IP addresses.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndpointId {
     /// The address in the spec, as `host:port`.
     pub address: Box<str>,
-    /// The IP address to which the host name resolved.
+    /// The IP address to which the hostname resolved.
     pub ip: Option<IpAddr>,
 }
 
@@ -38,7 +38,7 @@ impl fmt::Display for EndpointId {
 #[derive(Debug, Clone)]
 pub(super) enum Target {
     Address(SocketAddr),
-    /// A host name and port, resolved for each connection. Used if the first lookup is pending or
+    /// A hostname and port, resolved for each connection. Used if the first lookup is pending or
     /// found nothing, or if the name resolves to both loopback addresses.
     Name(Arc<HostName>, u16),
     Socket(Socket),
@@ -53,7 +53,7 @@ pub(super) struct ResolvedEndpoint {
     pub(super) priority: u32,
 }
 
-/// Splits `address` into host name and port. Returns `None` for an IP address or a socket.
+/// Splits `address` into hostname and port. Returns `None` for an IP address or a socket.
 pub(super) fn host_of(address: &str) -> Option<(&str, u16)> {
     if address.parse::<SocketAddr>().is_ok() || spec::socket_path(address).is_some() {
         return None;
@@ -62,7 +62,7 @@ pub(super) fn host_of(address: &str) -> Option<(&str, u16)> {
     Some((host, port.parse().ok()?))
 }
 
-/// Resolves `endpoints` to their current addresses. Also returns the host names that they use.
+/// Resolves `endpoints` to their current addresses. Also returns the hostnames that they use.
 pub(super) fn resolve(
     endpoints: &[spec::Endpoint],
     names: &HostNames,

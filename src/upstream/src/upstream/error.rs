@@ -12,7 +12,7 @@ use super::tls::TlsProblem;
 /// A failure between the gateway and an endpoint.
 #[derive(Debug, Error)]
 pub enum SendFailure {
-    /// The endpoint's host name does not resolve to any address.
+    /// The endpoint's hostname does not resolve to any address.
     #[error("{address}: the name does not resolve")]
     Resolve {
         /// The endpoint.
@@ -21,7 +21,7 @@ pub enum SendFailure {
         #[source]
         source: io::Error,
     },
-    /// The host name was not resolved within the service's connect timeout.
+    /// The hostname was not resolved within the service's connect timeout.
     #[error("{address}: name resolution timed out")]
     ResolveTimeout {
         /// The endpoint.

@@ -13,7 +13,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `service`, `balance` | a service's endpoints, and endpoint selection |
-//! | `addresses` | resolves endpoint host names to addresses |
+//! | `addresses` | resolves endpoint hostnames to addresses |
 //! | `endpoint` | one endpoint and its connections |
 //! | `monitor` | background work: name lookups and health checks |
 //! | `overload` | per-service limits and circuit breakers |
@@ -50,7 +50,7 @@ pub use self::endpoint::response_body::UpstreamBody;
 pub use self::endpoint::socket::MissingSocket;
 pub use self::endpoint::stream::proxy_header;
 pub use self::endpoint::{Endpoint, Reuse};
-pub use self::monitor::health::{Exclusion, ExclusionReport};
+pub use self::monitor::health::{Exclusion, ExclusionReport, RecentRequests};
 pub use body::{BodyError, BodyProgress, BodyState, RequestBody, Stream};
 pub use error::{Delivery, ExchangeError, SendError, SendFailure};
 pub use http1::{Http1Error, Switched, write_field};

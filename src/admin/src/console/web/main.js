@@ -4,7 +4,7 @@
 // `core/store.js` loads the data that a view reads, and renders again whenever something changes.
 // `core/dom.js` then updates the page in place. `parts` has the pieces that several views share.
 
-import { kinds, whoami } from './core/calls.js';
+import { kinds, mayWrite, whoami } from './core/calls.js';
 import { patch } from './core/dom.js';
 import { resumeLogin } from './core/login.js';
 import { place } from './core/place.js';
@@ -17,6 +17,7 @@ import { explainView } from './views/explain.js';
 import { historyView } from './views/history.js';
 import { listView, searchView } from './views/lists.js';
 import { liveView } from './views/live.js';
+import { newRouteView } from './views/new-route.js';
 import { nodesView } from './views/nodes.js';
 import { overviewView } from './views/overview.js';
 import { resourceView } from './views/resource.js';
@@ -46,7 +47,7 @@ function currentView() {
   if (!data) return error && failure(error);
   const kind = data.items.find((kind) => kind.plural === (section === 'new' ? name : section));
   if (!kind) return notFound();
-  if (section === 'new') return newResourceView(kind);
+  if (section === 'new') return kind.name === 'Route' && mayWrite(kind) && !place().parameters.yaml ? newRouteView() : newResourceView(kind);
   return name ? resourceView(kind, name) : listView(kind);
 }
 

@@ -15,7 +15,7 @@ use super::report::NodeReport;
 use crate::Shared;
 use crate::api::MissingNode;
 use crate::handlers::endpoints;
-use crate::model::NodeId;
+use crate::model::{Name, NodeId};
 use crate::observe::{Range, RouteFilter, TailFilter};
 use crate::protocol::render::{now, text};
 use crate::raft::Inspector;
@@ -47,6 +47,10 @@ pub(crate) enum Query {
     Ports,
     /// Requests a route's counts of cached requests.
     Cache(String),
+    /// Requests the recent 4xx and 5xx responses.
+    Errors(RouteFilter),
+    /// Requests the use of a consumer's credentials.
+    Consumer(String),
 }
 
 impl Query {
@@ -67,6 +71,10 @@ impl Query {
             Query::Audit(limit) => text(&shared.audit.latest(limit)),
             Query::Ports => text(&super::ports::of_this_node(shared)),
             Query::Cache(route) => text(&metrics.cache_results(&route)),
+            Query::Errors(filter) => text(&metrics.error_groups(&filter, Instant::now())),
+            Query::Consumer(name) => {
+                text(&metrics.uses_of(&Name::new(&name).map_err(|error| error.to_string())?))
+            }
             Query::AuditGap => text(&shared.audit.gap()),
             Query::PollTail(id, filter) => {
                 let polled = metrics.tails.poll(id, filter, Instant::now());

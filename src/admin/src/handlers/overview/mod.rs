@@ -10,6 +10,7 @@ mod local_problems;
 pub(crate) mod members;
 pub(crate) mod ports;
 mod problems;
+pub(crate) mod recent;
 pub(super) mod report;
 mod resource_problems;
 pub(crate) mod status;

@@ -24,6 +24,11 @@ pub(crate) async fn get(
     Extension(call): Extension<Call>,
 ) -> Response {
     let mut ports = of_members(&shared, true).await;
+    let listeners = shared.admin.listeners();
+    let listeners = listeners.iter().filter(|it| it.open.serves(&[] as &[&str]));
+    ports.listeners = listeners
+        .map(crate::handlers::route_path::listener)
+        .collect();
     if let Some(scope) = &call.principal.scope {
         for node in &mut ports.nodes {
             node.failures
@@ -47,6 +52,7 @@ pub(crate) async fn of_members(shared: &Shared, may_reuse: bool) -> Ports {
     };
     Ports {
         nodes: reports.received.into_iter().map(|(_, it)| it).collect(),
+        listeners: Vec::new(),
         missing: reports.missing,
     }
 }

@@ -1,15 +1,16 @@
 //! The facts that only a node itself knows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 
 use super::members::Reports;
 use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
 use crate::Shared;
-use crate::api::Alert;
-use crate::model::{Kind, NodeId, ResourceKey, Timestamp};
-use crate::observe::RecentTraffic;
+use crate::api::{Alert, Process};
+use crate::model::{Kind, NodeId, ResourceKey, Revision, Timestamp};
+use crate::observe::{Machine, RecentTraffic};
 use crate::protocol::render::{now, system_time};
 use crate::table::{Service, Snapshot};
 use crate::upstream::Exclusion;
@@ -27,6 +28,9 @@ pub(crate) struct NodeReport {
     pub(super) problems: Vec<Alert>,
     /// The settings that are valid but risky.
     pub(super) warnings: Vec<String>,
+    pub(super) process: Option<Process>,
+    /// The latest revision in which each route has had a 5xx response.
+    pub(super) failed_revisions: HashMap<String, Revision>,
 }
 
 /// An endpoint that a node does not use.
@@ -66,7 +70,20 @@ impl NodeReport {
             excluded: excluded.take(LISTED_MAX).collect(),
             problems,
             warnings: warnings(shared),
+            process: Some(process(&shared.machine)),
+            failed_revisions: shared.admin.metrics.failed_revisions(Instant::now()),
         }
+    }
+}
+
+fn process(machine: &Machine) -> Process {
+    let (disk_free_bytes, disk_bytes) = machine.disk_bytes().unzip();
+    Process {
+        uptime: machine.uptime().as_secs(),
+        cpu: machine.cores(),
+        memory_bytes: machine.memory_bytes(),
+        disk_free_bytes,
+        disk_bytes,
     }
 }
 

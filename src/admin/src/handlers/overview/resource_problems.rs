@@ -32,6 +32,8 @@ struct RouteTotal {
     counts: Counts,
     failing_since: Option<u64>,
     failing_nodes: BTreeSet<NodeId>,
+    /// The latest revision in which a request may have failed.
+    failed_revision: Revision,
 }
 
 /// Returns the routes with too many 5xx responses, worst first.
@@ -46,6 +48,13 @@ pub(super) fn of_routes(
             let key = (recent.pair.kind.as_str(), recent.pair.route.as_str());
             let total = routes.entry(key).or_default();
             total.counts += recent.counts;
+            if recent.counts.errors() > 0 {
+                // An older member does not report it.
+                let revision = report.failed_revisions.get(key.1).copied();
+                total.failed_revision = total
+                    .failed_revision
+                    .max(revision.unwrap_or(Revision(u64::MAX)));
+            }
             if recent.counts.error_share() > FAILING_SHARE {
                 total.failing_nodes.insert(*id);
                 let starts = total.failing_since.into_iter().chain(recent.failing_since);
@@ -72,6 +81,22 @@ fn failing_route(
     state: &State,
     client: &Principal,
 ) -> Alert {
+    let stored = related(state, key)
+        .into_iter()
+        .filter_map(|it| state.get(&it).map(|it| it.revision));
+    if let Some(latest) = stored.max().filter(|it| *it > total.failed_revision) {
+        let text = format!("Route {} is recovering", key.name);
+        let detail = format!(
+            "No request has failed since revision {latest}. The figures need 40 seconds to follow."
+        );
+        let alert = Rule::RouteFailing
+            .warning(text, detail)
+            .about(key.kind, key.name.as_str());
+        return Alert {
+            recovering: true,
+            ..alert
+        };
+    }
     let percent = total.counts.error_share() * 100.0;
     let text = format!("Route {} fails {percent:.1}% of requests", key.name);
     let since = (total.failing_since).map(|seconds| Timestamp(seconds.saturating_mul(1000)));
@@ -112,10 +137,20 @@ fn describe_cause(
     match state.get(changed).map(|stored| stored.revision) {
         None => format!("{began}; {name} is deleted."),
         Some(latest) if latest == revision => format!("{began} changed {name}."),
-        Some(latest) => format!(
-            "{began} changed {name}. Revision {latest} has changed it again, which takes 40 seconds to show here."
-        ),
+        Some(latest) => format!("{began} changed {name}. It still fails after revision {latest}."),
     }
+}
+
+/// Returns a route, the resources that it uses, and those that they use.
+fn related(state: &State, route: &ResourceKey) -> BTreeSet<ResourceKey> {
+    let used = |key: &ResourceKey| {
+        let stored = state.get(key).into_iter();
+        stored.flat_map(|it| references_in(it.key.kind, &it.spec).map(|found| found.target))
+    };
+    let mut related: BTreeSet<ResourceKey> = used(route).collect();
+    related.extend(related.iter().flat_map(used).collect_vec());
+    related.insert(route.clone());
+    related
 }
 
 /// Returns the last change of a route, or of a resource that it uses, shortly before a failure
@@ -125,13 +160,7 @@ fn change_before(
     route: &ResourceKey,
     since: Timestamp,
 ) -> Option<(Revision, ResourceKey)> {
-    let used = |key: &ResourceKey| {
-        let stored = state.get(key).into_iter();
-        stored.flat_map(|it| references_in(it.key.kind, &it.spec).map(|found| found.target))
-    };
-    let mut related: BTreeSet<ResourceKey> = used(route).collect();
-    related.extend(related.iter().flat_map(used).collect_vec());
-    related.insert(route.clone());
+    let related = related(state, route);
     let latest = since.plus_millis(Range::FiveMinutes.step() * 1000);
     let earlier = state.history().rev().skip_while(|entry| entry.at > latest);
     let mut recent = earlier.take_while(|entry| entry.at.plus_millis(CAUSE_MILLIS_MAX) >= since);

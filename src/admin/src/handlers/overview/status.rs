@@ -74,7 +74,7 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
             false => client.sees(name),
         })
     });
-    problems.sort_by_key(|alert| alert.severity != "critical");
+    problems.sort_by_key(|alert| (alert.severity != "critical", alert.recovering));
     let problem_count = problems.len();
     problems.truncate(PROBLEMS_MAX);
     for alert in &mut problems {
@@ -85,6 +85,7 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
         let report = reports.received.iter().find(|(id, _)| *id == status.id);
         api::NodeStatus {
             traffic: report.map(|(_, report)| figures(&recent_counts(report, &filter))),
+            process: report.and_then(|(_, report)| report.process.clone()),
             member: member(status),
         }
     };

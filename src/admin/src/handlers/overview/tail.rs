@@ -94,7 +94,7 @@ fn filter(call: &Call) -> Result<TailFilter, Problem> {
             .as_ref()
             .map(|_| (client.name.to_string(), tails_max)),
         routes: route_filter(call)?,
-        host: (host.map(|it| it.ok_or_else(|| invalid("host", "a host name")))).transpose()?,
+        host: (host.map(|it| it.ok_or_else(|| invalid("host", "a hostname")))).transpose()?,
         statuses: (statuses.unwrap_or(Some((0, u16::MAX))))
             .ok_or_else(|| invalid("status", "a status such as 404, or a class such as 5xx"))?,
         seconds_min: (duration.unwrap_or(Some(Duration::ZERO)))

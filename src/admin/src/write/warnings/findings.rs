@@ -201,7 +201,7 @@ impl Findings {
                 .filter(|owner| owner.name != *name)?;
             let what = match credential {
                 Credential::ApiKey(_) => "API key",
-                Credential::Username(_) => "user name",
+                Credential::Username(_) => "username",
                 Credential::Certificate(_) => "certificate",
                 Credential::Token(_) => "token subject",
             };

@@ -103,7 +103,7 @@ fn errors_name_the_key_and_the_problem() {
         (
             "[[listener]]",
             "[[listener]]\nhostname = \"A.com\"",
-            "`listener[0].hostname`: a host name must be written in lower case",
+            "`listener[0].hostname`: a hostname must be written in lower case",
         ),
         (
             "[[listener]]",

@@ -124,7 +124,7 @@ fn dns() -> Type {
             SEALED,
             "A bearer token, or the password of `username`.",
         ),
-        Field::new("username", TEXT, "The user name for Basic authentication."),
+        Field::new("username", TEXT, "The username for Basic authentication."),
         tls("The TLS settings for connections to the webhook."),
     ]);
     Type::object([

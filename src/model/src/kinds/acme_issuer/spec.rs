@@ -104,7 +104,7 @@ pub enum DnsProvider {
 pub struct Webhook {
     /// The URL to which `/present` and `/cleanup` are appended.
     pub url: String,
-    /// The user name. If set, `token` is its password.
+    /// The username. If set, `token` is its password.
     pub username: Option<String>,
     /// The bearer token or the password.
     pub token: Option<Secret>,

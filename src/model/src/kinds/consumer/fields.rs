@@ -66,7 +66,7 @@ fn password() -> Type {
         Field::required(
             "username",
             Type::text(TEXT_BYTES_MAX),
-            "The user name, without colons.",
+            "The username, without colons.",
         ),
         Field::new("password", HASHED, "The password, with up to 72 bytes."),
         Field::new(
@@ -84,7 +84,7 @@ fn certificate() -> Type {
             "uri",
             "A URI among the alternative names, such as a SPIFFE ID.",
         ),
-        identity("dns", "A host name among the alternative names."),
+        identity("dns", "A hostname among the alternative names."),
         identity("subject", "The certificate's subject."),
         identity("sha256", "The certificate's SHA-256 fingerprint."),
     ])

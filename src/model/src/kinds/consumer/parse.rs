@@ -154,7 +154,7 @@ fn plain(text: &str) -> Result<HashedSecret, &'static str> {
     }
 }
 
-/// Validates a user name. A colon is not allowed because it separates the name from the password in
+/// Validates a username. A colon is not allowed because it separates the name from the password in
 /// a request (RFC 7617 §2).
 fn username(text: &str) -> Result<Box<str>, &'static str> {
     match text.contains(|character: char| character == ':' || character.is_control()) {
@@ -163,7 +163,7 @@ fn username(text: &str) -> Result<Box<str>, &'static str> {
     }
 }
 
-/// Parses the output of `htpasswd -B`, with or without the leading user name.
+/// Parses the output of `htpasswd -B`, with or without the leading username.
 fn bcrypt_hash(text: &str) -> Result<HashedSecret, String> {
     let hash = text.trim().rsplit(':').next().unwrap_or_default();
     let fix = "generate a new hash with `htpasswd -nB USER`";

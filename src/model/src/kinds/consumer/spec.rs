@@ -13,7 +13,7 @@ pub struct ConsumerSpec {
     pub groups: Box<[Box<str>]>,
     /// The consumer's API keys.
     pub api_keys: Box<[ApiKey]>,
-    /// The consumer's user names and passwords.
+    /// The consumer's usernames and passwords.
     pub passwords: Box<[Password]>,
     /// The names that identify the consumer's client certificates.
     pub certificates: Box<[CertificateName]>,
@@ -49,10 +49,10 @@ pub struct ApiKey {
     pub key: HashedSecret,
 }
 
-/// A user name and its password.
+/// A username and its password.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Password {
-    /// The user name, unique within the consumer.
+    /// The username, unique within the consumer.
     pub username: Box<str>,
     /// The password, stored as a bcrypt hash.
     pub password: HashedSecret,

@@ -108,7 +108,7 @@ pub(super) fn spec() -> Type {
         )
         .or("DEFAULT_GROUP")
         .only_for(&["Nacos"]),
-        Field::new("username", TEXT, "The user name for logging in.").only_for(WITH_LOGIN),
+        Field::new("username", TEXT, "The username for logging in.").only_for(WITH_LOGIN),
         Field::new("password", SEALED, "The password for logging in.").only_for(WITH_LOGIN),
         Field::new(
             "prefix",
@@ -222,7 +222,7 @@ fn routes() -> Type {
         Field::new(
             "hostnames",
             TEXT.list(SELECTORS_MAX),
-            "The host names of each route, in which `{service}` is replaced with the service's \
+            "The hostnames of each route, in which `{service}` is replaced with the service's \
              name. Defaults to all hosts.",
         )
         .containing_host(),

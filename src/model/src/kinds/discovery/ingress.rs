@@ -68,7 +68,7 @@ pub(super) fn field() -> Field {
         Field::new("class", TEXT, "The IngressClass. If it is the default class, Ingresses without a class are served too.").or("raftgate"),
         Field::new("status", Type::choice(&WRITES), "Whether Ingresses get the address in their status. With `Auto`, the `controller` of the class must start with `raftgate.internal/`.").or("Auto"),
         Field::new("service", TEXT, "The Service whose address that is, as `NAMESPACE/NAME`."),
-        Field::new("addresses", TEXT.list(16), "The IP addresses or host names for the status, instead of the Service's."),
+        Field::new("addresses", TEXT.list(16), "The IP addresses or hostnames for the status, instead of the Service's."),
         Field::new("defaultCertificate", TEXT, "The Secret for all hosts without a certificate, as `NAMESPACE/NAME`."),
         Field::new("hostnames", TEXT.list(1024), "The hosts and wildcards that Ingresses may take. Defaults to all, including rules without a host."),
         Field::new("ignoreAnnotations", Type::text(317).list(256), "The annotations that count as absent, even if they may guard access."),

@@ -14,7 +14,7 @@ const DOCUMENT_BYTES_MAX: usize = 4 * 1024;
 /// An instance of a service. Its document omits fields that have their default value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    /// A host name or an IP address.
+    /// A hostname or an IP address.
     pub host: String,
     /// The port, if the registry lists one.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -169,7 +169,7 @@ pub(super) fn fields() -> [Field; 8] {
         Field::new(
             "addresses",
             TEXT.list(16),
-            "For `Shared`. The IP addresses or host names that the Gateways report.",
+            "For `Shared`. The IP addresses or hostnames that the Gateways report.",
         ),
         Field::new(
             "serviceType",
@@ -327,7 +327,7 @@ fn ports(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
     }
 }
 
-/// Parses an IP address or a host name.
+/// Parses an IP address or a hostname.
 pub(super) fn address(text: &str) -> Result<String, String> {
     let ip = text.parse::<std::net::IpAddr>().map(|it| it.to_string());
     ip.or_else(|_| host::hostname(text).map_err(|it| it.to_string()))

@@ -120,7 +120,7 @@ pub struct RegistryServers {
 pub struct ServerAddress {
     /// Whether the scheme is `https`.
     pub is_tls: bool,
-    /// A host name or an IP address, without brackets.
+    /// A hostname or an IP address, without brackets.
     pub host: String,
     /// The TCP port.
     pub port: u16,
@@ -148,7 +148,7 @@ pub struct Consul {
 pub struct Etcd {
     /// The addresses of the etcd members.
     pub servers: RegistryServers,
-    /// The user name and password.
+    /// The username and password.
     pub login: Option<(String, Secret)>,
     /// The key prefix that precedes a service's name.
     pub prefix: String,
@@ -172,7 +172,7 @@ pub struct Nacos {
     /// The addresses of the Nacos members, with their HTTP ports. The gRPC port is the HTTP port
     /// plus 1,000.
     pub servers: RegistryServers,
-    /// The user name and password.
+    /// The username and password.
     pub login: Option<(String, Secret)>,
     /// The id of the namespace.
     pub namespace: String,

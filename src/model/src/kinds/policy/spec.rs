@@ -142,7 +142,7 @@ impl RateLimit {
 pub struct Authentication {
     /// Authentication by a consumer's API key.
     pub api_key: Option<ApiKeyMethod>,
-    /// Authentication by a consumer's user name and password (RFC 7617).
+    /// Authentication by a consumer's username and password (RFC 7617).
     pub basic: Option<BasicMethod>,
     /// Authentication by a token from one of these issuers.
     pub jwt: Box<[Arc<JwtMethod>]>,
@@ -173,7 +173,7 @@ pub struct ApiKeyMethod {
 pub struct BasicMethod {
     /// The realm, which browsers show in their password prompt.
     pub realm: Box<str>,
-    /// Whether the user name and password are forwarded to the backend.
+    /// Whether the username and password are forwarded to the backend.
     pub forward: bool,
 }
 

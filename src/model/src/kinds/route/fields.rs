@@ -345,7 +345,7 @@ pub(crate) fn modifier(more: impl IntoIterator<Item = Field>) -> Type {
 }
 
 fn new_hostname() -> Field {
-    Field::new("hostname", Type::Host, "The new host name.").harmless()
+    Field::new("hostname", Type::Host, "The new hostname.").harmless()
 }
 
 fn new_path() -> Field {

@@ -24,7 +24,7 @@ use crate::spec::{HeaderTemplate, SessionPersistence};
 /// A parsed route, ready to be served.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RouteSpec {
-    /// The host names, in lower case. `*.` may appear only as the first label. An empty list
+    /// The hostnames, in lower case. `*.` may appear only as the first label. An empty list
     /// matches every host.
     pub hostnames: Vec<String>,
     /// The names of the listeners that serve the route. An empty list means all listeners.

@@ -44,7 +44,7 @@ pub struct ServiceOptions {
     pub is_tcp: bool,
     /// The header with which each connection starts.
     pub proxy_protocol: Option<ProxyVersion>,
-    /// The host names and URIs of which an endpoint's certificate must have one.
+    /// The hostnames and URIs of which an endpoint's certificate must have one.
     pub alt_names: Vec<String>,
 }
 
@@ -139,7 +139,7 @@ pub(super) fn alt_names_field() -> Field {
     Field::new(
         "subjectAltNames",
         Type::text(253).list(16),
-        "Host names or URIs, of which the server's certificate must have one. `hostname` is then only sent.",
+        "Hostnames or URIs, of which the server's certificate must have one. `hostname` is then only sent.",
     )
     .harmless()
     .since(KUBERNETES_LEVEL)

@@ -2,6 +2,7 @@
 //! written when the record is dropped, regardless of how the exchange ends.
 
 pub(crate) mod counters;
+mod failure;
 pub(crate) mod trace;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use http::header::{REFERER, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 
 use self::counters::{Counters, Labels, method_label};
+use self::failure::FailureFacts;
 use self::trace::TraceParent;
 use super::forward::outcome::{Outcome, is_unavailable, note_call};
 use super::forward::overload::note_outcome;
@@ -24,7 +26,7 @@ use crate::model::{Name, Revision, client_info};
 use crate::observe::{AccessEntry, Completed, LogThrottle, Span, Trace};
 use crate::policy::{Caller, Refusal, Section, client_address};
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
-use crate::upstream::{Admission, ClientBody, InFlight};
+use crate::upstream::{Admission, ClientBody, Endpoint, InFlight};
 
 /// The maximum size of a captured value or a header in the access log and in traces. Longer values are
 /// truncated and end in `…`. The logged path contains the full value.
@@ -58,6 +60,7 @@ pub(crate) struct ExchangeRecord {
     pub(super) in_flight: Option<InFlight>,
     /// Whether the request is the gateway's own, and so is neither counted nor logged.
     is_background: bool,
+    failure: FailureFacts,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -147,6 +150,7 @@ impl ExchangeRecord {
             outcome: Outcome::Failure,
             in_flight: None,
             is_background: false,
+            failure: FailureFacts::new(),
             connection: Rc::clone(connection),
         })
     }
@@ -165,8 +169,10 @@ impl ExchangeRecord {
         self.started
     }
 
-    /// Records the requested host.
-    pub(crate) fn note_host(&mut self, host: &str) {
+    /// Records the requested host and path.
+    pub(crate) fn note_target(&mut self, host: &str, path: &str) {
+        self.failure.add_to_target(host);
+        self.failure.add_to_target(path);
         if let Some(log) = &mut self.log {
             log.host = host.to_owned();
         }
@@ -202,6 +208,10 @@ impl ExchangeRecord {
 
     /// Records the authenticated caller.
     pub(crate) fn note_caller(&mut self, caller: &Caller) {
+        if let Some(consumer) = &caller.consumer {
+            let mut uses = self.connection.worker().consumer_uses.borrow_mut();
+            uses.note(&consumer.name, &caller.credential);
+        }
         if let Some(log) = &mut self.log {
             log.consumer = caller
                 .consumer
@@ -285,12 +295,18 @@ impl ExchangeRecord {
         };
     }
 
-    /// Records an attempt to send the request to the endpoint at `address`.
-    pub(crate) fn note_try(&mut self, address: &str) {
+    /// Records an attempt to send the request to an endpoint.
+    pub(crate) fn note_try(&mut self, endpoint: &Rc<Endpoint>) {
         self.attempts += 1;
+        self.failure.endpoint = Some(Rc::clone(endpoint));
         if let Some(log) = &mut self.log {
-            log.endpoint = address.to_owned();
+            log.endpoint = endpoint.address().to_owned();
         }
+    }
+
+    /// Returns the time until the last response's headers arrived.
+    pub(crate) fn upstream_seconds(&self) -> Option<f64> {
+        self.upstream_seconds
     }
 
     /// Records the time from `sent_at` until the backend's response headers arrived.
@@ -307,6 +323,9 @@ impl ExchangeRecord {
     /// Records the response status.
     pub(crate) fn note_status(&mut self, status: StatusCode) {
         self.status = status;
+        self.failure.is_of_backend = self.attempts > 0 && self.error.is_none();
+        // A long response must not keep a removed endpoint's pool.
+        self.failure.endpoint.take_if(|_| status.as_u16() < 400);
     }
 
     /// Records the RFC 9209 type of an error that the gateway generated.
@@ -327,6 +346,7 @@ impl ExchangeRecord {
 
     /// Records a human-readable cause for the gateway's error.
     pub(crate) fn note_error_detail(&mut self, detail: &str) {
+        detail.clone_into(&mut self.failure.detail);
         if let Some(log) = &mut self.log {
             log.error_detail = Some(detail.to_owned());
         }
@@ -541,6 +561,9 @@ impl Drop for ExchangeRecord {
         }
         worker.metrics.request_duration.observe(duration);
         self.count(&worker.counters, duration);
+        if self.status.as_u16() >= 400 {
+            self.count_error_response(duration);
+        }
         if let Some(fields) = self.log.take() {
             self.write_entry(fields, duration);
         } else if worker.metrics.tails.is_active() {

@@ -79,7 +79,7 @@ pub(super) async fn forward(
             None => upstreams.endpoint_for(service, certificate.as_ref(), backend.key, &tried),
         };
         let endpoint = endpoint.map_err(|none| ProxyError::no_endpoint(&service.id.name, none))?;
-        record.note_try(endpoint.address());
+        record.note_try(&endpoint);
         if backend.names_endpoint() {
             set_host(request.headers_mut(), &endpoint);
         }
@@ -96,7 +96,10 @@ pub(super) async fn forward(
         record.in_flight = Upstreams::begin_request(service, &endpoint);
         let step = attempts.once(&endpoint, request, reuse, record).await;
         let is_failure = matches!(record.outcome, Outcome::Failure);
-        endpoint.count_attempt(is_failure);
+        let seconds = record
+            .upstream_seconds()
+            .filter(|_| matches!(step, Ok(Step::Responded(_))));
+        endpoint.count_timed_attempt(record.started(), is_failure, seconds);
         if let Some(failed) = record.in_flight.take_if(|_| is_failure) {
             upstreams.note_failed_request(failed);
         }

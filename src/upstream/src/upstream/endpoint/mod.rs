@@ -253,7 +253,19 @@ impl Endpoint {
 
     /// Counts a request that was sent to the endpoint, or that could not be sent.
     pub fn count_attempt(&self, is_failure: bool) {
-        self.health.count_attempt(is_failure);
+        self.count_timed_attempt(Instant::now(), is_failure, None);
+    }
+
+    /// Like [`Endpoint::count_attempt`], with the time until the response's headers arrived.
+    #[doc(hidden)]
+    pub fn count_timed_attempt(
+        &self,
+        started: Instant,
+        is_failure: bool,
+        response_seconds: Option<f64>,
+    ) {
+        self.health
+            .count_attempt(started, is_failure, response_seconds);
     }
 
     /// Records that the endpoint responded to a request.

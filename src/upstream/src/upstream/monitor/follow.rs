@@ -1,4 +1,4 @@
-//! Keeps the addresses of one host name up to date.
+//! Keeps the addresses of one hostname up to date.
 //!
 //! The name is re-resolved when its TTL expires, whether or not there is traffic. After an error,
 //! the last known addresses stay in use. If a server reports that the name has no addresses, the
@@ -118,10 +118,10 @@ pub(super) async fn follow(name: Weak<HostName>, names: Arc<HostNames>, resolver
 fn log_change(host: &str, resolution: &Resolution) {
     match resolution {
         Resolution::Addresses(addresses) => {
-            tracing::info!(host, ?addresses, "the addresses of a host name changed")
+            tracing::info!(host, ?addresses, "the addresses of a hostname changed")
         }
         Resolution::Failed(error) => {
-            tracing::warn!(host, %error, "an endpoint's host name has no addresses")
+            tracing::warn!(host, %error, "an endpoint's hostname has no addresses")
         }
         Resolution::Pending => {}
     }

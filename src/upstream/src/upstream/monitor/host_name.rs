@@ -1,4 +1,4 @@
-//! Endpoint host names and their current addresses.
+//! Endpoint hostnames and their current addresses.
 //!
 //! Callers get a name from [`HostNames`], and the monitor keeps the name's addresses up to date
 //! while it is in use ([`super::follow()`]). Workers read the addresses, and use a single counter
@@ -24,7 +24,7 @@ pub(in crate::upstream) enum Resolution {
     Failed(LookupError),
 }
 
-/// A host name and its current resolution.
+/// A hostname and its current resolution.
 #[derive(Debug)]
 pub(in crate::upstream) struct HostName {
     pub(super) host: Box<str>,
@@ -62,7 +62,7 @@ impl HostName {
     }
 }
 
-/// The host names that are in use.
+/// The hostnames that are in use.
 #[derive(Debug)]
 pub(in crate::upstream) struct HostNames {
     known: Mutex<HashMap<Box<str>, Weak<HostName>>>,

@@ -1,4 +1,4 @@
-//! Resolves host names and checks the health of endpoints in the background.
+//! Resolves hostnames and checks the health of endpoints in the background.
 //!
 //! [`EndpointRegistry`] stores the results, and is shared by the proxy's workers, the admin API and
 //! the monitor. [`EndpointMonitor`] is a thread that follows the live table, looks up the host
@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `registry` | health by service and endpoint |
 //! | `health` | decides whether an endpoint gets requests |
-//! | `host_name` | host names and their addresses |
+//! | `host_name` | hostnames and their addresses |
 //! | `follow` | looks up a name again when its TTL expires |
 //! | `checks`, `check` | schedules health checks, and runs one check |
 
@@ -47,7 +47,7 @@ use crate::table::{Certificate, Live, MonitoredServices, Service};
 const SYSTEM_LOOKUPS_MAX: usize = 128;
 /// The interval at which `/etc/resolv.conf` and `/etc/hosts` are checked for changes.
 const FILES_INTERVAL: Duration = Duration::from_secs(5);
-/// The minimum interval between processing successive changes to the table or to host names.
+/// The minimum interval between processing successive changes to the table or to hostnames.
 const CHANGES_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum time for which the first round of checks may delay readiness.
 const FIRST_ROUND_MAX: Duration = Duration::from_secs(1);
@@ -241,7 +241,7 @@ impl Monitor {
         }
     }
 
-    /// Applies changes to the addresses of host names.
+    /// Applies changes to the addresses of hostnames.
     fn follow_names(&mut self) {
         let with_names = self
             .services
@@ -266,7 +266,7 @@ impl Monitor {
         }
     }
 
-    /// Updates the monitoring of a service that is new or changed, or whose host names have new
+    /// Updates the monitoring of a service that is new or changed, or whose hostnames have new
     /// addresses.
     fn update(&mut self, service: &Arc<Service>, certificate: Option<&Arc<Certificate>>) {
         let name = &service.id.name;

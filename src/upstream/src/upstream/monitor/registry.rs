@@ -25,7 +25,7 @@ fn system_time(at: Instant) -> SystemTime {
 pub struct EndpointStatus {
     /// The ID of the endpoint.
     pub id: EndpointId,
-    /// The weight in the spec, which all addresses of a host name share.
+    /// The weight in the spec, which all addresses of a hostname share.
     pub weight: u32,
     /// True if the endpoint was registered or discovered instead of listed in the spec.
     pub is_registered: bool,
@@ -33,7 +33,7 @@ pub struct EndpointStatus {
     pub exclusion: Option<ExclusionReport>,
 }
 
-/// The health of endpoints, and the addresses of their host names.
+/// The health of endpoints, and the addresses of their hostnames.
 ///
 /// Health is keyed by the service's identity (its name and creation revision) and the endpoint's
 /// address, so it survives changes to any other field.
@@ -48,7 +48,7 @@ pub struct EndpointRegistry {
     pub(in crate::upstream) ejecting: Mutex<()>,
     /// The deadline of the first round of checks, while that round is in progress.
     first_round: Mutex<Option<Instant>>,
-    /// The receiver of new host names, until the monitor takes it.
+    /// The receiver of new hostnames, until the monitor takes it.
     pub(super) new_names: Mutex<Option<mpsc::UnboundedReceiver<Weak<HostName>>>>,
 }
 
@@ -185,6 +185,19 @@ impl EndpointRegistry {
     pub fn attempts(&self, service: &Service, id: &EndpointId) -> (u64, u64) {
         let health = self.known_health(&service.id, id);
         health.map_or((0, 0), |health| health.attempts())
+    }
+
+    /// Returns an endpoint's requests in the last 20 to 40 seconds.
+    #[doc(hidden)]
+    pub fn recent_requests(
+        &self,
+        service: &Service,
+        id: &EndpointId,
+    ) -> super::health::RecentRequests {
+        let health = self.known_health(&service.id, id);
+        health
+            .map(|it| it.recent(Instant::now()))
+            .unwrap_or_default()
     }
 
     /// Returns the status of a service's endpoints on this node, in the order of its spec.

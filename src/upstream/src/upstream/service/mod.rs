@@ -239,7 +239,7 @@ impl Upstreams {
         load.or_else(|| self.registry.load(service))
     }
 
-    /// Applies changes to the addresses of host names, and closes idle connections whose slots are
+    /// Applies changes to the addresses of hostnames, and closes idle connections whose slots are
     /// needed by other requests. Called about every 100 ms.
     pub fn tick(&self) {
         self.follow_names();

@@ -30,7 +30,7 @@ pub(super) struct Runtime {
     pub(super) endpoints: Vec<Rc<Endpoint>>,
     pub(super) weights: Vec<u32>,
     pub(super) priorities: Vec<u32>,
-    /// The host names from which some of the endpoints were resolved.
+    /// The hostnames from which some of the endpoints were resolved.
     pub(super) names: Vec<Arc<HostName>>,
     /// The round robin over the endpoints with the lowest priority value.
     pub(super) robin: RoundRobin,
@@ -171,7 +171,7 @@ impl Runtime {
         self.replace_by(Runtime::new(service, certificate, known, all));
     }
 
-    /// Applies the current addresses of the endpoints' host names.
+    /// Applies the current addresses of the endpoints' hostnames.
     pub(super) fn resolve_again(&mut self, all: &Upstreams) {
         let next = Runtime::new(
             &self.service,

@@ -33,9 +33,7 @@ fn hint(alert: AlertDescription) -> &'static str {
         AlertDescription::CertificateRequired => ": it requires a client certificate",
         AlertDescription::NoApplicationProtocol => ": it does not support the configured protocol",
         AlertDescription::ProtocolVersion => ": it does not support the configured TLS versions",
-        AlertDescription::UnrecognisedName => {
-            ": it does not recognize the host name (tls.hostname)"
-        }
+        AlertDescription::UnrecognisedName => ": it does not recognize the hostname (tls.hostname)",
         _ => "",
     }
 }

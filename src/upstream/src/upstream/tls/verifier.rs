@@ -67,7 +67,7 @@ impl Verifier {
         })
     }
 
-    /// Requires one of these host names or URIs, instead of the server name.
+    /// Requires one of these hostnames or URIs, instead of the server name.
     pub(super) fn requiring(self, alt_names: Vec<String>) -> Verifier {
         Verifier { alt_names, ..self }
     }

@@ -65,7 +65,7 @@ export async function send(path, { method = 'GET', json, yaml, message, headers:
   if (json || yaml !== undefined) headers.set('content-type', json ? 'application/json' : 'application/yaml');
   // A header consists of bytes, which the node reads as UTF-8.
   if (message?.trim()) headers.set('raftgate-message', String.fromCharCode(...new TextEncoder().encode(message.trim())));
-  // `fetch` rejects a relative URL if the page's own has a user name.
+  // `fetch` rejects a relative URL if the page's own has a username.
   const url = new URL(`v1/${path}`, location.origin + location.pathname);
   const body = json ? JSON.stringify(json) : yaml;
   const response = await fetch(url, { method, headers, body, signal: signal ?? AbortSignal.timeout(TIMEOUT_MS) });

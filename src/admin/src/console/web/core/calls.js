@@ -44,6 +44,12 @@ export const traffic = (filter) => poll(pathOf(['traffic'], filter));
 
 /**
  * @param {Parameters} filter
+ * @returns {Result<Api['RecentErrors']>}
+ */
+export const recentErrors = (filter) => poll(pathOf(['errors'], filter));
+
+/**
+ * @param {Parameters} filter
  * @returns {Result<{ items: Revision[], continue?: string }>}
  */
 export const revisions = (filter) => follow(pathOf(['revisions'], { ...filter, ...LOCAL }));

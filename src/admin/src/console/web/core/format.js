@@ -74,6 +74,24 @@ export function ago(time) {
 }
 
 /**
+ * Formats a length of time in its largest fitting unit.
+ * @param {number} seconds
+ */
+export function period(seconds) {
+  const minutes = Math.floor(seconds / 60);
+  return minutes < 120 ? counted(minutes, 'minute') : minutes < 2880 ? counted(Math.floor(minutes / 60), 'hour') : counted(Math.floor(minutes / 1440), 'day');
+}
+
+/** @param {string} time */
+export function fromNow(time) {
+  const seconds = (Date.parse(time) - Date.now()) / 1000;
+  return seconds < 0 ? `${period(-seconds)} ago` : `in ${period(seconds)}`;
+}
+
+/** @param {number | null | undefined} bytes */
+export const size = (bytes) => (typeof bytes !== 'number' ? '–' : bytes < 2 ** 30 ? `${count(bytes / 2 ** 20)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`);
+
+/**
  * Builds a shell command for the cluster of this page.
  * @param {(string | number)[]} words
  * @param {{ message?: string, input?: string }} options

@@ -35,6 +35,9 @@ export const badge = (tone, ...content) => h('span.badge', { class: tone }, cont
 /** @param {number} share */
 export const errorShare = (share) => (share > FAILING_SHARE ? badge('bad', `${percent(share)}%`) : h('span.muted', `${percent(share)}%`));
 
+/** @param {number} status */
+export const statusBadge = (status) => badge(status >= 500 ? 'bad' : status >= 400 ? 'warning' : 'good', status);
+
 /**
  * Wraps content that may be wider than the page, so that it can also be scrolled by keyboard.
  * @param {string} label
@@ -44,9 +47,39 @@ export const scroller = (label, ...content) => h('div.scroller', { role: 'group'
 
 /**
  * A column of a table. `class` may be `number`, `code`, `muted`, `long`, or `wide` to hide it on small screens.
+ * With `order`, its heading sorts the rows, which the view must pass through `sorted`.
  * @template T
- * @typedef {{ heading: string, cell: (row: T) => Child, class?: string }} Column
+ * @typedef {{ heading: string, cell: (row: T) => Child, class?: string, order?: (row: T) => string | number }} Column
  */
+
+const collator = new Intl.Collator('en', { numeric: true });
+
+/**
+ * Sorts rows by the column that the URL names. A `-` before the name reverses the order.
+ * @template T
+ * @param {T[]} rows
+ * @param {Column<T>[]} columns
+ */
+export function sorted(rows, columns) {
+  const { sort = '' } = place().parameters;
+  const order = columns.find((column) => column.heading === sort.replace(/^-/, ''))?.order;
+  /** @type {(one: string | number, other: string | number) => number} */
+  const compare = (one, other) => (typeof one === 'number' ? one - Number(other) : collator.compare(one, String(other)));
+  return order ? rows.toSorted((one, other) => (sort.startsWith('-') ? -1 : 1) * compare(order(one), order(other))) : rows;
+}
+
+/**
+ * @template T
+ * @param {Column<T>} column
+ */
+function headingCell({ heading, class: style, order }) {
+  const { sort } = place().parameters;
+  const direction = sort === heading ? 'ascending' : sort === `-${heading}` && 'descending';
+  // The largest numbers are the interesting ones.
+  const descends = direction ? direction === 'ascending' : style?.includes('number');
+  const onclick = () => setParameters({ sort: descends ? `-${heading}` : heading });
+  return h('th', { scope: 'col', class: style, 'aria-sort': order && direction }, order ? h('button.sort', { type: 'button', onclick }, heading) : heading);
+}
 
 /**
  * @template T
@@ -56,7 +89,7 @@ export const scroller = (label, ...content) => h('div.scroller', { role: 'group'
  * @param {Column<T>[]} columns
  */
 export function table(label, rows, key, columns) {
-  const headings = columns.map((column) => h('th', { scope: 'col', class: column.class }, column.heading));
+  const headings = columns.map(headingCell);
   const cells = (/** @type {T} */ row) => columns.map((column) => h('td', { class: column.class }, column.cell(row)));
   return scroller(label, h('table', h('thead', h('tr', headings)), h('tbody', rows.map((row) => h('tr', { key: key(row) }, cells(row))))));
 }

@@ -2,43 +2,35 @@
 
 import { call, pathOf } from '../core/api.js';
 import { query } from '../core/store.js';
+import { FAILING_SHARE } from './basics.js';
 
 /** @import { Api } from '../core/api.js' */
 /** @import { Tone } from './icons.js' */
 
-/**
- * An endpoint as one node sees it. The rates are null until there are two samples.
- * @typedef {Api['Endpoint'] & { rate: number | null, failureRate: number | null }} Reading
- */
-/** @typedef {{ name: string, readings: Map<number, Reading>, rate: number | null, failureShare: number, tone: Tone, state: string }} Endpoint */
-/** @typedef {{ samples: Api['EndpointViews'][], latest: Api['EndpointViews'], endpoints: Endpoint[] }} Endpoints */
+/** An endpoint as one node sees it. @typedef {Api['Endpoint']} Reading */
+/** @typedef {{ name: string, readings: Map<number, Reading>, rate: number, failureShare: number, latency: number | null, tone: Tone, state: string }} Endpoint */
+/** @typedef {{ latest: Api['EndpointViews'], endpoints: Endpoint[] }} Endpoints */
 
-/** The number of polls over which rates are computed. */
-const SAMPLES_MAX = 8;
-
-/** @param {Api['Endpoint']} endpoint */
+/** @param {Reading} reading */
 const nameOf = ({ address, ip }) => (ip ? `${address} (${ip})` : address);
 
 /**
  * Returns the reason why a node does not use an endpoint, or null if it does.
- * @param {Api['Endpoint']} endpoint
+ * @param {Reading} reading
  */
 export const disuse = ({ exclusion, weight, status }) => exclusion ?? (weight === 0 ? status.toLowerCase() : null);
 
 /**
- * @param {Api['ServiceEndpoints']} view
- * @param {Api['ServiceEndpoints'] | undefined} earlier
- * @returns {Reading[]}
+ * Returns true if an endpoint is in use although many of its requests fail.
+ * @param {Endpoint} endpoint
  */
-function readings(view, earlier) {
-  const seconds = (Date.parse(view.at) - Date.parse(earlier?.at ?? view.at)) / 1000;
-  const known = new Map(earlier?.endpoints.map((endpoint) => [nameOf(endpoint), endpoint]));
-  return view.endpoints.map((endpoint) => {
-    const before = known.get(nameOf(endpoint));
-    const perSecond = (/** @type {'requests' | 'failures'} */ counter) => (before && seconds > 0 ? Math.max(endpoint[counter] - before[counter], 0) / seconds : null);
-    return { ...endpoint, rate: perSecond('requests'), failureRate: perSecond('failures') };
-  });
-}
+export const isFailing = ({ tone, failureShare }) => tone === 'good' && failureShare > FAILING_SHARE;
+
+/** @param {Endpoint} endpoint */
+const isFine = (endpoint) => endpoint.tone === 'good' && !isFailing(endpoint);
+
+/** @param {Endpoint[]} endpoints */
+export const faultsFirst = (endpoints) => endpoints.toSorted((one, other) => Number(isFine(one)) - Number(isFine(other)));
 
 /**
  * @param {string} name
@@ -47,15 +39,19 @@ function readings(view, earlier) {
  */
 function combined(name, readings) {
   const all = [...readings.values()];
-  const sum = (/** @type {'rate' | 'failureRate'} */ field) => all.reduce((total, reading) => total + (reading[field] ?? 0), 0);
+  /** @type {(factor: (recent: Api['EndpointTraffic']) => number) => number} */
+  const weighted = (factor) => all.reduce((total, { recent }) => total + (recent ? recent.rate * factor(recent) : 0), 0);
+  const rate = weighted(() => 1);
+  const timedRate = weighted(({ latency }) => Number(latency !== null));
   const reasons = all.flatMap((reading) => disuse(reading) ?? []);
   const isFault = all.some((reading) => reading.exclusion && reading.exclusion !== 'unchecked');
   const isEverywhere = reasons.length === all.length;
   return {
     name,
     readings,
-    rate: all.some((reading) => reading.rate !== null) ? sum('rate') : null,
-    failureShare: sum('failureRate') / (sum('rate') || 1),
+    rate,
+    failureShare: weighted(({ failureShare }) => failureShare) / (rate || 1),
+    latency: timedRate ? weighted(({ latency }) => latency ?? 0) / timedRate : null,
     tone: !reasons.length ? 'good' : !isFault ? 'neutral' : isEverywhere ? 'bad' : 'warning',
     state: !reasons.length ? 'healthy' : isEverywhere ? String(reasons[0]) : `${reasons[0]} on ${reasons.length} of ${all.length}`,
   };
@@ -67,17 +63,13 @@ function combined(name, readings) {
  */
 export function endpointsOf(service) {
   const path = pathOf(['services', service, 'endpoints'], { nodes: 'all' });
-  /** @type {(previous: Endpoints | undefined) => Promise<Endpoints>} */
-  const load = async (previous) => {
+  /** @type {() => Promise<Endpoints>} */
+  const load = async () => {
     /** @type {Api['EndpointViews']} */
     const latest = await call(path);
-    const samples = [...(previous?.samples ?? []), latest].slice(-SAMPLES_MAX);
-    const all = (latest.nodes ?? []).flatMap((view) => {
-      const earlier = samples.flatMap((sample) => sample.nodes ?? []).find((other) => other.nodeId === view.nodeId);
-      return readings(view, earlier).map((reading) => /** @type {const} */ ([view.nodeId, reading]));
-    });
+    const all = (latest.nodes ?? []).flatMap((view) => view.endpoints.map((reading) => /** @type {const} */ ([view.nodeId, reading])));
     const groups = Map.groupBy(all, ([, reading]) => nameOf(reading));
-    return { samples, latest, endpoints: [...groups].map(([name, group]) => combined(name, new Map(group))) };
+    return { latest, endpoints: [...groups].map(([name, group]) => combined(name, new Map(group))) };
   };
   return query(path, load, { polls: true });
 }

@@ -24,18 +24,24 @@ function remedy({ resource, revision, nodes }) {
   return [isEverywhere ? 'Show endpoints' : 'Compare nodes', resourceHref(kind, name)];
 }
 
+/** @param {Api['Alert']} problem */
+export const toneOf = ({ recovering, severity }) => (recovering ? 'good' : severity === 'critical' ? 'bad' : 'warning');
+
 /** @param {Api['Alert'][]} problems */
 export function problemList(problems) {
   const items = problems.map((problem) => {
-    const tone = problem.severity === 'critical' ? 'bad' : 'warning';
+    const tone = toneOf(problem);
+    const [kind = '', name = ''] = problem.resource?.split('/') ?? [];
+    const own = problem.revision && resourceHref(kind, name);
     const [label, target] = remedy(problem);
     const detail = /^\d|^\S*[.:]\S/.test(problem.detail) ? problem.detail : sentence(problem.detail);
     return h(
       'li.problem',
       { key: `${problem.name} ${problem.resource ?? problem.nodes}` },
-      h('span.tile', { class: tone, role: 'img', 'aria-label': problem.severity }, icon(tone)),
+      h('span.tile', { class: tone, role: 'img', 'aria-label': problem.recovering ? 'recovering' : problem.severity }, icon(tone)),
       h('p.grow', h('strong', problem.text), ' ', h('span.muted', detail)),
       h('span.small', problem.since && `since ${moment(problem.since)}`),
+      own && own !== location.hash && h('a.action', { href: own }, 'Show errors'),
       target !== location.hash && h('a.action', { href: target }, label),
     );
   });

@@ -5,15 +5,17 @@ import { LOCAL, documentOf, follow, latestRevision, mayWrite, whoami } from '../
 import { h, withFields, withText } from '../core/dom.js';
 import { command } from '../core/format.js';
 import { merge } from '../core/lines.js';
+import { lineOf, outline } from '../core/outline.js';
 import { href } from '../core/place.js';
 import { query, redraw } from '../core/store.js';
 import { button, card, copyButton, field, pageHeader } from '../parts/basics.js';
+import { codeEditor, goToLine } from '../parts/code-editor.js';
 import { difference } from '../parts/difference.js';
 import { looks, resourceLink } from '../parts/kinds.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { banner, empty, findings, hasPassed, loaded, verdict } from '../parts/states.js';
 
-/** @import { Api, Options } from '../core/api.js' */
+/** @import { Api, ApiError, Options } from '../core/api.js' */
 /** @import { Kind } from '../core/calls.js' */
 /** @import { Child } from '../core/dom.js' */
 
@@ -89,6 +91,24 @@ function conflict(draft, stored, { kind, name }) {
 }
 
 /**
+ * Returns the errors in a document, each with its line if that is known.
+ * @param {ApiError} error
+ * @param {string} text
+ */
+function locatedErrors({ errors, message }, text) {
+  const paths = outline(text);
+  const stated = (/** @type {string} */ words) => Number(/\bline (\d+),? column/.exec(words)?.[1]) || null;
+  const all = errors.length || !stated(message) ? errors : [{ path: '', message }];
+  return all.map((error) => ({ ...error, line: error.path ? lineOf(paths, error.path) : stated(error.message) }));
+}
+
+/** @param {{ path: string, message: string, line: number | null }} error */
+function errorBanner({ path, message, line }) {
+  const link = line && h('button.action', { type: 'button', onclick: () => goToLine(line) }, `Line ${line}`);
+  return banner('bad', link, ' ', path && [h('code', path), ' '], message);
+}
+
+/**
  * @param {Kind} kind
  * @param {string} name
  * @param {Draft} draft
@@ -111,10 +131,10 @@ function form(kind, name, draft, blocker) {
     drafts.delete(draft.key);
     location.hash = href(draft.base.revision ? path : [kind.plural]);
   }
-  const rows = Math.min(Math.max(draft.text.split('\n').length + 1, 14), 22);
+  const errors = dryRun?.error ? locatedErrors(dryRun.error, draft.checkedText) : [];
   const isTaken = !draft.base.revision && dryRun?.error?.status === 412;
   const taken = isTaken && banner('bad', resourceLink(kind.name, name), ' already exists. Choose another name, or edit it.');
-  const text = h('textarea.editor.code', { 'aria-label': 'Document', rows, wrap: 'off', readonly: isWriting(), spellcheck: 'false', value: draft.text, oninput: withText((text) => type(draft, text)) });
+  const text = codeEditor(kind.name, { readonly: isWriting(), value: draft.text, oninput: withText((text) => type(draft, text)) }, errors.map(({ line }) => line));
   const changes = dryRun?.data?.changes?.length ? difference(dryRun.data.changes, ['Now', 'After applying']) : !dryRun?.error && empty('edit', 'The difference appears as you type');
   const actions = [
     copyButton('Copy as command', () => command(['apply', '-f', '-', '--wait'], { message: draft.message, input: draft.text })),
@@ -125,9 +145,10 @@ function form(kind, name, draft, blocker) {
   return h(
     'form.columns.editing',
     { onsubmit },
-    card({ title: 'Document', aside: ['Fields: ', h('code', `raftgate describe ${kind.name.toLowerCase()}`)] }, text),
-    card({ title: 'Effect' }, blocker || taken || [dryRun && findings(dryRun), changes]),
-    h('div.card.whole', h('div.padded.top', message), h('div.card-footer', dryRun ? verdict(dryRun) : h('span'), h('div.row.wrap', actions))),
+    card({ title: 'Document' }, text),
+    card({ title: 'Effect' }, blocker || taken || [errors.length ? errors.map(errorBanner) : dryRun && findings(dryRun), changes]),
+    h('div.card.whole', h('div.padded.top', message)),
+    h('div.action-bar.whole', dryRun ? verdict(dryRun) : h('span'), h('div.row.wrap', actions)),
   );
 }
 

@@ -95,7 +95,7 @@ export function goBack(revision, changes) {
   );
   const actions = [
     copyButton('Copy as command', () => command([...way.words, '--wait'], { message: form.message })),
-    button(way.action, { type: 'submit', icon: 'undo', class: 'primary', disabled: !hasPassed(dryRun) || isOutdated || isWriting() }),
+    button(way.action, { type: 'submit', form: 'go-back', icon: 'undo', class: 'primary', disabled: !hasPassed(dryRun) || isOutdated || isWriting() }),
   ];
   const body = h(
     'div.stack.padded',
@@ -106,5 +106,6 @@ export function goBack(revision, changes) {
   );
   const effect = way === rollback && later > 0 && dryRun.data?.changes && difference(dryRun.data.changes, ['Now', 'After the rollback']);
   const aside = `Either way adds revision ${latestRevision() + 1}; history stays`;
-  return card({ title: 'Go back', aside }, h('form', { key: revision, onsubmit }, body, effect, h('div.card-footer', verdict(dryRun), h('div.row.wrap', actions))));
+  // The bar is outside the card, so that it stays in view next to a long difference.
+  return [card({ title: 'Go back', aside }, h('form', { key: revision, id: 'go-back', onsubmit }, body, effect)), h('div.action-bar', verdict(dryRun), h('div.row.wrap', actions))];
 }

@@ -3,17 +3,17 @@
 import { call, pathOf } from '../core/api.js';
 import { LOCAL, kindNamed, latestRevision, mayWrite, traffic } from '../core/calls.js';
 import { h, withText } from '../core/dom.js';
-import { ago, capitalized, duration, rate } from '../core/format.js';
+import { ago, capitalized, count, duration, rate } from '../core/format.js';
 import { href, place, setParameters } from '../core/place.js';
 import { query } from '../core/store.js';
-import { button, card, errorShare, pageHeader, table } from '../parts/basics.js';
+import { badge, button, card, errorShare, pageHeader, sorted, table } from '../parts/basics.js';
 import { icon, mark } from '../parts/icons.js';
 import { hasTraffic, isRoute, looks, resourceLink, titleOf } from '../parts/kinds.js';
 import { portColumns } from '../parts/ports.js';
-import { problemsOf } from '../parts/problems.js';
+import { problemsOf, toneOf } from '../parts/problems.js';
 import { empty, failure, loading } from '../parts/states.js';
+import { certificateList } from './certificates.js';
 import { explainUrl } from './explain.js';
-import { certificateStates } from './summaries.js';
 
 /** @import { Api, Parameters } from '../core/api.js' */
 /** @import { Kind } from '../core/calls.js' */
@@ -23,15 +23,19 @@ import { certificateStates } from './summaries.js';
 /** @typedef {Api['SearchHit']} Hit */
 
 const PAGE_SIZE = 100;
+/** The number of resources that are loaded for sorting. */
+const SORTED_MAX = 2000;
 
 /**
  * Shows the hits of a search as they arrive. The node ends a page after 200 ms, so filling one may take several calls.
  * @param {Parameters} filter
- * @param {(hits: Hit[]) => Child} show
+ * @param {(hits: Hit[], shown: number) => Child} show
  * @param {Child} nothing
  */
 function results(filter, show, nothing) {
-  const wanted = Number(place().parameters.rows) || PAGE_SIZE;
+  const { rows, sort } = place().parameters;
+  const shown = Number(rows) || PAGE_SIZE;
+  const wanted = sort ? Math.max(shown, SORTED_MAX) : shown;
   // The health of services changes without a new revision.
   const polls = filter.kind === 'Service';
   /** @type {Hit[]} */
@@ -39,23 +43,24 @@ function results(filter, show, nothing) {
   /** @type {string | undefined} */
   let next;
   for (let page = 0; page === 0 || (next && hits.length < wanted); page++) {
-    const path = pathOf(['search'], { ...filter, limit: PAGE_SIZE, continue: next, ...LOCAL });
+    const path = pathOf(['search'], { ...filter, limit: sort ? SORTED_MAX / 2 : PAGE_SIZE, continue: next, ...LOCAL });
     /** @type {() => Promise<Api['SearchHitList'] & { path: string }>} */
     const load = async () => ({ ...(await call(path)), path });
     const { data, error, isCurrent } = query(`search ${filter.kind} ${filter.uses} ${page}`, load, { polls, version: `${path} ${latestRevision()}` });
     // The hits of an earlier revision can stay until they are replaced, but not those of another text.
-    if (data?.path !== path) return [hits.length > 0 && show(hits), error && isCurrent ? failure(error) : loading()];
+    if (data?.path !== path) return [hits.length > 0 && show(hits, shown), error && isCurrent ? failure(error) : loading()];
     hits.push(...data.items);
     next = data.continue;
   }
-  const more = next && h('div.card-footer', button('Show more', { onclick: () => setParameters({ rows: hits.length + PAGE_SIZE }) }));
-  return hits.length ? [show(hits), more] : nothing;
+  const note = sort && next && h('span.small', `Only the first ${count(hits.length)} by name are sorted.`);
+  const more = (next || hits.length > shown) && h('div.card-footer', button('Show more', { onclick: () => setParameters({ rows: shown + PAGE_SIZE }) }), note);
+  return hits.length ? [show(hits, shown), more] : nothing;
 }
 
 /** @param {Hit} hit */
 function nameCell({ kind, name }) {
   const [problem] = problemsOf(kind, name);
-  return h('span.row', resourceLink(kind, name), problem && mark(problem.severity === 'critical' ? 'bad' : 'warning', problem.text));
+  return h('span.row', resourceLink(kind, name), problem && mark(toneOf(problem), problem.text));
 }
 
 /** @param {Hit} hit */
@@ -63,6 +68,14 @@ function healthCell({ health }) {
   if (!health?.endpoints) return h('span.row', mark('neutral'), 'no endpoints');
   const tone = health.healthy === health.endpoints ? 'good' : health.healthy ? 'warning' : 'bad';
   return h('span.row', mark(tone), `${health.healthy} of ${health.endpoints}`);
+}
+
+/** @param {Hit} hit */
+function policiesCell({ protection }) {
+  if (!protection) return h('span.muted', '–');
+  const names = protection.policies.join(', ');
+  const label = { all: badge('accent', icon('lock'), 'Guarded'), some: badge('warning', icon('lock'), 'Partly') }[protection.guarded] ?? badge('neutral', 'Open');
+  return [label, ' ', h('span.muted.wide', { title: names }, names)];
 }
 
 /**
@@ -74,16 +87,12 @@ function trafficColumns(kind) {
   const { data } = traffic({ top: 1000 });
   const entries = isRoute(kind) ? data?.routes.filter((route) => route.kind === kind) : data?.services;
   const figures = new Map(entries?.map((entry) => [entry.name, entry.recent]));
-  /** @type {(show: (figures: Api['Figures']) => Child) => (hit: Hit) => Child} */
-  const cell = (show) => (hit) => {
-    const recent = figures.get(hit.name);
-    return recent ? show(recent) : h('span.muted', '–');
+  /** @type {(heading: string, style: string, field: 'rate' | 'errorShare' | 'p99', show: (value: number) => Child) => Column<Hit>} */
+  const column = (heading, style, field, show) => {
+    const order = (/** @type {Hit} */ hit) => figures.get(hit.name)?.[field] ?? -1;
+    return { heading, class: style, order, cell: (hit) => (order(hit) < 0 ? h('span.muted', '–') : show(order(hit))) };
   };
-  return [
-    { heading: 'Requests/s', class: 'number', cell: cell((recent) => rate(recent.rate)) },
-    { heading: '5xx', class: 'number', cell: cell((recent) => errorShare(recent.errorShare)) },
-    { heading: 'p99', class: 'number wide', cell: cell((recent) => duration(recent.p99)) },
-  ];
+  return [column('Requests/s', 'number', 'rate', rate), column('5xx', 'number', 'errorShare', errorShare), column('p99', 'number wide', 'p99', duration)];
 }
 
 /**
@@ -95,14 +104,19 @@ function columns(kind) {
     heading: capitalized(heading.toLowerCase()),
     class: `code muted clipped ${index > 0 || hasTraffic(kind.name) ? 'wide' : ''}`,
     cell: (/** @type {Hit} */ hit) => h('span', { title: hit.cells[index] }, hit.cells[index]?.replaceAll(',', ', ')),
+    order: (/** @type {Hit} */ hit) => hit.cells[index] ?? '',
   }));
+  /** @type {Column<Hit>} */
+  const health = { heading: 'Healthy', cell: healthCell, order: ({ health }) => Number(health?.healthy) / Number(health?.endpoints) || 0 };
+  /** @type {Column<Hit>} */
+  const policies = { heading: 'Policies', class: 'clipped', cell: policiesCell, order: ({ protection }) => `${protection?.guarded} ${protection?.policies}` };
   return [
-    { heading: 'Name', cell: nameCell },
-    ...(kind.name === 'Service' ? [{ heading: 'Healthy', cell: healthCell }] : []),
-    ...declared,
+    { heading: 'Name', cell: nameCell, order: (hit) => hit.name },
+    ...(kind.name === 'Service' ? [health] : []),
+    ...(isRoute(kind.name) ? [policies, ...declared.filter(({ heading }) => heading !== 'Rules')] : declared),
     ...trafficColumns(kind.name),
     ...(kind.name === 'Listener' ? portColumns() : []),
-    { heading: 'Changed', class: 'number wide', cell: (hit) => h('a.muted', { href: href(['history', hit.revision]) }, ago(hit.updatedAt)) },
+    { heading: 'Changed', class: 'number wide', order: (hit) => hit.revision, cell: (hit) => h('a.muted', { href: href(['history', hit.revision]) }, ago(hit.updatedAt)) },
   ];
 }
 
@@ -118,11 +132,11 @@ export function listView(kind) {
   const { one, many, icon: symbol } = looks(kind.name);
   const add = (/** @type {string} */ style) => mayWrite(kind) && button(`New ${one}`, { icon: 'plus', class: style, href: href(['new', kind.plural]) });
   const nothing = q ? empty('search', `No ${one} contains this text`) : empty(symbol, `No ${many} yet`, null, add(''));
-  const show = (/** @type {Hit[]} */ hits) => table(titleOf(kind.name), hits, (hit) => hit.name, columns(kind));
+  /** @type {(hits: Hit[], shown: number) => Child} */
+  const show = (hits, shown) => table(titleOf(kind.name), sorted(hits, columns(kind)).slice(0, shown), (hit) => hit.name, columns(kind));
   return [
     pageHeader(titleOf(kind.name), { subtitle: kind.description, actions: [filterField(`Filter ${many}`), add('primary')] }),
-    h('div.card', { key: kind.name }, results({ kind: kind.name, q }, show, nothing)),
-    kind.name === 'Certificate' && certificateStates(),
+    h('div.card', { key: kind.name }, kind.name === 'Certificate' ? certificateList(q, nothing) : results({ kind: kind.name, q }, show, nothing)),
   ];
 }
 
@@ -149,4 +163,4 @@ export function searchView() {
  * @param {string} kind
  * @param {string} name
  */
-export const usersCard = (kind, name) => card({ title: 'Used by' }, results({ uses: `${kind}/${name}` }, mixedTable, h('p.card-note', 'No resource refers to it by name.')));
+export const usersCard = (kind, name) => card({ title: kind === 'Consumer' ? 'Named by' : 'Used by' }, results({ uses: `${kind}/${name}` }, mixedTable, h('p.card-note', 'No resource refers to it by name.')));

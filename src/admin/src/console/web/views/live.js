@@ -5,7 +5,7 @@ import { h, withFields } from '../core/dom.js';
 import { clock, command, count, duration, sentence } from '../core/format.js';
 import { href, place, setParameters } from '../core/place.js';
 import { redraw, task } from '../core/store.js';
-import { badge, button, copyButton, field, pageHeader, table } from '../parts/basics.js';
+import { badge, button, copyButton, field, pageHeader, statusBadge, table } from '../parts/basics.js';
 import { resourceLink } from '../parts/kinds.js';
 import { banner, empty, failure } from '../parts/states.js';
 
@@ -76,7 +76,7 @@ function requestCell({ method, host, path, errorDetail, error, policy, refusal }
 const requestTable = (requests) =>
   table('Requests', requests, (request) => request.number, [
     { heading: 'Time', class: 'code muted wide time', cell: (request) => clock(request.time, true) + request.time.slice(19, 23) },
-    { heading: 'Status', class: 'status', cell: ({ status }) => badge(status >= 500 ? 'bad' : status >= 400 ? 'warning' : 'good', status) },
+    { heading: 'Status', class: 'status', cell: ({ status }) => statusBadge(status) },
     { heading: 'Request', class: 'request', cell: requestCell },
     { heading: 'Route', class: 'wide route', cell: (request) => request.route && resourceLink(request.kind, request.route) },
     { heading: 'Endpoint', class: 'code muted wide address', cell: (request) => request.endpoint },

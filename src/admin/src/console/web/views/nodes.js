@@ -1,8 +1,8 @@
-// The members, and the revision that each one serves.
+// The members, with the revision that each one serves and its load.
 
 import { poll, status } from '../core/calls.js';
 import { h } from '../core/dom.js';
-import { count, counted, duration, rate } from '../core/format.js';
+import { count, counted, duration, period, rate, size } from '../core/format.js';
 import { href } from '../core/place.js';
 import { badge, card, errorShare, facts, pageHeader, table } from '../parts/basics.js';
 import { icon, mark } from '../parts/icons.js';
@@ -12,6 +12,7 @@ import { loaded, partial } from '../parts/states.js';
 /** @import { Api } from '../core/api.js' */
 
 const FIRST_EPHEMERAL_ID = 2 ** 32;
+const LOW_DISK_SHARE = 0.1;
 
 /**
  * @param {Api['NodeStatus']} node
@@ -52,11 +53,28 @@ const members = (status) => [
     { heading: 'Admin address', class: 'code muted wide', cell: (node) => node.adminAddress },
     { heading: 'Peer address', class: 'code muted wide', cell: (node) => node.peerAddress },
     { heading: 'Version', class: 'muted wide', cell: (node) => node.version },
-    { heading: 'Requests/s', class: 'number wide', cell: ({ traffic }) => (traffic ? rate(traffic.rate) : '–') },
-    { heading: '5xx', class: 'number wide', cell: ({ traffic }) => (traffic ? errorShare(traffic.errorShare) : '–') },
-    { heading: 'p99', class: 'number wide', cell: ({ traffic }) => duration(traffic?.p99) },
   ]),
 ];
+
+/** @param {Api['NodeStatus']} node */
+function diskCell({ process }) {
+  const { diskFreeBytes: free, diskBytes: total } = process ?? {};
+  if (typeof free !== 'number' || !total) return '–';
+  return [free < LOW_DISK_SHARE * total ? badge('warning', size(free)) : size(free), h('span.muted', ` of ${size(total)}`)];
+}
+
+/** @param {Api['Status']} status */
+const load = ({ nodes }) =>
+  table('Load', nodes, (node) => node.id, [
+    { heading: 'Node', class: 'name', cell: (node) => `Node ${node.id}` },
+    { heading: 'CPU', class: 'number', cell: ({ process }) => (process ? `${count(100 * process.cpu)}%` : '–') },
+    { heading: 'Memory', class: 'number', cell: ({ process }) => size(process?.memoryBytes) },
+    { heading: 'Free disk', class: 'number', cell: diskCell },
+    { heading: 'Uptime', class: 'number', cell: ({ process }) => (process ? period(process.uptime) : '–') },
+    { heading: 'Requests/s', class: 'number', cell: ({ traffic }) => (traffic ? rate(traffic.rate) : '–') },
+    { heading: '5xx', class: 'number', cell: ({ traffic }) => (traffic ? errorShare(traffic.errorShare) : '–') },
+    { heading: 'p99', class: 'number', cell: ({ traffic }) => duration(traffic?.p99) },
+  ]);
 
 /** @param {Api['ClusterStatus']} cluster */
 const details = (cluster) =>
@@ -76,6 +94,7 @@ export function nodesView() {
     pageHeader('Nodes', { subtitle: data && `As node ${data.nodeId} sees them.` }),
     problems.length > 0 && card({ title: 'Needs attention' }, problemList(problems)),
     card({ title: 'Members', aside: data && quorumBadge(data) }, loaded(status(), members)),
+    card({ title: 'Load', aside: 'A CPU of 100% is one core' }, loaded(status(), load)),
     card({ title: 'Cluster' }, loaded(poll('cluster'), details)),
   ];
 }

@@ -52,14 +52,14 @@ function attention({ problems, problemCount }) {
 
 function firstRoute() {
   const text = command(['route', 'set', 'app', '--path', '/', '--to', '127.0.0.1:9001']);
-  const steps = [button('Add a service', { icon: 'plus', href: href(['new', 'services']) }), button('Add a route', { icon: 'plus', href: href(['new', 'routes']) })];
+  const form = button('Add a route', { icon: 'plus', class: 'primary', href: href(['new', 'routes']) });
   return card(
     { title: 'Add your first route' },
     h(
       'div.stack.padded',
       h('p.muted', 'A service lists the addresses of your application, and a route sends matching requests to it. This command creates both:'),
       h('pre.command', text),
-      h('div.row.wrap', copyButton('Copy command', () => text), mayWrite() && [h('span.muted', 'or, in the editor:'), steps]),
+      h('div.row.wrap', copyButton('Copy command', () => text), mayWrite() && [h('span.muted', 'or, in a form:'), form]),
     ),
   );
 }

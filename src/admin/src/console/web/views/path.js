@@ -1,11 +1,11 @@
 // Draws the path of a route's requests, from its listeners to the endpoints.
 
 import { pathOf } from '../core/api.js';
-import { poll, traffic } from '../core/calls.js';
+import { poll, recentErrors, traffic } from '../core/calls.js';
 import { h } from '../core/dom.js';
-import { capitalized, counted, duration, percent, rate, sentence } from '../core/format.js';
+import { capitalized, count, counted, duration, percent, rate, sentence } from '../core/format.js';
 import { FAILING_SHARE, card, range, scroller } from '../parts/basics.js';
-import { endpointsOf } from '../parts/endpoints.js';
+import { endpointsOf, faultsFirst, isFailing } from '../parts/endpoints.js';
 import { icon, mark } from '../parts/icons.js';
 import { resourceLink } from '../parts/kinds.js';
 import { banner, loaded } from '../parts/states.js';
@@ -21,11 +21,11 @@ import { banner, loaded } from '../parts/states.js';
 /** A heading with its edges in percent of the width. @typedef {{ heading: string, left: number, right: number }} Column */
 /** Stacks of boxes that share their middle. @typedef {Box[][]} Group */
 
-const LISTENERS = { heading: 'Listener', left: 0, right: 11.5 };
-const MATCHES = { heading: 'Match', left: 14, right: 32.5 };
-const POLICIES = { heading: 'Policies, in order', left: 35, right: 53 };
-const SERVICES = { heading: 'Service', left: 59, right: 76 };
-const ENDPOINTS = { heading: 'Endpoints', left: 79.5, right: 100 };
+const LISTENERS = { heading: 'Listener', left: 0, right: 9.5 };
+const MATCHES = { heading: 'Match', left: 12, right: 31.5 };
+const POLICIES = { heading: 'Policies, in order', left: 34, right: 52 };
+const SERVICES = { heading: 'Service', left: 57.5, right: 75.5 };
+const ENDPOINTS = { heading: 'Endpoints', left: 78, right: 100 };
 
 const LINE_PX = 22;
 const PADDING_PX = 10;
@@ -33,6 +33,10 @@ const BOX_GAP_PX = 6;
 const GROUP_GAP_PX = 22;
 const RULES_MAX = 20;
 const ITEMS_MAX = 6;
+/** The pieces of a path or text that fit one line of the narrowest box, cut after a slash or a space. */
+const CODE_LINE = /.{1,21}$|.{1,20}[/ ]|.{1,21}/g;
+const TEXT_LINE = /.{1,26}$|.{1,25} |.{1,26}/g;
+const LINES_MAX = 4;
 
 /** @type {Record<string, string>} */
 const MATCH_TYPES = { PathPrefix: 'prefix', Exact: 'exact', PathTemplate: 'template', RegularExpression: 'pattern' };
@@ -43,6 +47,28 @@ const MATCH_TYPES = { PathPrefix: 'prefix', Exact: 'exact', PathTemplate: 'templ
  * @returns {Result<Api['RoutePath']>}
  */
 export const pathOfRoute = (kind, name) => poll(pathOf([kind.plural, name, 'path']));
+
+/**
+ * Counts the recent 5xx responses of each rule of a route.
+ * @param {string} route
+ */
+export function failuresByRule(route) {
+  /** @type {Map<number, number>} */
+  const counts = new Map();
+  const failed = recentErrors({ route }).data?.groups.filter(({ status }) => status >= 500) ?? [];
+  for (const { rule, count } of failed) counts.set(rule ?? 0, (counts.get(rule ?? 0) ?? 0) + count);
+  return counts;
+}
+
+/**
+ * Breaks a text into lines. The last one has the rest.
+ * @param {string} text
+ * @param {RegExp} line
+ */
+function wrapped(text, line) {
+  const lines = [...(text.match(line) ?? [])];
+  return lines.length > LINES_MAX ? [...lines.slice(0, LINES_MAX - 1), lines.slice(LINES_MAX - 1).join('')] : lines;
+}
 
 /** @type {(column: Column, lines: Child[], tone?: string | false) => Box} */
 const box = (column, lines, tone) => ({ column, lines: lines.filter(Boolean), tone: tone || undefined, y: 0 });
@@ -78,22 +104,24 @@ const listenerBox = ({ name, port, tls }) => box(LISTENERS, [[tls && icon('lock'
 /**
  * @param {Api['PathRule']} rule
  * @param {number} index
+ * @param {number} [failures]
  */
-function matchBox({ name, matches, timeout, redirects }, index) {
+function matchBox({ name, matches, timeout, redirects }, index, failures) {
   const conditions = matches.slice(0, ITEMS_MAX).flatMap(({ method, path, others }) => [
-    h('code.grow', { title: path }, method && h('span.muted', `${method} `), path),
-    others.length > 0 && note(`with ${others.join(', ')}`),
+    ...wrapped(path, CODE_LINE).map((line) => h('code.grow', { title: path }, line)),
+    (others.length > 0 || (method && matches.length > 1)) && note([matches.length > 1 && method, others.length > 0 && `with ${others.join(', ')}`].filter(Boolean).join(' ')),
   ]);
   const more = matches.length > ITEMS_MAX && note(`and ${matches.length - ITEMS_MAX} more`);
-  const title = titled(h('strong', name ?? `Rule ${index}`), MATCH_TYPES[matches[0]?.type ?? '']);
-  return box(MATCHES, [title, ...conditions, more, note(redirects ? 'Redirects' : timeout ? `Timeout ${timeout}` : 'No timeout')]);
+  const title = titled(h('strong', name ?? `Rule ${index}`), [matches.length === 1 && matches[0]?.method, MATCH_TYPES[matches[0]?.type ?? '']].filter(Boolean).join(' · '));
+  const failed = failures && note(h('strong.bad', `${count(failures)} recent 5xx`));
+  return box(MATCHES, [title, ...conditions, more, note(redirects ? 'Redirects' : timeout ? `Timeout ${timeout}` : 'No timeout'), failed], Boolean(failures) && 'bad');
 }
 
 /** @param {Api['PathPolicy']} policy */
-function policyLines({ name, from, sections, state }) {
+function policyLines({ name, from, sections, summary, state }) {
   const effect = { off: 'Switched off', missing: h('strong.bad', 'Missing: requests get 500') }[state];
-  const words = capitalized(sections.join(', ').replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`));
-  return [[h('span.divider'), titled(resourceLink('Policy', name), from)], note(effect ?? words)];
+  const words = capitalized(summary || sections.join(', ').replace(/[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`));
+  return [[h('span.divider'), titled(resourceLink('Policy', name), from)], ...(effect ? [effect] : wrapped(words, TEXT_LINE)).map((line) => note(line))];
 }
 
 /** @param {Api['PathRule']} rule */
@@ -106,23 +134,24 @@ const policyBox = ({ policies }) =>
  */
 function serviceBox({ service, exists, policies }, figures) {
   if (!exists) return box(SERVICES, [h('strong.grow', service), note(h('strong.bad', 'Missing: requests get 500'))], 'bad');
-  const isFailing = Number(figures?.errorShare) > FAILING_SHARE;
-  const errors = figures?.errorShare ? h('strong', { class: isFailing && 'bad' }, `${percent(figures.errorShare)}% 5xx`) : 'No 5xx';
+  const isBad = Number(figures?.errorShare) > FAILING_SHARE;
+  const errors = figures?.errorShare ? h('strong', { class: isBad && 'bad' }, `${percent(figures.errorShare)}% 5xx`) : 'No 5xx';
   const health = figures ? note(errors, ` · p99 ${duration(figures.p99)}`) : note('No recent requests');
   const title = titled(resourceLink('Service', service), figures && `${rate(figures.rate)} /s`);
-  return box(SERVICES, [title, health, ...policies.flatMap(policyLines)], isFailing && 'bad');
+  return box(SERVICES, [title, health, ...policies.flatMap(policyLines)], isBad && 'bad');
 }
 
 /** @param {Endpoint[] | undefined} endpoints */
 function endpointBoxes(endpoints) {
   if (!endpoints) return [];
   if (!endpoints.length) return [box(ENDPOINTS, [[mark('bad'), note('No endpoints')]], 'bad excluded')];
-  const shown = endpoints.length > ITEMS_MAX ? endpoints.toSorted((one, other) => Number(one.tone === 'good') - Number(other.tone === 'good')) : endpoints;
-  const boxes = shown.slice(0, ITEMS_MAX).map(({ name, tone, state, rate: perSecond, failureShare }) => {
-    const isFailing = tone === 'good' && failureShare > FAILING_SHARE;
-    const figure = isFailing ? h('strong.bad', `${percent(failureShare)}% fail`) : perSecond !== null && `${rate(perSecond)} /s`;
-    const line = [mark(isFailing ? 'warning' : tone, state), titled(h('code', { title: name }, name), tone === 'good' ? figure : state.split(' ')[0])];
-    return box(ENDPOINTS, [line], tone !== 'good' && `${tone} excluded`);
+  const shown = endpoints.length > ITEMS_MAX ? faultsFirst(endpoints) : endpoints;
+  const boxes = shown.slice(0, ITEMS_MAX).map((endpoint) => {
+    const { name, tone, state } = endpoint;
+    const fails = isFailing(endpoint);
+    const line = [fails ? mark('bad', 'failing') : mark(tone, state), titled(h('code', { title: name }, name), tone === 'good' && `${rate(endpoint.rate)} /s`)];
+    const fault = fails ? note(h('strong.bad', `${percent(endpoint.failureShare)}% fail`), ` · mean ${duration(endpoint.latency)}`) : tone !== 'good' && note(capitalized(state));
+    return box(ENDPOINTS, [line, fault], fails ? 'bad' : tone !== 'good' && `${tone} excluded`);
   });
   return endpoints.length > ITEMS_MAX ? [...boxes, box(ENDPOINTS, [note(`and ${endpoints.length - ITEMS_MAX} more`)], 'neutral')] : boxes;
 }
@@ -153,10 +182,14 @@ function draw(boxes, links, height) {
 /**
  * @param {Api['RoutePath']} path
  * @param {Api['ServiceTraffic'][]} served
+ * @param {Map<number, number>} failures
  */
-function drawing(path, served) {
+function drawing(path, served, failures) {
   const listeners = path.listeners.length ? path.listeners.map(listenerBox) : [box(LISTENERS, [note('No listener')], 'bad')];
-  const rules = path.rules.slice(0, RULES_MAX).map((rule, index) => ({ rule, match: matchBox(rule, index), policies: policyBox(rule) }));
+  // The limits of the drawing must not hide a failure.
+  const all = [...path.rules.entries()];
+  const ordered = all.length > ITEMS_MAX ? all.toSorted(([one], [other]) => Number(failures.has(other)) - Number(failures.has(one))) : all;
+  const rules = ordered.slice(0, RULES_MAX).map(([index, rule]) => ({ rule, match: matchBox(rule, index, failures.get(index)), policies: policyBox(rule) }));
   const backends = new Map(rules.flatMap(({ rule }) => rule.backends.map((backend) => [backend.service, backend])));
   const endpointsFor = (/** @type {string} */ service) => {
     const { data, error } = endpointsOf(service);
@@ -195,5 +228,5 @@ function drawing(path, served) {
  */
 export function pathCard(kind, name) {
   const served = traffic({ route: name, range: range() }).data?.services ?? [];
-  return card({ title: 'Path of a request', aside: 'Rates and health of all nodes' }, loaded(pathOfRoute(kind, name), (path) => drawing(path, served)));
+  return card({ title: 'Path of a request', aside: 'Rates and health of all nodes' }, loaded(pathOfRoute(kind, name), (path) => drawing(path, served, failuresByRule(name))));
 }

@@ -14,13 +14,16 @@ import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { problemList, problemsOf } from '../parts/problems.js';
 import { banner, failure, findings, hasPassed, loaded, verdict } from '../parts/states.js';
 import { cacheCard } from './cache.js';
+import { validityCard } from './certificates.js';
 import { editor } from './editor.js';
+import { errorCards } from './errors.js';
 import { explainCard } from './explain.js';
 import { historyPanels } from './history.js';
+import { keysCard } from './keys.js';
 import { usersCard } from './lists.js';
 import { livePanel } from './live.js';
-import { pathCard, pathOfRoute } from './path.js';
-import { certificateStates, endpointsCard, registryCard } from './summaries.js';
+import { failuresByRule, pathCard, pathOfRoute } from './path.js';
+import { endpointsCard, registryCard } from './summaries.js';
 
 /** @import { Api } from '../core/api.js' */
 /** @import { Kind } from '../core/calls.js' */
@@ -66,7 +69,8 @@ export function resourceView(kind, name) {
     text && tab !== 'edit' && copyButton('Copy YAML', () => text),
     text && tab !== 'edit' && !owner && mayWrite(kind) && button('Edit', { icon: 'edit', class: 'primary', href: href([kind.plural, name, 'edit']) }),
   ];
-  const failing = share > FAILING_SHARE && badge('bad', icon('bad'), `${percent(share)}% 5xx`);
+  const isRecovering = problemsOf(kind.name, name).some((problem) => problem.recovering);
+  const failing = isRecovering ? badge('good', 'Recovering') : share > FAILING_SHARE && badge('bad', icon('bad'), `${percent(share)}% 5xx`);
   return [pageHeader(title, { badge: failing, subtitle: subtitle(kind, name), actions }), tabs(kind, name, tab), content(kind, name, tab)];
 }
 
@@ -130,20 +134,25 @@ function content(kind, name, tab) {
  * @param {string} name
  */
 function summary(kind, name) {
-  if (isRoute(kind.name)) return [pathCard(kind, name), h('div.columns.route', trafficCard(kind, name), explainCard(exampleRequest(kind, name), name)), cacheCard(kind, name)];
+  if (isRoute(kind.name)) {
+    const columns = h('div.columns.route', trafficCard(kind, name), explainCard(exampleRequest(kind, name), name));
+    return [pathCard(kind, name), errorCards({ route: name }), columns, cacheCard(kind, name)];
+  }
   const users = !isGenerated(name) && usersCard(kind.name, name);
-  if (kind.name === 'Service') return [endpointsCard(name), trafficCard(kind, name), users];
-  return [kind.name === 'Certificate' && certificateStates(name), kind.name === 'Discovery' && registryCard(name), !isGenerated(name) && documentCard(kind, name), users];
+  if (kind.name === 'Service') return [endpointsCard(name), errorCards({ service: name }), trafficCard(kind, name), users];
+  if (kind.name === 'Consumer') return [keysCard(kind, name, !ownerOf(kind, name)), documentCard(kind, name), users];
+  return [kind.name === 'Certificate' && validityCard(name), kind.name === 'Discovery' && registryCard(name), !isGenerated(name) && documentCard(kind, name), users];
 }
 
 /**
- * Returns a request that the route's first rule is likely to match.
+ * Returns a request that is likely to match the rule with the most failures, or else the first one.
  * @param {Kind} kind
  * @param {string} name
  */
 function exampleRequest(kind, name) {
   const path = pathOfRoute(kind, name).data;
-  const first = path?.rules[0]?.matches[0];
+  const [[worst] = [0]] = [...failuresByRule(name)].sort(([, one], [, other]) => other - one);
+  const first = path?.rules[worst]?.matches[0];
   if (!first) return {};
   const host = path.hostnames[0]?.replace('*', 'www') ?? 'localhost';
   const url = `${path.listeners[0]?.tls ? 'https://' : ''}${host}${first.type === 'RegularExpression' ? '/' : first.path.replace(/\{.*?\}/g, '1')}`;

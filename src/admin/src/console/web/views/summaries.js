@@ -1,18 +1,15 @@
-// The state of services, certificates and registries.
+// The state of services and registries.
 
-import { pathOf } from '../core/api.js';
-import { LOCAL, poll } from '../core/calls.js';
+import { poll } from '../core/calls.js';
 import { h } from '../core/dom.js';
-import { ago, clock, count, day, listed, moment, rate, sentence } from '../core/format.js';
-import { card, errorShare, facts, table } from '../parts/basics.js';
-import { disuse, endpointsOf } from '../parts/endpoints.js';
+import { ago, clock, count, duration, listed, moment, rate, sentence } from '../core/format.js';
+import { FAILING_SHARE, card, errorShare, facts, table } from '../parts/basics.js';
+import { disuse, endpointsOf, faultsFirst } from '../parts/endpoints.js';
 import { mark } from '../parts/icons.js';
-import { problemsOf } from '../parts/problems.js';
 import { resourceLink } from '../parts/kinds.js';
 import { banner, empty, loaded, partial } from '../parts/states.js';
 
 /** @import { Api } from '../core/api.js' */
-/** @import { Result } from '../core/store.js' */
 /** @import { Endpoint, Endpoints, Reading } from '../parts/endpoints.js' */
 
 const ROWS_MAX = 200;
@@ -21,7 +18,7 @@ const ROWS_MAX = 200;
 function readingCell(reading) {
   if (!reading) return h('span.muted', 'not known');
   const reason = disuse(reading);
-  if (!reason) return h('span.row', mark('good'), 'healthy', reading.rate !== null && h('span.small', `${rate(reading.rate)} /s`));
+  if (!reason) return Number(reading.recent?.failureShare) > FAILING_SHARE ? h('span.row', mark('bad'), h('strong', 'failing'), h('span.small', 'still in use')) : h('span.row', mark('good'), 'healthy');
   const since = reading.since && h('span.small', `since ${moment(reading.since)}`);
   return [h('span.row', mark(reading.exclusion && reason !== 'unchecked' ? 'bad' : 'neutral'), h('strong', reason), since), h('span.small', reading.reason?.replace(`${reading.address}: `, ''))];
 }
@@ -37,44 +34,20 @@ function endpointTable({ latest, endpoints }) {
   if (latest.files) return empty('server', 'This service needs no endpoints', `It serves the ${latest.files}.`);
   if (!endpoints.length) return [warnings, empty('server', 'This service has no endpoints', 'Its requests get 503.')];
   const any = (/** @type {Endpoint} */ endpoint) => [...endpoint.readings.values()][0];
-  const faultsFirst = endpoints.toSorted((one, other) => Number(one.tone === 'good') - Number(other.tone === 'good'));
-  const rows = table('Endpoints', faultsFirst.slice(0, ROWS_MAX), (endpoint) => endpoint.name, [
+  const rows = table('Endpoints', faultsFirst(endpoints).slice(0, ROWS_MAX), (endpoint) => endpoint.name, [
     { heading: 'Endpoint', class: 'code', cell: (endpoint) => endpoint.name },
-    ...views.map(({ nodeId }) => ({ heading: `Node ${nodeId}`, class: 'long', cell: (/** @type {Endpoint} */ endpoint) => readingCell(endpoint.readings.get(nodeId)) })),
-    { heading: 'Source', class: 'muted wide', cell: (endpoint) => any(endpoint)?.origin },
-    { heading: 'Weight', class: 'number wide', cell: (endpoint) => any(endpoint)?.weight },
     { heading: 'Failures', class: 'number', cell: (endpoint) => (endpoint.rate ? errorShare(endpoint.failureShare) : '–') },
+    { heading: 'Requests/s', class: 'number', cell: (endpoint) => rate(endpoint.rate) },
+    { heading: 'Mean latency', class: 'number', cell: (endpoint) => duration(endpoint.latency) },
+    ...views.map(({ nodeId }) => ({ heading: `Node ${nodeId}`, class: 'long', cell: (/** @type {Endpoint} */ endpoint) => readingCell(endpoint.readings.get(nodeId)) })),
+    { heading: 'Source', class: 'muted widest', cell: (endpoint) => any(endpoint)?.origin },
+    { heading: 'Weight', class: 'number wide', cell: (endpoint) => any(endpoint)?.weight },
   ]);
   return [partial(latest.missing), warnings, rows, endpoints.length > ROWS_MAX && h('p.card-note', `${count(endpoints.length - ROWS_MAX)} more are not shown.`)];
 }
 
 /** @param {string} service */
 export const endpointsCard = (service) => card({ title: 'Endpoints', aside: 'Each node judges health by itself' }, loaded(endpointsOf(service), endpointTable));
-
-/** @param {Api['CertificateState']} certificate */
-function stateCell({ name, state, message, note }) {
-  const tone = state === 'Pending' || state === 'Skipped' ? 'neutral' : state !== 'Valid' ? 'bad' : problemsOf('Certificate', name).length ? 'warning' : 'good';
-  return [h('span.row', mark(tone), state), h('span.small', [message, note].filter(Boolean).join('; '))];
-}
-
-/**
- * Shows the validity of one certificate, or of all including those for the hosts of routes.
- * @param {string} [name]
- */
-export function certificateStates(name) {
-  /** @type {Result<Api['CertificateStates']>} */
-  const states = poll(pathOf(['certificate-states'], { prefix: name, ...LOCAL }));
-  if (states.data?.items.length === 0) return null;
-  const show = (/** @type {Api['CertificateStates']} */ { items }) =>
-    table('Validity', items.filter((item) => !name || item.name === name).slice(0, ROWS_MAX), (item) => item.name, [
-      { heading: 'Certificate', cell: (item) => resourceLink('Certificate', item.name) },
-      { heading: 'State', class: 'long', cell: stateCell },
-      { heading: 'Hosts', class: 'code muted clipped wide', cell: (item) => item.hosts.join(', ') },
-      { heading: 'Expires', cell: (item) => (item.expiresAt ? day(item.expiresAt) : '–') },
-      { heading: 'Renewal', class: 'muted wide', cell: (item) => (item.nextAttemptAt ? `${moment(item.nextAttemptAt)}, by ${item.issuer}` : item.issuer ? '–' : 'manual') },
-    ]);
-  return card({ title: 'Validity' }, loaded(states, show));
-}
 
 /** @param {string} name */
 export function registryCard(name) {

@@ -17,11 +17,15 @@
 #[cfg(test)]
 mod tests;
 
+mod recent;
+
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
+pub use self::recent::RecentRequests;
+use self::recent::Window;
 use crate::backoff::Backoff;
 use crate::model::spec::{ActiveCheck, PassiveCheck};
 use crate::table::ServiceId;
@@ -140,6 +144,7 @@ pub(in crate::upstream) struct EndpointHealth {
     attempts: AtomicU64,
     /// The number of all failed requests.
     failures: AtomicU64,
+    recent: Window,
     /// The number of requests in flight, if the service's policy compares loads.
     in_flight: AtomicU32,
     /// The time at which this node learned of the endpoint.
@@ -364,7 +369,17 @@ impl EndpointHealth {
         is_due
     }
 
-    pub(in crate::upstream) fn count_attempt(&self, is_failure: bool) {
+    pub(in crate::upstream) fn count_attempt(
+        &self,
+        at: Instant,
+        is_failure: bool,
+        response_seconds: Option<f64>,
+    ) {
+        self.recent.add(
+            stamp(at),
+            is_failure,
+            response_seconds.map(|it| (it * 1e6) as u64),
+        );
         self.attempts.fetch_add(1, Ordering::Relaxed);
         if is_failure {
             self.failures.fetch_add(1, Ordering::Relaxed);
@@ -410,6 +425,10 @@ impl EndpointHealth {
     pub(super) fn attempts(&self) -> (u64, u64) {
         let failures = self.failures.load(Ordering::Relaxed);
         (self.attempts.load(Ordering::Relaxed), failures)
+    }
+
+    pub(super) fn recent(&self, now: Instant) -> RecentRequests {
+        self.recent.read(stamp(now), self.created)
     }
 
     /// Records that a request got a response.

@@ -1,0 +1,168 @@
+//! The recent errors of routes and services, and the use of consumers, on all members.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::State;
+use axum::response::Response;
+use http::StatusCode;
+use itertools::Itertools as _;
+
+use super::members::{Query, Reports};
+use super::traffic::route_filter;
+use crate::Shared;
+use crate::access::Principal;
+use crate::api;
+use crate::api::openapi::Right;
+use crate::handlers::target::Segments;
+use crate::model::secret_text::HIDDEN;
+use crate::model::{Kind, Name, ResourceKey, Timestamp};
+use crate::observe::{CredentialUses, ErrorExample, ErrorGroup};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{json_at, time};
+
+const GROUPS_MAX: usize = 50;
+const REQUESTS_MAX: usize = 10;
+
+/// `GET /v1/errors?route=&service=`
+pub(crate) async fn errors(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let client = &call.principal;
+    let reports =
+        Reports::<Vec<ErrorGroup>>::of_all(&shared, &Query::Errors(route_filter(&call)?)).await;
+    let all = reports
+        .received
+        .iter()
+        .flat_map(|(id, groups)| groups.iter().map(move |it| (*id, it)));
+    let mut groups = BTreeMap::new();
+    for (_, group) in all
+        .clone()
+        .sorted_by_key(|(_, it)| Reverse(it.examples.front().map(|it| it.at)))
+    {
+        let key = (
+            &group.route,
+            group.rule,
+            &group.service,
+            group.status,
+            &group.error,
+        );
+        groups
+            .entry(key)
+            .or_insert_with(|| shown_group(client, group))
+            .count += group.count;
+    }
+    let groups = groups
+        .into_values()
+        .sorted_by_key(|it| (it.status < 500, Reverse(it.count)));
+    let failed = all.filter(|(_, it)| it.status >= 500);
+    let failed =
+        failed.flat_map(|(node, group)| group.examples.iter().map(move |it| (node, group, it)));
+    let requests =
+        failed
+            .k_largest_by_key(REQUESTS_MAX, |(.., it)| it.at)
+            .map(|(node, group, example)| api::FailedRequest {
+                at: time(example.at),
+                node,
+                request: Right::Write
+                    .roles()
+                    .contains(&client.role)
+                    .then(|| example.request.clone()),
+                status: group.status,
+                source: source(group).to_owned(),
+                reason: reason(client, group, Some(example)),
+                endpoint: match example.endpoint.is_empty() || client.sees(&group.service) {
+                    true => example.endpoint.clone(),
+                    false => HIDDEN.to_owned(),
+                },
+                duration: example.seconds,
+            });
+    let body = api::RecentErrors {
+        groups: groups.take(GROUPS_MAX).collect(),
+        requests: requests.collect(),
+        missing: reports.missing.clone(),
+    };
+    Ok(json_at(
+        StatusCode::OK,
+        shared.admin.live.load().revision,
+        &body,
+    ))
+}
+
+/// Describes a group, without its count.
+fn shown_group(client: &Principal, group: &ErrorGroup) -> api::ErrorGroup {
+    let is_known = group.service.is_empty()
+        || client
+            .scope
+            .as_ref()
+            .is_none_or(|it| it.knows(Kind::Service, &group.service));
+    api::ErrorGroup {
+        route: group.route.clone(),
+        rule: group.rule,
+        service: if is_known { &group.service } else { HIDDEN }.to_owned(),
+        status: group.status,
+        source: source(group).to_owned(),
+        reason: reason(client, group, group.examples.front()),
+        count: 0,
+    }
+}
+
+fn source(group: &ErrorGroup) -> &'static str {
+    match group.error {
+        None => "backend",
+        Some(_) if group.status == 499 => "client",
+        Some(_) => "gateway",
+    }
+}
+
+/// Returns the gateway's description of an error. It can name another team's policy or endpoint, so a
+/// client with a scope may get only the error's type.
+fn reason(client: &Principal, group: &ErrorGroup, example: Option<&ErrorExample>) -> String {
+    let is_visible = |it: &&ErrorExample| {
+        client.scope.is_none() || (!it.endpoint.is_empty() && client.sees(&group.service))
+    };
+    match (&group.error, example.filter(is_visible)) {
+        (None, _) => String::new(),
+        (Some(_), Some(example)) if !example.detail.is_empty() => client.censor(&example.detail),
+        (Some(error), _) => error.replace('_', " "),
+    }
+}
+
+/// `GET /v1/consumers/{name}/use`
+pub(crate) async fn consumer_use(
+    State(shared): State<Arc<Shared>>,
+    Segments(name): Segments<String>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    call.principal.check_name(Kind::Consumer, &name)?;
+    let state = shared.admin.cluster.state();
+    if !Name::new(&name)
+        .is_ok_and(|name| state.get(&ResourceKey::new(Kind::Consumer, name)).is_some())
+    {
+        return Err(Problem::not_found(format!(
+            "Consumer {name:?} does not exist; see `raftgate get consumers`"
+        )));
+    }
+    let reports = Reports::<CredentialUses>::of_all(&shared, &Query::Consumer(name)).await;
+    let mut totals: BTreeMap<Box<str>, (u64, Timestamp)> = BTreeMap::new();
+    for (credential, count, at) in reports.received.into_iter().flat_map(|(_, uses)| uses) {
+        let (total, last) = totals.entry(credential).or_insert((0, at));
+        (*total, *last) = (*total + count, at.max(*last));
+    }
+    let credentials = totals
+        .into_iter()
+        .map(|(credential, (requests, at))| api::CredentialUse {
+            credential: credential.into(),
+            requests,
+            last_used_at: time(at),
+        });
+    let body = api::ConsumerUse {
+        credentials: credentials.collect(),
+        missing: reports.missing,
+    };
+    Ok(json_at(StatusCode::OK, state.revision(), &body))
+}

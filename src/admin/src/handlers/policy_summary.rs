@@ -1,0 +1,103 @@
+//! Describes the sections of a policy in a few words.
+
+use itertools::Itertools as _;
+
+use crate::model::Name;
+use crate::model::spec::{Authentication, LimitKey, PolicySpec, RateLimit, format_duration};
+use crate::table::Snapshot;
+
+/// Returns the name and the main setting of each section.
+pub(super) fn sections(
+    table: &Snapshot,
+    name: &Name,
+    spec: &PolicySpec,
+) -> Vec<(&'static str, String)> {
+    let PolicySpec {
+        enabled: _,
+        listeners: _,
+        addresses,
+        respond,
+        rate_limit,
+        authentication,
+        external_auth,
+        access,
+        cors,
+        security_headers,
+        compression,
+        error_pages,
+    } = spec;
+    let words = |is_set: bool, text: &str| is_set.then(|| text.to_owned());
+    let sections = [
+        ("addresses", words(addresses.is_some(), "address rules")),
+        (
+            "respond",
+            respond
+                .as_ref()
+                .map(|it| format!("responds with {}", it.status_code.as_str())),
+        ),
+        ("rateLimit", rate_limit.as_ref().map(|it| limit(it))),
+        (
+            "authentication",
+            authentication
+                .as_ref()
+                .map(|it| methods(it, table.login(name).is_some())),
+        ),
+        (
+            "externalAuth",
+            external_auth
+                .as_ref()
+                .map(|it| format!("authorization by {}", it.service)),
+        ),
+        ("access", words(access.is_some(), "access rules")),
+        ("script", words(table.has_script(name), "script")),
+        ("cache", words(table.has_cache(name), "cache")),
+        ("cors", words(cors.is_some(), "CORS")),
+        (
+            "securityHeaders",
+            words(security_headers.is_some(), "security headers"),
+        ),
+        ("compression", words(compression.is_some(), "compression")),
+        ("errorPages", words(!error_pages.is_empty(), "error pages")),
+    ];
+    sections
+        .into_iter()
+        .filter_map(|(name, text)| Some((name, text?)))
+        .collect()
+}
+
+fn limit(limit: &RateLimit) -> String {
+    let keys = limit.by.iter().map(|key| match key {
+        LimitKey::Address => "address",
+        LimitKey::Consumer => "consumer",
+        LimitKey::Host => "host",
+        LimitKey::Route => "route",
+        LimitKey::Header(name) => name.as_str(),
+        LimitKey::Capture(name) => name,
+        LimitKey::Claim(_) => "claim",
+    });
+    let rate = format!(
+        "{} per {}",
+        limit.quota.requests,
+        format_duration(limit.per)
+    );
+    match limit.by.is_empty() {
+        true => rate,
+        false => format!("{rate} by {}", keys.format(", ")),
+    }
+}
+
+fn methods(authentication: &Authentication, has_login: bool) -> String {
+    let methods = [
+        (has_login, "login"),
+        (authentication.api_key.is_some(), "API key"),
+        (authentication.basic.is_some(), "password"),
+        (!authentication.jwt.is_empty(), "JWT"),
+        (authentication.certificate, "client certificate"),
+        (authentication.anonymous, "anonymous"),
+    ];
+    methods
+        .iter()
+        .filter(|(is_set, _)| *is_set)
+        .map(|(_, name)| name)
+        .join(" or ")
+}

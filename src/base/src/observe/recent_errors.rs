@@ -1,0 +1,206 @@
+//! The 4xx and 5xx responses of the last 40 to 80 seconds, with their origin and some examples.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Metrics, RouteFilter};
+use crate::model::{Name, Revision, Timestamp};
+
+/// The length of one period. It is the longest time that counts as recent traffic.
+const PERIOD: Duration = Duration::from_secs(40);
+/// The maximum number of groups in a period. Those with 4xx get at most half.
+const GROUPS_MAX: usize = 2048;
+const EXAMPLES_MAX: usize = 3;
+/// The shortest time between two examples of a group.
+const EXAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The facts that the responses of a group share.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct ErrorKind {
+    /// The route, and the index of its rule.
+    pub rule: Option<(Name, u32)>,
+    /// The service.
+    pub service: Option<Name>,
+    /// The status.
+    pub status: u16,
+    /// The RFC 9209 type if the gateway has responded, which may be empty. `None` for a backend.
+    pub error: Option<&'static str>,
+}
+
+/// One request of a group.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ErrorExample {
+    /// The end of the request.
+    pub at: Timestamp,
+    /// The method, host and path.
+    pub request: String,
+    /// The last endpoint that was tried, or an empty text.
+    pub endpoint: String,
+    /// The gateway's description of its error, or an empty text.
+    pub detail: String,
+    /// The duration.
+    pub seconds: f64,
+}
+
+/// The responses of one kind in one period, as members exchange them.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ErrorGroup {
+    /// The route's name, or an empty text.
+    pub route: String,
+    /// The index of the rule.
+    pub rule: Option<u32>,
+    /// The service's name, or an empty text.
+    pub service: String,
+    /// The status.
+    pub status: u16,
+    /// The value of [`ErrorKind::error`].
+    pub error: Option<String>,
+    /// The number of responses.
+    pub count: u64,
+    /// The latest requests, newest first.
+    pub examples: VecDeque<ErrorExample>,
+}
+
+#[derive(Debug, Default)]
+struct Totals {
+    count: u64,
+    /// The latest revision that has routed a request.
+    revision: Revision,
+    next_example: Option<Instant>,
+    examples: VecDeque<ErrorExample>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Periods {
+    started: Option<Instant>,
+    /// The groups of the current period and of the one before.
+    groups: [HashMap<ErrorKind, Totals, foldhash::fast::RandomState>; 2],
+}
+
+pub(super) type RecentErrors = Mutex<Periods>;
+
+impl Metrics {
+    fn error_periods(&self, now: Instant) -> MutexGuard<'_, Periods> {
+        let mut periods = self
+            .recent_errors
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let started = *periods.started.get_or_insert(now);
+        if now >= started + 2 * PERIOD {
+            *periods = Periods {
+                started: Some(now),
+                ..Periods::default()
+            };
+        } else if now >= started + PERIOD {
+            periods.started = Some(started + PERIOD);
+            periods.groups[1] = std::mem::take(&mut periods.groups[0]);
+        }
+        periods
+    }
+
+    /// Counts a response with a status of at least 400.
+    #[doc(hidden)]
+    pub fn note_error_response(
+        &self,
+        kind: ErrorKind,
+        revision: Revision,
+        now: Instant,
+        example: impl FnOnce() -> ErrorExample,
+    ) {
+        let groups = &mut self.error_periods(now).groups[0];
+        let limit = if kind.status < 500 {
+            GROUPS_MAX / 2
+        } else {
+            GROUPS_MAX
+        };
+        if groups.len() >= limit && !groups.contains_key(&kind) {
+            return;
+        }
+        let totals = groups.entry(kind).or_default();
+        totals.count += 1;
+        totals.revision = totals.revision.max(revision);
+        if totals.next_example.is_none_or(|next| now >= next) {
+            totals.next_example = Some(now + EXAMPLE_INTERVAL);
+            totals.examples.truncate(EXAMPLES_MAX - 1);
+            totals.examples.push_front(example());
+        }
+    }
+
+    /// Returns the groups that match. Each can appear once for each period.
+    #[doc(hidden)]
+    pub fn error_groups(&self, filter: &RouteFilter, now: Instant) -> Vec<ErrorGroup> {
+        let periods = self.error_periods(now);
+        let groups = periods
+            .groups
+            .iter()
+            .flatten()
+            .filter_map(|(kind, totals)| {
+                let route = kind.rule.as_ref().map_or("", |(name, _)| name.as_str());
+                let service = kind.service.as_ref().map_or("", Name::as_str);
+                filter.matches(route, service).then(|| ErrorGroup {
+                    route: route.to_owned(),
+                    rule: kind.rule.as_ref().map(|(_, index)| *index),
+                    service: service.to_owned(),
+                    status: kind.status,
+                    error: kind.error.map(str::to_owned),
+                    count: totals.count,
+                    examples: totals.examples.clone(),
+                })
+            });
+        groups.collect()
+    }
+
+    /// Returns the latest revision in which each route has had a 5xx response.
+    #[doc(hidden)]
+    pub fn failed_revisions(&self, now: Instant) -> HashMap<String, Revision> {
+        let mut revisions = HashMap::new();
+        for (kind, totals) in self.error_periods(now).groups.iter().flatten() {
+            if let (Some((route, _)), 500..) = (&kind.rule, kind.status) {
+                let latest = revisions.entry(route.to_string()).or_default();
+                *latest = totals.revision.max(*latest);
+            }
+        }
+        revisions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_leave_room_for_failures_and_all_are_forgotten() {
+        let metrics = Metrics::new();
+        let start = Instant::now();
+        let note = |rule, status, now| {
+            let kind = ErrorKind {
+                rule: Some((Name::new("a").unwrap(), rule)),
+                service: None,
+                status,
+                error: None,
+            };
+            let example = || ErrorExample {
+                at: Timestamp(0),
+                request: String::new(),
+                endpoint: String::new(),
+                detail: String::new(),
+                seconds: 0.0,
+            };
+            metrics.note_error_response(kind, Revision(7), now, example);
+        };
+        (0..5000).for_each(|rule| note(rule, 429, start));
+        (0..50).for_each(|step| note(0, 502, start + EXAMPLE_INTERVAL * step));
+        let groups = |now| metrics.error_groups(&RouteFilter::default(), now);
+        let later = groups(start + PERIOD);
+        let failure = later.iter().find(|it| it.status == 502).unwrap();
+        assert_eq!(
+            (later.len(), failure.count, failure.examples.len()),
+            (GROUPS_MAX / 2 + 1, 50, EXAMPLES_MAX)
+        );
+        assert_eq!(metrics.failed_revisions(start + PERIOD)["a"], Revision(7));
+        assert!(groups(start + 2 * PERIOD).is_empty());
+    }
+}
