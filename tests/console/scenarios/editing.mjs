@@ -34,13 +34,13 @@ async function edit(from, to) {
 }
 
 await view.shows('Add your first route');
-await view.click('Add a service');
+await view.go('new/services');
 await view.fill('textarea', `kind: Service\nname: good\nspec:\n  endpoint: []\n`);
 await view.shows('/endpoint', 'Dry run failed');
 await view.fill('textarea', `kind: Service\nname: good\nspec:\n  endpoints: [{address: "${good}"}]\n`);
 await view.click('Apply');
 await view.shows('Revision 1 is live on all nodes');
-await view.go('new/routes');
+await view.go('new/routes?yaml=1');
 await view.fill('textarea', 'kind: Route\nname: app\nspec:\n  hostnames: [app.test]\n  rules: [{matches: [{path: {value: /one}}], backendRefs: [{name: good}]}]');
 await view.click('Apply');
 await view.shows('Revision 2 is live on all nodes');

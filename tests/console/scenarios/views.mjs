@@ -66,6 +66,18 @@ await check(view, 'certificate', 'certificates/partners');
 await check(view, 'document', 'routes/shop-checkout/document');
 await check(view, 'deletion', 'services/catalog/delete');
 await check(view, 'new', 'new/services');
+await check(view, 'form', 'new/routes', async () => {
+  for (const [name, text] of Object.entries({ host: 'api.example.com', path: '/orders', backend: '127.0.0.1:9001' })) await view.fill(`[name=${name}]`, text);
+  await view.page.select('[name=access]', 'key');
+  await view.shows('Dry run passed');
+});
+await check(view, 'errors', 'new/policies', async () => {
+  await view.fill('textarea', 'kind: Policy\nname: example\nspec:\n  rateLimit:\n    requests: 100\n    per: week\n');
+  await view.click('Line 6');
+});
+await check(view, 'consumer', 'consumers/partner', () => view.shows('just now'));
+await check(view, 'failing-service', 'services/checkout-v2', () => view.shows('failing'));
+await check(view, 'cached', 'routes/media', () => view.shows('Hit ratio'));
 await check(view, 'search', 'search?q=checkout');
 await check(view, 'explain', 'explain?url=shop.example.com/catalogue');
 await check(view, 'missing', 'routes/none');
@@ -79,7 +91,7 @@ await check(view, 'live', 'live', async () => {
   await view.shows('/pay', 'shop-catalog', ' 500 ');
   await view.click('Pause');
 });
-await check(view, 'service', 'services/search', () => view.shows('healthy', ' /s'));
+await check(view, 'service', 'services/search', () => view.shows('healthy', ' ms'));
 await check(view, 'route', 'routes/shop-checkout', () => view.shows('% fail'));
 await check(view, 'history', `history/${failing.revision}`, () => view.shows('% after'));
 await check(view, 'overview', '');

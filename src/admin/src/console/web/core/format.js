@@ -79,6 +79,7 @@ export function ago(time) {
  */
 export function period(seconds) {
   const minutes = Math.floor(seconds / 60);
+  if (minutes < 1) return counted(Math.floor(seconds), 'second');
   return minutes < 120 ? counted(minutes, 'minute') : minutes < 2880 ? counted(Math.floor(minutes / 60), 'hour') : counted(Math.floor(minutes / 1440), 'day');
 }
 

@@ -60,7 +60,8 @@ const members = (status) => [
 function diskCell({ process }) {
   const { diskFreeBytes: free, diskBytes: total } = process ?? {};
   if (typeof free !== 'number' || !total) return '–';
-  return [free < LOW_DISK_SHARE * total ? badge('warning', size(free)) : size(free), h('span.muted', ` of ${size(total)}`)];
+  const text = `${size(free)} of ${size(total)}`;
+  return free < LOW_DISK_SHARE * total ? badge('warning', text) : text;
 }
 
 /** @param {Api['Status']} status */
