@@ -102,7 +102,7 @@ async fn run(context: &TestContext) -> anyhow::Result<Infallible> {
             async move {
                 tokio::time::sleep(DELAY * (version % 2) as u32).await;
                 let response = Response::builder()
-                    .header("cache-control", "max-age=3600")
+                    .header("cache-control", "public, max-age=3600")
                     .header("cache-tag", "page");
                 response.body(Full::new(Bytes::from(version.to_string())))
             }
