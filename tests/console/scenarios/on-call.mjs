@@ -36,7 +36,7 @@ await view.go('services/none');
 await view.shows('503', 'Gateway', 'no endpoints');
 
 const described = raftgate(admin(3), 'describe', 'route', 'shop');
-for (const line of [`v2 +${bad} +in use +\\S+ +100.0% +\\S+ms`, `v2 +${good} +in use +\\S+ +0.0%`, '500 +\\d+ +backend +shop +1 +v2', 'GET shop.test/pay/%3Cscript%3E']) assert.match(described, new RegExp(line));
+for (const line of [`v2 +${bad} +in use +\\S+ +100.0% +\\S+ms`, `v2 +${good} +in use +\\S+ +0.0%`, '500 +\\d+ +backend +shop +pay +v2', 'GET shop.test/pay/%3Cscript%3E']) assert.match(described, new RegExp(line));
 assert.doesNotMatch(described, /secret/);
 assert.throws(() => raftgate(admin(1), 'status', '--check'), /the cluster has a problem/);
 const lines = (await output(`${process.env.PROGRAM} --server ${admin(1)} tail --status 5xx --limit 2`)).split('\n');
@@ -80,9 +80,9 @@ await view.click('Policies', 'thead');
 assert.equal((await names())[0], 'api-v1');
 
 await view.go('consumers/api-v1');
-await view.shows('key key-1 just now 1');
+await view.shows('key-1 just now 1');
 await view.click('Generate a key');
-await view.shows('shown only once', 'key key-2 not since');
+await view.shows('shown only once', 'key-2 not since');
 const second = await view.text('.new-key');
 await view.click('Revoke…');
 await view.click('Revoke key-1');
@@ -92,7 +92,12 @@ assert.deepEqual([await statusWith(first), await statusWith(second)], [401, 200]
 await view.go('new/routes');
 for (const [name, text] of Object.entries({ host: 'secure.test', backend: 'v1', name: 'shop' })) await view.fill(`[name=${name}]`, text);
 await view.shows('shop already exists');
+await view.fill('[name=name]', 'My Route');
+await view.shows('Name: ');
 await view.fill('[name=name]', 'secure');
+await view.fill('[name=host]', 'empty.test');
+await view.shows('Another route already serves');
+await view.fill('[name=host]', 'secure.test');
 await view.page.select('[name=https]', ' required');
 await view.click('Create the route');
 await view.shows('Route secure is created');
@@ -103,6 +108,7 @@ await view.go('new/routes?yaml=1');
 for (const [text, line, help] of [
   ['rules:\n  - name: a\n  -   name: b\n      timeouts:\n        request: soon', 8, 'spec.rules.timeouts.request'],
   ['hostnames:\n  - a.test\n  - "*"\n  rules: [{}]', 6, 'spec.hostnames'],
+  ['rules: [\n    {name: a,\n     backendRefs: [{name: v1, weight: x}]}]', 6, 'spec.rules'],
   ['rules: [{}]\n  hostname: a.test', 5, 'Fields:'],
 ]) {
   await view.fill('textarea', `kind: Route\nname: a\nspec:\n  ${text}`);
@@ -111,6 +117,10 @@ for (const [text, line, help] of [
 }
 await view.fill('textarea', 'kind: Route\nname: a\nspec:\n  rules: a: b\n');
 await view.shows('Line 4');
+await view.fill('textarea', '{"kind": "Route", "name": "a", "spec": {"hostnames": ["a.test"]}}');
+await view.shows('1 created');
+await view.fill('textarea', 'kind: Route\nname: a\nspec: {hostnames: [a.test]}\n---\nkind: Service\nname: a\nspec: {endpoints: []}');
+await view.shows('2 created');
 
 await view.go('nodes');
 await view.shows('MiB', 'GiB', 'Uptime');

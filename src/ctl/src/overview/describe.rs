@@ -16,12 +16,14 @@ use crate::stored::segment;
 
 pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Result<()> {
     let kind = kind(typed).map_err(|error| anyhow!("unknown kind {typed:?}: {error}"))?;
+    let mut rules = Vec::new();
     let (parameter, services) = match kind {
         Kind::Service => ("service", vec![name.to_owned()]),
         _ if kind.is_route() => {
             let path: RoutePath = client
                 .get(&format!("/v1/{}/{}/path", kind.plural(), segment(name)))
                 .await?;
+            rules.extend(path.rules.iter().map(|it| it.name.clone()));
             let backends = path
                 .rules
                 .into_iter()
@@ -51,12 +53,17 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
     let traffic: Traffic = client.get(&filtered("/v1/traffic")).await?;
     let errors: RecentErrors = client.get(&filtered("/v1/errors")).await?;
     let status: Status = client.get("/v1/status").await?;
-    let resource = format!("{kind}/{name}");
+    let resources = services.iter().map(|it| format!("{}/{it}", Kind::Service));
+    let resources = resources.chain([format!("{kind}/{name}")]).collect_vec();
     out(styled(STRONG, format!("{kind} {name}")));
     status
         .problems
         .iter()
-        .filter(|it| it.resource.as_ref() == Some(&resource))
+        .filter(|it| {
+            it.resource
+                .as_ref()
+                .is_some_and(|it| resources.contains(it))
+        })
         .for_each(print_problem);
     section(
         &FIGURE_HEADINGS,
@@ -73,7 +80,7 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
         ],
         endpoints,
     );
-    print_errors(&errors);
+    print_errors(&errors, &rules);
     warn_missing(&errors.missing);
     Ok(())
 }
@@ -129,7 +136,15 @@ fn endpoint_rows(service: &str, views: &EndpointViews) -> Vec<Vec<String>> {
     groups.map(row).collect()
 }
 
-fn print_errors(errors: &RecentErrors) {
+/// Prints the errors. `rules` has the names of the route's rules, if there is one route.
+fn print_errors(errors: &RecentErrors, rules: &[Option<String>]) {
+    let rule = |index: u32| {
+        rules
+            .get(index as usize)
+            .cloned()
+            .flatten()
+            .unwrap_or_else(|| index.to_string())
+    };
     let cell = |text: &str| or_dash(Some(text).filter(|it| !it.is_empty()));
     let groups = errors.groups.iter().map(|it| {
         vec![
@@ -137,7 +152,7 @@ fn print_errors(errors: &RecentErrors) {
             it.count.to_string(),
             it.source.clone(),
             cell(&it.route),
-            or_dash(it.rule),
+            or_dash(it.rule.map(rule)),
             cell(&it.service),
             it.reason.clone(),
         ]

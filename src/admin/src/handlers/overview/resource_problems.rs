@@ -34,6 +34,8 @@ struct RouteTotal {
     failing_nodes: BTreeSet<NodeId>,
     /// The latest revision in which a request may have failed.
     failed_revision: Revision,
+    /// The Unix time of the latest sample with only successful requests.
+    succeeded_at: u64,
 }
 
 /// Returns the routes with too many 5xx responses, worst first.
@@ -48,6 +50,7 @@ pub(super) fn of_routes(
             let key = (recent.pair.kind.as_str(), recent.pair.route.as_str());
             let total = routes.entry(key).or_default();
             total.counts += recent.counts;
+            total.succeeded_at = total.succeeded_at.max(recent.succeeded_at);
             if recent.counts.errors() > 0 {
                 // An older member does not report it.
                 let revision = report.failed_revisions.get(key.1).copied();
@@ -83,8 +86,11 @@ fn failing_route(
 ) -> Alert {
     let stored = related(state, key)
         .into_iter()
-        .filter_map(|it| state.get(&it).map(|it| it.revision));
-    if let Some(latest) = stored.max().filter(|it| *it > total.failed_revision) {
+        .filter_map(|it| state.get(&it).map(|it| (it.revision, it.updated_at)));
+    if let Some((latest, at)) = stored.max()
+        && latest > total.failed_revision
+        && total.succeeded_at >= at.0 / 1000
+    {
         let text = format!("Route {} is recovering", key.name);
         let detail = format!(
             "No request has failed since revision {latest}. The figures need 40 seconds to follow."
@@ -137,7 +143,7 @@ fn describe_cause(
     match state.get(changed).map(|stored| stored.revision) {
         None => format!("{began}; {name} is deleted."),
         Some(latest) if latest == revision => format!("{began} changed {name}."),
-        Some(latest) => format!("{began} changed {name}. It still fails after revision {latest}."),
+        Some(latest) => format!("{began} changed {name}. Revision {latest} has changed it again."),
     }
 }
 

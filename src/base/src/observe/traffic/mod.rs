@@ -87,6 +87,9 @@ pub struct RecentPair {
     pub counts: Counts,
     /// The Unix time of the slot in which the current failure began.
     pub failing_since: Option<u64>,
+    /// The Unix time of the latest sample that had requests but no 5xx response.
+    #[serde(default)]
+    pub succeeded_at: u64,
 }
 
 /// The rings of a node.
@@ -105,11 +108,15 @@ struct PairHistory {
     ring: Ring<Slot>,
     /// The Unix times of the first and the latest slot of a failure.
     failure: Option<(u64, u64)>,
+    succeeded_at: u64,
 }
 
 impl PairHistory {
     fn add(&mut self, at: u64, counts: Counts) {
         self.ring.add(at, counts.into());
+        if counts.errors() == 0 && counts.requests() > 0 {
+            self.succeeded_at = at;
+        }
         self.failure
             .take_if(|(_, latest)| at.abs_diff(*latest) > RECOVERY_SECONDS);
         if Counts::from(self.ring.get(Range::FiveMinutes, at)).error_share() > FAILING_SHARE {
@@ -210,6 +217,7 @@ impl Traffic {
             (counts.requests() > 0).then(|| RecentPair {
                 pair: pair.clone(),
                 counts,
+                succeeded_at: history.succeeded_at,
                 failing_since: history.failure.map(|(first, _)| first),
             })
         });

@@ -31,17 +31,36 @@ export function outline(text) {
 }
 
 /**
- * Returns the number of the line that has a field of the spec, or else its closest parent.
- * @param {string[][]} paths
+ * Returns the number of the line that has a field, or else its closest parent. The field is in the spec, unless only
+ * the top level has it.
+ * @param {string} text
  * @param {string} pointer
  */
-export function lineOf(paths, pointer) {
-  const names = ['spec', ...pointer.replace(/^\/spec(?=\/|$)/, '').split('/').slice(1)].map((name) => name.replaceAll('~1', '/').replaceAll('~0', '~'));
-  for (; names.length > 0; names.pop()) {
-    const index = paths.findIndex((path) => names.every((name, depth) => path[depth] === name));
-    if (index >= 0) return index + 1;
+export function lineOf(text, pointer) {
+  const paths = outline(text);
+  const find = (/** @type {string[]} */ names) => paths.findIndex((path) => names.every((name, depth) => path[depth] === name));
+  const names = pointer.replace(/^\/spec(?=\/|$)/, '').split('/').slice(1).map((name) => name.replaceAll('~1', '/').replaceAll('~0', '~'));
+  const isOnTop = names.length === 1 && find(['spec', ...names]) < 0 && find(names) >= 0;
+  const whole = isOnTop ? names : ['spec', ...names];
+  const known = whole.findLastIndex((_, index) => find(whole.slice(0, index + 1)) >= 0) + 1;
+  let line = known ? find(whole.slice(0, known)) : -1;
+  // In a flow value, the remaining names appear in order.
+  const lines = text.split('\n');
+  for (const name of whole.slice(known)) {
+    const isInside = (/** @type {number} */ index) => whole.slice(0, known).every((parent, depth) => paths[index]?.[depth] === parent);
+    const next = lines.findIndex((content, index) => index >= line && isInside(index) && content.replaceAll('"', '').includes(`${name}:`));
+    if (next >= 0) line = next;
   }
-  return null;
+  return line < 0 ? null : line + 1;
+}
+
+/**
+ * Returns the name of a document in block or flow style.
+ * @param {string} text
+ */
+export function nameOf(text) {
+  const own = text.split('\n')[outline(text).findIndex((path) => path.join() === 'name')];
+  return /(?:^\s*|[{,]\s*)"?name"?: *["']?([^\s"',}]+)/m.exec(own ?? text)?.[1];
 }
 
 /**

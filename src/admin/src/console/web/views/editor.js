@@ -5,7 +5,7 @@ import { LOCAL, documentOf, follow, latestRevision, mayWrite, whoami } from '../
 import { h, withFields, withText } from '../core/dom.js';
 import { command } from '../core/format.js';
 import { merge } from '../core/lines.js';
-import { lineOf, outline } from '../core/outline.js';
+import { lineOf, nameOf } from '../core/outline.js';
 import { href } from '../core/place.js';
 import { query, redraw } from '../core/store.js';
 import { button, card, copyButton, field, pageHeader } from '../parts/basics.js';
@@ -59,9 +59,18 @@ function type(draft, text) {
   redraw();
 }
 
+/**
+ * Returns true if a new draft has several documents, which are applied like a file.
+ * @param {Draft} draft
+ */
+const hasSeveral = ({ base, checkedText }) => !base.revision && /^kind:[^]*^---[^]*^kind:/m.test(checkedText);
+
 /** @type {(draft: Draft) => Options} */
-function writeOptions({ base, checkedText }) {
-  return { method: 'PUT', yaml: checkedText, headers: base.revision ? { 'if-match': `"${base.revision}"` } : { 'if-none-match': '*' } };
+function writeOptions(draft) {
+  const { revision } = draft.base;
+  /** @type {Record<string, string>} */
+  const headers = revision ? { 'if-match': `"${revision}"` } : { 'if-none-match': '*' };
+  return { method: 'PUT', yaml: draft.checkedText, headers: hasSeveral(draft) ? {} : headers };
 }
 
 /**
@@ -96,10 +105,9 @@ function conflict(draft, stored, { kind, name }) {
  * @param {string} text
  */
 function locatedErrors({ errors, message }, text) {
-  const paths = outline(text);
   const stated = (/** @type {string} */ words) => Number(/\bline (\d+),? column/.exec(words)?.[1]) || null;
   const all = errors.length || !stated(message) ? errors : [{ path: '', message }];
-  return all.map((error) => ({ ...error, line: error.path ? lineOf(paths, error.path) : stated(error.message) }));
+  return all.map((error) => ({ ...error, line: error.path && !error.path.startsWith('/items/') ? lineOf(text, error.path) : stated(error.message) }));
 }
 
 /** @param {{ path: string, message: string, line: number | null }} error */
@@ -116,15 +124,16 @@ function errorBanner({ path, message, line }) {
  */
 function form(kind, name, draft, blocker) {
   const path = [kind.plural, name];
+  const target = hasSeveral(draft) ? ['config'] : path;
   /** @type {() => Promise<Api['WriteResult']>} */
-  const load = () => call(pathOf(path, { dryRun: true }), writeOptions(draft));
+  const load = () => call(pathOf(target, { dryRun: true }), writeOptions(draft));
   const checked = blocker ? null : query(`dry run ${draft.key}`, load, { version: `${draft.base.revision} ${latestRevision()} ${draft.checkedText}` });
   const dryRun = checked && { ...checked, isCurrent: checked.isCurrent && draft.text === draft.checkedText };
   const onsubmit = withFields(() =>
     perform(async () => {
-      reportWrite(await call(pathOf(path, { wait: 'live' }), { ...writeOptions(draft), message: draft.message }));
+      reportWrite(await call(pathOf(target, { wait: 'live' }), { ...writeOptions(draft), message: draft.message }));
       drafts.delete(draft.key);
-      location.hash = href(path);
+      location.hash = href(hasSeveral(draft) ? [kind.plural] : path);
     }),
   );
   function discard() {
@@ -174,7 +183,7 @@ export function newResourceView(kind) {
   const { one, example } = looks(kind.name);
   const draft = draftOf(`new ${kind.name}`, { text: `kind: ${kind.name}\nname: ${whoami().data?.scope?.prefixes?.[0] ?? ''}example\nspec:\n${example.replace(/^/gm, '  ')}\n`, revision: 0 });
   // The node checks that this is the name in the document.
-  const name = /^name: *["']?(\w[^\s"']*)/m.exec(draft.checkedText)?.[1];
+  const name = nameOf(draft.checkedText)?.replace(/^\.+$/, '');
   const unnamed = !name && banner('warning', 'The document needs a line such as ', h('code', 'name: orders'), '.');
   return [pageHeader(`New ${one}`, { subtitle: kind.description }), mayWrite(kind) ? form(kind, name ?? '', draft, unnamed) : forbidden()];
 }

@@ -43,6 +43,6 @@ export function errorCards(filter) {
   const errors = recentErrors(filter);
   if (errors.data?.groups.length === 0 && !errors.data.missing.length) return null;
   const requests = errors.data?.requests ?? [];
-  const codes = card({ title: 'Status codes', aside: '4xx and 5xx of about a minute' }, loaded(errors, ({ groups, missing }) => [partial(missing), groupTable(groups, 'route' in filter)]));
+  const codes = card({ title: 'Status codes', aside: '4xx and 5xx in the last 40 to 80 seconds' }, loaded(errors, ({ groups, missing }) => [partial(missing), groupTable(groups, 'route' in filter)]));
   return requests.length ? h('div.columns.halves', codes, card({ title: 'Latest failing requests' }, requestTable(requests))) : codes;
 }

@@ -50,10 +50,11 @@ function revocation(consumer, stored, name) {
 /**
  * @param {string} consumer
  * @param {Stored} stored
+ * @param {string[]} taken The credentials that exist or were used, whose counts a new key must not inherit.
  */
-function generation(consumer, stored) {
+function generation(consumer, stored, taken) {
   const keys = stored.spec.apiKeys ?? [];
-  const free = Array.from({ length: keys.length + 1 }, (_, index) => `key-${index + 1}`).find((name) => !keys.some((key) => key.name === name)) ?? '';
+  const free = Array.from({ length: taken.length + 1 }, (_, index) => `key-${index + 1}`).find((name) => !taken.includes(`key ${name}`)) ?? '';
   const onsubmit = withFields((fields) => {
     const [name, key] = [fields.name || free, newKey()];
     write(consumer, stored, { apiKeys: [...keys, { name, key }], message: `Add key ${name} to ${consumer}`, generated: key });
@@ -82,12 +83,12 @@ export function keysCard(kind, consumer, isOwn) {
       return name ? mayChange && revocation(consumer, stored, name) : credential.startsWith('key ') && h('span.muted', 'revoked');
     };
     const rows = table('Credentials', credentials, (credential) => credential, [
-      { heading: 'Credential', class: 'name', cell: (credential) => credential },
+      { heading: 'Credential', class: 'name', cell: (credential) => keys.get(credential) ?? credential },
       { heading: 'Last used', cell: (credential) => lastUse(uses.get(credential)?.lastUsedAt) },
       { heading: 'Requests', class: 'number wide', cell: (credential) => count(uses.get(credential)?.requests ?? 0) },
       { heading: 'Action', class: 'number', cell: action },
     ]);
-    return [partial(use.data?.missing), state.generated && h('div.stack.padded', shownKey(state.generated)), credentials.length > 0 && rows, mayChange && generation(consumer, stored)];
+    return [partial(use.data?.missing), state.generated && h('div.stack.padded', shownKey(state.generated)), credentials.length > 0 && rows, mayChange && generation(consumer, stored, credentials)];
   }
   return card({ title: 'Keys and use', aside: 'On all nodes, since they started' }, loaded(follow(pathOf([kind.plural, consumer], LOCAL)), show));
 }

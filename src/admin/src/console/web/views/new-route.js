@@ -1,7 +1,7 @@
 // A form for the common route. It writes the route and all that it needs in one transaction.
 
 import { call, pathOf } from '../core/api.js';
-import { LOCAL, follow, latestRevision, whoami } from '../core/calls.js';
+import { LOCAL, follow, kindNamed, latestRevision, mayWrite, whoami } from '../core/calls.js';
 import { h, withFields, withText } from '../core/dom.js';
 import { href } from '../core/place.js';
 import { toYaml } from '../core/outline.js';
@@ -57,6 +57,16 @@ function nameIn(entries) {
 const listeners = () => follow('ports').data?.listeners ?? [];
 
 /**
+ * Returns true if a service with this name exists, or the client's scope allows one.
+ * @param {string} name
+ */
+function isService(name) {
+  /** @type {Result<Api['SearchHitList']>} */
+  const found = follow(pathOf(['search'], { kind: 'Service', q: name, ...LOCAL }));
+  return Boolean(found.data?.items.some((hit) => hit.name === name) || whoami().data?.scope?.use?.includes(`Service/${name}`));
+}
+
+/**
  * Returns the resources for the entries.
  * @param {Entries} entries
  * @returns {Resource[]}
@@ -65,7 +75,7 @@ function resourcesOf(entries) {
   const { https, access, key } = entries;
   const [name, host, path] = [nameIn(entries), entries.host.trim(), { value: pathIn(entries) }];
   const backend = entries.backend.trim().replace(/^http:\/\/([^/]*)\/?$/, '$1');
-  const isAddress = backend.includes(':');
+  const isAddress = !isService(backend);
   const port = listeners().find((listener) => listener.tls)?.port;
   const redirect = {
     name: 'to-https',
@@ -77,7 +87,7 @@ function resourcesOf(entries) {
   /** @type {[unknown, string, object][]} */
   const all = [
     [true, 'Route', { hostnames: host ? [host] : undefined, policies: access === 'open' ? undefined : [name], rules }],
-    [isAddress, 'Service', { endpoints: [{ address: backend }] }],
+    [isAddress, 'Service', { endpoints: [{ address: /:\d+$|\//.test(backend) ? backend : `${backend}:80` }] }],
     [access === 'key', 'Policy', { authentication: { apiKey: {} }, access: { allow: [{ groups: [name] }] } }],
     [access === 'key', 'Consumer', { groups: [name], apiKeys: [{ name: 'key-1', key }] }],
     [access === 'login', 'Policy', { authentication: { oidc } }],
@@ -124,7 +134,7 @@ function fields() {
     entry('Backend: an address, or the name of a service', 'backend', { placeholder: '10.0.0.7:8080', required: true }),
     choice('HTTPS', 'https', [[OPTIONAL, 'Optional'], [REQUIRED, 'Required: redirect HTTP'], ...certificates]),
     lacksListener && banner('warning', 'This node has no HTTPS listener. The route then works only behind a trusted proxy that ends TLS.'),
-    choice('Callers', 'access', [['open', 'Anyone'], ['key', 'With an API key'], !whoami().data?.scope && ['login', 'After a login with OpenID Connect']]),
+    choice('Callers', 'access', [['open', 'Anyone'], mayWrite(kindNamed('Consumer')) && ['key', 'With an API key'], !whoami().data?.scope && ['login', 'After a login with OpenID Connect']]),
     entries.access === 'login' && [
       entry('Issuer', 'issuer', { placeholder: 'https://login.example.com', required: true }),
       entry('Client ID', 'clientId', { required: true }),
@@ -146,6 +156,16 @@ function result(entries) {
   return card({ title: `Route ${nameIn(entries)} is created` }, h('div.stack.padded', entries.access === 'key' && shownKey(entries.key), h('p.muted', 'This command calls it:'), h('pre.command', text), actions));
 }
 
+/**
+ * Describes the errors of a dry run by the form's fields.
+ * @param {Api['Problem']['errors'] & object} errors
+ */
+function fieldErrors(errors) {
+  const labels = Object.entries({ hostnames: 'Host', hosts: 'Host', path: 'Path prefix', endpoints: 'Backend', issuer: 'Issuer', clientId: 'Client ID', name: 'Name', policies: 'Name' });
+  const texts = errors.map(({ path, message }) => `${labels.find(([name]) => path.split('/').includes(name))?.[1] ?? path}: ${message}`);
+  return [...new Set(texts)].map((text) => banner('bad', text));
+}
+
 export function newRouteView() {
   const header = pageHeader('New route', { actions: button('Write YAML instead', { href: href(['new', 'routes'], { yaml: 1 }) }) });
   if (created) return [header, result(created)];
@@ -161,15 +181,19 @@ export function newRouteView() {
       entries = checked = blank();
     }),
   );
-  const yaml = resourcesOf({ ...entries, key: 'KEY', clientSecret: entries.clientSecret && 'SECRET' }).map(toYaml).join('\n---\n');
+  const yaml = resourcesOf({ ...checked, key: 'KEY', clientSecret: checked.clientSecret && 'SECRET' }).map(toYaml).join('\n---\n');
   const taken = dryRun?.error?.status === 412 && banner('bad', `A resource named ${nameIn(checked)} already exists. Choose another name.`);
-  const document = entries.backend.trim() ? h('pre.document', yaml) : empty('file', 'The resources appear as you type');
-  const submit = button('Create the route', { type: 'submit', icon: 'check', class: 'primary', disabled: !dryRun || !hasPassed(dryRun) || isWriting() });
+  const document = checked.backend.trim() ? h('pre.document', yaml) : empty('file', 'The resources appear as you type');
+  // A key must not seem to guard requests that another route serves.
+  const isHidden = dryRun?.data?.warnings.some((warning) => warning.includes('gets no request'));
+  const hidden = isHidden && banner('bad', 'Another route already serves these requests. Edit that route, or choose another host or path.');
+  const found = dryRun?.error?.errors.length ? fieldErrors(dryRun.error.errors) : dryRun && findings(dryRun);
+  const submit = button('Create the route', { type: 'submit', icon: 'check', class: 'primary', disabled: !dryRun || !hasPassed(dryRun) || isHidden || isWriting() });
   const form = h(
     'form.columns.editing',
     { onsubmit },
     card({ title: 'Route' }, fields()),
-    card({ title: 'Resources', aside: 'Written in one revision' }, taken || (dryRun && findings(dryRun)), document),
+    card({ title: 'Resources', aside: 'Written in one revision' }, taken || [hidden, found], document),
     h('div.action-bar.whole', dryRun ? verdict(dryRun) : h('span'), h('div.row.wrap', copyButton('Copy YAML', () => yaml), submit)),
   );
   return [header, form];
