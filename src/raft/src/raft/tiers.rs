@@ -55,6 +55,6 @@ impl Tiers {
     }
 
     pub(super) fn learner_count(&self) -> usize {
-        self.membership().membership().learner_ids().count()
+        self.membership().membership().non_write_voter_ids().count()
     }
 }

@@ -30,7 +30,7 @@ pub type Entry = alias::EntryOf<TypeConfig>;
 /// The term and node ID of a leader, as used in log IDs.
 pub type LeaderId = alias::LeaderIdOf<TypeConfig>;
 /// The payload of a log entry.
-pub type Payload = openraft::EntryPayload<Proposal, NodeId, Member>;
+pub type Payload = openraft::EntryPayload<Proposal, Membership>;
 /// The voters and learners of a cluster.
 pub type Membership = openraft::Membership<NodeId, Member>;
 /// A membership with the log ID of its entry.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendError, AppendResult};
 use tokio::time::{Instant, sleep_until};
 
 use crate::store::{LogId, TypeConfig};
@@ -61,15 +61,13 @@ impl LearnerLink {
     /// neither.
     pub(super) fn is_harmless(
         &self,
-        response: &AppendEntriesResponse<TypeConfig>,
+        response: &AppendResult<TypeConfig>,
         previous: Option<LogId>,
     ) -> bool {
         match response {
-            AppendEntriesResponse::Success => true,
-            AppendEntriesResponse::Conflict => previous > self.matched,
-            AppendEntriesResponse::PartialSuccess(_) | AppendEntriesResponse::HigherVote(_) => {
-                false
-            }
+            Ok(_) => true,
+            Err(AppendError::Conflict { .. }) => previous > self.matched,
+            Err(AppendError::HigherVote(_)) => false,
         }
     }
 }

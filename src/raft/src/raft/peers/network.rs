@@ -16,9 +16,8 @@ use openraft::errors::{
 };
 use openraft::network::stream_append_sequential;
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
-use openraft::raft::StreamAppendResult;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{RaftTypeConfig, StorageError};
@@ -61,8 +60,7 @@ pub(crate) const LEARNER_SNAPSHOTS_MAX: usize = 4;
 /// The time for a learner to show that it is alive, before it may wait for a snapshot.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-type AppendResults<'a> =
-    BoxStream<'a, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
+type AppendResults<'a> = BoxStream<'a, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 type Source = <TypeConfig as RaftTypeConfig>::ErrorSource;
 
 /// Creates a [`Network`] for each peer.
@@ -202,14 +200,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let is_learner = self.is_learner();
         if is_learner && !self.is_for_heartbeats {
             self.check_lag(&rpc)?;
             self.link.pace(self.node.tiers.learner_count()).await;
         }
         let count = count_fitting(&rpc.entries);
-        let partial = (count < rpc.entries.len()).then(|| rpc.entries[count - 1].log_id);
+        // openraft sends the other entries again.
         rpc.entries.truncate(count);
         let peer = self.peer()?;
         let (mut client, limit) = match count {
@@ -228,8 +226,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let response = call(limit, client.append(request))
             .await
             .map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
-        let response = wire::read_append_response(response).map_err(malformed)?;
-        if is_learner && response == AppendEntriesResponse::Conflict {
+        let response = wire::read_append_response(response, previous, last).map_err(malformed)?;
+        if is_learner && matches!(response, Err(AppendError::Conflict { .. })) {
             // Snapshots are acknowledged on another stream.
             self.link.note_matched(self.node.tiers.matched(self.target));
         }
@@ -239,15 +237,10 @@ impl RaftNetworkV2<TypeConfig> for Network {
         }
         if self.is_for_heartbeats {
             self.link.note_heartbeat_response(Instant::now());
-        } else if response == AppendEntriesResponse::Success {
+        } else if response.is_ok() {
             self.link.note_matched(last);
         }
-        match (response, partial) {
-            (AppendEntriesResponse::Success, Some(last)) => {
-                Ok(AppendEntriesResponse::PartialSuccess(Some(last)))
-            }
-            (response, _) => Ok(response),
-        }
+        Ok(response)
     }
 
     async fn vote(

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft::{EntryPayload, entry::RaftEntry};
 use thiserror::Error;
@@ -220,32 +221,34 @@ pub(crate) fn read_append_request(
     })
 }
 
-pub(crate) fn append_response(response: AppendEntriesResponse<TypeConfig>) -> pb::AppendResponse {
+pub(crate) fn append_response(result: AppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Result;
-    let result = match response {
-        AppendEntriesResponse::Success => Result::Success(true),
-        AppendEntriesResponse::Conflict => Result::Conflict(true),
-        AppendEntriesResponse::HigherVote(higher) => Result::HigherVote(vote(&higher)),
-        AppendEntriesResponse::PartialSuccess(matched) => Result::Partial(pb::Partial {
-            matched: matched.map(log_id),
-        }),
+    // A member accepts all entries of a request, or none.
+    let result = match result {
+        Ok(_) => Result::Success(true),
+        Err(AppendError::Conflict { .. }) => Result::Conflict(true),
+        Err(AppendError::HigherVote(higher)) => Result::HigherVote(vote(&higher)),
     };
     pb::AppendResponse {
         result: Some(result),
     }
 }
 
+/// Reads the response to a request with the entries after `previous`, up to `last`.
 pub(crate) fn read_append_response(
     message: pb::AppendResponse,
-) -> Result<AppendEntriesResponse<TypeConfig>, WireError> {
+    previous: Option<LogId>,
+    last: Option<LogId>,
+) -> Result<AppendResult<TypeConfig>, WireError> {
     use pb::append_response::Result;
     Ok(match message.result.ok_or(WireError("no result"))? {
-        Result::Success(_) => AppendEntriesResponse::Success,
-        Result::Conflict(_) => AppendEntriesResponse::Conflict,
-        Result::HigherVote(higher) => AppendEntriesResponse::HigherVote(read_vote(Some(&higher))?),
-        Result::Partial(partial) => {
-            AppendEntriesResponse::PartialSuccess(read_optional_log_id(partial.matched.as_ref())?)
-        }
+        Result::Success(_) => Ok(last),
+        Result::Conflict(_) => Err(AppendError::Conflict {
+            log_id: previous.ok_or(WireError("a conflict at the start of the log"))?,
+            hint: None,
+        }),
+        Result::HigherVote(higher) => Err(AppendError::HigherVote(read_vote(Some(&higher))?)),
+        Result::Partial(_) => return Err(WireError("a partial result, which no member sends")),
     })
 }
 
@@ -257,18 +260,22 @@ pub(crate) fn vote_request(
         header: Some(header),
         vote: Some(vote(&request.vote)),
         last_log_id: request.last_log_id.map(log_id),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// Reads a request to a node whose vote is `own`. The message does not name the leader that has ordered
+/// a transfer, but that leader's term is the one before the candidate's.
 pub(crate) fn read_vote_request(
     message: &pb::VoteRequest,
+    own: Vote,
 ) -> Result<VoteRequest<TypeConfig>, WireError> {
-    let mut request = VoteRequest::new(
+    let mut request = VoteRequest::<TypeConfig>::new(
         read_vote(message.vote.as_ref())?,
         read_optional_log_id(message.last_log_id.as_ref())?,
     );
-    request.leadership_transfer = message.leadership_transfer;
+    let is_next = own.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
+    request.leadership_transfer_from = (message.leadership_transfer && is_next).then_some(own);
     Ok(request)
 }
 

@@ -255,7 +255,7 @@ impl Shared {
 async fn write_all(raft: &Raft, commands: Vec<Bytes>) -> Vec<Result<Outcome, ProposeError>> {
     let mut results = Vec::with_capacity(commands.len());
     let Ok(mut written) = raft
-        .client_write_many(commands.into_iter().map(Proposal))
+        .client_write_many(commands.into_iter().map(Proposal), Default::default())
         .await
     else {
         return results;

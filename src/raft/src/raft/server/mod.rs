@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendError, VoteRequest};
+use openraft::rt::WatchReceiver as _;
 use prost::Message as _;
 use tokio::time::Instant;
 use tonic::transport::Server;
@@ -175,7 +176,8 @@ impl PeerService {
     ) -> Result<(Raft, VoteRequest<TypeConfig>), Status> {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
-        let request = wire::read_vote_request(&request).map_err(malformed)?;
+        let own = raft.metrics().borrow_watched().vote;
+        let request = wire::read_vote_request(&request, own).map_err(malformed)?;
         Ok((raft, request))
     }
 }
@@ -191,7 +193,7 @@ impl Peer for PeerService {
         let request = wire::read_append_request(request).map_err(malformed)?;
         let arrived_at = Some(Instant::now());
         let response = raft.append_entries(request).await.map_err(core_failed)?;
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
             self.shared
                 .leader_heard_at
                 .send_modify(|at| *at = arrived_at.max(*at));

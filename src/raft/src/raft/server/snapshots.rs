@@ -1,6 +1,6 @@
 //! Receives and installs a snapshot from the leader.
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tonic::{Status, Streaming};
 
 use super::{PeerService, core_failed, disk_failed};
@@ -37,9 +37,9 @@ pub(super) async fn install_durably(
         leader_commit: prev_log_id,
     };
     match raft.append_entries(request).await.map_err(core_failed)? {
-        AppendEntriesResponse::Success => Ok(vote),
-        AppendEntriesResponse::HigherVote(higher) => Ok(higher),
-        other => Err(core_failed(format!(
+        Ok(_) => Ok(vote),
+        Err(AppendError::HigherVote(higher)) => Ok(higher),
+        Err(other) => Err(core_failed(format!(
             "the log does not match the installed snapshot: {other}"
         ))),
     }

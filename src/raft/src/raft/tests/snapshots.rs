@@ -294,7 +294,7 @@ async fn a_snapshot_of_committed_entries_is_acknowledged_only_once_they_are_dura
         core.append_entries(append(Vec::new(), None))
             .await
             .unwrap()
-            .is_success()
+            .is_ok()
     );
 
     running.log.hold_syncs(true);
@@ -321,6 +321,6 @@ async fn a_snapshot_of_committed_entries_is_acknowledged_only_once_they_are_dura
     assert!(early.is_err(), "acknowledged before the sync: {early:?}");
 
     assert_eq!(sent.await.unwrap().vote, Some(wire::vote(&vote)));
-    assert!(appended.await.unwrap().unwrap().is_success());
+    assert!(appended.await.unwrap().unwrap().is_ok());
     receiving.cluster.stop().await;
 }
