@@ -10,6 +10,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::tokens::library_algorithm;
+use crate::model::Digest;
 use crate::model::spec::{Jwk, KeyMaterial, KeySource};
 
 /// The maximum number of keys kept per issuer.
@@ -41,6 +42,8 @@ pub struct IssuerKeys {
 pub struct KeySet {
     keys: Vec<IssuerKey>,
     provider: Option<Arc<Provider>>,
+    /// The digest of the JWKS.
+    pub(super) digest: Digest,
     /// The time at which the keys were fetched.
     pub fetched_at: SystemTime,
 }
@@ -92,6 +95,7 @@ impl KeySet {
             false => Ok(KeySet {
                 keys,
                 provider: None,
+                digest: Digest::of_parts([text]),
                 fetched_at,
             }),
         }

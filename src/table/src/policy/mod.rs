@@ -36,6 +36,7 @@ mod preflight;
 mod rate_limits;
 mod refusal;
 mod sessions;
+mod token_cache;
 mod tokens;
 
 use std::net::IpAddr;

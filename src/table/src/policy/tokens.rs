@@ -4,7 +4,6 @@
 //! it uses aws-lc-rs for cryptography. A valid token is cached until it expires, or until the
 //! method or keys used to verify it change.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,14 +18,11 @@ use serde_json::Value;
 
 use super::Checks;
 use super::issuer_keys::{IssuerKeys, KeySet, Provider};
+use super::token_cache::{TokenCache, Verified};
 use crate::model::spec::{JwtMethod, SharedSecret, SignatureAlgorithm};
 
 /// The maximum token size. Longer tokens are rejected without being parsed.
 pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;
-/// The maximum number of cached tokens.
-const CACHED_MAX: usize = 8192;
-/// The maximum total size of cached tokens.
-const CACHED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// The reason that a token is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,47 +37,10 @@ pub enum TokenError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claims(pub Arc<Value>);
 
-/// A cache entry for a verified token.
-#[derive(Debug)]
-struct CachedToken {
-    method: Arc<JwtMethod>,
-    keys: Arc<KeySet>,
-    /// The expiry as Unix time in seconds, including the leeway.
-    until: u64,
-    claims: Claims,
-}
-
 /// Verifies tokens for all workers of a node.
 #[derive(Debug, Default)]
 pub(super) struct Tokens {
     known: Mutex<TokenCache>,
-}
-
-#[derive(Debug, Default)]
-struct TokenCache {
-    by_token: HashMap<Box<str>, CachedToken, foldhash::quality::RandomState>,
-    /// The total size of the tokens.
-    bytes: usize,
-}
-
-impl TokenCache {
-    fn is_full(&self) -> bool {
-        self.by_token.len() >= CACHED_MAX || self.bytes >= CACHED_BYTES_MAX
-    }
-
-    fn insert(&mut self, token: &str, known: CachedToken) {
-        if self.is_full() {
-            let now = now();
-            self.by_token.retain(|_, known| known.until > now);
-            self.bytes = self.by_token.keys().map(|token| token.len()).sum();
-        }
-        if self.is_full() {
-            *self = TokenCache::default();
-        }
-        if self.by_token.insert(token.into(), known).is_none() {
-            self.bytes += token.len();
-        }
-    }
 }
 
 impl Checks {
@@ -153,30 +112,29 @@ impl Tokens {
         Ok(claims)
     }
 
-    fn recall(&self, token: &str, method: &Arc<JwtMethod>, keys: &Arc<KeySet>) -> Option<Claims> {
+    fn recall(&self, token: &str, method: &Arc<JwtMethod>, keys: &KeySet) -> Option<Claims> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = known.by_token.get(token)?;
-        let is_same = Arc::ptr_eq(&found.method, method)
-            && Arc::ptr_eq(&found.keys, keys)
-            && found.until > now();
+        let found = known.get(token)?;
+        let is_same =
+            Arc::ptr_eq(&found.method, method) && found.keys == keys.digest && found.until > now();
         is_same.then(|| found.claims.clone())
     }
 
-    fn remember(&self, token: &str, method: &Arc<JwtMethod>, keys: &Arc<KeySet>, claims: &Claims) {
+    fn remember(&self, token: &str, method: &Arc<JwtMethod>, keys: &KeySet, claims: &Claims) {
         let Some(expires) = claims.0.get("exp").and_then(Value::as_f64) else {
             return;
         };
         let until = (expires as u64).saturating_add(method.leeway.as_secs());
-        let known = CachedToken {
+        let known = Verified {
             method: Arc::clone(method),
-            keys: Arc::clone(keys),
+            keys: keys.digest,
             until,
             claims: claims.clone(),
         };
         self.known
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .insert(token, known);
+            .insert(token, known, now());
     }
 }
 
