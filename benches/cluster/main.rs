@@ -54,6 +54,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::Method;
+use reqwest::Method;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
@@ -351,6 +352,11 @@ async fn main() {
              measured"
         );
     }
+    // Without the routes' service, each write would also build a warning.
+    let service = json!({"endpoints": [{"address": "127.0.0.1:9"}]});
+    raftgate
+        .call(0, Method::PUT, "/v1/services/backend", service.to_string())
+        .await;
     for key in 0..100 {
         raftgate
             .put(0, &format!("k{key}"), &format!("/warm/{key}"))

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use super::Metrics;
 
 /// The time that the thread sleeps between measurements.
-const INTERVAL: Duration = Duration::from_millis(25);
+const INTERVAL: Duration = Duration::from_millis(100);
 /// The length of a measurement window. The reported gap is the worst one in the current and
 /// previous windows.
 const WINDOW: Duration = Duration::from_secs(1);
