@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Builds the archive, the Debian package and their checksums, and prints the directory that holds them. Needs dpkg-dev and g++.
+# Builds the archive, the Debian package, the chart and their checksums, and prints their directory. Needs dpkg-dev and g++.
 # Usage: cluster/release.sh [OUTPUT_DIRECTORY]
 # PROGRAM names a build to pack in place of a new one. If TAG is set, it must be "v" followed by the version.
+# IMAGE names the repository of the image that the chart uses.
 set -euo pipefail
 umask 022
 top=$(cd "$(dirname "$0")/.." && pwd)
@@ -15,6 +16,7 @@ fail() {
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$top/Cargo.toml")
 [ "${TAG:-v$version}" = "v$version" ] || fail "the tag is $TAG, but Cargo.toml has version $version; change one of them"
 grep -qx "## $version" "$top/CHANGELOG.md" || fail "CHANGELOG.md needs a section \"## $version\""
+[ "$(grep -cxE "(version|appVersion): $version" "$top/cluster/chart/Chart.yaml")" = 2 ] || fail "cluster/chart/Chart.yaml needs the version $version"
 if [ -z "${PROGRAM:-}" ]; then
     cargo build --manifest-path "$top/Cargo.toml" --target-dir "$target" --locked --profile dist
     PROGRAM=$target/dist/raftgate
@@ -30,5 +32,9 @@ install -D --strip "$PROGRAM" "$work/$name/raftgate"
 mkdir -p "$output"
 tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner -czf "$output/$name.tar.gz" "$name"
 package=$(PROGRAM=$PROGRAM "$top/cluster/debian/build.sh" "$output")
-(cd "$output" && sha256sum "$name.tar.gz" "${package##*/}" >SHA256SUMS)
+cp -r "$top/cluster/chart" "$work/raftgate"
+[ -z "${IMAGE:-}" ] || sed -i "s|^image: .*|image: $IMAGE:$version|" "$work/raftgate/values.yaml"
+# This is the layout of `helm package`, which the build image lacks.
+(cd "$work" && { echo raftgate/Chart.yaml; find raftgate -type f ! -path raftgate/Chart.yaml | sort; } | tar --owner=0 --group=0 --numeric-owner -cz -T -) >"$output/raftgate-$version.tgz"
+(cd "$output" && sha256sum "$name.tar.gz" "${package##*/}" "raftgate-$version.tgz" >SHA256SUMS)
 echo "$output"

@@ -41,12 +41,31 @@ jobs:
     timeout-minutes: 90
     permissions:
       contents: write
+      packages: write
     steps:
       - uses: actions/checkout@v5
+      - uses: azure/setup-helm@v4
+      - run: |
+          echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
+          echo "CHARTS=oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts" >> "$GITHUB_ENV"
       # Debian 12 sets the oldest C library that the program runs with.
       - run: >-
-          docker run --rm --user "$(id -u)" --volume "$PWD:/source" --workdir /source --env TAG="$GITHUB_REF_NAME"
+          docker run --rm --user "$(id -u)" --volume "$PWD:/source" --workdir /source --env TAG="$GITHUB_REF_NAME" --env IMAGE
           rust:1.95-bookworm cluster/release.sh
+      # The image gets the program of the packages, so that it is built only once.
+      - run: |
+          mkdir -p target/built
+          tar -xzf target/packages/*-linux.tar.gz -C target/built --strip-components=1
+          install -D /etc/ssl/certs/ca-certificates.crt target/built/etc/ssl/certs/ca-certificates.crt
+          docker buildx build --load --file cluster/Dockerfile --build-context build=target/built --tag "$IMAGE:${GITHUB_REF_NAME#v}" .
+          docker run --rm "$IMAGE:${GITHUB_REF_NAME#v}" --version
+      - run: |
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          docker push "$IMAGE:${GITHUB_REF_NAME#v}"
+          helm push target/packages/raftgate-*.tgz "$CHARTS"
+        env:
+          GH_TOKEN: ${{ github.token }}
       - run: >-
           gh release create "$GITHUB_REF_NAME" target/packages/*
           --notes "Read the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md) before you upgrade."

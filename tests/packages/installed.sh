@@ -8,12 +8,13 @@ top=$(cd "$(dirname "$0")/../.." && pwd)
 PROGRAM=$(realpath "$1") "$top/cluster/release.sh" "$work"
 cd "$work"
 sha256sum -c SHA256SUMS
+helm template raftgate raftgate-*.tgz --kube-version 1.30.0 | grep -c "kind: StatefulSet"
 tar -xf raftgate-*.tar.gz
 dpkg-deb -x raftgate_*.deb package
 mount -t tmpfs none "$top"
 ip link set lo up
 export no_proxy='*'
-for program in raftgate-*/raftgate package/usr/bin/raftgate; do
+for program in raftgate-*-linux/raftgate package/usr/bin/raftgate; do
     "$program" --version | grep -E '^raftgate [0-9.]+ \([0-9a-f]{8}'
     "$program" demo --once
     "$program" serve 2>log & pids+=($!)
