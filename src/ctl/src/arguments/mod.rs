@@ -167,7 +167,15 @@ impl Arguments {
             .try_get_matches_from_mut(words)
             .map_err(without_secrets)?;
         let arguments = Arguments::of(&matches).map_err(|error| error.format(&mut command))?;
-        if let Some(name) = matches.subcommand_name().filter(|name| !connects(name))
+        let describes_resource = matches!(
+            arguments.command,
+            Command::Client(ClientCommand::Certificate(
+                CertificateCommand::DescribeResource(..)
+            ))
+        );
+        if let Some(name) = matches
+            .subcommand_name()
+            .filter(|name| !connects(name) && !describes_resource)
             && let Some(option) = CONNECTION_OPTIONS
                 .iter()
                 .find(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
@@ -192,7 +200,6 @@ impl Arguments {
 /// Returns true if the top-level command with this name connects to a node.
 fn connects(name: &str) -> bool {
     ClientCommand::has_subcommand(name)
-        || name == "describe"
         || (MiddlewareCommand::has_subcommand(name) && name != "script")
 }
 
@@ -296,7 +303,7 @@ pub struct DescribeArguments {
     /// Kind or field, such as `route.rules.matches` [default: list the kinds]
     #[arg(value_name = "KIND[.FIELD]")]
     pub path: Option<String>,
-    /// A route or service, to show its traffic, endpoints and errors instead
+    /// A route or service, to show its traffic, endpoints and errors instead; connects like `get`
     pub name: Option<String>,
     /// List the nested fields at every depth, without their descriptions
     #[arg(long, short, requires = "path", conflicts_with = "name")]
