@@ -151,7 +151,7 @@ async fn tomcat_serves_no_guarded_page() {
     let cluster = cluster_with_pages().await;
     let address = reserve_port().to_string();
     let (host, port) = address.split_once(':').unwrap();
-    let engine = r#"<Engine name="Catalina" defaultHost="localhost"><Hostname="localhost" appBase="site"/></Engine>"#;
+    let engine = r#"<Engine name="Catalina" defaultHost="localhost"><Host name="localhost" appBase="site"/></Engine>"#;
     let service = format!(
         r#"<Service name="Catalina"><Connector address="{host}" port="{port}"/>{engine}</Service>"#
     );

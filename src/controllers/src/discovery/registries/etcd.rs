@@ -52,7 +52,7 @@ const AUTH_DISABLED: &str = "authentication is not enabled";
 const LOGIN_ERRORS: [&str; 3] = [
     "invalid auth token",
     "revision of auth store is old",
-    "username is empty",
+    "user name is empty",
 ];
 const WATCH_ENDED: &str = "etcd ended the watch";
 

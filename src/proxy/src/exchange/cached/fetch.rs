@@ -156,7 +156,7 @@ impl Fetch<'_> {
             }
             Ok(_) if size > bytes_max => Err("size"),
             Ok(_) if !memory.grow_to(size) => Err("memory"),
-            // An error must not replace a copy that can stand in for it.
+            // An error must not replace the copy that is served instead of it.
             Ok(_)
                 if is_outage(head.status())
                     && self
