@@ -8,48 +8,33 @@
 mod cache;
 mod censor;
 mod https;
+mod question;
 mod scripts;
 mod stream;
 
-use std::borrow::Cow;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri, Version, header};
-use serde_json::Value;
+use http::StatusCode;
 
+use self::question::Question;
 use super::endpoints::{endpoint, files};
-use crate::Shared;
 use crate::access::Principal;
 use crate::api::openapi::Right;
-use crate::api::{self, field_names};
-use crate::config::LocalConfig;
-use crate::listeners::Listener;
-use crate::model::client_info::{self, ClientInfo};
 use crate::model::login::CALLBACK_PATH;
-use crate::model::path::{
-    EscapedSlashes, PRESERVED_DOTS, PathError, SlashRefusal, check_slashes, escaped_for_clients,
-    has_dot_segment, is_whole_server, normalize,
-};
-use crate::model::redirect::HttpsRedirect;
-use crate::model::spec::{FieldError, Filter};
-use crate::model::{MethodRefusal, Name, Revision, hostname};
-use crate::policy::{self, Section, client_address};
+use crate::model::spec::Filter;
+use crate::model::{Name, Revision};
+use crate::policy::{self, Section};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, sorted, system_time};
 use crate::table::{
-    AttachedPolicy, Attachment, CandidateReport, Matched, OpenListener, RequestView, Service,
-    Snapshot, is_grpc,
+    AttachedPolicy, Attachment, CandidateReport, Matched, Service, Snapshot, is_grpc,
 };
-use crate::write::content::{Fields, at, type_of};
-
-/// The client address to assume if `sourceAddress` is absent.
-const SOURCE_DEFAULT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+use crate::{Shared, api};
 
 const PASSED_ON: &str =
     "a TLS listener takes the new connections for this host; try the URL with tls://";
@@ -380,327 +365,6 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
     }
 }
 
-/// The request to explain.
-#[derive(Debug)]
-struct Question {
-    listener: OpenListener,
-    /// Whether any listener on the address accepts the host.
-    is_accepted: bool,
-    is_secured: bool,
-    redirect_to_https: Option<HttpsRedirect>,
-    host: String,
-    path: String,
-    /// Whether the path has a `%2F` that is forwarded only if its decoded form is safe.
-    has_checked_slash: bool,
-    /// Whether the path had a dot segment before it was normalised.
-    has_dot_segment: bool,
-    query: Option<String>,
-    method: Method,
-    headers: HeaderMap,
-    /// The listener's trusted proxies.
-    trusted_proxies: Vec<(IpAddr, u8)>,
-    /// The revision to evaluate, or `None` for the live one.
-    revision: Option<Revision>,
-}
-
-impl Question {
-    fn read(
-        body: &Value,
-        listeners: &[Listener],
-        local: &LocalConfig,
-    ) -> Result<Question, Vec<FieldError>> {
-        let fields = Fields::read(body, "", field_names::<api::ExplainRequest>())?;
-        Question::of(&fields, listeners, local).map_err(|error| vec![error])
-    }
-
-    fn of(
-        fields: &Fields<'_>,
-        listeners: &[Listener],
-        local: &LocalConfig,
-    ) -> Result<Question, FieldError> {
-        let method = fields
-            .get("method")
-            .map_or(Ok("GET"), |_| fields.string("method"))?;
-        let method = method
-            .parse()
-            .map_err(|_| at("/method", format!("{method:?} is not a method")))?;
-        let mut headers = headers(fields.get("headers"))?;
-        let url = fields.string("url")?;
-        if url.contains('#') {
-            return Err(at(
-                "/url",
-                "a fragment (`#...`) is never sent to a server; remove it",
-            ));
-        }
-        let uri: Uri = escaped_for_clients(url)
-            .parse()
-            .map_err(|error| at("/url", format!("is not a URL: {error}")))?;
-        if let Some(scheme) = uri
-            .scheme_str()
-            .filter(|scheme| !["http", "https"].contains(scheme))
-        {
-            return Err(at(
-                "/url",
-                format!("the URL scheme must be http, https, tcp or tls, not {scheme}"),
-            ));
-        }
-        let named = listener(fields, &uri, listeners)?;
-        let host = host(&uri, &mut headers)?;
-        let taking = taking(named, listeners, &host);
-        let listener = taking.unwrap_or(named);
-        set_forwarding_headers(&mut headers, listener, source(fields)?)?;
-        let normal = normalize(uri.path(), listener.escaped_slashes);
-        let has_checked_slash =
-            normal == Err(PathError::EscapedSlash) && local.checks_slashes.contains(&listener.name);
-        let path = match is_whole_server(&method, uri.path()) {
-            true => Ok(Cow::Borrowed("*")),
-            false if has_checked_slash => normalize(uri.path(), EscapedSlashes::Keep),
-            false => normal,
-        };
-        let path = path.map_err(|error| at("/url", error.to_string()))?;
-        if has_checked_slash {
-            check_slashes(&path).map_err(|refusal| at("/url", refusal.detail()))?;
-        }
-        Ok(Question {
-            listener: listener.open.clone(),
-            is_accepted: taking.is_some(),
-            is_secured: listener.tls,
-            redirect_to_https: listener.redirect_to_https,
-            host,
-            path: path.into_owned(),
-            has_checked_slash,
-            has_dot_segment: has_dot_segment(uri.path()),
-            query: uri.query().map(str::to_owned),
-            method,
-            headers,
-            trusted_proxies: listener.trusted_proxies.clone(),
-            revision: revision(fields)?,
-        })
-    }
-
-    /// Returns the error response, if any, that the proxy sends before matching rules.
-    fn refusal(&self) -> Option<(StatusCode, &'static str)> {
-        let refusal =
-            MethodRefusal::of(&self.method).map(|refusal| (refusal.status(), refusal.detail()));
-        refusal.or((!self.is_accepted).then_some((
-            StatusCode::NOT_FOUND,
-            "no listener on this address accepts the host",
-        )))
-    }
-
-    /// Returns the reason why the proxy refuses the path for the rule that it matches.
-    fn path_refusal(&self, matched: &Matched) -> Option<String> {
-        let view = self.view();
-        let is_preserved = matched.rule.options().is_some_and(|it| it.preserves_path);
-        match matched.bypass(&view) {
-            Some(bypass) => Some(bypass.to_string()),
-            None if self.has_checked_slash && matched.leads_elsewhere(&view) => {
-                let reading = matched.foreign_reading(&view).map(|(path, other)| {
-                    let index = other.rule_index;
-                    format!(" ({path} reaches rule {index} of route {})", other.route)
-                });
-                Some(SlashRefusal::Elsewhere.detail().to_owned() + &reading.unwrap_or_default())
-            }
-            None => (is_preserved && self.has_dot_segment).then(|| PRESERVED_DOTS.to_owned()),
-        }
-    }
-
-    fn client(&self) -> Option<IpAddr> {
-        client_address(&self.headers, &self.trusted_proxies)
-    }
-
-    fn view(&self) -> RequestView<'_> {
-        RequestView {
-            listener: self.listener.in_requests(),
-            host: &self.host,
-            path: &self.path,
-            query: self.query.as_deref(),
-            method: &self.method,
-            headers: &self.headers,
-        }
-    }
-}
-
-fn revision(fields: &Fields<'_>) -> Result<Option<Revision>, FieldError> {
-    let Some(value) = fields.get("revision") else {
-        return Ok(None);
-    };
-    let number = value.as_u64().ok_or_else(|| {
-        at(
-            "/revision",
-            format!("expected a revision, found {}", type_of(value)),
-        )
-    })?;
-    Ok(Some(Revision(number)))
-}
-
-/// Returns the client address of the request.
-fn source(fields: &Fields<'_>) -> Result<IpAddr, FieldError> {
-    if fields.get("sourceAddress").is_none() {
-        return Ok(SOURCE_DEFAULT);
-    }
-    let text = fields.string("sourceAddress")?;
-    text.parse()
-        .map_err(|_| at("/sourceAddress", format!("{text:?} is not an IP address")))
-}
-
-/// Sets the forwarding headers as the proxy does before matching. Assumes that there is no client
-/// certificate.
-fn set_forwarding_headers(
-    headers: &mut HeaderMap,
-    listener: &Listener,
-    source: IpAddr,
-) -> Result<(), FieldError> {
-    // The proxy does not match rules for a request without a host.
-    let Some(authority) = headers.get(header::HOST).cloned() else {
-        return Ok(());
-    };
-    let address = HeaderValue::try_from(source.to_string())
-        .map_err(|_| at("/sourceAddress", "not a valid header value"))?;
-    let is_trusted = client_info::belongs_to(&listener.trusted_proxies, source);
-    let makes_claims = headers
-        .keys()
-        .any(|name| client_info::is_claim(name.as_str()));
-    client_info::set_client_certificate(headers, None, is_trusted);
-    let sender = ClientInfo {
-        address: &address,
-        is_trusted,
-        is_secured: listener.tls,
-        makes_claims,
-        version: Version::HTTP_11,
-    };
-    client_info::set_forwarded(headers, &authority, true, sender);
-    if let Some(port) = listener
-        .open
-        .role
-        .port
-        .filter(|_| !(is_trusted && makes_claims))
-    {
-        headers.insert(client_info::X_FORWARDED_PORT, port.into());
-    }
-    Ok(())
-}
-
-/// Returns the listener named in the request. Falls back to the listener on the URL's port,
-/// then to the first listener with the URL's scheme, and then to the first listener.
-fn listener<'a>(
-    fields: &Fields<'_>,
-    uri: &Uri,
-    listeners: &'a [Listener],
-) -> Result<&'a Listener, FieldError> {
-    let given = fields
-        .get("listener")
-        .map(|_| fields.string("listener"))
-        .transpose()?;
-    let is_ipv6 = uri.host().is_some_and(|host| host.starts_with('['));
-    let is_https = uri.scheme_str() == Some("https");
-    let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-    let at_port = listeners
-        .iter()
-        .filter(|listener| listener.open.port() == port || listener.address.port() == port);
-    let found = match given {
-        Some(name) => listeners.iter().find(|listener| listener.name == name),
-        None => at_port
-            .min_by_key(|listener| listener.address.is_ipv6() != is_ipv6)
-            .or_else(|| listeners.iter().find(|listener| listener.tls == is_https))
-            .or(listeners.first()),
-    };
-    found.ok_or_else(|| {
-        let known: Vec<&str> = listeners
-            .iter()
-            .map(|listener| listener.name.as_str())
-            .collect();
-        at(
-            "/listener",
-            format!(
-                "this node has no such listener; available listeners: {}",
-                known.join(", ")
-            ),
-        )
-    })
-}
-
-/// Among the listeners on the same address as `named`, returns the one with the most specific
-/// hostname that accepts `host`.
-fn taking<'a>(named: &'a Listener, listeners: &'a [Listener], host: &str) -> Option<&'a Listener> {
-    let shares = |other: &Listener| {
-        other.name == named.name || (other.address == named.address && named.address.port() != 0)
-    };
-    hostname::taking(
-        listeners.iter().filter(|other| shares(other)),
-        |other| other.hostname.as_deref(),
-        host,
-    )
-}
-
-/// Returns the host from the URL, falling back to the `Host` header. The host is normalized in the
-/// same way as in the proxy: it is lowercased, and any port or trailing dot is removed. Stores the
-/// original authority in `Host`.
-fn host(uri: &Uri, headers: &mut HeaderMap) -> Result<String, FieldError> {
-    if let Some(authority) = uri.authority() {
-        let field = HeaderValue::from_str(authority.as_str())
-            .map_err(|_| at("/url", "the host is not a valid header value"))?;
-        headers.insert(header::HOST, field);
-    }
-    let path = if uri.authority().is_some() {
-        "/url"
-    } else {
-        "/headers/host"
-    };
-    let mut given = headers.get_all(header::HOST).iter();
-    let Some(field) = given.next() else {
-        return Ok(String::new());
-    };
-    if given.next().is_some() {
-        return Err(at(
-            path,
-            "duplicate Host header; the proxy would respond with 400",
-        ));
-    }
-    let host = field.to_str().ok().and_then(hostname::host_of);
-    let host = host.ok_or_else(|| {
-        at(
-            path,
-            format!("{field:?} is not a valid host and port; the proxy would respond with 400"),
-        )
-    })?;
-    Ok(hostname::without_dot(host).to_ascii_lowercase())
-}
-
-/// Parses an object that maps header names to a value or a list of values.
-fn headers(value: Option<&Value>) -> Result<HeaderMap, FieldError> {
-    let mut headers = HeaderMap::new();
-    let Some(value) = value else {
-        return Ok(headers);
-    };
-    let object = value.as_object().ok_or_else(|| {
-        at(
-            "/headers",
-            format!("expected an object, found {}", type_of(value)),
-        )
-    })?;
-    for (text, values) in object {
-        let path = format!("/headers/{text}");
-        let name =
-            HeaderName::from_bytes(text.as_bytes()).map_err(|_| at(&path, "not a header name"))?;
-        let values = values
-            .as_array()
-            .map_or(std::slice::from_ref(values), Vec::as_slice);
-        for value in values {
-            let text = value.as_str().ok_or_else(|| {
-                at(
-                    &path,
-                    format!("expected a string, found {}", type_of(value)),
-                )
-            })?;
-            let value = HeaderValue::from_str(text).map_err(|_| at(&path, "not a header value"))?;
-            let appended = headers.try_append(name.clone(), value);
-            appended.map_err(|_| at("/headers", "too many headers"))?;
-        }
-    }
-    Ok(headers)
-}
-
 /// Adds the Kubernetes object of the route that handles the request.
 fn name_owner(shared: &Shared, report: &mut api::Explanation) {
     if let Some(outcome) = &mut report.outcome
@@ -715,6 +379,3 @@ fn name_owner(shared: &Shared, report: &mut api::Explanation) {
         outcome.managed_by = owner.map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use http::Uri;
 use serde_json::Value;
 
-use super::{backends, https, policy_steps, revision, snapshot_at, source};
+use super::question::{revision, source};
+use super::{backends, https, policy_steps, snapshot_at};
 use crate::Shared;
 use crate::access::Principal;
 use crate::api::{self, field_names};
