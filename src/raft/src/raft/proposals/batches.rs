@@ -37,10 +37,6 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// The interval at which a pending proposal checks whether the leader has changed.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The size of a batch after which the leader waits for more proposals, so that they share a round.
-const CROWD: usize = 8;
-const CROWD_DELAY: Duration = Duration::from_millis(1);
-
 type ProposalResult = Result<Outcome, ProposeError>;
 
 /// The proposal queues, by leader ID.
@@ -202,11 +198,7 @@ impl Shared {
             let lane = Arc::clone(&lane);
             let batches = async move {
                 while lane.has_more() {
-                    let is_crowded = lane.queue().waiting.len() >= CROWD;
                     shared.send_next(leader, &lane).await;
-                    if is_crowded && leader == shared.node_id() {
-                        tokio::time::sleep(CROWD_DELAY).await;
-                    }
                 }
             };
             self.tasks.spawn_on(batches, &self.runtime);
