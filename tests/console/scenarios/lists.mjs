@@ -21,6 +21,11 @@ assert.match(await (await fetch(`${proxy(1)}/ops`)).text(), /address that ends w
 const rows = () => view.page.$$eval('tbody tr', (all) => all.length);
 await view.go('routes');
 await view.shows('Routes 251', 'r1098');
+await view.click('Name', 'thead');
+await view.click('Name', 'thead');
+await until('the sorting includes later pages', async () => (await view.text('tbody td')).trim() === 'r1249' && (await rows()) === 100);
+await view.go('routes');
+await view.shows('r1000');
 await view.click('Show more');
 await view.shows('r1198');
 await view.click('Show more');
