@@ -550,6 +550,10 @@ mod tests {
         size_of::<R>()
     }
 
+    fn size_of_secured<A, B, C, D, R>(_function: impl FnOnce(A, B, C, D) -> R) -> usize {
+        size_of::<R>()
+    }
+
     #[test]
     fn a_connection_at_rest_is_small() {
         let task = size(serve::<TcpStream>);
@@ -559,6 +563,8 @@ mod tests {
             task + own <= 1536,
             "the task has {task} bytes and the connection {own}"
         );
+        let secured = size_of_secured(crate::tls::serve);
+        assert!(secured <= 2560, "{secured} bytes of a task with TLS");
         // A connection that is not resting keeps this memory between requests.
         assert!(exchange <= 5 * 1024, "{exchange} bytes of an exchange");
     }

@@ -351,23 +351,22 @@ fn begin(
     {
         return tracing::debug!(%error, "connection already gone");
     }
-    let serving = serve(
-        Rc::clone(worker),
-        Rc::clone(listener),
-        stream,
-        Ends {
-            client: peer,
-            server: None,
-        },
-    );
-    tokio::task::spawn_local(async move {
-        serving.await;
-        drop(load);
-    });
+    let ends = Ends {
+        client: peer,
+        server: None,
+    };
+    let serving = serve(Rc::clone(worker), Rc::clone(listener), stream, ends, load);
+    tokio::task::spawn_local(serving);
 }
 
 /// Serves one connection, after reading the PROXY header and checking the per-address limit.
-async fn serve(worker: Rc<Worker>, listener: Rc<Listener>, mut stream: TcpStream, mut ends: Ends) {
+async fn serve(
+    worker: Rc<Worker>,
+    listener: Rc<Listener>,
+    mut stream: TcpStream,
+    mut ends: Ends,
+    _load: CountedConnection,
+) {
     if listener.options.proxy_protocol {
         let reading = proxy_protocol::read_ends(&mut stream, ends);
         ends = match tokio::time::timeout(listener.options.header_read_timeout, reading).await {

@@ -128,7 +128,8 @@ pub(crate) async fn serve(
         .in_time(Box::pin(run_handshake(&worker, &sharing, stream, ends)))
         .await
     {
-        Some(Ok(Opened::Https(stream, secured))) => (*stream, secured),
+        // The stream stays boxed, because each future that it passes through would keep its size.
+        Some(Ok(Opened::Https(stream, secured))) => (stream, secured),
         Some(Ok(Opened::Stream(mut io, client))) => {
             drop(arrival);
             return Box::pin(stream::serve(&worker, &listener, &mut *io, client)).await;

@@ -25,7 +25,7 @@ mod tunnel_stream;
 
 use std::future::{Future, poll_fn};
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -128,7 +128,8 @@ where
     let outbox = Http2Io::new(io, PREFACE.len());
     let mut accepting = pin!(accept(
         connection,
-        builder.handshake(outbox.clone()),
+        // Boxed so that its memory is freed when it completes.
+        Box::pin(builder.handshake(outbox.clone())),
         outbox.clone(),
         &findings
     ));
@@ -200,7 +201,7 @@ pub(super) fn reason_name(reason: Reason) -> &'static str {
 /// send ahead of their queued requests.
 async fn accept<I>(
     connection: &Rc<ClientConnection>,
-    handshake: Handshake<Http2Io<I>, Bytes>,
+    handshake: Pin<Box<Handshake<Http2Io<I>, Bytes>>>,
     outbox: Http2Io<I>,
     findings: &Rc<Findings>,
 ) -> Result<(), h2::Error>
