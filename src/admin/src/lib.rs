@@ -41,7 +41,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::Request;
 use axum::handler::Handler as _;
-use axum::middleware::{from_fn, from_fn_with_state};
+use axum::middleware::from_fn_with_state;
 use axum::routing::post;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
@@ -241,7 +241,6 @@ pub fn router_of_node(admin: AdminState, options: ServingOptions) -> Router {
         )
         .method_not_allowed_fallback(wrong_method);
     open.merge(guarded)
-        .layer(from_fn(server::origin::check))
         .layer(from_fn_with_state(
             Arc::clone(&shared),
             protocol::call::finish,

@@ -60,8 +60,8 @@ impl Call {
     }
 }
 
-/// Adds the common headers to every response. If a write fails, also adds the outcome to the
-/// problem details.
+/// Checks the request's origin, and adds the common headers to every response. If a write fails,
+/// also adds the outcome to the problem details.
 pub(crate) async fn finish(
     State(shared): State<Arc<Shared>>,
     mut request: Request,
@@ -70,7 +70,11 @@ pub(crate) async fn finish(
     let write = is_write(&request);
     let recording = shared.audit.begin(&request);
     request.extensions_mut().insert(recording.trail.clone());
-    let mut response = next.run(request).await;
+    // This is no layer of its own, because axum clones all inner layers for each layer.
+    let mut response = match crate::server::origin::check(&mut request) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    };
     let problem = response.extensions_mut().remove::<Problem>();
     let revision = problem.as_ref().and_then(|problem| problem.revision);
     if let Some(problem) = problem.clone()

@@ -5,14 +5,12 @@
 //! certificates automatically.
 
 use axum::extract::Request;
-use axum::middleware::Next;
-use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderValue, Method, header};
 
 use crate::protocol::problem::Problem;
 
-/// Responds with 403 to cross-origin requests other than `GET` and `HEAD`.
-pub(crate) async fn check(mut request: Request, next: Next) -> Response {
+/// Refuses cross-origin requests other than `GET` and `HEAD` with 403.
+pub(crate) fn check(request: &mut Request) -> Result<(), Problem> {
     // HTTP/2 carries the host in the URI, but the host checks read the `Host` header.
     if let Some(host) = request
         .uri()
@@ -26,9 +24,9 @@ pub(crate) async fn check(mut request: Request, next: Next) -> Response {
     {
         let detail = "the request comes from a cross-origin web page, which may only use GET and HEAD; \
              use the command line, or a client that sends neither Origin nor Sec-Fetch-Site";
-        return Problem::forbidden(detail).into_response();
+        return Err(Problem::forbidden(detail));
     }
-    next.run(request).await
+    Ok(())
 }
 
 fn is_cross_origin(headers: &HeaderMap) -> bool {
