@@ -3,6 +3,7 @@
 //! The nodes run as processes on the loopback interface. They store their data under the target
 //! directory and perform real disk syncs. The default run measures:
 //!
+//! - the CPU time of the idle cluster
 //! - committed writes per second and their latency, with 1, 16 and 64 clients
 //! - linearizable reads, with 64 clients
 //! - the time from a write's response until the change is live on all nodes, both on an idle
@@ -61,6 +62,7 @@ use tokio::task::JoinSet;
 use nodes::{Etcd, Processes, Raftgate};
 
 const CLIENTS: [usize; 3] = [1, 16, 64];
+const IDLE_TIME: Duration = Duration::from_secs(30);
 
 fn monotonic_nanos() -> u128 {
     let now = clock_gettime(ClockId::Monotonic);
@@ -160,6 +162,22 @@ static KEYS: AtomicU64 = AtomicU64::new(0);
 
 fn next_key() -> String {
     format!("k{}", KEYS.fetch_add(1, Ordering::Relaxed) % 20_000)
+}
+
+/// Measures both idle clusters during the same time.
+async fn measure_idle(raftgate: &Raftgate, etcd: Option<&Etcd>) {
+    let cpu_times = || {
+        let theirs = etcd.map(|etcd| etcd.processes.cpu_time());
+        [Some(raftgate.processes.cpu_time()), theirs]
+    };
+    let before = cpu_times();
+    tokio::time::sleep(IDLE_TIME).await;
+    for (name, before, after) in itertools::izip!(["raftgate", "etcd    "], before, cpu_times()) {
+        if let (Some(before), Some(after)) = (before, after) {
+            let percent = 100.0 * (after - before).div_duration_f64(IDLE_TIME);
+            println!("{name} three idle nodes: {percent:.1}% of a core");
+        }
+    }
 }
 
 async fn measure_writes(
@@ -361,6 +379,7 @@ async fn main() {
             .put(0, &format!("k{key}"), &format!("/warm/{key}"))
             .await;
     }
+    measure_idle(&raftgate, etcd.as_deref()).await;
     measure_writes(&raftgate, etcd.as_ref(), rounds, length).await;
     measure_reads(&raftgate, etcd.as_ref(), rounds, length).await;
     measure_live(&raftgate).await;

@@ -105,7 +105,7 @@ class Haproxy(Proxy):
             frontend gateway
               bind 127.0.0.1:{self.port}
               bind 127.0.0.1:{self.http2_port} proto h2
-              bind 127.0.0.1:{self.tls_port} ssl crt ../ecdsa.crt crt ../rsa.crt
+              bind 127.0.0.1:{self.tls_port} ssl crt ../ecdsa.crt crt ../rsa.crt alpn h2,http/1.1
               http-request set-header X-Forwarded-For %[src]
               http-request set-header X-Forwarded-Proto http
               http-request set-header X-Forwarded-Host %[req.hdr(host)]
