@@ -2,50 +2,68 @@
 # Instructions in user mode that the proxy's worker spends on one GET, by valgrind. Compare programs of one profile. Needs valgrind, nginx and curl.
 # Usage: [TAIL=QUERY] benches/instructions.sh PROGRAM...    (with TAIL, eight clients follow /v1/tail?QUERY)
 # With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`. POLICY=limit, key, script or jwt adds a policy, which needs openssl.
+# POLICY=gzip compresses 20 KB of JSON. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
 set -euo pipefail
 . "$(dirname "$0")/three-nodes.sh"
+. "$(dirname "$0")/samples.sh"
 need valgrind nginx curl
-requests=5000
-encoded() { basenc --base64url -w0 | tr -d =; }
+requests=5000 response='return 200 ok;'
+# Valgrind counts each byte of a `rep stosb` as an instruction, so glibc is made to clear and copy memory with vector instructions.
+export GLIBC_TUNABLES=${GLIBC_TUNABLES-glibc.cpu.x86_rep_stosb_threshold=0x10000000:glibc.cpu.x86_rep_movsb_threshold=0x10000000}
 secret=0123456789abcdef0123456789abcdef header=X-None:
 case ${POLICY-} in
     '') ;;
     limit) policy='rateLimit: {requests: 10000000, per: 1s}' ;;
     key) policy='authentication: {apiKey: {}}' header="X-API-Key: $secret" ;;
     script) policy='script: {source: "function envoy_on_request(h) h:headers():replace([[x-b]], h:headers():get([[:path]])) end"}' ;;
-    jwt)
-        modulus=$(openssl genrsa 2048 | tee "$work/key.pem" | openssl rsa -noout -modulus | cut -d= -f2 | basenc --base16 -d | encoded)
-        policy="authentication: {jwt: [{issuer: login, audiences: [orders], keys: {keys: [{kty: RSA, n: $modulus, e: AQAB}]}}]}"
-        text=$(echo '{"alg":"RS256"}' | encoded).$(echo '{"iss":"login","aud":"orders","sub":"a","exp":9999999999}' | encoded)
-        header="Authorization: Bearer $text.$(printf %s "$text" | openssl dgst -sha256 -sign "$work/key.pem" | encoded)"
+    gzip)
+        policy='compression: {}' header='Accept-Encoding: gzip' requests=1000
+        large_json >"$work/large.json"
+        chmod a+x "$work"
+        response="root $work; types { application/json json; } try_files /large.json =404;"
         ;;
-    *) echo "POLICY must be limit, key, script or jwt" >&2; exit 2 ;;
+    jwt)
+        new_token "$work/key.pem"
+        policy=$token_policy header="Authorization: Bearer $token"
+        ;;
+    *) echo "POLICY must be limit, key, script, jwt or gzip" >&2; exit 2 ;;
 esac
-start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) return 200 ok; }"
-for program in "$@"; do
-    rm -rf "$work/data" "$work"/counts*
+start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }"
+counting=(valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts")
+start_raftgate() {
     RAFTGATE_WORKERS=1 RAFTGATE_CLUSTER__INITIAL_MEMBERS='{1 = "127.0.0.1:18571"}' \
-        valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts" "$program" serve --node-id 1 --data-dir "$work/data" \
+        "${counting[@]}" "$1" serve --node-id 1 --data-dir "$work/data" \
         --peer-address 127.0.0.1:18571 --admin-address 127.0.0.1:18581 --address 127.0.0.1:18591 2>"$work/log" & node=$! pids+=($!)
     curl -fs --retry 60 --retry-delay 1 --retry-all-errors -o /dev/null 127.0.0.1:18581/readyz/control
-    "$program" --server 127.0.0.1:18581 --timeout 30s route set all --to 127.0.0.1:18570 --wait >/dev/null
+    "$1" --server 127.0.0.1:18581 --timeout 30s route set all --to 127.0.0.1:18570 --wait >/dev/null
     if [ -n "${BALANCING-}" ]; then
         echo "{kind: Service, name: all, spec: {loadBalancing: $BALANCING, endpoints: [$(printf '"127.0.2.%s:18570",' {1..100})]}}" |
-            "$program" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
+            "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
     fi
     if [ -n "${POLICY-}" ]; then
         printf '%s\n' "{kind: Consumer, name: c, spec: {apiKeys: [{name: a, key: $secret}]}}" --- "{kind: Policy, name: p, spec: {listeners: ['*'], $policy}}" |
-            "$program" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
+            "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
     fi
     for _ in ${TAIL+1 2 3 4 5 6 7 8}; do
         curl -fsN "127.0.0.1:18581/v1/tail?$TAIL" >/dev/null & pids+=($!)
     done
+}
+start_haproxy() {
+    [ "${POLICY:-gzip}" = gzip ] || { echo "HAProxy is measured only without a policy, or with gzip" >&2; exit 2; }
+    haproxy_configuration 18591 18570 "${POLICY:+compression algo gzip}" >"$work/haproxy.cfg"
+    "${counting[@]}" haproxy -db -f "$work/haproxy.cfg" 2>"$work/log" & node=$! pids+=($!)
+    within 60 curl -fs 127.0.0.1:18591
+}
+for program in "$@"; do
+    rm -rf "$work/data" "$work"/counts*
+    if [ "$program" = haproxy ]; then start_haproxy; else start_raftgate "$program"; fi
     curl -fs -H "$header" '127.0.0.1:18591/[1-1000]' >/dev/null
     callgrind_control --zero "$node" >/dev/null 2>&1
-    curl -fs -H "$header" "127.0.0.1:18591/[1-$requests]" >/dev/null
+    bytes=$(curl -fs -H "$header" "127.0.0.1:18591/[1-$requests]" | wc -c)
     callgrind_control --dump "$node" >/dev/null 2>&1
-    worker=$(grep -lE 'raftgate(::|_)proxy::exchange::' "$work"/counts.1-*)
-    echo "$program: $(($(sed -n 's/^totals: //p' "$worker") / requests))"
+    # HAProxy has only one thread.
+    worker=$(grep -lE 'raftgate(::|_)proxy::(exchange|connection)::' "$work"/counts.1-* || echo "$work/counts.1-01")
+    echo "$program: $(($(sed -n 's/^totals: //p' "$worker") / requests)), for a body of $((bytes / requests)) bytes"
     kill "$node"
-    wait "$node"
+    wait "$node" || true
 done

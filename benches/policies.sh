@@ -8,11 +8,11 @@ cd "$(dirname "$0")/.."
 rounds=${1:-3} seconds=${2:-2} port=18780 backend=18781 auth=18782
 program=${PROGRAM:-$PWD/target/release/raftgate}
 . benches/processes.sh
+. benches/samples.sh
 
 mkdir "$work/files"
 head -c 1024 /dev/zero | tr '\0' x > "$work/files/small"
-awk 'BEGIN {printf "["; for (i = 0; i < 300; i++) printf "{\"id\":%d,\"name\":\"item %d\",\"price\":%d.95,\"tags\":[\"a\",\"b\"]},", i, i * 7919 % 1000, i * 31 % 97; print "0]"}' \
-    > "$work/files/large.json"
+large_json > "$work/files/large.json"
 cat > "$work/nginx.conf" <<CONF
 worker_processes 1; daemon off; master_process off; pid $work/nginx.pid; error_log /dev/null;
 events { worker_connections 4096; }
@@ -90,28 +90,7 @@ start_haproxy() {
         limit) rule=$'stick-table type ip size 256k expire 10s store http_req_rate(1s)\n  http-request track-sc0 src\n  http-request deny deny_status 429 if { sc_http_req_rate(0) gt 10000000 }' ;;
         gzip) rule=$'compression algo gzip\n  compression type application/json' ;;
     esac
-    cat > "$work/haproxy.cfg" <<CONF
-global
-  nbthread 1
-  maxconn 8192
-defaults
-  mode http
-  http-reuse always
-  timeout connect 5s
-  timeout client 60s
-  timeout server 60s
-frontend gateway
-  bind 127.0.0.1:$port
-  $rule
-  http-request set-header X-Forwarded-For %[src]
-  http-request set-header X-Forwarded-Proto http
-  http-request set-header X-Forwarded-Host %[req.hdr(host)]
-  http-request add-header Via "%[req.ver] haproxy"
-  http-request set-header X-Request-Id %[uuid()]
-  default_backend backend
-backend backend
-  server one 127.0.0.1:$backend pool-max-conn 256
-CONF
+    haproxy_configuration "$port" "$backend" "$rule" > "$work/haproxy.cfg"
     taskset -c 0 haproxy -db -f "$work/haproxy.cfg" >/dev/null 2>&1 & pids+=($!)
 }
 start_envoy() {
