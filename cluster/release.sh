@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Builds the archive, the Debian package, the chart and their checksums, and prints their directory. Needs dpkg-dev and g++.
+# Builds the archive, the Debian package, the chart and their checksums, and prints their directory. Needs dpkg-dev, g++, and the tools of
+# benches/optimize.sh.
 # Usage: cluster/release.sh [OUTPUT_DIRECTORY]
 # PROGRAM names a build to pack in place of a new one. If TAG is set, it must be "v" followed by the version.
 # IMAGE names the repository of the image that the chart uses.
@@ -17,10 +18,7 @@ version=$(sed -n 's/^version = "\(.*\)"$/\1/p' "$top/Cargo.toml")
 [ "${TAG:-v$version}" = "v$version" ] || fail "the tag is $TAG, but Cargo.toml has version $version; change one of them"
 grep -qx "## $version" "$top/CHANGELOG.md" || fail "CHANGELOG.md needs a section \"## $version\""
 [ "$(grep -cxE "(version|appVersion): $version" "$top/cluster/chart/Chart.yaml")" = 2 ] || fail "cluster/chart/Chart.yaml needs the version $version"
-if [ -z "${PROGRAM:-}" ]; then
-    cargo build --manifest-path "$top/Cargo.toml" --target-dir "$target" --locked --profile dist
-    PROGRAM=$target/dist/raftgate
-fi
+[ -n "${PROGRAM:-}" ] || PROGRAM=$("$top/benches/optimize.sh")
 built=$("$PROGRAM" --version | cut -d' ' -f2)
 [ "$built" = "$version" ] || fail "$PROGRAM has version $built, but Cargo.toml has $version; build it again"
 

@@ -38,7 +38,7 @@ jobs:
     if: github.ref_type == 'tag'
     needs: check
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     permissions:
       contents: write
       packages: write
@@ -49,9 +49,14 @@ jobs:
           echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
           echo "CHARTS=oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts" >> "$GITHUB_ENV"
       # Debian 12 sets the oldest C library that the program runs with.
-      - run: >-
-          docker run --rm --user "$(id -u)" --volume "$PWD:/source" --workdir /source --env TAG="$GITHUB_REF_NAME" --env IMAGE
-          rust:1.95-bookworm cluster/release.sh
+      - run: |
+          docker run --rm --volume "$PWD:/source" --workdir /source --env TAG="$GITHUB_REF_NAME" --env IMAGE \
+            --env BUILD_COMMIT="${GITHUB_SHA::8}" rust:1.95-bookworm sh -ec '
+              apt-get update -qq
+              apt-get install -y -qq --no-install-recommends wrk nghttp2-client nginx-light
+              rustup component add llvm-tools
+              cluster/release.sh'
+          sudo chown -R "$(id -u)" target
       # The image gets the program of the packages, so that it is built only once.
       - run: |
           mkdir -p target/built

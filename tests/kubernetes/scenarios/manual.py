@@ -10,11 +10,11 @@ from rig import Cluster
 
 kube = Cluster("kube", {"raftgate": "raftgate", "echo-basic": "echo-basic"}).__enter__()
 put(kube, *echo("default/shop"))
-pathlib.Path("cluster").symlink_to(TOP / "cluster")
+run("helm", "package", CHART)
 pathlib.Path("standard-install.yaml").write_text("\n---\n".join(it.read_text() for it in sorted((CRDS / "standard").glob("gateway*.yaml"))))
 page = (TOP / "docs/kubernetes.md").read_text().partition("\n## The chart")[0]
 commands = "".join(re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
-output = run("env", "IMAGE=raftgate", "bash", "-euo", "pipefail", "-c", commands)
+output = run("bash", "-euo", "pipefail", "-c", commands)
 assert "port-forward service/raftgate-peers 9081" in output and '"pod": "shop-1"' in output, output
 assert "HTTPRoute default/shop" in str(read(kube, "history"))
 before = kube.kubectl("-n", "gateway", "get", "secrets", "-o=jsonpath={.items[*].metadata.resourceVersion}")
