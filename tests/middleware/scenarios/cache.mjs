@@ -14,12 +14,13 @@ await startCluster({ count: 1 });
 const fetches = new Map();
 const state = { isDown: false, streams: [] };
 const origin = await serve(async (request, response) => {
-  const { status = 200, delay = 0, size, endless, ...headers } = Object.fromEntries(new URL(request.url, 'http://a').searchParams);
+  const { status = 200, delay = 0, size, endless, negotiates, ...headers } = Object.fromEntries(new URL(request.url, 'http://a').searchParams);
   const count = (fetches.get(request.url) ?? 0) + 1;
   fetches.set(request.url, count);
   await setTimeout(Number(delay));
   if (state.isDown) return response.writeHead(503).end();
   if (headers.etag && request.headers['if-none-match'] === headers.etag) return response.writeHead(304, headers).end();
+  if (negotiates && request.headers['accept-encoding']) headers['content-encoding'] = 'gzip';
   response.writeHead(Number(status), headers);
   if (endless) return state.streams.push(response), response.write('first');
   const body = size ? 'x'.repeat(size) : JSON.stringify({ count, ...request.headers });
@@ -145,6 +146,11 @@ assert.equal(await statusAt(page, { 'content-length': 1 }, { method: 'GET', body
 assert.deepEqual([await statusAt(page, {}, { body: 'x' }), await statusAt(page)], ['fwd=method', 'fwd=uri-miss; stored']);
 const packed = url('plain', { ...fresh, 'content-encoding': 'gzip' });
 assert.deepEqual([await statusAt(packed, { 'accept-encoding': 'gzip' }), await statusAt(packed)], ['fwd=uri-miss; stored', 'fwd=vary-miss; stored']);
+// The compressed and the plain variant do not replace each other.
+const negotiated = url('plain', { ...fresh, vary: 'Accept-Encoding', negotiates: 1 });
+for (const expected of [['fwd=uri-miss; stored', 'fwd=vary-miss; stored'], ['hit', 'hit']]) {
+  assert.deepEqual([await statusAt(negotiated, { 'accept-encoding': 'gzip' }), await statusAt(negotiated)], expected);
+}
 
 // An endless body streams, and delays no other client for long.
 const endless = url('open', { ...fresh, endless: 1 });

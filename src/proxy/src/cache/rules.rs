@@ -160,7 +160,13 @@ fn vary(headers: &HeaderMap) -> Option<Box<[HeaderName]>> {
             .filter(|it| *it != "*")
             .map(|_| ORIGIN),
     );
-    (names.len() <= VARY_NAMES_MAX).then(|| names.into())
+    if names.len() > VARY_NAMES_MAX {
+        return None;
+    }
+    // Entries with different lists replace each other, so equal sets must give equal lists.
+    names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
+    names.dedup();
+    Some(names.into())
 }
 
 fn sharing(
