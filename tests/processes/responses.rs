@@ -1,6 +1,8 @@
 //! Runs the command line against the responses of older and newer nodes.
 
+use axum::routing::get;
 use axum::{Json, Router};
+use http::{StatusCode, Uri};
 use serde_json::{Value, json};
 
 use crate::harness::{Backend, bare};
@@ -8,7 +10,11 @@ use crate::harness::{Backend, bare};
 /// Runs `command` against a server that always sends `response`, and returns the standard output.
 async fn printed(command: &str, response: &Value) -> String {
     let response = Json(response.clone());
-    let server = Backend::serve("127.0.0.1:0", Router::new().fallback(response)).await;
+    printed_by(command, Router::new().fallback(response)).await
+}
+
+async fn printed_by(command: &str, node: Router) -> String {
+    let server = Backend::serve("127.0.0.1:0", node).await;
     let output = tokio::process::Command::from(bare(env!("CARGO_BIN_EXE_raftgate")))
         .args(["--server", &server.address])
         .args(command.split(' '))
@@ -40,6 +46,21 @@ async fn json_and_yaml_output_keep_unknown_fields() {
 }
 
 #[tokio::test]
+async fn get_all_skips_the_kinds_that_an_older_node_lacks() {
+    let unknown = |uri: Uri| async move {
+        let detail = format!("there is no {}", uri.path());
+        (StatusCode::NOT_FOUND, Json(json!({"detail": detail})))
+    };
+    let page = || get(Json(json!({"items": [{"name": "a"}]})));
+    let node = Router::new()
+        .route("/v1/routes", page())
+        .route("/v1/services", page());
+    let text = printed_by("get all -o json", node.fallback(unknown)).await;
+    let printed: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(printed["items"].as_array().unwrap().len(), 2);
+}
+
+#[tokio::test]
 async fn tables_accept_missing_and_unknown_fields() {
     let endpoints = json!([{"address": "h:1", "weight": 1, "later": 1}]);
     for (command, response, expected) in [
@@ -57,6 +78,11 @@ async fn tables_accept_missing_and_unknown_fields() {
             "cluster status",
             json!({"members": [{"id": 4, "role": "witness", "peerAddress": "h:7"}]}),
             "4 witness h:7",
+        ),
+        (
+            "cluster status",
+            json!({"featureLevel": 18}),
+            "feature level 18; once all nodes have this version, `raftgate cluster raise",
         ),
         (
             "rollback 1",

@@ -12,6 +12,7 @@ use crate::api::{
     RaiseFeatureLevel, TransferLeadership,
 };
 use crate::model::NodeId;
+use crate::model::limits::FEATURE_LEVEL_MAX;
 
 /// The number of digest characters in a table.
 const DIGEST_CHARS: usize = 12;
@@ -177,8 +178,19 @@ async fn status(client: &Client, output: Output) -> anyhow::Result<()> {
         ));
     }
     print_members(&status.members, status.leader);
+    out(level_line(status.feature_level));
     divergences(&status.members).into_iter().for_each(out);
     Ok(())
+}
+
+fn level_line(level: u32) -> String {
+    match level < FEATURE_LEVEL_MAX {
+        true => format!(
+            "feature level {level}; once all nodes have this version, `raftgate cluster \
+             raise-feature-level {FEATURE_LEVEL_MAX}` enables its features"
+        ),
+        false => format!("feature level {level}"),
+    }
 }
 
 /// Returns a line for each member whose state differs from the rest of the cluster.

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::arguments::Output;
 use super::certificate_states::print_states;
-use super::client::Client;
+use super::client::{Client, is_unknown_call};
 use super::endpoint::print_endpoints;
 use super::pages::Pages;
 use super::ports::print_ports;
@@ -127,7 +127,11 @@ pub(super) async fn get_all(client: &Client, local: bool, output: Output) -> any
                 }
                 pages.page(items, |item| row(kind, item))
             };
-            each_page(client, kind, local, print).await?;
+            match each_page(client, kind, local, print).await {
+                // A cluster cannot have resources of a kind that one of its nodes does not know.
+                Err(error) if kind != Kind::Route && is_unknown_call(&error) => {}
+                printed => printed?,
+            }
         }
         if output == Output::Table && last.is_none() {
             out("no resources");

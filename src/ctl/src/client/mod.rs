@@ -134,6 +134,11 @@ impl<'a> Call<'a> {
     }
 }
 
+/// Returns true if a call failed because the node is too old to have it.
+pub(super) fn is_unknown_call(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(CallError::Refused(problem)) if problem::is_unknown_call(problem))
+}
+
 /// The result of sending a call to one server.
 enum Attempt {
     Succeeded(Value),

@@ -24,6 +24,11 @@ pub(super) fn is_from_leaving_node(problem: &Problem) -> bool {
     problem.status == 503 && reasons.iter().any(|reason| problem.detail.contains(reason))
 }
 
+/// Returns true if the node does not have the call at all, unlike the resource that it names.
+pub(super) fn is_unknown_call(problem: &Problem) -> bool {
+    problem.status == 404 && problem.detail.starts_with("there is no /v1/")
+}
+
 /// A problem as the command line shows it.
 pub(super) struct Shown<'a>(pub(super) &'a Problem);
 
@@ -50,6 +55,12 @@ impl fmt::Display for Shown<'_> {
         }
         if problem.status == 401 && problem.detail.contains("header authorization") {
             write!(f, "\n  set RAFTGATE_TOKEN or --token to a valid token")?;
+        }
+        if is_unknown_call(problem) {
+            write!(
+                f,
+                "\n  the node may be older than this command; `cluster status` shows its version"
+            )?;
         }
         match problem.outcome {
             Some(WriteOutcome::Unknown) => write!(f, "\n  it may have been applied anyway"),
