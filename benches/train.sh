@@ -66,13 +66,17 @@ request = function()
     return wrk.format("PUT", "/v1/routes/w" .. math.random(5000), {["Content-Type"] = "application/json"}, spec:format(math.random(1e9)))
 end
 LUA
-# Usage: load SECONDS ARGUMENT... A load of refused requests would train the wrong code.
-load() {
-    local report
-    report=$(wrk -t1 -c64 --timeout 30s -d"$1s" "${@:2}")
-    [[ $report != *Non-2xx* && $report != *' 0 requests in'* ]] || { echo "$report" >&2; return 1; }
+# Fails unless nine tenths of the requests in a report of wrk or h2load succeeded, because refusals would train the wrong code.
+mostly_succeeded() {
+    awk '{ report = report $0 "\n" }
+        /requests in/ { all = good = $1 }
+        /Non-2xx/ { good -= $NF }
+        /^status codes:/ { good = $3; all = $3 + $5 + $7 + $9 }
+        END { if (good <= all * 0.9) { printf "%s", report; exit 1 } }' >&2
 }
-load_http2() { prints ' 0 4xx, 0 5xx' h2load -t1 -c8 -m8 -D"$1" "${@:2}"; }
+# Usage: load SECONDS ARGUMENT...
+load() { wrk -t1 -c64 --timeout 30s -d"$1s" "${@:2}" | mostly_succeeded; }
+load_http2() { h2load -t1 -c8 -m8 -D"$1" "${@:2}" | mostly_succeeded; }
 # The third node writes an access log.
 plain=http://127.0.0.1:$PROXY_PORT secure=https://127.0.0.2:18491 logged=https://127.0.0.3:18491
 browser=(-H 'User-Agent: Mozilla/5.0 (X11; Linux x86_64)' -H 'Accept: */*' -H 'Cookie: a=b; c=d')

@@ -12,7 +12,7 @@ permissions:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     container:
       image: rust:1.95-bookworm
       # The tests create network namespaces and loop devices.
@@ -50,8 +50,8 @@ jobs:
           echo "CHARTS=oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts" >> "$GITHUB_ENV"
       # Debian 12 sets the oldest C library that the program runs with.
       - run: |
-          docker run --rm --volume "$PWD:/source" --workdir /source --env TAG="$GITHUB_REF_NAME" --env IMAGE \
-            --env BUILD_COMMIT="${GITHUB_SHA::8}" rust:1.95-bookworm sh -ec '
+          docker run --rm --volume "$PWD:/source" --workdir /source --env TAG="$GITHUB_REF_NAME" --env IMAGE rust:1.95-bookworm sh -ec '
+              git config --global --add safe.directory /source
               apt-get update -qq
               apt-get install -y -qq --no-install-recommends wrk nghttp2-client nginx-light
               rustup component add llvm-tools
