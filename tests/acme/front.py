@@ -139,5 +139,6 @@ tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
 tls.load_cert_chain("certs/node1.pem", "certs/node1-key.pem")
 front.socket = tls.wrap_socket(front.socket, server_side=True)
 threading.Thread(target=front.serve_forever, daemon=True).start()
-threading.Thread(target=ThreadingHTTPServer(("127.0.2.1", 80), Cdn).serve_forever, daemon=True).start()
+if "WITHOUT_CDN" not in os.environ:
+    threading.Thread(target=ThreadingHTTPServer(("127.0.2.1", 80), Cdn).serve_forever, daemon=True).start()
 ThreadingHTTPServer(("127.0.0.1", 9001), Backend).serve_forever()

@@ -1,5 +1,6 @@
 # Chromium follows the manual's commands from HTTP to a trusted HTTPS page.
-start_dns; start_ca; start_front
+# The node needs port 80 of all addresses.
+start_dns; start_ca; WITHOUT_CDN=1 start_front
 mkdir site
 (cd site && raftgate init --host 127.0.1.1)
 sed -i "s|/var/lib/raftgate|$PWD/data|; s|/etc/raftgate|$PWD/site/node1|g" site/node1/node.toml
