@@ -18,6 +18,10 @@
 //! - 14: `_` in hostnames, and shared secrets for tokens
 //! - 15: accounts, and the message of a revision
 //! - 16: ACME issuers and status documents
+//! - 17: sessions and error pages
+//! - 18: the counter of ephemeral IDs
+//! - 27: listeners, TCP routes, files, a script, a login and a cache, with a purge and a logout in
+//!   the snapshot and in the log
 
 use std::fs;
 use std::io::Read as _;
@@ -119,9 +123,8 @@ async fn a_data_directory_of_format_1_opens_with_all_data() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_backup_of_format_1_is_restored_with_all_data() {
-    let (mut cluster, expected) = unpack("format-1.tar.gz");
+/// Replaces the first node's data with the fixture's backup.
+fn restore(cluster: &Cluster) {
     let node = &cluster.nodes[0];
     fs::remove_dir_all(node.data_dir()).unwrap();
     let restored = bare(env!("CARGO_BIN_EXE_raftgate"))
@@ -136,6 +139,12 @@ async fn a_backup_of_format_1_is_restored_with_all_data() {
         "{}",
         String::from_utf8_lossy(&restored.stderr)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_format_1_is_restored_with_all_data() {
+    let (mut cluster, expected) = unpack("format-1.tar.gz");
+    restore(&cluster);
     check(&mut cluster, &expected).await;
     // The private key in the backup can still be decrypted.
     let table = cluster.get(0, "/v1/table").await.unwrap();
@@ -406,4 +415,25 @@ async fn a_data_directory_of_level_17_opens_with_its_sessions_and_error_pages() 
 async fn a_data_directory_of_level_18_opens_with_its_counter_of_ephemeral_ids() {
     let (mut cluster, expected) = unpack("level-18.tar.gz");
     check(&mut cluster, &expected).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_data_and_the_backup_of_level_27_open_with_their_scripts_purges_and_logouts() {
+    for is_restored in [false, true] {
+        let (mut cluster, expected) = unpack("level-27.tar.gz");
+        if is_restored {
+            restore(&cluster);
+        }
+        check(&mut cluster, &expected).await;
+        // Only the route for the `Listener` is not served, because this node opens no resources.
+        let table = cluster.get(0, "/v1/table").await.unwrap();
+        assert_eq!(table["notCompiled"].as_array().unwrap().len(), 1);
+        assert_eq!(table["notCompiled"][0]["name"], "catalog");
+        let greeting = cluster.client.get(cluster.nodes[0].proxy("/greeting"));
+        let greeting = greeting.send().await.unwrap().text().await.unwrap();
+        assert_eq!(greeting, "a stored secret");
+        // The digest covers the purges, the logouts and the key of the sessions, which backups omit.
+        let status = cluster.get(0, "/v1/cluster").await.unwrap();
+        assert_eq!(status["stateDigest"] != expected["state"], is_restored);
+    }
 }
