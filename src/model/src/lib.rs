@@ -34,6 +34,7 @@ mod published;
 pub mod purge;
 mod record;
 pub mod redirect;
+pub mod refusal;
 mod resource;
 pub mod schema;
 pub mod secret_text;

@@ -250,7 +250,7 @@ impl Type {
     }
 
     /// Adds a conversion of an object, which runs after its fields have been respelled.
-    pub(super) fn respelled_by(mut self, respell: fn(&mut Map<String, Value>)) -> Type {
+    pub(crate) fn respelled_by(mut self, respell: fn(&mut Map<String, Value>)) -> Type {
         if let Type::Object(shape) = &mut self {
             shape.respell = Some(respell);
         }

@@ -11,6 +11,7 @@ use super::*;
 mod feature_level;
 mod history;
 mod idempotency;
+mod refusal;
 mod staging;
 
 const START: u64 = 1_700_000_000_000;

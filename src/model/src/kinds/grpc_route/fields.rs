@@ -2,6 +2,7 @@
 
 use crate::Kind;
 use crate::kinds::route::fields::{RULES, RuleParts, headers, route};
+use crate::kinds::route::go_syntax::respell_condition;
 use crate::kinds::route::parse::filters::FilterType;
 use crate::kinds::route::parse::matches::VALUE_TYPES;
 use crate::schema::{Field, Reference, Type};
@@ -63,4 +64,5 @@ fn method() -> Type {
             "The method. Defaults to all methods of `service`.",
         ),
     ])
+    .respelled_by(respell_condition)
 }

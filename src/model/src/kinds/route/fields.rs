@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
+use super::go_syntax::respell_condition;
 use super::parse::cors::ENTRY_BYTES_MAX;
 use super::parse::edits::{edit_fields, query_fields};
 use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SCHEMES, TYPES};
@@ -242,7 +243,8 @@ fn route_match() -> Type {
         )
         .harmless(),
     ])
-    .shorthand("value");
+    .shorthand("value")
+    .respelled_by(respell_condition);
     Type::object([
         Field::new(
             "path",
@@ -293,6 +295,7 @@ fn condition(value: Type) -> Type {
         )
         .harmless(),
     ])
+    .respelled_by(respell_condition)
 }
 
 /// Returns the type of a header that the gateway sends.

@@ -3,12 +3,15 @@
 
 pub(crate) mod cors;
 pub(super) mod fields;
+pub(crate) mod go_syntax;
+pub(crate) mod literal_start;
 pub(crate) mod mirror;
 pub(crate) mod options;
-pub(super) mod parse;
+pub(crate) mod parse;
 pub(crate) mod pattern;
 pub(crate) mod session;
 pub(crate) mod spec;
+pub(crate) mod string_prefix;
 pub(crate) mod variable;
 
 use itertools::Itertools as _;

@@ -3,7 +3,7 @@
 //! Expressions match bytes: `.` is any byte except a line feed, and `\w`, `\d`, `\s` and `(?i)`
 //! cover only ASCII, as in RE2, which Envoy uses. With full Unicode support, `\w{3}` would compile
 //! to 260 kB. Many routes may use the same expression, so identical expressions share one compiled
-//! regex.
+//! regex. An expression that is only a string prefix, such as `/api.*`, needs none.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -12,6 +12,8 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 use regex::bytes::{Regex, RegexBuilder};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Hir, HirKind, Look};
+
+use super::string_prefix::StringPrefix;
 
 /// The maximum length of an expression, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 1024;
@@ -45,13 +47,65 @@ pub struct Pattern {
 #[derive(Clone)]
 enum Form {
     /// One expression for the whole value.
-    Whole(Arc<Regex>),
+    Whole(Matcher),
     /// Separate expressions for the two parts of `/service/method`. A missing expression matches
     /// any name.
     Call {
-        service: Option<Arc<Regex>>,
-        method: Option<Arc<Regex>>,
+        service: Option<Matcher>,
+        method: Option<Matcher>,
     },
+}
+
+/// One compiled expression.
+#[derive(Clone)]
+enum Matcher {
+    Regex(Arc<Regex>),
+    Prefix(Arc<StringPrefix>),
+}
+
+impl Matcher {
+    fn is_match(&self, value: &[u8]) -> bool {
+        match self {
+            Matcher::Regex(regex) => regex.is_match(value),
+            Matcher::Prefix(prefix) => prefix.matches(value),
+        }
+    }
+
+    fn regex_count(&self) -> usize {
+        usize::from(matches!(self, Matcher::Regex(_)))
+    }
+
+    /// Returns a matcher that ignores case. An expression that would become too large stays
+    /// case-sensitive.
+    fn ignoring_case(&self) -> Matcher {
+        match self {
+            Matcher::Regex(regex) => compiled(&REGEX_CACHE, &format!("(?i){}", regex.as_str()))
+                .map_or_else(|_| self.clone(), Matcher::Regex),
+            Matcher::Prefix(prefix) => Matcher::Prefix(Arc::new(prefix.ignoring_case())),
+        }
+    }
+}
+
+/// Parses an expression. The error is a message for the user.
+pub(super) fn parse(text: &str) -> Result<Hir, String> {
+    let mut parser = ParserBuilder::new()
+        .utf8(false)
+        .unicode(false)
+        .nest_limit(NEST_MAX)
+        .build();
+    let (problem, offset) = match parser.parse(text) {
+        Ok(tree) => return Ok(tree),
+        Err(regex_syntax::Error::Parse(error)) => {
+            (error.kind().to_string(), error.span().start.offset)
+        }
+        Err(regex_syntax::Error::Translate(error)) => {
+            (error.kind().to_string(), error.span().start.offset)
+        }
+        Err(error) => return Err(format!("not a regular expression: {error}")),
+    };
+    Err(format!(
+        "not a regular expression: {problem} at byte {offset}"
+    ))
 }
 
 impl Pattern {
@@ -60,32 +114,13 @@ impl Pattern {
     pub fn new(text: &str) -> Result<Pattern, String> {
         // Parse the bare expression first, to reject input like `a)|(b` that is only valid inside
         // the anchoring group.
-        let tree = ParserBuilder::new()
-            .utf8(false)
-            .unicode(false)
-            .nest_limit(NEST_MAX)
-            .build()
-            .parse(text)
-            .map_err(|error| match error {
-                regex_syntax::Error::Parse(error) => {
-                    format!(
-                        "not a regular expression: {} at byte {}",
-                        error.kind(),
-                        error.span().start.offset
-                    )
-                }
-                regex_syntax::Error::Translate(error) => {
-                    format!(
-                        "not a regular expression: {} at byte {}",
-                        error.kind(),
-                        error.span().start.offset
-                    )
-                }
-                error => format!("not a regular expression: {error}"),
-            })?;
-        let regex = compiled(&REGEX_CACHE, text)?;
+        let tree = parse(text)?;
+        let matcher = match StringPrefix::of(text, &tree) {
+            Some(prefix) => Matcher::Prefix(Arc::new(prefix)),
+            None => Matcher::Regex(compiled(&REGEX_CACHE, text)?),
+        };
         let is_literal = matches!(tree.kind(), HirKind::Literal(_));
-        let form = Form::Whole(regex);
+        let form = Form::Whole(matcher);
         let literal = leading_literal(&tree).into();
         Ok(Pattern {
             text: text.into(),
@@ -103,7 +138,7 @@ impl Pattern {
             part.map_or_else(|| "[^/]+".to_owned(), |part| format!("(?:{})", part.text))
         };
         let regex = |part: Option<&Pattern>| match &part?.form {
-            Form::Whole(regex) => Some(Arc::clone(regex)),
+            Form::Whole(matcher) => Some(matcher.clone()),
             Form::Call { .. } => None,
         };
         let mut literal = [b"/".as_slice(), service.map_or(&[], Pattern::literal)].concat();
@@ -130,16 +165,11 @@ impl Pattern {
         if !self.text.bytes().any(|byte| byte.is_ascii_uppercase()) && !self.text.contains("\\x") {
             return None;
         }
-        // An expression that would become too large stays case-sensitive.
-        let relaxed = |regex: &Arc<Regex>| {
-            compiled(&REGEX_CACHE, &format!("(?i){}", regex.as_str()))
-                .unwrap_or_else(|_| Arc::clone(regex))
-        };
         let form = match &self.form {
-            Form::Whole(regex) => Form::Whole(relaxed(regex)),
+            Form::Whole(matcher) => Form::Whole(matcher.ignoring_case()),
             Form::Call { service, method } => Form::Call {
-                service: service.as_ref().map(relaxed),
-                method: method.as_ref().map(relaxed),
+                service: service.as_ref().map(Matcher::ignoring_case),
+                method: method.as_ref().map(Matcher::ignoring_case),
             },
         };
         // Escapes in a path keep their upper-case digits, so the literal must end before the first
@@ -182,7 +212,7 @@ impl Pattern {
             Form::Whole(regex) => regex.is_match(value),
             Form::Call { service, method } => {
                 call_parts(value).is_some_and(|(service_name, method_name)| {
-                    let accepts = |regex: &Option<Arc<Regex>>, name| {
+                    let accepts = |regex: &Option<Matcher>, name| {
                         regex.as_ref().is_none_or(|regex| regex.is_match(name))
                     };
                     accepts(service, service_name) && accepts(method, method_name)
@@ -193,8 +223,10 @@ impl Pattern {
 
     /// Returns the index of the group with this name or number. Group 0 is the whole value.
     pub(crate) fn group_index(&self, name: &str) -> Option<usize> {
-        let Form::Whole(regex) = &self.form else {
-            return None;
+        let regex = match &self.form {
+            Form::Whole(Matcher::Regex(regex)) => regex,
+            Form::Whole(Matcher::Prefix(_)) => return name.parse().ok().filter(|it| *it == 0),
+            Form::Call { .. } => return None,
         };
         match name.parse() {
             Ok(index) => (index < regex.captures_len()).then_some(index),
@@ -205,20 +237,20 @@ impl Pattern {
     /// Returns the part of `value` that a group matches, which is empty for an unused group.
     #[doc(hidden)]
     pub fn group<'v>(&self, name: &str, value: &'v str) -> Option<&'v str> {
-        let Form::Whole(regex) = &self.form else {
-            return None;
-        };
         let index = self.group_index(name)?;
+        let Form::Whole(Matcher::Regex(regex)) = &self.form else {
+            return self.matches(value.as_bytes()).then_some(value);
+        };
         let found = regex.captures(value.as_bytes())?.get(index);
         value.get(found.map_or(0..0, |found| found.range()))
     }
 
-    /// Returns the number of compiled expressions in the pattern.
+    /// Returns the number of compiled expressions in the pattern. A string prefix is not compiled.
     pub fn regex_count(&self) -> usize {
         match &self.form {
-            Form::Whole(_) => 1,
+            Form::Whole(matcher) => matcher.regex_count(),
             Form::Call { service, method } => {
-                usize::from(service.is_some()) + usize::from(method.is_some())
+                service.iter().chain(method).map(Matcher::regex_count).sum()
             }
         }
     }
@@ -375,7 +407,7 @@ mod tests {
         let of_service = Pattern::of_call(Some(&Pattern::new("shop.*").unwrap()), None);
         assert_eq!(
             (of_service.literal(), of_service.regex_count()),
-            (&b"/shop"[..], 1)
+            (&b"/shop"[..], 0)
         );
         assert!(
             of_service.matches(b"/shop.A/X")
@@ -396,8 +428,8 @@ mod tests {
     #[test]
     fn equal_texts_share_one_regex_while_it_is_in_use() {
         let whole = |pattern: &Pattern| match &pattern.form {
-            Form::Whole(regex) => Arc::clone(regex),
-            Form::Call { .. } => panic!("{pattern:?}"),
+            Form::Whole(Matcher::Regex(regex)) => Arc::clone(regex),
+            _ => panic!("{pattern:?}"),
         };
         let [one, other] = [(), ()].map(|()| Pattern::new("one text, [0-9]+ times").unwrap());
         assert!(Arc::ptr_eq(&whole(&one), &whole(&other)));

@@ -145,23 +145,16 @@ pub struct RouteMatch {
 
 impl RouteMatch {
     fn pattern_count(&self) -> usize {
-        let is_pattern = |value: &ValueMatch| matches!(value, ValueMatch::RegularExpression(_));
-        let headers = self
-            .headers
-            .iter()
-            .filter(|header| is_pattern(&header.value))
-            .count();
-        let query = self
-            .query_params
-            .iter()
-            .filter(|query| is_pattern(&query.value))
-            .count();
-        self.path
-            .pattern
-            .as_ref()
-            .map_or(0, |pattern| pattern.regex_count())
-            + headers
-            + query
+        let headers = self.headers.iter().map(|it| &it.value);
+        let values = headers.chain(self.query_params.iter().map(|it| &it.value));
+        let patterns = values.filter_map(|value| match value {
+            ValueMatch::Exact(_) => None,
+            ValueMatch::RegularExpression(pattern) => Some(pattern),
+        });
+        patterns
+            .chain(&self.path.pattern)
+            .map(|it| it.regex_count())
+            .sum()
     }
 }
 

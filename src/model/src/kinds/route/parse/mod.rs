@@ -23,7 +23,7 @@ use crate::spec::{
 };
 
 /// The maximum number of matches across all rules of a route.
-const ROUTE_MATCHES_MAX: usize = 128;
+pub(crate) const ROUTE_MATCHES_MAX: usize = 128;
 
 /// The matches and rule names seen so far in a route, used to detect duplicates.
 #[derive(Default)]
