@@ -34,7 +34,7 @@ pub enum Bypass {
         route: Name,
         /// The index of the rule in that route.
         rule: u32,
-        /// The policy with the guard, or `None` if this node cannot read the route.
+        /// The policy with the guard, or `None` if the rule cannot be served.
         policy: Option<Name>,
     },
     /// The rule rewrites the path, and a hidden `..` could escape the rewritten prefix.
@@ -71,7 +71,7 @@ impl fmt::Display for Bypass {
         )?;
         match policy {
             Some(policy) => write!(f, "guards with policy {policy}"),
-            None => write!(f, "matches; this node cannot read that route"),
+            None => write!(f, "matches; that rule cannot be served"),
         }
     }
 }
@@ -289,6 +289,7 @@ impl Search<'_> {
         let by_host =
             host_specificity(&self.matched.rule, host).cmp(&host_specificity(&other.rule, host));
         by_host
+            .then(false.cmp(&other.precedes_all()))
             .then_with(|| compare_paths(&other.route_match().path, own_path))
             .is_lt()
     }

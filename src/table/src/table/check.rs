@@ -90,7 +90,7 @@ impl Snapshot {
                 Some(_) => Err("the service differs from its resource"),
                 None => Err("the service is missing"),
             },
-            Compiled::Listener(listener) => match self.listeners.get(&resource.key.name) {
+            Compiled::Listener(name, listener) => match self.listeners.get(&name) {
                 Some(present) if *present == listener => Ok(()),
                 _ => Err("the listener is missing or differs from its resource"),
             },

@@ -1,19 +1,14 @@
 //! Compiles resources into rules, services and the other parts of a snapshot.
 //!
 //! A document that this node cannot parse, such as one from a later version, is never dropped
-//! silently. It is reported, and if it is a route, its requests get a 500 response. Those requests
-//! are identified as precisely as possible:
-//!
-//! - If the hostnames or listeners cannot be parsed, the route is only reported.
-//! - If a rule's matches cannot be parsed, the rule matches every path of the route's hostnames,
-//!   after all other `PathPrefix /` candidates.
+//! silently. It is reported, and [`unreadable`](super::unreadable) replaces it.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
-use serde_json::{Value, json};
+use serde_json::Value;
 use smol_str::SmolStr;
 
 use super::acme::{Issuer, Request};
@@ -28,12 +23,13 @@ use super::index::rule::{
 use super::listeners::ListenerResource;
 use super::policies::Policy;
 use super::policy_secrets::open_policy_secrets;
+use super::unreadable;
 use crate::model::kinds::SettingsReader;
+use crate::model::refusal::is_refusal;
 use crate::model::spec::{
-    Document, FieldError, Filter, HeaderModifier, MostlyOne, Parsed, PathMatch, PathMatchType,
-    PolicyModifiers, PolicyRef, RouteMatch, RouteSettings, Rule, ServiceOptions, parse_consumer,
-    parse_issuer_settings, parse_listener, parse_policy_settings, parse_route,
-    parse_service_settings, parse_stream_route,
+    Document, FieldError, Filter, HeaderModifier, Parsed, PolicyModifiers, PolicyRef,
+    RouteSettings, Rule, ServiceOptions, parse_consumer, parse_issuer_settings, parse_listener,
+    parse_policy_settings, parse_service_settings, parse_stream_route,
 };
 use crate::model::{Kind, Name, Resource, Revision, managed};
 use crate::secrets::Keyring;
@@ -51,7 +47,8 @@ pub(super) enum Compiled {
     Policy(Arc<Policy>, Option<Arc<PolicyModifiers>>),
     /// A consumer, and whether it is from Kubernetes.
     Consumer(Arc<Consumer>, bool),
-    Listener(Arc<ListenerResource>),
+    /// A listener, and the name by which routes can use it.
+    Listener(Name, Arc<ListenerResource>),
     Stream(Arc<CompiledRoute>),
     Nothing,
 }
@@ -147,7 +144,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                     None,
                 )
             }
-            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+            Err(errors) => unreadable::replace(resource, &errors),
         },
         Kind::Certificate => compile_certificate(resource, &document, keyring),
         Kind::AcmeIssuer => match parse_issuer_settings(&document) {
@@ -155,11 +152,11 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                 let issuer = Issuer::new(resource.key.name.clone(), resource.revision, parsed.spec);
                 (Compiled::AcmeIssuer(Arc::new(issuer)), None)
             }
-            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+            Err(errors) => unreadable::replace(resource, &errors),
         },
         Kind::Discovery => match (Kind::Discovery.info().validate)(&document) {
             Ok(_) => (Compiled::Discovery, None),
-            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+            Err(errors) => unreadable::replace(resource, &errors),
         },
         Kind::Policy => match parse_policy_settings(&document) {
             Ok(mut parsed) => {
@@ -176,7 +173,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                     reason.map(Arc::from),
                 )
             }
-            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+            Err(errors) => unreadable::replace(resource, &errors),
         },
         Kind::Consumer => match parse_consumer(&document) {
             Ok(parsed) => {
@@ -194,27 +191,30 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                     None,
                 )
             }
-            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+            Err(errors) => unreadable::replace(resource, &errors),
         },
         Kind::LISTENER => match parse_listener(&document) {
             Ok(Parsed { spec, .. }) => {
                 let created_revision = resource.created_revision;
                 (
-                    Compiled::Listener(Arc::new(ListenerResource {
-                        created_revision,
-                        spec,
-                    })),
+                    Compiled::Listener(
+                        resource.key.name.clone(),
+                        Arc::new(ListenerResource {
+                            created_revision,
+                            spec,
+                        }),
+                    ),
                     None,
                 )
             }
-            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+            Err(errors) => unreadable::replace(resource, &errors),
         },
         kind if kind.is_stream_route() => match parse_stream_route(kind, &(&document).into()) {
             Ok(parsed) => (
                 Compiled::Stream(Arc::new(compile_route(resource, parsed.spec.into()))),
                 None,
             ),
-            Err(errors) => (Compiled::Nothing, Some(reason(&errors).into())),
+            Err(errors) => unreadable::replace(resource, &errors),
         },
         kind => (
             Compiled::Nothing,
@@ -247,7 +247,7 @@ fn compile_any_route(resource: &Resource, read: SettingsReader) -> Compilation {
                 None,
             )
         }
-        Err(errors) => unreadable_route(resource, reason(&errors)),
+        Err(errors) => unreadable::replace(resource, &errors),
     }
 }
 
@@ -280,7 +280,7 @@ pub(super) fn compile_route(resource: &Resource, settings: RouteSettings) -> Com
                 .map_or(index.to_string(), ToString::to_string);
             session.name_cookie(&resource.key.name, &name);
         }
-        compiled_rule((resource, age), index, rule, &scope, false)
+        compiled_rule((resource, age), index, rule, &scope)
     });
     CompiledRoute {
         key: resource.key.clone(),
@@ -306,75 +306,7 @@ fn with_policies(mut rule: Rule, policies: &[Name]) -> Rule {
     rule
 }
 
-fn unreadable_route(resource: &Resource, reason: String) -> Compilation {
-    let document: Value = serde_json::from_slice(&resource.spec).unwrap_or_default();
-    let outline = json!({
-        "hostnames": document.get("hostnames").unwrap_or(&json!([])),
-        "listeners": document.get("listeners").unwrap_or(&json!([])),
-        "rules": [{}],
-    });
-    let Ok(outline) = parse_route(&outline) else {
-        return (Compiled::Nothing, Some(reason.into()));
-    };
-    let scope = scope(
-        outline.spec.hostnames,
-        outline.spec.listeners,
-        Some(Unusual::Unservable(reason.clone())),
-    );
-    let empty = Vec::new();
-    let rules = document
-        .get("rules")
-        .and_then(Value::as_array)
-        .unwrap_or(&empty);
-    let rules = rules.iter().zip(0..).map(|(rule, index)| {
-        let known = readable_matches(resource, rule);
-        let guessed = known.is_none();
-        let rule = Rule {
-            matches: known.unwrap_or_else(|| MostlyOne::One(every_path())),
-            ..Rule::default()
-        };
-        compiled_rule(
-            (resource, managed::age(resource)),
-            index,
-            rule,
-            &scope,
-            guessed,
-        )
-    });
-    let route = CompiledRoute {
-        key: resource.key.clone(),
-        rules: rules.collect(),
-    };
-    (Compiled::Route(Arc::new(route)), Some(reason.into()))
-}
-
-fn readable_matches(route: &Resource, rule: &Value) -> Option<MostlyOne<RouteMatch>> {
-    let matches = rule.get("matches").cloned().unwrap_or_else(|| json!([]));
-    let read = route.key.kind.route_reader()?;
-    let parsed = read(&(&json!({ "rules": [{ "matches": matches }] })).into()).ok()?;
-    parsed
-        .spec
-        .rules
-        .into_iter()
-        .next()
-        .map(|rule| rule.matches)
-}
-
-fn every_path() -> RouteMatch {
-    let path = PathMatch {
-        match_type: PathMatchType::PathPrefix,
-        value: SmolStr::new_static("/"),
-        pattern: None,
-    };
-    RouteMatch {
-        path,
-        method: None,
-        headers: Box::default(),
-        query_params: Box::default(),
-    }
-}
-
-fn scope(
+pub(super) fn scope(
     mut hostnames: Vec<String>,
     listeners: Vec<String>,
     unusual: Option<Unusual>,
@@ -393,24 +325,24 @@ fn scope(
     })
 }
 
-fn compiled_rule(
+pub(super) fn compiled_rule(
     (resource, age): (&Resource, Revision),
     rule_index: u32,
     rule: Rule,
     scope: &Arc<Scope>,
-    guessed: bool,
 ) -> Arc<CompiledRule> {
     let has_policies = rule
         .filters
         .iter()
         .any(|filter| matches!(filter, Filter::Policy(_)));
+    let is_unreadable = matches!(scope.unusual.as_deref(), Some(Unusual::Unservable(_)));
+    let is_unservable = is_unreadable || is_refusal(&rule);
     Arc::new(CompiledRule {
         route: resource.key.name.clone(),
         created_revision: age,
         rule_index,
         rule,
-        guessed,
-        is_unservable: matches!(scope.unusual.as_deref(), Some(Unusual::Unservable(_))),
+        is_unservable,
         has_policies,
         is_grpc: resource.key.kind.is_grpc(),
         scope: Arc::clone(scope),

@@ -19,7 +19,8 @@
 //!    prefix and found the same way. A single template is compared directly; several form a trie
 //!    that is searched depth first, literal before parameter before rest. Regular expressions are
 //!    indexed by their leading literal elements. The expressions found at all depths are tested
-//!    together, longest first.
+//!    together, longest first. A [refusal](crate::model::refusal) of unknown precedence comes
+//!    before all types.
 //! 3. *Candidates* with the same pattern are sorted by precedence: method match, most headers, most
 //!    query parameters, oldest route, name, rule, match. The request goes to the first candidate
 //!    whose listener, method, headers and query all match.
@@ -38,6 +39,7 @@
 //! | `policies`, `consumers` | finds the policies and the consumer of a request |
 //! | `acme` | joins issued certificates with the resources that request them |
 //! | `guards`, `bypass` | refuses other spellings of a guarded path |
+//! | `unreadable` | refuses the requests of a resource that this node cannot parse |
 //! | `slashes` | refuses a `%2F` that a backend could read as another route's path |
 //! | `services` | has the later settings of services, and follows their fallbacks |
 //! | `listeners`, `streams` | has the `Listener` resources; finds the TCP or TLS route of a connection |
@@ -78,6 +80,7 @@ mod slashes;
 mod snapshot;
 mod streams;
 mod teams;
+mod unreadable;
 
 #[cfg(test)]
 mod tests;

@@ -29,6 +29,7 @@ pub(super) struct IndexPosition<'c> {
     pub(super) host: HostPattern<'c>,
     pub(super) host_hash: u64,
     key: u64,
+    precedes_all: bool,
 }
 
 impl IndexPosition<'_> {
@@ -59,6 +60,7 @@ impl IndexPosition<'_> {
             host,
             host_hash,
             key: key(host_hash, hash),
+            precedes_all: candidate.precedes_all(),
         }
     }
 }
@@ -89,6 +91,8 @@ pub(super) struct Index {
     /// The depths of all path prefixes and of the literal prefixes of templates and expressions,
     /// across all hosts.
     pub(super) depths: DepthCounts,
+    /// The number of expressions that [precede all](Candidate::precedes_all) other candidates.
+    preceding: usize,
 }
 
 /// Accepts any value that has the requested hash.
@@ -145,6 +149,7 @@ impl Index {
     pub(super) fn remove(&mut self, candidate: &Candidate) {
         let position = IndexPosition::of(candidate);
         self.depths.remove(narrow(position.depth));
+        self.preceding -= usize::from(position.precedes_all);
         self.hosts
             .discount(position.host, position.host_hash, &position);
         match self.buckets_mut(position.kind) {
@@ -229,6 +234,7 @@ impl Index {
 
     fn count(&mut self, position: &IndexPosition<'_>) -> HostId {
         self.depths.add(narrow(position.depth));
+        self.preceding += usize::from(position.precedes_all);
         self.hosts
             .count(position.host, position.host_hash, position)
     }

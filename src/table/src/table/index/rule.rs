@@ -8,6 +8,7 @@ use itertools::Itertools as _;
 use smol_str::SmolStr;
 
 use super::key::ANY_HOST;
+use crate::model::refusal::precedes_all;
 use crate::model::spec::{Endpoint, PathMatchType, RouteMatch, Rule, RuleOptions, ServiceSpec};
 use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::observe::RequestMetrics;
@@ -27,14 +28,11 @@ pub struct CompiledRule {
     pub created_revision: Revision,
     /// The rule's index in the route, starting at 0.
     pub rule_index: u32,
-    /// Whether the rule's matches could not be parsed. Such a rule matches every path, after all
-    /// other rules that do.
-    pub(crate) guessed: bool,
     /// Whether the route is a `GRPCRoute`, which handles only gRPC requests. The flag is stored
     /// here so that requests do not have to read the scope.
     pub(crate) is_grpc: bool,
-    /// Whether the route is [`Unusual::Unservable`]. The flag is stored here so that requests do not have to
-    /// read the scope.
+    /// Whether the route is [`Unusual::Unservable`], or the rule is a refusal. The flag is stored here
+    /// so that requests do not have to read the scope.
     pub(crate) is_unservable: bool,
     /// Whether the rule or its route names any policies.
     pub(crate) has_policies: bool,
@@ -111,15 +109,14 @@ impl CompiledRule {
         listeners.is_empty() || listeners.iter().any(|it| **it == *listener)
     }
 
-    /// Returns the compilation error if this node cannot compile the rule's route. Such a rule has
-    /// no filters or backends, and its requests get a 500 response.
+    /// Returns the reason if this node cannot compile the rule's route, or if a controller could not
+    /// translate the rule. Such a rule has no backends, and its requests get a 500 response.
     pub fn unservable(&self) -> Option<&str> {
-        match self
-            .is_unservable
-            .then(|| self.scope.unusual.as_deref())??
-        {
-            Unusual::Unservable(reason) => Some(reason),
-            Unusual::Options(_) => None,
+        match self.is_unservable.then(|| self.scope.unusual.as_deref())? {
+            Some(Unusual::Unservable(reason)) => Some(reason),
+            _ => Some(
+                "the rule cannot be served; the status or the Events of its Kubernetes object say why",
+            ),
         }
     }
 
@@ -201,8 +198,11 @@ impl CompiledRoute {
     /// Returns true if the candidates of both routes have the same patterns and precedence. The
     /// routes must have the same claims.
     pub(crate) fn has_same_positions(&self, other: &CompiledRoute) -> bool {
-        let same =
-            |one: Candidate, other: Candidate| one == other && one.pattern() == other.pattern();
+        let same = |one: Candidate, other: Candidate| {
+            one == other
+                && one.pattern() == other.pattern()
+                && one.precedes_all() == other.precedes_all()
+        };
         self.candidates()
             .zip_longest(other.candidates())
             .all(|pair| pair.both().is_some_and(|(one, other)| same(one, other)))
@@ -327,6 +327,17 @@ impl Candidate {
             .is_none_or(|pattern| pattern.matches(path.as_bytes()))
     }
 
+    /// Returns true for a refusal whose original precedence is unknown.
+    pub(crate) fn precedes_all(&self) -> bool {
+        self.rule.is_unservable
+            && self
+                .route_match()
+                .path
+                .pattern
+                .as_deref()
+                .is_some_and(precedes_all)
+    }
+
     fn rank(&self) -> impl Ord + '_ {
         let conditions = self.route_match();
         (
@@ -340,7 +351,6 @@ impl Candidate {
                     .as_ref()
                     .map_or((0, 0), |pattern| pattern.lengths()),
             ),
-            self.rule.guessed,
             Reverse(conditions.method.is_some()),
             Reverse(conditions.headers.len()),
             Reverse(conditions.query_params.len()),

@@ -62,6 +62,9 @@ impl Index {
         visit: &mut impl FnMut(&'t Candidate) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let path = hashes.path;
+        if self.preceding > 0 {
+            self.walk_expressions(level, hashes, true, visit)?;
+        }
         if level.host.depths.has(PathMatchType::Exact)
             && let Some(bucket) = self.exact.get(key(level.hash, hashes.whole()), |_| true)
         {
@@ -80,7 +83,7 @@ impl Index {
                 false => ControlFlow::Continue(()),
             })?;
         }
-        self.walk_expressions(level, hashes, visit)?;
+        self.walk_expressions(level, hashes, false, visit)?;
         for depth in level.host.depths.deepest_first(PathMatchType::PathPrefix) {
             let Some(prefix) = hashes.prefixes().get(depth) else {
                 continue;
@@ -94,11 +97,13 @@ impl Index {
     }
 
     /// Visits the matching regular expressions. All depths are merged, because the longest
-    /// expression comes first regardless of its literal prefix.
+    /// expression comes first regardless of its literal prefix. `precedes_all` selects either the
+    /// refusals of unknown precedence or all others.
     fn walk_expressions<'t, B>(
         &'t self,
         level: Level<'t, '_>,
         hashes: &mut Hashes<'_>,
+        precedes_all: bool,
         visit: &mut impl FnMut(&'t Candidate) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         if !level.host.depths.has(PathMatchType::RegularExpression) {
@@ -120,7 +125,8 @@ impl Index {
             .kmerge()
             .filter(|placed| level.contains(placed))
             .map(|placed| &placed.candidate);
-        let mut matching = of_level.filter(|candidate| candidate.pattern_matches(path));
+        let mut matching =
+            of_level.filter(|it| it.precedes_all() == precedes_all && it.pattern_matches(path));
         matching.try_for_each(&mut *visit)
     }
 }

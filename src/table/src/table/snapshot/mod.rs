@@ -33,6 +33,7 @@ use super::request::Matched;
 use super::services::AllOptions;
 use super::streams::Streams;
 use super::teams::Teams;
+use super::unreadable::closed_listener;
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 use crate::secrets::Keyring;
@@ -410,9 +411,13 @@ impl Snapshot {
     /// Returns the number of stored resources that this snapshot accounts for, whether or not they
     /// compile.
     pub(super) fn resource_count(&self) -> usize {
-        // A route, a policy or a certificate can be in the table although a part of it did not compile.
+        // A resource can be in the table although all or a part of it did not compile.
         let is_present = |key: &ResourceKey| {
             self.routes.get(key).is_some()
+                || self.streams.all.contains_key(key)
+                || (key.kind == Kind::Service && self.service(&key.name).is_some())
+                || (key.kind == Kind::LISTENER
+                    && self.listeners.contains_key(&closed_listener(&key.name)))
                 || (key.kind == Kind::Policy && self.policy(&key.name).is_some())
                 || (key.kind == Kind::Certificate && self.acme.requests.contains_key(&key.name))
         };

@@ -12,6 +12,7 @@ use crate::table::guards::Guards;
 use crate::table::index::Index;
 use crate::table::index::routes::Routes;
 use crate::table::index::rule::CompiledRoute;
+use crate::table::unreadable::closed_listener;
 
 impl Snapshot {
     /// Rebuilds the guard index if a service or a listener has gained its first guard.
@@ -102,8 +103,8 @@ impl Snapshot {
                 self.consumers.remove(&consumer.name);
                 self.consumers.insert(consumer, is_managed);
             }
-            Compiled::Listener(listener) => {
-                self.listeners.insert(resource.key.name.clone(), listener);
+            Compiled::Listener(name, listener) => {
+                self.listeners.insert(name, listener);
             }
             Compiled::Stream(route) => self.streams.insert(&route),
             Compiled::Nothing => {}
@@ -250,7 +251,10 @@ impl Snapshot {
             }
             Kind::Policy => self.policies.remove(&key.name),
             Kind::Consumer => self.consumers.remove(&key.name),
-            Kind::LISTENER => drop(self.listeners.remove(&key.name)),
+            Kind::LISTENER => {
+                self.listeners.remove(&key.name);
+                self.listeners.remove(&closed_listener(&key.name));
+            }
             kind if kind.is_stream_route() => self.streams.remove(key),
             _ => {}
         }

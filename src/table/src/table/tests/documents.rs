@@ -163,7 +163,7 @@ fn watchers_are_notified_after_the_table_is_published() {
 }
 
 #[test]
-fn an_invalid_route_is_reported_and_keeps_its_readable_matches() {
+fn an_invalid_route_is_reported_and_refuses_its_requests() {
     let later = json!({
         "hostnames": ["a.com"],
         "rules": [
@@ -176,7 +176,6 @@ fn an_invalid_route_is_reported_and_keeps_its_readable_matches() {
         put(Kind::Route, "under", &to("s", "PathPrefix", "/")),
     ]);
     let snapshot = Arc::new(Snapshot::build(&state));
-    assert_eq!(matched_rule(&snapshot, &get("a.com", "/x")), "later/0/0");
     assert_eq!(
         matched_rule(&snapshot, &get("a.com", "/other")),
         "later/1/0",
@@ -195,22 +194,21 @@ fn an_invalid_route_is_reported_and_keeps_its_readable_matches() {
 }
 
 #[test]
-fn a_rule_with_unreadable_matches_has_the_lowest_precedence() {
+fn a_rule_with_unreadable_matches_precedes_all_rules_of_its_hosts() {
     let later = json!({"hostnames": ["a.com"], "rules": [{"matches": "of a later version"}]});
-    let mut known = to("s", "PathPrefix", "/");
-    known["hostnames"] = json!(["a.com"]);
+    let mut known = to("s", "Exact", "/x");
+    known["hostnames"] = json!(["a.com", "b.com"]);
     let state = state_of(vec![
+        put(Kind::Route, "known", &known),
         put(Kind::Route, "later", &later),
-        put(Kind::Route, "newer", &known),
     ]);
-    assert_eq!(
-        matched_rule(&Arc::new(Snapshot::build(&state)), &get("a.com", "/x")),
-        "newer/0/0"
-    );
+    let snapshot = Arc::new(Snapshot::build(&state));
+    assert_eq!(matched_rule(&snapshot, &get("a.com", "/x")), "later/0/0");
+    assert_eq!(matched_rule(&snapshot, &get("b.com", "/x")), "known/0/0");
 }
 
 #[test]
-fn a_completely_unreadable_document_is_only_reported() {
+fn every_unreadable_document_is_reported() {
     let state = state_of(vec![
         put_bytes(Kind::Route, "text", b"not json"),
         put(
@@ -222,7 +220,7 @@ fn a_completely_unreadable_document_is_only_reported() {
         put(Kind::Unknown(99), "thing", &json!({})),
     ]);
     let snapshot = Arc::new(Snapshot::build(&state));
-    assert_eq!(matched_rule(&snapshot, &get("a.com", "/")), "404");
+    assert_eq!(matched_rule(&snapshot, &get("a.com", "/")), "hosts/0/0");
     let reported: Vec<String> = snapshot
         .not_compiled()
         .map(|(key, _)| key.name.to_string())
@@ -235,7 +233,7 @@ fn a_completely_unreadable_document_is_only_reported() {
     );
     assert_eq!(
         (snapshot.counts().routes, snapshot.counts().services),
-        (0, 0)
+        (1, 0)
     );
 }
 
@@ -449,4 +447,63 @@ fn an_explanation_reports_a_non_grpc_request() {
         (&json!("GRPCRoute"), &json!("grpc"))
     );
     assert_eq!(explained["outcome"], Value::Null);
+}
+
+#[test]
+fn unreadable_listeners_policies_and_stream_routes_keep_their_places() {
+    let state = state_of(vec![
+        put(
+            Kind::LISTENER,
+            "admin",
+            &json!({"port": 443, "hostname": "a.com", "tls": {"later": 1}, "trustedProxies": ["10.0.0.0/8"], "proxyProtocol": true}),
+        ),
+        put(
+            Kind::Policy,
+            "office",
+            &json!({"listeners": ["public"], "later": 1}),
+        ),
+        put(
+            Kind::Policy,
+            "packing",
+            &json!({"listeners": ["public"], "compression": 1}),
+        ),
+        put(
+            Kind::Service,
+            "s",
+            &json!({"policies": ["office"], "later": 1}),
+        ),
+        put(
+            Kind::TLS_ROUTE,
+            "vault",
+            &json!({"hostnames": ["a.com"], "later": 1}),
+        ),
+    ]);
+    let snapshot = Snapshot::build(&state);
+    assert_eq!(snapshot.counts().not_compiled, 5);
+    assert_eq!(snapshot.check(&state, None, 10), Ok(None));
+    let (closed, listener) = snapshot.listener_resources().get_min().unwrap();
+    assert_eq!(closed.as_str(), "admin:closed");
+    assert!(
+        listener.spec.role.is_named
+            && listener.spec.role.stream.is_some()
+            && listener.spec.proxy_protocol
+    );
+    let office = &snapshot.policy(&name("office")).unwrap().spec;
+    assert_eq!(office.respond.as_ref().unwrap().status_code, 500);
+    assert!(snapshot.policy(&name("packing")).is_none());
+    assert!(
+        !snapshot
+            .service(&name("s"))
+            .unwrap()
+            .spec
+            .policies
+            .is_empty()
+    );
+    let vault = snapshot
+        .stream_claimants(Kind::TLS_ROUTE, "a.com")
+        .next()
+        .unwrap();
+    assert!(vault.rule.backend_refs.is_empty());
+    let emptied = snapshot.updated(&state, &state_of(Vec::new()));
+    assert!(emptied.listener_resources().is_empty());
 }
