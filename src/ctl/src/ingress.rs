@@ -1,5 +1,6 @@
 //! The command `ingress check`, which runs the controller's translation on a file.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fs::File;
@@ -8,6 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, anyhow, bail};
+use itertools::Itertools as _;
 use raftgate_api::documents::{Form, ResourceLocation, Sink, read_json, read_yaml};
 use raftgate_ingress::{Context, DIFFERENCES, Finding, Ingress, Verdict, judge_setting, plan_host};
 use serde_json::{Map, Value, json};
@@ -17,7 +19,7 @@ use super::documents::LIMITS;
 use super::formats::{files_in, sniff};
 use super::print::{out, print_or_parse, table};
 use crate::model::Name;
-use crate::model::managed::ManagedBy;
+use crate::model::managed::{Budget, ManagedBy};
 use crate::model::spec::{IngressSettings, parse_kubernetes};
 
 const VERSION: &str = "networking.k8s.io/v1";
@@ -197,21 +199,45 @@ fn judge(objects: &[Value], arguments: &IngressArguments) -> anyhow::Result<Find
                 .push(ingress)
         });
     }
-    let mut context = Context {
-        discovery,
-        settings,
-        cluster: None,
-        patterns_max: crate::model::managed::PATTERNS_MAX,
-    };
-    for (class, host) in hosts.keys() {
+    let plan = |class, host: &str, room: &dyn Fn(&Ingress, usize) -> usize| {
         let members = |host: &str| {
             hosts
-                .get(&(*class, host.to_owned()))
+                .get(&(class, host.to_owned()))
                 .cloned()
                 .unwrap_or_default()
         };
-        let plan = plan_host(context, host, members);
-        context.patterns_max = context.patterns_max.saturating_sub(plan.patterns);
+        plan_host(
+            Context {
+                discovery,
+                settings,
+                cluster: None,
+                room,
+            },
+            host,
+            members,
+        )
+    };
+    // The first pass finds the expressions that each Ingress needs on each host.
+    let claims = RefCell::new(Vec::new());
+    for ((class, host), members) in &hosts {
+        plan(*class, host, &|ingress, wanted| {
+            let member = members.iter().find(|it| it.owner == ingress.owner);
+            claims
+                .borrow_mut()
+                .extend(member.map(|it| (it.age(), host, wanted)));
+            wanted
+        });
+    }
+    let mut budget = Budget::default();
+    let claims = claims.into_inner().into_iter().sorted();
+    let granted: BTreeMap<_, _> = claims
+        .map(|(age, host, wanted)| ((age, host), budget.grant(age.1, wanted)))
+        .collect();
+    for (class, host) in hosts.keys() {
+        let room = |ingress: &Ingress, wanted| {
+            granted.get(&(ingress.age(), host)).map_or(wanted, |it| *it)
+        };
+        let plan = plan(*class, host, &room);
         for (Ingress { owner, .. }, finding) in plan.findings {
             findings
                 .entry([&owner.kind, &owner.namespace, &owner.name].map(String::clone))

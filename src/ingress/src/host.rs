@@ -4,16 +4,23 @@ use itertools::Itertools as _;
 use serde_json::{Map, Value, json};
 
 use crate::annotations::{Clients, Refusal};
-use crate::model::managed::validated;
+use crate::model::managed::{Budget, validated};
+use crate::model::refusal::{Unserved, pattern_count, routes_of};
 use crate::model::spec::Chain;
 use crate::model::{Kind, Name, hostname};
 use crate::paths::{self, Location};
 use crate::planner::Planner;
-use crate::rules::count_patterns;
 use crate::{Context, Finding, Ingress, Plan, own_listeners};
 
-/// The maximum number of rules in a route.
-const RULES_MAX: usize = 16;
+/// Returns the refusals for a rule that may keep requests from a backend.
+fn refusals(rule: &Value, has_room: bool) -> Vec<Value> {
+    Unserved {
+        kind: Kind::Route,
+        is_guarded: true,
+        has_room,
+    }
+    .rules(rule)
+}
 
 /// The settings that all Ingresses of a host share.
 #[derive(Default)]
@@ -52,17 +59,12 @@ pub fn plan_host<'a>(
     let locations = paths::merge(source, &ingresses, &mut planner.plan.findings);
     planner.find_certificate(&ingresses);
     let served = planner.server(&ingresses, &locations).and_then(|server| {
-        for ingress in &ingresses {
-            planner.routes(ingress, &server, &locations)?;
-        }
-        planner.plan.lacks_patterns = planner.plan.patterns > context.patterns_max;
-        match planner.plan.lacks_patterns {
-            true => Err("all routes together have too many regular expressions".to_owned()),
-            false => Ok(()),
-        }
+        ingresses
+            .iter()
+            .try_for_each(|it| planner.routes(it, &server, &locations))
     });
     if let Err(problem) = served {
-        planner.refuse(&ingresses, &problem);
+        planner.refuse(&ingresses, &locations, &problem);
     }
     planner.plan
 }
@@ -81,15 +83,18 @@ impl<'a> Planner<'a, '_> {
             .collect()
     }
 
-    /// Replaces the plan with one route that responds to every request with 500.
-    fn refuse(&mut self, ingresses: &[&'a Ingress], problem: &str) {
-        self.plan.resources.clear();
-        self.plan.patterns = 0;
-        let host = if self.host.is_empty() {
+    fn host_label(&self) -> &str {
+        if self.host.is_empty() {
             "rules without a host"
         } else {
             self.host
-        };
+        }
+    }
+
+    /// Replaces the plan with refusals of all paths.
+    fn refuse(&mut self, ingresses: &[&'a Ingress], locations: &[Location<'a>], problem: &str) {
+        self.plan.resources.clear();
+        let host = self.host_label().to_owned();
         for ingress in ingresses
             .iter()
             .filter(|it| it.options.refusal != Refusal::Hosts)
@@ -101,37 +106,44 @@ impl<'a> Planner<'a, '_> {
                 )),
             );
         }
+        // The locations keep their precedence over the routes of other writers.
+        let rules = locations
+            .iter()
+            .map(|it| self.bare_rule(it))
+            .chain([json!({})]);
+        let rules = Vec::from_iter(rules.flat_map(|it| refusals(&it, false)));
         if let Some(oldest) = ingresses.first() {
-            // This fails only for a host or a name that no route can have.
-            let _ = self.route(oldest, 0, &self.listeners(), &[json!({})]);
+            // This fails only for a host that no request can have.
+            let _ = self.add_routes(oldest, "_refused", &self.listeners(), rules);
         }
     }
 
-    fn route(
+    fn add_routes(
         &mut self,
         ingress: &Ingress,
-        index: usize,
+        suffix: &str,
         listeners: &[String],
-        rules: &[Value],
+        rules: Vec<Value>,
     ) -> Result<(), String> {
-        let mut spec = json!({"listeners": listeners, "rules": rules});
-        if !self.host.is_empty() {
-            spec["hostnames"] = json!([self.host]);
+        for (index, rules) in routes_of(rules).into_iter().enumerate() {
+            let mut spec = json!({"listeners": listeners, "rules": rules});
+            if !self.host.is_empty() {
+                spec["hostnames"] = json!([self.host]);
+            }
+            // The names keep the order of the rules.
+            let part = if index == 0 {
+                String::new()
+            } else {
+                format!("_{index:04}")
+            };
+            self.add(
+                Kind::Route,
+                &ingress.owner,
+                &format!("{}{suffix}{part}", self.host_suffix()),
+                spec,
+            )?;
         }
-        // The names keep the order of the rules.
-        let part = if index == 0 {
-            String::new()
-        } else {
-            format!("_{index:04}")
-        };
-        self.plan.patterns += rules.iter().map(count_patterns).sum::<usize>();
-        self.add(
-            Kind::Route,
-            &ingress.owner,
-            &format!("{}{part}", self.host_suffix()),
-            spec,
-        )
-        .map(drop)
+        Ok(())
     }
 
     /// Selects the first Secret that covers the host. Entries that list the host come first.
@@ -327,9 +339,9 @@ impl<'a> Planner<'a, '_> {
             }
             rules.extend(self.app_root(options));
         }
-        for location in own {
+        for location in &own {
             let Some(policies) = policies.as_ref().filter(|_| !location.is_blocked) else {
-                rules.push(self.failing(location));
+                rules.extend(refusals(&self.bare_rule(location), true));
                 continue;
             };
             let built = self
@@ -343,12 +355,28 @@ impl<'a> Planner<'a, '_> {
                         location.path.path
                     )),
                 );
-                vec![self.failing(location)]
+                refusals(&self.bare_rule(location), true)
             }));
         }
-        rules
-            .chunks(RULES_MAX)
-            .enumerate()
-            .try_for_each(|(index, rules)| self.route(ingress, index, &server.listeners, rules))
+        let wanted = rules.iter().map(pattern_count).sum();
+        if (self.context.room)(ingress, wanted) < wanted {
+            let text = format!(
+                "the paths on {} are not served, because {}",
+                self.host_label(),
+                Budget::PROBLEM
+            );
+            self.note(ingress, Finding::refused(text));
+            let is_guarded = options.may_guard() || server.clients.is_some();
+            let unserved = Unserved {
+                kind: Kind::Route,
+                is_guarded,
+                has_room: false,
+            };
+            rules = own
+                .iter()
+                .flat_map(|it| unserved.rules(&self.bare_rule(it)))
+                .collect();
+        }
+        self.add_routes(ingress, "", &server.listeners, rules)
     }
 }

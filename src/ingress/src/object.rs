@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Finding;
-use crate::annotations::{self, Options};
+use crate::annotations::{self, Options, Refusal};
 use crate::model::hostname::wildcard_of;
 use crate::model::managed::ManagedBy;
 use crate::model::spec::IngressSettings;
@@ -122,8 +122,23 @@ impl Ingress {
         let (mut options, mut findings) =
             annotations::read(annotations, &owner.namespace, settings);
         let spec = Spec::deserialize(spec).unwrap_or_else(|error| {
-            findings.push(Finding::refused(format!("`spec` is not valid: {error}")));
-            Spec::default()
+            findings.push(Finding::refused(format!(
+                "all paths of its hosts respond with 500, because `spec` is not valid: {error}"
+            )));
+            options.refusal = Refusal::Hosts;
+            let hosts = spec["rules"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(|it| it["host"].as_str());
+            let rules = hosts.map(|host| Rule {
+                host: host.map(str::to_owned),
+                http: None,
+            });
+            Spec {
+                rules: Some(rules.collect()),
+                ..Spec::default()
+            }
         });
         let mut paths: BTreeMap<String, Vec<Path>> = BTreeMap::new();
         for rule in spec.rules.into_iter().flatten() {
@@ -175,6 +190,18 @@ impl Ingress {
         }
     }
 
+    /// Refuses the paths because of `problem`, or all paths of the hosts if they may be misread.
+    pub fn refuse(&mut self, problem: &str, has_readable_paths: bool) {
+        let (refusal, subject) = match has_readable_paths {
+            true => (Refusal::Paths, "the paths"),
+            false => (Refusal::Hosts, "all paths of its hosts"),
+        };
+        self.options.refusal = self.options.refusal.max(refusal);
+        self.findings.push(Finding::refused(format!(
+            "{subject} respond with 500, because {problem}"
+        )));
+    }
+
     /// Returns the hosts, followed by the aliases. The empty host matches all.
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
         self.paths.keys().map(String::as_str).chain(self.aliases())
@@ -186,7 +213,7 @@ impl Ingress {
     }
 
     /// Returns the order in which conflicts are resolved.
-    pub(crate) fn age(&self) -> (Option<&str>, &str, &str) {
+    pub fn age(&self) -> (Option<&str>, &str, &str) {
         let owner = &self.owner;
         (owner.created_at.as_deref(), &owner.namespace, &owner.name)
     }

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use crate::model::Kind;
 use crate::model::acme::CHALLENGE_PATH;
 use crate::model::managed::validated;
+use crate::model::refusal::{covering_expression, respelled_expression};
 use crate::object::{Path, PathType};
 use crate::{Finding, Ingress};
 
@@ -71,8 +72,10 @@ impl Path {
             _ if self.is_challenge() => ("Exact", text),
             (PathType::Exact, Mode::Elements | Mode::Text) => ("Exact", text),
             _ if text == "/" => ("PathPrefix", text),
-            (_, Mode::Regex) if text.contains('|') => expression(format!("(?i)(?:{text}).*")),
-            (_, Mode::Regex) => expression(format!("(?i){text}.*")),
+            (_, Mode::Regex) if text.contains('|') => {
+                expression(respelled_expression(&format!("(?i)(?:{text}).*")))
+            }
+            (_, Mode::Regex) => expression(respelled_expression(&format!("(?i){text}.*"))),
             (PathType::Prefix, Mode::Text) => expression(format!("{}(?:/.*)?", escape(elements))),
             (_, Mode::Text) => expression(format!("{}.*", escape(&text))),
             (_, Mode::Elements) => ("PathPrefix", elements.to_owned()),
@@ -145,17 +148,10 @@ impl<'a> Location<'a> {
             self.ingress,
             Finding::refused(format!("the path {path} is not served: {problem}")),
         ));
-        let is_literal = |it: &char| it.is_ascii_alphanumeric() || "/-_".contains(*it);
-        let mut start: String = path.chars().take_while(is_literal).take(200).collect();
-        if path[start.len()..].starts_with(['?', '*', '{']) {
-            start.pop();
-        }
         self.kind = "RegularExpression";
-        self.value = format!("(?i){}.*", if path.contains('|') { "" } else { &start });
+        self.value = covering_expression(&format!("(?i){path}"));
         self.is_blocked = true;
-        let options = &self.ingress.options;
-        (options.guards.exist() || options.refusal != crate::annotations::Refusal::None)
-            .then_some(self)
+        self.ingress.options.may_guard().then_some(self)
     }
 }
 

@@ -29,8 +29,9 @@ pub struct Context<'a> {
     pub settings: &'a IngressSettings,
     /// The cluster, or `None` to assume that all other objects exist.
     pub cluster: Option<&'a dyn Cluster>,
-    /// The number of regular expressions that the host may have.
-    pub patterns_max: usize,
+    /// The source of room for regular expressions. It receives an Ingress and the number that it needs
+    /// on this host, and returns the number that it may have.
+    pub room: &'a dyn Fn(&Ingress, usize) -> usize,
 }
 
 /// The translation of a host.
@@ -42,10 +43,6 @@ pub struct Plan<'a> {
     pub findings: Vec<(&'a Ingress, Finding)>,
     /// The namespace and name of the Secret with the host's certificate.
     pub certificate: Option<(&'a str, &'a str)>,
-    /// The number of regular expressions.
-    pub patterns: usize,
-    /// Whether the host is refused because of [`Context::patterns_max`].
-    pub lacks_patterns: bool,
 }
 
 pub(crate) struct Planner<'a, 'c> {

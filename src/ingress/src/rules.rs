@@ -24,21 +24,6 @@ fn redirect(settings: &Value) -> Value {
     json!({"type": "RequestRedirect", "requestRedirect": settings})
 }
 
-/// Returns the number of regular expressions in the matches of a rule.
-pub(crate) fn count_patterns(rule: &Value) -> usize {
-    let matches = rule["matches"].as_array().into_iter().flatten();
-    let conditions = matches.flat_map(|it| {
-        it["headers"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .chain([&it["path"]])
-    });
-    conditions
-        .filter(|it| it["type"] == "RegularExpression")
-        .count()
-}
-
 impl<'a> Planner<'a, '_> {
     /// Returns a match for the path, with one more condition on a header.
     fn matching(&self, path: Value, header: Option<&Value>) -> Value {
@@ -54,8 +39,8 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
-    /// Returns a rule that responds with 500.
-    pub(crate) fn failing(&self, location: &Location<'a>) -> Value {
+    /// Returns a rule that has only the match of a location.
+    pub(crate) fn bare_rule(&self, location: &Location<'a>) -> Value {
         json!({"matches": [self.matching(location.condition(), None)]})
     }
 
@@ -89,7 +74,7 @@ impl<'a> Planner<'a, '_> {
         policies: &Policies,
     ) -> Result<Vec<Value>, String> {
         let options = &location.ingress.options;
-        let mut rule = self.failing(location);
+        let mut rule = self.bare_rule(location);
         if let Some(settings) = options
             .redirect
             .as_ref()

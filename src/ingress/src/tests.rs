@@ -6,6 +6,7 @@ use itertools::Itertools as _;
 use serde_json::{Value, json};
 
 use crate::model::managed::ManagedBy;
+use crate::model::refusal::MARK;
 use crate::model::spec::{IngressSettings, parse_kubernetes};
 use crate::model::{Kind, Name};
 use crate::{Context, Ingress, Verdict, plan_host};
@@ -42,6 +43,10 @@ fn ingress(name: &str, path: &str, annotations: &str) -> Ingress {
 }
 
 /// Returns the worst verdict, the messages, and the rules of all routes.
+fn refusal(path_type: &str, path: &str) -> Value {
+    json!({"matches": [{"path": {"type": path_type, "value": path}}], "filters": [{"type": "Policy", "policy": {"name": MARK}}]})
+}
+
 fn translate(ingresses: &[Ingress]) -> (Verdict, String, Vec<Value>) {
     translate_host("shop.test", ingresses)
 }
@@ -51,7 +56,7 @@ fn translate_host(host: &str, ingresses: &[Ingress]) -> (Verdict, String, Vec<Va
         discovery: &Name::new("k8s").unwrap(),
         settings: &settings(),
         cluster: None,
-        patterns_max: 100,
+        room: &|_, wanted| wanted.min(100),
     };
     let plan = plan_host(context, host, |host| {
         ingresses
@@ -157,7 +162,7 @@ fn annotations_get_their_verdicts() {
     ] {
         let (verdict, messages, rules) = translate(&[ingress("web", "/admin", annotations)]);
         assert_eq!(verdict, expected, "{annotations}: {messages}");
-        let is_served = |rule: &Value| rule.get("backendRefs").or(rule.get("filters")).is_some();
+        let is_served = |rule: &Value| rule["filters"][0]["policy"]["name"] != MARK;
         assert!(
             !rules.is_empty() && rules.iter().any(is_served) == (expected != Refused),
             "{annotations}: {rules:?}"
@@ -175,10 +180,7 @@ fn an_expression_that_is_not_understood_keeps_its_guard() {
         path,
         "use-regex=true & whitelist-source-range=10.0.0.1",
     )]);
-    assert_eq!(
-        rules,
-        [json!({"matches": [{"path": {"type": "RegularExpression", "value": "(?i)/admin/.*"}}]})]
-    );
+    assert_eq!(rules, [refusal("RegularExpression", "(?i)/admin/.*")]);
 }
 
 #[test]
@@ -252,8 +254,5 @@ fn a_guarded_path_that_loses_to_another_spelling_is_blocked() {
     }
     let (verdict, _, rules) = translate(&both);
     assert_eq!(verdict, Verdict::Refused);
-    assert_eq!(
-        rules[1],
-        json!({"matches": [{"path": {"type": "Exact", "value": "/admin"}}]})
-    );
+    assert_eq!(rules[1], refusal("Exact", "/admin"));
 }

@@ -36,11 +36,15 @@ use std::time::Duration;
 /// | 25 | `authentication.oidc` |
 /// | 26 | a policy's `script` |
 /// | 27 | a policy's `cache`, and purges |
+/// | 28 | a `Discovery`'s `ignoreFields` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    28
+    29
 } else {
-    27
+    28
 };
+
+/// The feature level required for a `Discovery`'s `ignoreFields`.
+pub const IGNORED_FIELDS_LEVEL: u32 = 28;
 
 /// The feature level required for a policy's `cache`, and for purges.
 pub const CACHE_LEVEL: u32 = 27;

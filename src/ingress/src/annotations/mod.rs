@@ -205,6 +205,11 @@ impl<'a> Reader<'a> {
 impl Options {
     /// Returns true if every request reaches the backend.
     pub(crate) fn is_plain(&self) -> bool {
-        self.refusal == Refusal::None && !self.guards.exist() && self.redirect.is_none()
+        !self.may_guard() && self.redirect.is_none()
+    }
+
+    /// Returns true if a request may be refused.
+    pub(crate) fn may_guard(&self) -> bool {
+        self.refusal != Refusal::None || self.guards.exist()
     }
 }

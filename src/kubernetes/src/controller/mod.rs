@@ -4,6 +4,7 @@
 //! the Gateways' Services current, so that they stay reachable without a quorum.
 
 mod busy;
+mod defaults;
 mod events;
 mod infrastructure;
 mod resources;
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::busy::Busy;
+use self::defaults::DefaultsReader;
 use self::events::Events;
 use self::infrastructure::Infrastructure;
 use self::resources::Resources;
@@ -43,6 +45,7 @@ pub(crate) struct Controller {
 /// The parts that only an active leader has.
 struct Leading {
     translation: Translation,
+    defaults: DefaultsReader,
     resources: Resources,
     statuses: Statuses,
     events: Events,
@@ -84,12 +87,13 @@ impl Controller {
             gateway: Arc::new(gateway.clone()),
             has_gateways: spec.gateway.is_some(),
             ingress: spec.ingress.clone().map(Arc::new),
+            ignored_fields: spec.ignored_fields.as_slice().into(),
             keyring: live.keyring(),
         };
         let mut controller = Controller {
             options: following.options.clone(),
             infrastructure: Infrastructure::new(&settings),
-            writes: Writes::new(client),
+            writes: Writes::new(Rc::clone(&client)),
             leading: None,
         };
         if let Target::Cluster(leader) = &following.target
@@ -106,6 +110,7 @@ impl Controller {
             controller.leading = Some(Leading {
                 keys: settings.keyring.added(),
                 translation: Translation::new(settings, resources.ports().clone()),
+                defaults: DefaultsReader::new(client),
                 resources,
                 statuses: Statuses::default(),
                 events: Events::default(),
@@ -219,6 +224,13 @@ impl Controller {
     pub(crate) async fn write(&mut self, store: &Store) {
         let mut leading = self.leading.as_mut().filter(|it| it.is_current);
         if let Some(leading) = &mut leading {
+            if !leading
+                .defaults
+                .settle(&mut leading.translation, store)
+                .await
+            {
+                return;
+            }
             leading.resources.write(&leading.translation).await;
         }
         let state = self.options.node.state();
@@ -295,6 +307,8 @@ impl Controller {
             return problems;
         };
         problems.extend(leading.resources.problem());
+        problems.extend(leading.defaults.problem());
+        problems.extend(leading.translation.problems());
         let ingresses = &leading.translation.ingresses;
         problems.extend(
             ingresses

@@ -131,7 +131,8 @@ impl Object {
         }
     }
 
-    /// Parses the spec. One that the API server's own schema would refuse counts as empty.
+    /// Parses the spec, which counts as empty if that fails. This suits only objects whose absence
+    /// fails closed, such as Services. A translation reads the others with `Reader::read`.
     pub(crate) fn spec<T: DeserializeOwned + Default>(&self) -> T {
         serde_json::from_str(&self.spec).unwrap_or_default()
     }

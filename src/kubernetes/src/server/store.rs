@@ -92,6 +92,11 @@ impl Store {
         self.versions.contains_key(&kind)
     }
 
+    /// Returns the API version in which a kind is read.
+    pub(super) fn version(&self, kind: ObjectKind) -> Option<&'static str> {
+        self.versions.get(&kind).copied()
+    }
+
     /// Returns the path of an object at the API server.
     pub(crate) fn path(&self, id: &Id) -> String {
         let version = self.versions.get(&id.kind).unwrap_or(&"v1");

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::certificates::authorities;
+use super::fields::Read;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader, digest, validated};
 use crate::endpoints::ServiceSpec;
@@ -121,9 +122,13 @@ impl Backends<'_> {
         let all = self
             .reader
             .all(ObjectKind::BackendTLSPolicy, &service.namespace);
-        let all: Vec<(&Object, PolicySpec)> = all.into_iter().map(|it| (it, it.spec())).collect();
+        let all: Vec<(&Object, Read<PolicySpec>)> = all
+            .into_iter()
+            .map(|it| (it, self.reader.read(it)))
+            .collect();
         let mut best = None;
-        for (index, (policy, spec)) in all.iter().enumerate() {
+        for (index, (policy, read)) in all.iter().enumerate() {
+            let spec = &read.spec;
             let targets = spec.target_refs.iter().filter(|it| {
                 it.is(ObjectKind::Service, ObjectKind::Service) && it.name == service.name
             });
@@ -133,8 +138,10 @@ impl Backends<'_> {
                 continue;
             };
             let (tls, resolved) = settings(self.reader, &policy.id, &spec.validation);
+            let tls = read.check("Invalid", |_| true).and(tls);
             let older = all[..index].iter().find(|(_, other)| {
                 other
+                    .spec
                     .target_refs
                     .iter()
                     .any(|it| spec.target_refs.contains(it))

@@ -7,6 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::certificates::Sealed;
+use super::fields::{Flaw, Read};
 use super::listeners::{self, Frontend, Listener, ListenerSpec};
 use super::objects::{Allowed, Reference};
 use super::ports::Ports;
@@ -24,6 +25,8 @@ pub(crate) struct Gateways {
     pub(crate) parents: BTreeMap<Id, Parent>,
     /// The Services, and their slices without endpoints.
     pub(crate) infrastructure: BTreeMap<Id, Value>,
+    /// The first unknown or mistyped field of each object that has one.
+    pub(super) flawed: BTreeMap<Id, String>,
 }
 
 /// A Gateway or a ListenerSet.
@@ -48,7 +51,6 @@ pub(crate) struct Parent {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct ClassSpec {
-    controller_name: String,
     parameters_ref: Option<Value>,
 }
 
@@ -56,8 +58,6 @@ struct ClassSpec {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct ParentSpec {
-    gateway_class_name: String,
-    parent_ref: Reference,
     listeners: Vec<ListenerSpec>,
     addresses: Vec<Address>,
     infrastructure: Infrastructure,
@@ -96,57 +96,83 @@ fn no_parameters(reference: Option<&Value>) -> Checked {
 pub(super) fn translate(reader: &Reader<'_>, ports: &mut Ports, sealed: &mut Sealed) -> Gateways {
     let mut all = Gateways::default();
     for class in reader.all(ObjectKind::GatewayClass, "") {
-        let spec: ClassSpec = class.spec();
-        if spec.controller_name == *reader.settings.controller_name {
-            all.classes.insert(
-                class.id.clone(),
-                (
-                    class.metadata.generation,
-                    no_parameters(spec.parameters_ref.as_ref()),
-                ),
-            );
+        if class.spec::<Value>()["controllerName"] == *reader.settings.controller_name {
+            let read: Read<ClassSpec> = reader.read(class);
+            all.note_flaws(class, &read.flaws);
+            let accepted = read
+                .check("Unsupported", |_| true)
+                .and(no_parameters(read.spec.parameters_ref.as_ref()));
+            all.classes
+                .insert(class.id.clone(), (class.metadata.generation, accepted));
         }
     }
-    let mut sets: BTreeMap<Id, Vec<(&Object, ParentSpec)>> = BTreeMap::new();
+    let mut sets: BTreeMap<Id, Vec<&Object>> = BTreeMap::new();
     for set in reader.all(ObjectKind::ListenerSet, "") {
-        let spec: ParentSpec = set.spec();
-        if spec.parent_ref.is(ObjectKind::Gateway, ObjectKind::Gateway) {
-            sets.entry(spec.parent_ref.id(ObjectKind::Gateway, &set.id))
+        let parent = Reference::deserialize(&set.spec::<Value>()["parentRef"]).unwrap_or_default();
+        if parent.is(ObjectKind::Gateway, ObjectKind::Gateway) {
+            sets.entry(parent.id(ObjectKind::Gateway, &set.id))
                 .or_default()
-                .push((set, spec));
+                .push(set);
         }
     }
     sealed.start_pass();
     let mut builder = listeners::Builder::new(reader, ports.claims(), sealed);
     for gateway in reader.all(ObjectKind::Gateway, "") {
-        let spec: ParentSpec = gateway.spec();
-        if all.classes.contains_key(&Id::new(
+        let spec: Value = gateway.spec();
+        let class = Id::new(
             ObjectKind::GatewayClass,
             "",
-            &spec.gateway_class_name,
-        )) {
+            spec["gatewayClassName"].as_str().unwrap_or_default(),
+        );
+        if all.classes.contains_key(&class) {
             let sets = sets.remove(&gateway.id).unwrap_or_default();
-            all.add(reader, &mut builder, (gateway, &spec), &sets);
+            all.add(reader, &mut builder, (gateway, &class), &sets);
         }
     }
     all
 }
 
+fn is_outside_listeners(flaw: &Flaw) -> bool {
+    flaw.index_in("listeners").is_none()
+}
+
 impl Gateways {
+    fn note_flaws(&mut self, object: &Object, flaws: &[Flaw]) {
+        self.flawed
+            .extend(flaws.first().map(|it| (object.id.clone(), it.message())));
+    }
+
     fn add(
         &mut self,
         reader: &Reader<'_>,
         builder: &mut listeners::Builder<'_>,
-        (gateway, spec): (&Object, &ParentSpec),
-        sets: &[(&Object, ParentSpec)],
+        (gateway, class): (&Object, &Id),
+        sets: &[&Object],
     ) {
-        let mode = &reader.settings.gateway.mode;
+        let read: Read<ParentSpec> = reader.read(gateway);
+        let spec = &read.spec;
+        self.note_flaws(gateway, &read.flaws);
+        let of_class = self
+            .flawed
+            .get(class)
+            .map(|it| Fault::new("Invalid", format!("{class}: {it}")));
+        let of_addresses = read.check("UnsupportedAddress", |it| {
+            it.index_in("addresses").is_some()
+        });
+        // The field may restrict who reaches the address, so the Gateway gets no load balancer.
+        let has_address = of_addresses.is_ok();
         let to_backends = spec.tls.backend.client_certificate_ref.as_ref();
         let mut parent = Parent {
             generation: gateway.metadata.generation,
             gateway: gateway.id.clone(),
-            accepted: no_parameters(spec.infrastructure.parameters_ref.as_ref())
-                .and_then(|()| check_addresses(&spec.addresses, mode)),
+            accepted: of_addresses
+                .and(read.check("Invalid", is_outside_listeners))
+                .and(of_class.map_or(Ok(()), Err))
+                .and(no_parameters(spec.infrastructure.parameters_ref.as_ref()))
+                .and(check_addresses(
+                    &spec.addresses,
+                    &reader.settings.gateway.mode,
+                )),
             listeners: Vec::new(),
             client_certificate: to_backends.map(|it| {
                 builder
@@ -162,14 +188,19 @@ impl Gateways {
             sets: 0,
         };
         let mut ports = BTreeMap::new();
-        let mut translate = |object: &Object, specs: &[ListenerSpec], accepted: &Checked| {
+        let mut translate = |object: &Object, read: &Read<ParentSpec>, accepted: &Checked| {
+            let flaw = |index| {
+                read.check("UnsupportedValue", |it| {
+                    it.index_in("listeners") == Some(index)
+                })
+            };
             let context = listeners::Context {
                 gateway: &gateway.id,
                 frontend: &spec.tls.frontend,
                 parent: object,
                 is_accepted: accepted.is_ok(),
             };
-            let listeners = builder.build(&context, specs);
+            let listeners = builder.build(&context, &read.spec.listeners, flaw);
             ports.extend(
                 listeners
                     .iter()
@@ -177,8 +208,8 @@ impl Gateways {
             );
             listeners
         };
-        parent.listeners = translate(gateway, &spec.listeners, &parent.accepted);
-        for (set, of_set) in sets {
+        parent.listeners = translate(gateway, &read, &parent.accepted);
+        for set in sets {
             let mut child = Parent {
                 generation: set.metadata.generation,
                 listeners: Vec::new(),
@@ -194,14 +225,25 @@ impl Gateways {
                     "the Gateway's `allowedListeners` do not include this namespace",
                 ));
             } else {
+                let of_set: Read<ParentSpec> = reader.read(set);
+                self.note_flaws(set, &of_set.flaws);
                 child.accepted = child
                     .accepted
-                    .map_err(|it| Fault::new("ParentNotAccepted", it.message));
-                child.listeners = translate(set, &of_set.listeners, &child.accepted);
+                    .map_err(|it| Fault::new("ParentNotAccepted", it.message))
+                    .and(of_set.check("Invalid", is_outside_listeners));
+                child.listeners = translate(set, &of_set, &child.accepted);
             }
             parent.sets += usize::from(child.listeners.iter().any(|it| it.resource.is_some()));
             self.parents.insert(set.id.clone(), child);
         }
+        let of_sets = sets
+            .iter()
+            .filter_map(|it| Some((*it, self.parents.get(&it.id)?)));
+        let owners = [(gateway, &parent)].into_iter().chain(of_sets);
+        let all =
+            owners.flat_map(|(owner, parent)| parent.listeners.iter().map(move |it| (owner, it)));
+        listeners::keep_hosts(reader, &Vec::from_iter(all));
+        ports.retain(|_, _| has_address);
         self.infrastructure.extend(services::of(
             reader.settings,
             gateway,

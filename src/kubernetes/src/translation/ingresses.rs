@@ -9,8 +9,9 @@ use std::rc::Rc;
 use serde_json::{Value, json};
 
 use super::certificates::{entries, seal};
-use super::reader::{Checked, Fault, Input, Reader};
-use super::{Effects, PATTERNS_MAX, Translation, Unit, remove_from};
+use super::fields::Read;
+use super::reader::{Checked, Fault, Reader};
+use super::{Effects, Translation, Unit, remove_from};
 use crate::endpoints::ServiceSpec;
 use crate::ingress::{Cluster, Context, Finding, Ingress, Verdict, own_listeners, plan_host};
 use crate::model::spec::IngressSettings;
@@ -35,7 +36,6 @@ pub(crate) struct Ingresses {
 struct HostReport {
     findings: BTreeMap<Id, Vec<Finding>>,
     certificate: Option<Id>,
-    patterns: usize,
 }
 
 impl Cluster for Reader<'_> {
@@ -59,6 +59,14 @@ impl Cluster for Reader<'_> {
 /// Returns the IngressClass of the controller.
 pub(crate) fn class_id(settings: &IngressSettings) -> Id {
     Id::new(ObjectKind::IngressClass, "", &settings.class)
+}
+
+fn id_of(ingress: &Ingress) -> Id {
+    Id::new(
+        ObjectKind::Ingress,
+        &ingress.owner.namespace,
+        &ingress.owner.name,
+    )
 }
 
 /// Returns the Ingress, and the Event that reports its findings.
@@ -88,7 +96,15 @@ fn read(reader: &Reader<'_>, settings: &IngressSettings, id: &Id) -> Option<Ingr
     };
     let is_ours =
         Ingress::class(annotations, &spec).map_or_else(is_default, |it| it == settings.class);
-    is_ours.then(|| Ingress::read(reader.managed_by(object), annotations, &spec, settings))
+    if !is_ours {
+        return None;
+    }
+    let read: Read<Value> = reader.read(object);
+    let mut ingress = Ingress::read(reader.managed_by(object), annotations, &read.spec, settings);
+    for flaw in &read.flaws {
+        ingress.refuse(&flaw.message(), flaw.unknown.is_some());
+    }
+    Some(ingress)
 }
 
 impl Ingresses {
@@ -237,26 +253,20 @@ impl Translation {
             discovery: &reader.settings.discovery,
             settings,
             cluster: Some(reader),
-            patterns_max: PATTERNS_MAX + old.patterns - self.patterns,
+            room: &|ingress, wanted| reader.room(&id_of(ingress), wanted),
         };
         let plan = plan_host(context, host, |host| all.of_host(host).collect());
-        if plan.lacks_patterns {
-            reader.note(Input::Patterns);
-        }
         let mut new = HostReport {
             certificate: plan
                 .certificate
                 .map(|(namespace, name)| Id::new(ObjectKind::Secret, namespace, name)),
-            patterns: plan.patterns,
             ..HostReport::default()
         };
         for (ingress, finding) in plan.findings {
-            let id = Id::new(
-                ObjectKind::Ingress,
-                &ingress.owner.namespace,
-                &ingress.owner.name,
-            );
-            new.findings.entry(id).or_default().push(finding);
+            new.findings
+                .entry(id_of(ingress))
+                .or_default()
+                .push(finding);
         }
         for (key, spec) in &plan.resources {
             // The planner has checked the size. Without a policy or a service, a route fails closed.
@@ -276,13 +286,8 @@ impl Translation {
             self.dirty
                 .extend(changed.map(|it| Unit::Secret(Rc::new(it.clone()))));
         }
-        self.patterns = self.patterns + new.patterns - old.patterns;
-        let has_freed_patterns = new.patterns < old.patterns;
         all.hosts
             .extend((!members.is_empty()).then(|| (Rc::clone(host), new)));
         members.iter().for_each(|it| all.note_change(it, effects));
-        if has_freed_patterns {
-            self.note(&Input::Patterns);
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! Translates the listeners of a Gateway or a ListenerSet.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -45,6 +45,7 @@ pub(super) struct Frontend {
 }
 
 #[derive(Default, Deserialize)]
+#[serde(default)]
 struct PortClients {
     port: u16,
     tls: Clients,
@@ -86,6 +87,7 @@ pub(crate) struct Listener {
     pub(super) port: u16,
     pub(super) bind_port: Option<u16>,
     pub(super) hostname: Option<String>,
+    protocol: String,
     pub(super) allowed: Allowed,
     /// Whether the gateway runs the TLS handshake.
     pub(super) terminates: bool,
@@ -167,6 +169,52 @@ fn conflict(
     }
 }
 
+/// Returns the end of the names of a listener's resources.
+fn suffix(parent: &Object, listener: &str) -> String {
+    let is_of_set = parent.id.kind == ObjectKind::ListenerSet;
+    format!("_{listener}{}", if is_of_set { "_set" } else { "" })
+}
+
+/// Plans a listener without routes for each one that is not served, if a broader listener of the same
+/// Gateway would otherwise take its host, without its guards. Each listener comes with its object.
+pub(super) fn keep_hosts(reader: &Reader<'_>, all: &[(&Object, &Listener)]) {
+    let served = || {
+        all.iter()
+            .map(|(_, it)| it)
+            .filter(|it| it.resource.is_some())
+    };
+    let mut taken = BTreeSet::from_iter(served().map(|it| (it.port, it.hostname.as_ref())));
+    for (owner, stopped) in all {
+        let Some(host) = &stopped.hostname else {
+            continue;
+        };
+        let covers = |it: &&&Listener| {
+            it.port == stopped.port
+                && it.protocol != "TCP"
+                && hostname::specificity(it.hostname.as_deref(), host).is_some()
+        };
+        let Some(broader) = served()
+            .find(covers)
+            .filter(|_| taken.insert((stopped.port, Some(host))))
+        else {
+            continue;
+        };
+        let mut resource = json!({"port": broader.port, "bindPort": broader.bind_port, "protocol": "HTTP", "hostname": host, "routes": "Named", "managedBy": reader.owner(owner)});
+        if broader.protocol != "HTTP" {
+            resource["protocol"] = "TLS".into();
+            resource["tls"] = json!({"mode": "Passthrough"});
+        }
+        reader.settings.gateway.front.write(&mut resource);
+        let key = reader.key(
+            Kind::LISTENER,
+            &owner.id,
+            &format!("{}_closed", suffix(owner, &stopped.name)),
+        );
+        // This fails only for a host that no request can have.
+        let _ = key.and_then(|key| reader.plan(&key, resource));
+    }
+}
+
 impl Listener {
     fn of(spec: &ListenerSpec) -> Listener {
         let possible = route_kinds(&spec.protocol);
@@ -182,6 +230,7 @@ impl Listener {
             port: spec.port,
             bind_port: None,
             hostname: spec.hostname.clone(),
+            protocol: protocol.clone(),
             allowed: spec.allowed_routes.clone(),
             terminates: matches!(protocol.as_str(), "HTTPS" | "TLS")
                 && spec.tls.mode != "Passthrough",
@@ -231,17 +280,23 @@ impl<'a> Builder<'a> {
         }
     }
 
-    pub(super) fn build(&mut self, context: &Context<'_>, specs: &[ListenerSpec]) -> Vec<Listener> {
+    /// Translates listeners. `flaw` checks the fields of the one with an index.
+    pub(super) fn build(
+        &mut self,
+        context: &Context<'_>,
+        specs: &[ListenerSpec],
+        flaw: impl Fn(usize) -> Checked,
+    ) -> Vec<Listener> {
         let mut listeners: Vec<Listener> = specs.iter().map(Listener::of).collect();
         let mut candidates = Vec::new();
         for (spec, listener) in specs.iter().zip(&mut listeners) {
-            if listener.accepted.is_ok() {
+            if listener.accepted.is_ok() && spec.port != 0 {
                 listener.bind_port = self.bind_port(context.gateway, spec.port);
                 listener.accepted = self.check_port(context.gateway, spec, listener.bind_port);
                 candidates.extend(listener.accepted.is_ok().then_some(spec));
             }
         }
-        for (spec, listener) in specs.iter().zip(&mut listeners) {
+        for (index, (spec, listener)) in specs.iter().zip(&mut listeners).enumerate() {
             if let (Ok(()), Some(bind_port)) = (&listener.accepted, listener.bind_port) {
                 // Within one object, no listener wins a conflict.
                 let mut siblings = candidates
@@ -249,8 +304,13 @@ impl<'a> Builder<'a> {
                     .filter(|it| it.name != spec.name && it.port == spec.port);
                 listener.accepted = siblings
                     .try_for_each(|it| conflict(spec, &it.protocol, it.hostname.as_deref(), None))
-                    .and_then(|()| self.serve(context, spec, bind_port, listener));
+                    .and_then(|()| {
+                        self.occupy(context.gateway, spec, bind_port);
+                        flaw(index)?;
+                        self.serve(context, spec, bind_port, listener)
+                    });
             }
+            listener.accepted = flaw(index).and(listener.accepted.clone());
         }
         listeners
     }
@@ -285,6 +345,15 @@ impl<'a> Builder<'a> {
         }
     }
 
+    /// Reserves a host, even if its listener cannot be served, so that no younger Gateway takes it.
+    fn occupy(&mut self, gateway: &Id, spec: &ListenerSpec, bind_port: u16) {
+        self.occupants.entry(bind_port).or_default().push(Occupant {
+            gateway: gateway.clone(),
+            protocol: spec.protocol.clone(),
+            hostname: spec.hostname.clone(),
+        });
+    }
+
     /// Plans the resource, unless a reference is missing. An error is that of the condition `Accepted`.
     fn serve(
         &mut self,
@@ -293,25 +362,9 @@ impl<'a> Builder<'a> {
         bind_port: u16,
         listener: &mut Listener,
     ) -> Checked {
-        // A listener keeps its host while its certificate is missing, so that no younger one takes it.
-        if context.is_accepted {
-            self.occupants.entry(bind_port).or_default().push(Occupant {
-                gateway: context.gateway.clone(),
-                protocol: spec.protocol.clone(),
-                hostname: spec.hostname.clone(),
-            });
-        }
         let settings = &self.reader.settings.gateway;
         let parent = context.parent;
-        let suffix = format!(
-            "_{}{}",
-            spec.name,
-            if parent.id.kind == ObjectKind::ListenerSet {
-                "_set"
-            } else {
-                ""
-            }
-        );
+        let suffix = suffix(parent, &spec.name);
         let mut resource = json!({"port": spec.port, "bindPort": bind_port, "protocol": spec.protocol, "routes": "Named", "managedBy": self.reader.owner(parent)});
         if let Some(hostname) = &spec.hostname {
             resource["hostname"] = json!(hostname);

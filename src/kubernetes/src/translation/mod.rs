@@ -5,7 +5,9 @@
 //! it when one of those changes, so a change costs the same with 5 routes as with 5,000.
 
 mod backends;
+mod budget;
 mod certificates;
+mod fields;
 mod gateways;
 mod ingresses;
 mod listeners;
@@ -25,6 +27,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 pub(crate) use self::backends::PolicyReport;
+use self::budget::Expressions;
 use self::certificates::Sealed;
 pub(crate) use self::gateways::{Gateways, Parent};
 pub(crate) use self::ingresses::{Ingresses, class_id};
@@ -34,9 +37,8 @@ pub(crate) use self::reader::{Checked, Fault, Settings, digest, validated};
 use self::reader::{Input, Reader, Resources};
 pub(crate) use self::routes::RouteReport;
 pub(crate) use self::services::{CLUSTER_LABEL, service_id, slice_id};
-use crate::model::managed::PATTERNS_MAX;
 use crate::model::{ResourceKey, State};
-use crate::server::{Id, ObjectKind, Store};
+use crate::server::{Defaults, Id, ObjectKind, Store};
 
 /// The part that is translated at a time. A unit depends only on those before it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,7 +82,10 @@ pub(crate) struct Translation {
     attached: BTreeMap<(Id, String), usize>,
     /// The routes that use each BackendTLSPolicy.
     policy_users: BTreeMap<Id, BTreeSet<Rc<Id>>>,
-    patterns: usize,
+    /// The routes that have a rule that is not served.
+    incomplete: BTreeSet<Rc<Id>>,
+    expressions: Expressions,
+    defaults: Rc<Defaults>,
     sealed: Sealed,
     footprints: BTreeMap<Unit, Footprint>,
     readers: BTreeMap<Input, BTreeSet<Unit>>,
@@ -99,7 +104,9 @@ impl Translation {
             resources: BTreeMap::new(),
             attached: BTreeMap::new(),
             policy_users: BTreeMap::new(),
-            patterns: 0,
+            incomplete: BTreeSet::new(),
+            expressions: Expressions::default(),
+            defaults: Rc::default(),
             sealed: Sealed::default(),
             footprints: BTreeMap::new(),
             readers: BTreeMap::new(),
@@ -167,6 +174,41 @@ impl Translation {
         self.dirty.extend(self.ingresses.secrets());
     }
 
+    /// Returns the names of the unknown fields that stop parts of objects.
+    pub(crate) fn unknown_fields(&self) -> BTreeSet<String> {
+        let inputs = self.readers.range(Input::Unknown(String::new())..);
+        let names = inputs.map_while(|(input, _)| match input {
+            Input::Unknown(name) => Some(name.clone()),
+            _ => None,
+        });
+        names.collect()
+    }
+
+    /// Replaces the API server's defaults. Returns true if they have changed.
+    pub(crate) fn set_defaults(&mut self, defaults: Defaults) -> bool {
+        let has_changed = *self.defaults != defaults;
+        if has_changed {
+            self.defaults = Rc::new(defaults);
+            self.note(&Input::Defaults);
+        }
+        has_changed
+    }
+
+    /// Describes the first route and the first Gateway of which a part cannot be served.
+    pub(crate) fn problems(&self) -> impl Iterator<Item = String> {
+        let route = self.incomplete.first().and_then(|id| {
+            let problem = self.routes.get(id)?.unserved.as_ref()?;
+            Some(format!(
+                "{id} has a rule that is not served ({} in all): {problem}",
+                self.incomplete.len()
+            ))
+        });
+        let parent = self.gateways.flawed.first_key_value();
+        route
+            .into_iter()
+            .chain(parent.map(|(id, problem)| format!("{id} is not fully served: {problem}")))
+    }
+
     fn note(&mut self, input: &Input) {
         self.dirty
             .extend(self.readers.get(input).into_iter().flatten().cloned());
@@ -175,9 +217,11 @@ impl Translation {
     /// Translates the units whose inputs have changed.
     pub(crate) fn run(&mut self, store: &Store, state: &State) -> Effects {
         let mut effects = Effects::default();
-        while let Some(unit) = self.dirty.pop_first() {
-            let settings = self.settings.clone();
-            let reader = Reader::new(store, state, &settings);
+        let settings = self.settings.clone();
+        let defaults = Rc::clone(&self.defaults);
+        while let Some(unit) = self.next_unit() {
+            let shortages = self.expressions.shortages(&unit);
+            let reader = Reader::new(store, state, &settings, &defaults, shortages.as_ref());
             match (&unit, &settings.ingress) {
                 (Unit::Gateways, _) => {
                     let gateways = gateways::translate(&reader, &mut self.ports, &mut self.sealed);
@@ -187,11 +231,9 @@ impl Translation {
                     self.set_gateways(gateways, &mut effects);
                 }
                 (Unit::Route(id), _) => {
-                    let own = self.routes.get(id).map_or(0, |it| it.patterns);
-                    let room = PATTERNS_MAX + own - self.patterns;
                     let report = store
                         .get(id)
-                        .and_then(|it| routes::translate(&reader, it, &self.gateways, room));
+                        .and_then(|it| routes::translate(&reader, it, &self.gateways));
                     self.set_route(id, report, &mut effects);
                 }
                 (_, None) => {}
@@ -202,10 +244,18 @@ impl Translation {
                 }
                 (Unit::Secret(id), Some(_)) => self.ingresses.plan_certificate(&reader, id),
             }
-            let (inputs, resources) = reader.finish();
+            let (inputs, resources, wanted) = reader.finish();
+            self.expressions.set_wanted(&unit, wanted);
             self.set_footprint(unit, inputs, resources, &mut effects);
         }
         effects
+    }
+
+    fn next_unit(&mut self) -> Option<Unit> {
+        if self.dirty.is_empty() {
+            self.dirty.extend(self.expressions.divide());
+        }
+        self.dirty.pop_first()
     }
 
     fn set_gateways(&mut self, new: Gateways, effects: &mut Effects) {
@@ -227,9 +277,8 @@ impl Translation {
 
     fn set_route(&mut self, id: &Rc<Id>, new: Option<RouteReport>, effects: &mut Effects) {
         effects.objects.insert(Id::clone(id));
-        let patterns = self.patterns;
+        self.incomplete.remove(id);
         if let Some(old) = self.routes.remove(id) {
-            self.patterns -= old.patterns;
             for listener in old.listeners {
                 effects.objects.insert(listener.0.clone());
                 if let Entry::Occupied(mut count) = self.attached.entry(listener) {
@@ -245,7 +294,8 @@ impl Translation {
             }
         }
         if let Some(new) = new {
-            self.patterns += new.patterns;
+            self.incomplete
+                .extend(new.unserved.as_ref().map(|_| Rc::clone(id)));
             for listener in &new.listeners {
                 effects.objects.insert(listener.0.clone());
                 *self.attached.entry(listener.clone()).or_default() += 1;
@@ -258,9 +308,6 @@ impl Translation {
                     .insert(Rc::clone(id));
             }
             self.routes.insert(Rc::clone(id), new);
-        }
-        if self.patterns < patterns {
-            self.note(&Input::Patterns);
         }
     }
 

@@ -40,6 +40,7 @@ impl Reference {
 
 /// The spec of a ReferenceGrant.
 #[derive(Default, Deserialize)]
+#[serde(default)]
 pub(super) struct Grant {
     from: Vec<Reference>,
     to: Vec<Reference>,

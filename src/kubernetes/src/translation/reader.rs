@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use itertools::Itertools as _;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::budget::Counts;
+use super::fields::{self, Read};
 use super::objects::{Grant, Reference};
 use crate::model::limits::DOCUMENT_BYTES_MAX;
 use crate::model::managed::{ManagedBy, is_offered, resource_name};
@@ -15,7 +18,7 @@ pub(crate) use crate::model::managed::{digest, validated};
 use crate::model::spec::{GatewaySettings, IngressSettings, canonical};
 use crate::model::{Kind, Name, ResourceKey, State};
 use crate::secrets::Keyring;
-use crate::server::{Id, Object, ObjectKind, Store};
+use crate::server::{Defaults, Id, Object, ObjectKind, Store};
 
 /// The settings of a translation.
 #[derive(Clone)]
@@ -28,6 +31,7 @@ pub(crate) struct Settings {
     /// Whether the objects of Gateway API are read.
     pub(crate) has_gateways: bool,
     pub(crate) ingress: Option<Arc<IngressSettings>>,
+    pub(crate) ignored_fields: Arc<[String]>,
     pub(crate) keyring: Arc<Keyring>,
 }
 
@@ -59,8 +63,10 @@ pub(super) enum Input {
     Parent(Id),
     /// A resource that the controller does not own.
     Resource(ResourceKey),
-    /// The room for further regular expressions.
-    Patterns,
+    /// A field that is unknown, unless the API server has such a default.
+    Unknown(String),
+    /// The defaults that the API server fills in.
+    Defaults,
 }
 
 pub(super) type Resources = BTreeMap<ResourceKey, Bytes>;
@@ -69,23 +75,67 @@ pub(super) struct Reader<'a> {
     pub(super) store: &'a Store,
     pub(super) state: &'a State,
     pub(super) settings: &'a Settings,
+    defaults: &'a Defaults,
+    /// The room for the expressions of each object that cannot have all.
+    shortages: Option<&'a Counts>,
     inputs: RefCell<BTreeSet<Input>>,
     resources: RefCell<Resources>,
+    wanted: RefCell<Counts>,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(store: &'a Store, state: &'a State, settings: &'a Settings) -> Reader<'a> {
+    pub(super) fn new(
+        store: &'a Store,
+        state: &'a State,
+        settings: &'a Settings,
+        defaults: &'a Defaults,
+        shortages: Option<&'a Counts>,
+    ) -> Reader<'a> {
         Reader {
             store,
             state,
             settings,
+            defaults,
+            shortages,
             inputs: RefCell::default(),
             resources: RefCell::default(),
+            wanted: RefCell::default(),
         }
     }
 
-    pub(super) fn finish(self) -> (BTreeSet<Input>, Resources) {
-        (self.inputs.into_inner(), self.resources.into_inner())
+    pub(super) fn finish(self) -> (BTreeSet<Input>, Resources, Counts) {
+        (
+            self.inputs.into_inner(),
+            self.resources.into_inner(),
+            self.wanted.into_inner(),
+        )
+    }
+
+    /// Reads the spec of an object whose fields may guard access.
+    pub(super) fn read<T: DeserializeOwned + Default>(&self, object: &Object) -> Read<T> {
+        let read = fields::read(object, self.defaults, &self.settings.ignored_fields);
+        self.note(Input::Defaults);
+        for name in read.flaws.iter().filter_map(|it| it.unknown.clone()) {
+            self.note(Input::Unknown(name));
+        }
+        read
+    }
+
+    /// Records that an object needs `wanted` regular expressions, and returns the number that it may have.
+    pub(super) fn room(&self, object: &Id, wanted: usize) -> usize {
+        let created = self
+            .store
+            .get(object)
+            .and_then(|it| it.metadata.creation_timestamp.clone());
+        let age = (created, object.clone());
+        let room = self
+            .shortages
+            .and_then(|it| it.get(&age))
+            .map_or(wanted, |it| wanted.min(*it));
+        self.wanted
+            .borrow_mut()
+            .extend((wanted > 0).then_some((age, wanted)));
+        room
     }
 
     pub(super) fn note(&self, input: Input) {
@@ -122,7 +172,10 @@ impl<'a> Reader<'a> {
             ));
         }
         let id = to.id(kind, from);
-        let permits = |grant: &&Object| grant.spec::<Grant>().permits(from, &id);
+        let permits = |grant: &&Object| {
+            let grant: Read<Grant> = self.read(grant);
+            grant.flaws.is_empty() && grant.spec.permits(from, &id)
+        };
         // This comes first, so that the status does not reveal whether the target exists.
         if id.namespace != from.namespace
             && !self

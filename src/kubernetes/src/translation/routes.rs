@@ -6,12 +6,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::backends::{Backends, PolicyReport};
+use super::fields::Read;
 use super::gateways::{Gateways, Parent};
 use super::listeners::Listener;
 use super::objects::Reference;
-use super::reader::{Checked, Fault, Input, Reader, digest};
-use super::rules::{self, Rules};
-use crate::model::{Kind, Name, ResourceKey, hostname};
+use super::reader::{Checked, Fault, Input, Reader, digest, validated};
+use super::rules::{self, Rules, Written};
+use crate::model::refusal::{Unserved, pattern_count, routes_of};
+use crate::model::{Kind, Name, hostname};
 use crate::server::{Id, Object, ObjectKind};
 
 #[derive(Default, Deserialize)]
@@ -19,7 +21,6 @@ use crate::server::{Id, Object, ObjectKind};
 struct RouteSpec {
     parent_refs: Vec<Value>,
     hostnames: Vec<String>,
-    rules: Vec<Value>,
 }
 
 /// The facts for the status of a route, and for that of the objects that it uses.
@@ -35,7 +36,8 @@ pub(crate) struct RouteReport {
     /// The Gateways of those listeners, if the route uses policies.
     pub(super) gateways: Vec<Id>,
     pub(super) policies: BTreeMap<Id, PolicyReport>,
-    pub(super) patterns: usize,
+    /// The problem of the first rule that is not served, if the route has a listener.
+    pub(super) unserved: Option<String>,
 }
 
 /// The served listeners from which the backends look the same.
@@ -50,10 +52,10 @@ pub(super) fn translate(
     reader: &Reader<'_>,
     route: &Object,
     gateways: &Gateways,
-    room: usize,
 ) -> Option<RouteReport> {
     let kind = route.id.kind.route()?;
-    let mut spec: RouteSpec = route.spec();
+    let read: Read<RouteSpec> = reader.read(route);
+    let spec = &read.spec;
     let mut parents = Vec::new();
     let mut attached = BTreeMap::new();
     for raw in &spec.parent_refs {
@@ -94,17 +96,16 @@ pub(super) fn translate(
         listeners: attached.keys().cloned().collect(),
         gateways: Vec::new(),
         policies: BTreeMap::new(),
-        patterns: 0,
+        unserved: None,
     };
-    if spec.rules.is_empty() {
-        spec.rules.push(json!({}));
-    }
     let groups = groups(attached.values().copied(), kind);
-    if let Err(fault) = report.plan(reader, route, &spec, groups, room) {
+    if let Err(fault) = report.plan(reader, route, &read, groups) {
+        report.unserved = Some(fault.message.clone());
         for (_, accepted) in &mut report.parents {
             *accepted = accepted.clone().and(Err(fault.clone()));
         }
     }
+    report.unserved.take_if(|_| attached.is_empty());
     if !report.policies.is_empty() {
         report.gateways = attached
             .values()
@@ -190,21 +191,77 @@ fn groups<'a>(
     groups
 }
 
+/// Returns the rules of a route. A flaw outside the rules concerns all of them.
+fn written_rules<'a>(
+    read: &'a Read<RouteSpec>,
+    default: &'a Value,
+    of_route: Option<&String>,
+) -> Vec<Written<'a>> {
+    let rules = match &read.written["rules"] {
+        Value::Array(rules) if !rules.is_empty() => rules.as_slice(),
+        Value::Array(_) | Value::Null => std::slice::from_ref(default),
+        unreadable => std::slice::from_ref(unreadable),
+    };
+    let written = rules.iter().enumerate().map(|(index, rule)| {
+        let own = read
+            .flaws
+            .iter()
+            .find(|it| it.index_in("rules").is_none_or(|at| at == index));
+        Written {
+            rule,
+            flaw: own.map(|it| it.message()).or(of_route.cloned()),
+        }
+    });
+    written.collect()
+}
+
+/// Returns the suffix for the part of a route with this index. The names keep the order of the rules,
+/// and sort before those of other objects whose names start with the route's.
+fn part_suffix(index: usize) -> String {
+    if index == 0 {
+        String::new()
+    } else {
+        format!("--_{index:04}")
+    }
+}
+
 impl RouteReport {
-    /// Plans one resource for each distinct translation of the rules.
+    /// Plans one resource for each distinct translation of the rules, or more if that is too large.
     fn plan(
         &mut self,
         reader: &Reader<'_>,
         route: &Object,
-        spec: &RouteSpec,
+        read: &Read<RouteSpec>,
         groups: Vec<Group<'_>>,
-        room: usize,
     ) -> Checked {
         let Some(kind) = route.id.kind.route() else {
             return Ok(());
         };
+        // A request cannot have a host that is not valid, so only the others need a refusal.
+        let is_valid =
+            |host: &&String| validated(Kind::Route, json!({"hostnames": [host]})).is_ok();
+        let (hostnames, invalid): (Vec<_>, Vec<_>) = read.spec.hostnames.iter().partition(is_valid);
+        let bad_host = invalid
+            .first()
+            .map(|it| format!("`hostnames` has {it:?}, which is not a valid host"));
+        if let Some(problem) = bad_host.as_ref().filter(|_| hostnames.is_empty()) {
+            return Err(Fault::new("UnsupportedValue", problem));
+        }
+        let conflict = reader.key(kind, &route.id, "").err();
+        let of_route = conflict
+            .as_ref()
+            .map(|it| &it.message)
+            .or(bad_host.as_ref());
+        let default = json!({});
+        let written = written_rules(read, &default, of_route);
+        let served = groups.iter().filter(|it| !it.listeners.is_empty()).count();
+        let wanted: usize = written.iter().map(|it| pattern_count(it.rule)).sum();
+        let room = reader
+            .room(&route.id, wanted * served)
+            .checked_div(served)
+            .unwrap_or(wanted);
+
         let mut variants: Vec<(Rules, BTreeSet<&Name>)> = Vec::new();
-        let room = room / groups.len();
         for Group {
             client_certificate,
             terminates,
@@ -218,23 +275,25 @@ impl RouteReport {
                 terminates,
                 policies: &mut self.policies,
             };
-            let rules = rules::translate(&mut backends, kind, &spec.rules, room);
+            let rules = rules::translate(&mut backends, kind, &written, room);
             self.resolved = self.resolved.clone().and(rules.resolved.clone());
             match variants.iter_mut().find(|(other, _)| *other == rules) {
                 Some((_, all)) => all.extend(listeners),
                 None => variants.push((rules, listeners)),
             }
         }
-        let mut result = Ok(());
+        let mut result = conflict.map_or(Ok(()), Err);
         for (index, (rules, listeners)) in variants.into_iter().enumerate() {
-            match rules.problems.first() {
-                Some(problem) if rules.problems.len() == spec.rules.len() => {
-                    result = Err(Fault::new("UnsupportedValue", problem))
-                }
-                problem => self.partial = problem.map(|it| format!("Dropped Rule: {it}")),
+            self.unserved = self.unserved.take().or(rules.problems.first().cloned());
+            if let Some(problem) = rules
+                .problems
+                .first()
+                .filter(|_| rules.problems.len() == written.len())
+            {
+                result = result.and(Err(Fault::new("UnsupportedValue", problem)));
             }
             // A resource without `listeners` would be served everywhere.
-            let Some(first) = listeners.first().filter(|_| !rules.rules.is_empty()) else {
+            let Some(first) = listeners.first() else {
                 continue;
             };
             let suffix = if index == 0 {
@@ -242,17 +301,66 @@ impl RouteReport {
             } else {
                 format!("_{}", digest(first.as_str()))
             };
-            let key: ResourceKey = reader.key(kind, &route.id, &suffix)?;
-            let mut resource = json!({"listeners": listeners, "rules": rules.rules, "managedBy": reader.owner(route)});
-            if !spec.hostnames.is_empty() {
-                resource["hostnames"] = json!(spec.hostnames);
+            let mut outline = json!({"listeners": listeners, "managedBy": reader.owner(route)});
+            if !hostnames.is_empty() {
+                outline["hostnames"] = json!(hostnames);
             }
-            reader.plan(&key, resource)?;
-            self.patterns += rules.patterns;
+            for (part, rules) in routes_of(rules.rules).into_iter().enumerate() {
+                let suffix = format!("{suffix}{}", part_suffix(part));
+                result = result.and(plan_part(
+                    reader,
+                    (kind, &route.id),
+                    &suffix,
+                    outline.clone(),
+                    rules,
+                ));
+            }
         }
-        if self.listeners.is_empty() || result.is_err() {
-            self.partial = None;
-        }
+        let is_partial = result.is_ok() && !self.listeners.is_empty();
+        self.partial = self
+            .unserved
+            .as_ref()
+            .filter(|_| is_partial)
+            .map(|it| format!("Dropped Rule: {it}"));
         result
     }
+}
+
+/// Plans one resource with `rules`. If that fails, it plans refusals of their requests.
+fn plan_part(
+    reader: &Reader<'_>,
+    (kind, route): (Kind, &Id),
+    suffix: &str,
+    mut spec: Value,
+    rules: Vec<Value>,
+) -> Checked {
+    spec["rules"] = rules.into();
+    let Err(fault) = reader
+        .key(kind, route, suffix)
+        .and_then(|key| reader.plan(&key, spec.clone()))
+    else {
+        return Ok(());
+    };
+    let unserved = Unserved {
+        kind,
+        is_guarded: true,
+        has_room: true,
+    };
+    let rules = spec["rules"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .flat_map(|it| unserved.rules(it));
+    for (index, rules) in routes_of(rules.collect()).into_iter().enumerate() {
+        // A route for whole connections has only one rule.
+        spec["rules"] = rules
+            .into_iter()
+            .take(if kind.is_route() { usize::MAX } else { 1 })
+            .collect();
+        reader.plan(
+            &reader.key(kind, route, &format!("{suffix}--_refused{index:04}"))?,
+            spec.clone(),
+        )?;
+    }
+    Err(fault)
 }

@@ -1,5 +1,5 @@
-//! Translates the rules of a route. A rule that cannot be served as written responds with 500, so
-//! that its requests do not reach a less specific rule without its filters.
+//! Translates the rules of a route. A rule that cannot be served as written becomes a
+//! [refusal](crate::model::refusal), so that its requests do not reach a less specific rule.
 
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 use super::backends::Backends;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, validated};
+use crate::model::managed::Budget;
+use crate::model::refusal::{Unserved, pattern_count};
 use crate::model::{Kind, Name};
 
 /// The API group that an `ExtensionRef` names.
@@ -20,8 +22,12 @@ pub(super) struct Rules {
     pub(super) resolved: Checked,
     /// The problem of each invalid rule.
     pub(super) problems: Vec<String>,
-    /// The number of regular expressions.
-    pub(super) patterns: usize,
+}
+
+/// A rule as it is written, with the problem of a field that is unknown or has the wrong type.
+pub(super) struct Written<'a> {
+    pub(super) rule: &'a Value,
+    pub(super) flaw: Option<String>,
 }
 
 struct Translator<'a, 'b> {
@@ -33,70 +39,69 @@ struct Translator<'a, 'b> {
 pub(super) fn translate(
     backends: &mut Backends<'_>,
     kind: Kind,
-    rules: &[Value],
-    room: usize,
+    rules: &[Written<'_>],
+    mut room: usize,
 ) -> Rules {
     let mut translator = Translator {
         backends,
         resolved: Ok(()),
     };
-    let mut all = Rules {
-        rules: Vec::new(),
-        resolved: Ok(()),
-        problems: Vec::new(),
-        patterns: 0,
-    };
+    let mut translated = Vec::new();
+    let mut problems = Vec::new();
     let check = |rule: Value| -> Result<Value, String> {
         let spec = validated(kind, json!({"listeners": ["any"], "rules": [rule]}));
         Ok(spec.map_err(|it| it.trim_start_matches("/rules/0").to_owned())?["rules"][0].take())
     };
-    for (index, rule) in rules.iter().enumerate() {
-        let patterns = count_patterns(&rule["matches"]);
-        if all.patterns + patterns > room {
-            translator
-                .backends
-                .reader
-                .note(super::reader::Input::Patterns);
-            all.problems.push(format!(
-                "/rules/{index}: all routes together have too many regular expressions"
-            ));
-            continue;
-        }
-        let served = translator
-            .rule(rule.clone())
-            .and_then(check)
-            .or_else(|problem| {
-                all.problems.push(format!("/rules/{index}{problem}"));
-                check(failing(rule))
-            });
-        if let Ok(rule) = served {
-            all.patterns += patterns;
-            all.rules.push(rule);
+    for (index, Written { rule, flaw }) in rules.iter().enumerate() {
+        let rest = room.checked_sub(pattern_count(rule));
+        room = rest.unwrap_or(room);
+        let served = match (flaw, rest) {
+            (Some(flaw), _) => Err(format!(": {flaw}")),
+            (None, None) => Err(format!(": {}", Budget::PROBLEM)),
+            (None, Some(_)) => translator.rule(Value::clone(rule)).and_then(check),
+        };
+        match served {
+            Ok(rule) => translated.push(rule),
+            Err(problem) => {
+                problems.push(format!("/rules/{index}{problem}"));
+                let is_guarded = flaw.is_some() || may_guard(rule);
+                translated.extend(
+                    Unserved {
+                        kind,
+                        is_guarded,
+                        has_room: rest.is_some(),
+                    }
+                    .rules(rule),
+                );
+            }
         }
     }
-    all.resolved = translator.resolved;
-    all
-}
-
-/// Returns a rule with the same matches and no backend.
-fn failing(rule: &Value) -> Value {
-    rule.get("matches")
-        .map_or(json!({}), |matches| json!({"matches": matches}))
-}
-
-fn count_patterns(matches: &Value) -> usize {
-    match matches {
-        Value::Array(all) => all.iter().map(count_patterns).sum(),
-        Value::Object(fields)
-            if fields
-                .get("type")
-                .is_some_and(|it| it == "RegularExpression") =>
-        {
-            1
-        }
-        Value::Object(fields) => fields.values().map(count_patterns).sum(),
-        _ => 0,
+    Rules {
+        rules: translated,
+        resolved: translator.resolved,
+        problems,
     }
+}
+
+/// Returns false if the rule sends each of its requests to a backend.
+fn may_guard(rule: &Value) -> bool {
+    const FORWARDING: [&str; 5] = [
+        "RequestHeaderModifier",
+        "ResponseHeaderModifier",
+        "URLRewrite",
+        "RequestMirror",
+        "CORS",
+    ];
+    let backends = rule["backendRefs"]
+        .as_array()
+        .map_or(&[][..], Vec::as_slice);
+    let mut filters = backends
+        .iter()
+        .chain([rule])
+        .filter_map(|it| it["filters"].as_array())
+        .flatten();
+    backends.iter().all(|it| it["weight"] == 0)
+        || filters.any(|filter| !FORWARDING.iter().any(|it| filter["type"] == *it))
 }
 
 fn list<'v>(owner: &'v mut Value, field: &str) -> Option<&'v mut Vec<Value>> {
@@ -138,11 +143,14 @@ impl Translator<'_, '_> {
             return Ok(rule);
         };
         // A policy that does not exist fails closed, also for other spellings of the path.
-        let mut rule = failing(&rule);
-        if let Ok(name) = self.unresolved(Kind::Policy, &policy) {
-            rule["filters"] = json!([{"type": "Policy", "policy": {"name": name}}]);
+        let name = self
+            .unresolved(Kind::Policy, &policy)
+            .map_err(|it| format!(": {}", it.message))?;
+        let mut failing = json!({"filters": [{"type": "Policy", "policy": {"name": name}}]});
+        if let Some(matches) = rule.get("matches") {
+            failing["matches"] = matches.clone();
         }
-        Ok(rule)
+        Ok(failing)
     }
 
     /// Returns a name that no resource has, and that shows the target of `reference`.

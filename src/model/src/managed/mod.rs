@@ -1,6 +1,7 @@
 //! Resources that a controller derives from Kubernetes objects, and the resources that those
 //! objects may refer to.
 
+mod budget;
 mod derived;
 
 use std::fmt;
@@ -11,6 +12,7 @@ use memchr::memmem::Finder;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+pub use self::budget::Budget;
 pub use self::derived::{digest, resource_name, validated};
 use crate::limits::KUBERNETES_LEVEL;
 use crate::schema::cursor::Object;
@@ -20,6 +22,8 @@ use crate::{Kind, Name, Resource, ResourceKey, Revision, State};
 
 /// The number of regular expressions in a controller's routes, which is half of the cluster's limit.
 pub const PATTERNS_MAX: usize = 5_000;
+/// The part of [`PATTERNS_MAX`] that the routes of one namespace may have.
+pub const NAMESPACE_PATTERNS_MAX: usize = PATTERNS_MAX / 5 * 4;
 
 /// The start of the ages of managed routes, which are younger than all routes that users write.
 const AGES: u64 = 1 << 48;

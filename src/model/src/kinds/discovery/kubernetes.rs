@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::ingress::{self, IngressSettings};
 use super::parse::{TYPES, servers, text};
 use crate::kinds::policy::networks::parse_network;
+use crate::limits::IGNORED_FIELDS_LEVEL;
 use crate::managed::{self, namespace};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
@@ -46,6 +47,8 @@ pub struct KubernetesSpec {
     pub gateway: Option<GatewaySettings>,
     /// The settings of the Ingress controller, if it runs.
     pub ingress: Option<IngressSettings>,
+    /// The unsupported fields that count as absent, such as `Gateway.spec.defaultScope`.
+    pub ignored_fields: Vec<String>,
     /// Whether the controller leaves its resources as they are.
     pub is_paused: bool,
 }
@@ -148,7 +151,7 @@ pub enum GatewayMode {
     },
 }
 
-pub(super) fn fields() -> [Field; 8] {
+pub(super) fn fields() -> [Field; 9] {
     let [proxy_protocol, trusted_proxies] = Front::fields();
     let gateway = Type::object([
         Field::new(
@@ -199,6 +202,7 @@ pub(super) fn fields() -> [Field; 8] {
         Field::new("allowedNetworks", TEXT.list(64), "The networks that may contain endpoints. Defaults to all but loopback and link-local addresses."),
         Field::new("gateway", gateway, "Runs the Gateway API controller."),
         ingress::field(),
+        Field::new("ignoreFields", TEXT.list(256), "The unsupported fields of objects that count as absent, even if they may guard access, such as `Gateway.spec.defaultScope`.").since(IGNORED_FIELDS_LEVEL),
         Field::new("paused", Type::Bool, "Stops the controllers, so that their resources can be edited. Endpoints are still followed.").or(false),
         managed::field(),
     ]
@@ -218,7 +222,16 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Kubernet
     let gateway = object.optional("gateway", |it| gateway(it, report));
     let is_paused = object.boolean("paused", report)?;
     let ingress = object.optional("ingress", |it| ingress::parse(it, report));
-    if is_paused && object.get("gateway").or(object.get("ingress")).is_none() {
+    let ignored_fields: Vec<String> = object.each(
+        "ignoreFields",
+        |it, report| it.read(field_name, report),
+        report,
+    );
+    let has_controller = object.get("gateway").or(object.get("ingress")).is_some();
+    if !ignored_fields.is_empty() && !has_controller {
+        report.error("/ignoreFields", "needs `gateway` or `ingress`");
+    }
+    if is_paused && !has_controller {
         report.error(
             "/paused",
             "needs `gateway` or `ingress`, because endpoints are always followed",
@@ -231,8 +244,29 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Kubernet
         allowed_networks,
         gateway: gateway?,
         ingress: ingress?,
+        ignored_fields,
         is_paused,
     })
+}
+
+fn field_name(text: &str) -> Result<String, &'static str> {
+    let is_word = |it: &str| {
+        !it.is_empty()
+            && it
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+    };
+    let is_of_kind = text.starts_with(|it: char| it.is_ascii_uppercase());
+    match is_of_kind
+        && text.split('.').nth(1) == Some("spec")
+        && text.contains(".spec.")
+        && text.split('.').all(is_word)
+    {
+        true => Ok(text.to_owned()),
+        false => Err(
+            "must be a kind and the path of a field, without indexes, such as \"Gateway.spec.listeners.filters\"",
+        ),
+    }
 }
 
 fn networks(object: &Object<'_>, name: &'static str, report: &mut Report) -> Vec<IpNet> {

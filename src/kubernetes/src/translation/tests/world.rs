@@ -1,0 +1,282 @@
+//! A cluster without I/O: objects are translated and compiled, and requests are matched.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{HeaderMap, Uri};
+use itertools::Itertools as _;
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+use crate::model::hostname::taking;
+use crate::model::limits::FEATURE_LEVEL_MAX;
+use crate::model::spec::{Filter, canonical, parse_kubernetes};
+use crate::model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
+use crate::secrets::Keyring;
+use crate::server::{Event, Object, Store};
+use crate::table::{OpenListener, RequestView, Snapshot};
+use crate::translation::{Ports, Settings, Translation};
+
+/// Returns the settings of a `Discovery` with the additional fields in `more`.
+pub(super) fn settings(more: &Value) -> Settings {
+    let mut spec = json!({"type": "Kubernetes", "connection": "k8s", "gateway": {}});
+    for (name, value) in more.as_object().unwrap() {
+        spec[name] = value.clone();
+    }
+    let spec = parse_kubernetes(&spec).unwrap().unwrap().spec;
+    Settings {
+        discovery: Name::new("k8s").unwrap(),
+        controller_name: "test/ours".into(),
+        cluster_label: "label".into(),
+        gateway: Arc::new(spec.gateway.unwrap()),
+        has_gateways: true,
+        ingress: spec.ingress.map(Arc::new),
+        ignored_fields: spec.ignored_fields.into(),
+        keyring: Arc::new(Keyring::of_bytes(b"key")),
+    }
+}
+
+/// Returns the settings for Ingresses if any of `documents` is one, because their listeners would
+/// share the ports of Gateways.
+pub(super) fn settings_for(documents: &[Value]) -> Value {
+    match documents
+        .iter()
+        .any(|it| it.to_string().contains("\"Ingress"))
+    {
+        true => json!({"ingress": {"class": "x"}}),
+        false => json!({}),
+    }
+}
+
+/// Returns an object. `name` may start with a namespace, and a smaller `age` is older.
+pub(super) fn object(kind: &str, name: &str, age: usize, spec: Value) -> Value {
+    let default = if kind.ends_with("Class") || kind == "Namespace" {
+        ""
+    } else {
+        "shop"
+    };
+    let (namespace, name) = name.split_once('/').unwrap_or((default, name));
+    let created = format!(
+        "2026-01-01T{:02}:{:02}:{:02}Z",
+        age / 3600,
+        age / 60 % 60,
+        age % 60
+    );
+    let mut object = json!({"kind": kind, "metadata": {"name": name, "namespace": namespace, "creationTimestamp": created}});
+    match spec.as_object() {
+        Some(entries) if kind == "Secret" => {
+            let encoded = entries
+                .iter()
+                .map(|(key, text)| (key.clone(), json!(STANDARD.encode(text.as_str().unwrap()))));
+            object["data"] = Value::Object(encoded.collect());
+        }
+        _ if kind == "ConfigMap" => object["data"] = spec,
+        _ => object["spec"] = spec,
+    }
+    object
+}
+
+/// Returns the entries of a Secret with a certificate for `*.test`, which is also a CA.
+pub(super) fn certificate() -> Value {
+    static ENTRIES: LazyLock<Value> = LazyLock::new(|| {
+        let mut parameters =
+            rcgen::CertificateParams::new(["shop.test".to_owned(), "*.shop.test".to_owned()])
+                .unwrap();
+        parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let certificate = parameters.self_signed(&key).unwrap().pem();
+        json!({"tls.crt": certificate, "tls.key": key.serialize_pem(), "ca.crt": certificate})
+    });
+    ENTRIES.clone()
+}
+
+pub(super) struct World {
+    pub(super) store: Store,
+    pub(super) translation: Translation,
+    state: State,
+    table: Arc<Snapshot>,
+    /// The resources that the controller has written.
+    pub(super) written: BTreeMap<ResourceKey, Bytes>,
+}
+
+impl World {
+    pub(super) fn new(more_settings: &Value) -> World {
+        let settings = settings(more_settings);
+        let mut world = World {
+            store: Store::default(),
+            state: State::default(),
+            table: Arc::new(Snapshot::with_keyring(Arc::clone(&settings.keyring))),
+            translation: Translation::new(settings, Ports::default()),
+            written: BTreeMap::new(),
+        };
+        world.commit(CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX));
+        world
+    }
+
+    fn commit(&mut self, body: CommandBody) {
+        let old = self.state.clone();
+        self.state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".to_owned(),
+            body,
+        });
+        self.table = Arc::new(self.table.updated(&old, &self.state));
+    }
+
+    fn write(&mut self, changes: impl IntoIterator<Item = (ResourceKey, Option<Bytes>)>) {
+        let operation = |(key, spec)| match spec {
+            Some(spec) => Operation::Put { key, spec },
+            None => Operation::Delete { key },
+        };
+        let operations = changes.into_iter().map(operation).collect();
+        self.commit(CommandBody::Transaction(Transaction {
+            operations,
+            ..Transaction::default()
+        }));
+    }
+
+    /// Stores an object, or a resource if `document` has no `metadata`. A resource is not validated.
+    pub(super) fn put(&mut self, document: &Value) {
+        if document.get("metadata").is_some() {
+            return self.note(Event::Changed(Box::new(Object::of(document))));
+        }
+        let kind = Kind::ALL
+            .iter()
+            .find(|it| document["kind"] == it.to_string())
+            .unwrap();
+        let key = ResourceKey::new(
+            *kind,
+            Name::new(document["name"].as_str().unwrap()).unwrap(),
+        );
+        self.translation.note_resource(&key);
+        self.write([(key.clone(), Some(canonical(&document["spec"]).unwrap()))]);
+        assert!(self.state.get(&key).is_some());
+    }
+
+    pub(super) fn note(&mut self, event: Event) {
+        for change in self.store.apply(event, Instant::now()) {
+            self.translation.note_object(&change.id);
+        }
+    }
+
+    /// Translates the changes, and writes the resources.
+    pub(super) fn settle(&mut self) {
+        let effects = self.translation.run(&self.store, &self.state);
+        let keys = effects.resources.into_iter().map(|(key, ..)| key).unique();
+        let changes = keys.map(|key| (key.clone(), self.translation.planned(&key).cloned()));
+        let changes =
+            Vec::from_iter(changes.filter(|(key, spec)| self.written.get(key) != spec.as_ref()));
+        for (key, spec) in &changes {
+            self.written.remove(key);
+            self.written
+                .extend(spec.clone().map(|it| (key.clone(), it)));
+        }
+        self.write(changes);
+        let unreadable = self
+            .table
+            .not_compiled()
+            .find(|(key, _)| self.written.contains_key(key));
+        assert_eq!(unreadable, None);
+    }
+
+    /// Returns the result of a request such as `GET http://shop.test/a x-b:1`, from a client without
+    /// credentials: `to` and the services, the status of the gateway's own response, or `closed`.
+    pub(super) fn send(&self, request: &str) -> String {
+        let mut words = request.split(' ');
+        let (method, uri) = words.next_tuple().unwrap();
+        let uri: Uri = uri.parse().unwrap();
+        let (scheme, host) = (uri.scheme_str().unwrap(), uri.host().unwrap());
+        let port = uri
+            .port_u16()
+            .unwrap_or(if scheme == "http" { 80 } else { 443 });
+        let headers = words
+            .map(|it| it.split_once(':').unwrap())
+            .chain([("host", host), ("x-forwarded-proto", scheme)]);
+        let headers: HeaderMap = headers
+            .map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()))
+            .collect();
+        let resources = self
+            .table
+            .listener_resources()
+            .iter()
+            .filter(|(_, it)| it.spec.role.port == Some(port));
+        let open = |(name, it): (&Name, &Arc<crate::table::ListenerResource>)| {
+            OpenListener::new(
+                name.as_str(),
+                ([127, 0, 0, 1], port).into(),
+                it.spec.hostname.clone(),
+                it.spec.role.clone(),
+            )
+        };
+        let listeners = Vec::from_iter(resources.map(open));
+        if let Some(listener) = self.table.stream_listener(&listeners, host) {
+            let found = self
+                .table
+                .find_stream(listener, host)
+                .map(|(it, _)| self.destination(&it, listener.name()));
+            return found
+                .filter(|it| it.starts_with("to "))
+                .unwrap_or("closed".to_owned());
+        }
+        let for_requests = listeners.iter().filter(|it| it.role.stream.is_none());
+        let Some(listener) = taking(for_requests, |it| it.hostname.as_deref(), host) else {
+            return "closed".to_owned();
+        };
+        if listener.role.client_ca.is_some() {
+            return "needs a certificate".to_owned();
+        }
+        let method = method.parse().unwrap();
+        let view = RequestView {
+            listener: listener.in_requests(),
+            host,
+            path: uri.path(),
+            query: uri.query(),
+            method: &method,
+            headers: &headers,
+        };
+        match self.table.find(&view) {
+            None => "404".to_owned(),
+            Some(matched) if matched.rule.unservable().is_some() => "500".to_owned(),
+            Some(matched) if matched.bypass(&view).is_some() => "400".to_owned(),
+            Some(matched) => self.destination(&matched, listener.name()),
+        }
+    }
+
+    fn destination(&self, matched: &crate::table::Matched, listener: &str) -> String {
+        let rule = &matched.rule.rule;
+        if let Some(Filter::RequestRedirect(redirect)) = rule
+            .filters
+            .iter()
+            .find(|it| matches!(it, Filter::RequestRedirect(_)))
+        {
+            return redirect.status_code.as_str().to_owned();
+        }
+        let weighted = rule.backend_refs.iter().filter(|it| it.weight > 0);
+        let services = Vec::from_iter(weighted.filter_map(|it| self.table.service(&it.name)));
+        let chain = matched.policies(listener, services.first().map(|it| &***it));
+        let mut specs = chain.iter().filter_map(|it| it.spec());
+        if services.is_empty()
+            || chain.iter().any(|it| it.is_missing())
+            || specs.clone().any(|it| it.respond.is_some())
+        {
+            "500".to_owned()
+        } else if specs.any(|it| {
+            it.authentication.is_some() || it.external_auth.is_some() || it.addresses.is_some()
+        }) {
+            "guarded".to_owned()
+        } else {
+            let names = services.iter().map(|it| it.id.name.as_str());
+            format!(
+                "to {}",
+                names
+                    .map(|it| it.split('_').nth(2).unwrap_or(it))
+                    .join(", ")
+            )
+        }
+    }
+}
