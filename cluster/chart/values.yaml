@@ -58,6 +58,8 @@ discovery:
   namespaces: []
   via: Pod
   allowedNetworks: []
+  # The unsupported fields of objects that count as absent, such as Gateway.spec.defaultScope.
+  ignoreFields: []
 
 # The controller for Gateway API. It needs `discovery`.
 gateway:

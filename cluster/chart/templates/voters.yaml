@@ -43,7 +43,8 @@ data:
   node.toml: |
     {{- nindent 4 $file }}
   {{- if .Values.discovery.enabled }}
-  {{- $spec := omit .Values.discovery "enabled" }}
+  {{- /* An empty list would need feature level 28 too. */}}
+  {{- $spec := omit .Values.discovery "enabled" (empty .Values.discovery.ignoreFields | ternary "ignoreFields" "") }}
   {{- if .Values.gateway.enabled }}
   {{- $gateway := omit .Values.gateway "enabled" "className" }}
   {{- $_ := set $gateway "controllerName" (print "raftgate.internal/" (include "raftgate.className" .)) }}

@@ -54,7 +54,7 @@ pub fn is_refusal(rule: &Rule) -> bool {
 
 /// Returns true if a refusal with this path precedes exact paths and templates too.
 pub fn precedes_all(path: &Pattern) -> bool {
-    path.lengths().0 >= PATTERN_BYTES_MAX && path.regex_count() == 0
+    path.lengths().0 >= PATTERN_BYTES_MAX && path.is_string_prefix()
 }
 
 impl Unserved {
@@ -93,7 +93,7 @@ impl Unserved {
         let spec = json!({"rules": [{"matches": [written]}]});
         let spec = respelled(self.kind.info().spec(), &spec).unwrap_or(spec);
         let is_possible =
-            written.is_object() && (self.has_room || pattern_count(&spec["rules"][0]) == 0);
+            written.is_object() && (self.has_room || compiled_count(&spec["rules"][0]) == 0);
         let mut spec = is_possible.then(|| validated(self.kind, spec).ok())??;
         Some(spec["rules"][0]["matches"][0].take())
     }
@@ -234,8 +234,15 @@ fn expressions(value: &Value) -> Vec<&str> {
     }
 }
 
-/// Returns the number of expressions that a rule needs compiled.
+/// Returns the number of a rule's expressions that count towards the cluster's limit.
 pub fn pattern_count(rule: &Value) -> usize {
+    match rule["filters"][0]["policy"]["name"] == MARK {
+        true => compiled_count(rule),
+        false => expressions(&rule["matches"]).len(),
+    }
+}
+
+fn compiled_count(rule: &Value) -> usize {
     let all = expressions(&rule["matches"]).into_iter();
     all.filter(|it| it.len() > PATTERN_BYTES_MAX || !is_string_prefix(it))
         .count()

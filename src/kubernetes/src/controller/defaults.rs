@@ -35,6 +35,11 @@ impl DefaultsReader {
         }
     }
 
+    /// Returns true if the defaults have been read for all unknown fields.
+    pub(super) fn cover(&self, translation: &Translation) -> bool {
+        translation.unknown_fields().is_subset(&self.checked)
+    }
+
     /// Reads the defaults if necessary. Returns false if the translation must not be written yet,
     /// because it may refuse an object for a field that is only a default.
     pub(super) async fn settle(&mut self, translation: &mut Translation, store: &Store) -> bool {

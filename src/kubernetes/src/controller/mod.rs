@@ -204,7 +204,11 @@ impl Controller {
             leading.resources.mark(key);
         }
         self.writes.mark(effects.objects);
-        if !leading.is_current && leading.resources.may_start(&leading.translation, state) {
+        // Until the defaults are known, objects may only seem to be lost.
+        if !leading.is_current
+            && leading.defaults.cover(&leading.translation)
+            && leading.resources.may_start(&leading.translation, state)
+        {
             leading.is_current = true;
             let kinds = [ObjectKind::EndpointSlice, ObjectKind::Service]
                 .into_iter()
@@ -222,15 +226,16 @@ impl Controller {
 
     /// Writes the resources, and then starts writes to the API server.
     pub(crate) async fn write(&mut self, store: &Store) {
-        let mut leading = self.leading.as_mut().filter(|it| it.is_current);
-        if let Some(leading) = &mut leading {
-            if !leading
+        if let Some(leading) = &mut self.leading
+            && !leading
                 .defaults
                 .settle(&mut leading.translation, store)
                 .await
-            {
-                return;
-            }
+        {
+            return;
+        }
+        let mut leading = self.leading.as_mut().filter(|it| it.is_current);
+        if let Some(leading) = &mut leading {
             leading.resources.write(&leading.translation).await;
         }
         let state = self.options.node.state();

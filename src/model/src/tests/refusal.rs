@@ -52,8 +52,8 @@ fn a_cover_matches_all_that_its_expression_matches_and_a_string_prefix_nothing_e
             .build()
             .unwrap();
         let cover = Pattern::new(&format!("(?s){}", covering_expression(&text))).unwrap();
-        assert_eq!(cover.regex_count(), 0, "{text}");
-        prefixes += usize::from(pattern.regex_count() == 0);
+        assert!(cover.is_string_prefix(), "{text}");
+        prefixes += usize::from(pattern.is_string_prefix());
         for _ in 0..60 {
             let value =
                 Vec::from_iter((0..random.usize(..4)).map(|_| b"/aabA.|\n"[random.usize(..8)]));
@@ -112,7 +112,8 @@ fn replaced(kind: Kind, written: &str, has_room: bool) -> String {
         has_room,
     }
     .rules(&rule);
-    validated(kind, json!({"rules": rules})).unwrap();
+    let parsed = kind.route_reader().unwrap()(&(&json!({"rules": rules})).into()).unwrap();
+    assert_eq!(parsed.spec.pattern_count(), pattern_count(&rules[0]));
     assert!(has_room || pattern_count(&rules[0]) == 0);
     let text = rules[0]["matches"][0]
         .to_string()

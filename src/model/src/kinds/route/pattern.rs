@@ -71,10 +71,6 @@ impl Matcher {
         }
     }
 
-    fn regex_count(&self) -> usize {
-        usize::from(matches!(self, Matcher::Regex(_)))
-    }
-
     /// Returns a matcher that ignores case. An expression that would become too large stays
     /// case-sensitive.
     fn ignoring_case(&self) -> Matcher {
@@ -245,14 +241,22 @@ impl Pattern {
         value.get(found.map_or(0..0, |found| found.range()))
     }
 
-    /// Returns the number of compiled expressions in the pattern. A string prefix is not compiled.
+    /// Returns the number of expressions in the pattern.
     pub fn regex_count(&self) -> usize {
-        match &self.form {
-            Form::Whole(matcher) => matcher.regex_count(),
-            Form::Call { service, method } => {
-                service.iter().chain(method).map(Matcher::regex_count).sum()
-            }
-        }
+        self.matchers().count()
+    }
+
+    /// Returns true if the pattern has only string prefixes, which are not compiled.
+    pub(crate) fn is_string_prefix(&self) -> bool {
+        self.matchers().all(|it| matches!(it, Matcher::Prefix(_)))
+    }
+
+    fn matchers(&self) -> impl Iterator<Item = &Matcher> {
+        let both = match &self.form {
+            Form::Whole(matcher) => [Some(matcher), None],
+            Form::Call { service, method } => [service.as_ref(), method.as_ref()],
+        };
+        both.into_iter().flatten()
     }
 }
 
@@ -407,7 +411,7 @@ mod tests {
         let of_service = Pattern::of_call(Some(&Pattern::new("shop.*").unwrap()), None);
         assert_eq!(
             (of_service.literal(), of_service.regex_count()),
-            (&b"/shop"[..], 0)
+            (&b"/shop"[..], 1)
         );
         assert!(
             of_service.matches(b"/shop.A/X")

@@ -15,6 +15,7 @@ use http::{HeaderName, Method, StatusCode};
 use smol_str::SmolStr;
 
 use crate::Name;
+use crate::refusal::is_refusal;
 use crate::spec::Cors;
 use crate::spec::Pattern;
 use crate::spec::PolicyRef;
@@ -43,9 +44,12 @@ impl RouteSpec {
 }
 
 impl Rule {
-    /// Returns the number of regular expressions in the rule.
+    /// Returns the number of regular expressions in the rule. The string prefixes of a
+    /// [refusal](crate::refusal) do not count.
     pub fn pattern_count(&self) -> usize {
-        self.matches.iter().map(RouteMatch::pattern_count).sum()
+        let patterns = self.matches.iter().flat_map(RouteMatch::patterns);
+        let counted = patterns.filter(|it| !(it.is_string_prefix() && is_refusal(self)));
+        counted.map(|it| it.regex_count()).sum()
     }
 }
 
@@ -144,17 +148,14 @@ pub struct RouteMatch {
 }
 
 impl RouteMatch {
-    fn pattern_count(&self) -> usize {
+    fn patterns(&self) -> impl Iterator<Item = &Arc<Pattern>> {
         let headers = self.headers.iter().map(|it| &it.value);
         let values = headers.chain(self.query_params.iter().map(|it| &it.value));
         let patterns = values.filter_map(|value| match value {
             ValueMatch::Exact(_) => None,
             ValueMatch::RegularExpression(pattern) => Some(pattern),
         });
-        patterns
-            .chain(&self.path.pattern)
-            .map(|it| it.regex_count())
-            .sum()
+        patterns.chain(&self.path.pattern)
     }
 }
 

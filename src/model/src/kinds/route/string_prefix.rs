@@ -1,7 +1,7 @@
 //! Expressions that only require a value to start with a text, such as `/api.*` and `(?i)/api.*`.
 //!
-//! They are compared directly, so they need no compiled expression, and do not count towards the
-//! cluster's limit. A [refusal](crate::refusal) relies on that.
+//! They are compared directly, so they need no compiled expression. In a
+//! [refusal](crate::refusal), they do not count towards the cluster's limit.
 
 use regex_syntax::hir::{Class, Hir, HirKind, Look};
 

@@ -1,0 +1,101 @@
+"""No guard is lost with the experimental definitions of Gateway API 1.7: invalid expressions, their budget, and unknown fields."""
+
+import json
+
+from checks import run, within
+from nodes import Nodes, apply, leader, read, start_backend, start_control_plane
+from objects import (
+    GATEWAY_API,
+    await_condition,
+    backend,
+    delete,
+    gateway,
+    get,
+    listener,
+    new,
+    put,
+    route,
+    rule,
+)
+
+kube = start_control_plane(crds="../next/experimental")
+start_backend()
+nodes = Nodes(kube.kubeconfig)
+nodes.control(kube)
+LOGIN = {"type": "ExtensionRef", "extensionRef": {"group": "raftgate.internal", "kind": "Policy", "name": "login"}}
+EXPRESSION = {"kind": "RegularExpression"}
+apply("Policy", "login", {"authentication": {"apiKey": {}}, "offeredTo": ["shop"]})
+put(kube, new("Namespace", "shop"), new("Namespace", "dev"), *backend("shop/web", "10.1.0.1"))
+put(kube, route("shop/all", rule("/.*", "web", **EXPRESSION)))
+
+
+def status():
+    return run("raftgate", "status", check=False)
+
+
+def change_discovery(**fields):
+    apply("Discovery", "k8s", read("get", "discovery", "k8s")["spec"] | fields)
+
+
+def expressions():
+    put(kube, route("shop/admin", rule("/admin/(?!public).*", "web", LOGIN, **EXPRESSION)))
+    within(10, lambda: [nodes.statuses(it) for it in ("/admin/x", "//admin/x", "/other")], [{500}, {400}, {200}])
+    within(10, lambda: "HTTPRoute shop/admin has a rule that is not served" in status())
+    put(kube, route("shop/admin", rule(r"/admin/[\w-.]+", "web", LOGIN, **EXPRESSION)))
+    within(10, lambda: nodes.statuses("/admin/x"), {401})
+
+
+def budget():
+    matches = [{"path": {"type": "RegularExpression", "value": "/dev/[0-9]+"}}] * 50
+    oldest = get(kube, "HTTPRoute", "shop/admin")["metadata"]["creationTimestamp"]
+    within(5, lambda: run("date", "-u", "+%FT%TZ").strip() > oldest)
+    put(kube, *(route(f"dev/r{number:03}", {"matches": matches}, hostnames=[f"h{number}.test"]) for number in range(100)))
+    await_condition(kube, "HTTPRoute", "dev/r099", "Accepted", "False", "UnsupportedValue", seconds=90)
+    await_condition(kube, "HTTPRoute", "dev/r079", "Accepted", seconds=90)
+    before = read("get", "routes")
+    former = leader()
+    nodes.kill(former)
+    put(kube, route("shop/young", rule("/young/[a-z]+", "web", LOGIN, **EXPRESSION)))
+    within(90, lambda: nodes.statuses("/young/x"), {401})
+    assert nodes.statuses("/admin/x") == {401}
+    assert [it for it in read("get", "routes")["items"] if it["name"] != "k8s_shop_young"] == before["items"]
+    nodes.start(former)
+    kube.kubectl("delete", "httproutes", "--all", "--namespace=dev", "--wait=false")
+
+
+def listener_filters():
+    auth = {"type": "ExternalAuth", "externalAuth": {"protocol": "HTTP", "http": {}, "backendRef": {"name": "auth", "port": 80}}}
+    put(kube, gateway("default/edge", listener(), listener("admin", hostname="admin.test", filters={"requests": [auth]})))
+    within(60, lambda: [nodes.statuses(host=it) for it in ("admin.test", "shop.test")], [{404}, {200}])
+    within(10, lambda: "`spec.listeners[1].filters` is not supported" in json.dumps(get(kube, "Gateway", "default/edge")["status"]))
+    within(10, lambda: "Gateway.spec.listeners.filters" in status())
+    change_discovery(ignoreFields=["Gateway.spec.listeners.filters"])
+    within(20, lambda: nodes.statuses(host="admin.test"), {200})
+
+
+def later_default():
+    name = f"httproutes.{GATEWAY_API}"
+    field = {"op": "add", "path": "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties/later"}
+    kube.kubectl("patch", "crd", name, "--type=json", "--patch", json.dumps([field | {"value": {"type": "string", "default": "Off"}}]))
+    within(20, lambda: put(kube, route("shop/later", rule("/later", "web", kind="Exact")))["spec"].get("later"), "Off")
+    await_condition(kube, "HTTPRoute", "shop/later", "Accepted")
+    assert nodes.statuses("/later") == nodes.statuses("/other") == {200}
+    put(kube, route("shop/later", rule("/later", "web", kind="Exact"), later="On"))
+    within(10, lambda: [nodes.statuses(it) for it in ("/later", "/other")], [{500}, {200}])
+    delete(kube, "HTTPRoute", "shop/later")
+
+
+def routability():
+    change_discovery(gateway={"pods": "shop/web", "ports": "8000-8999"})
+    inner = gateway("default/inner")
+    inner["spec"]["addresses"] = [{"type": "IPAddress", "routability": "Cluster"}]
+    put(kube, inner)
+    await_condition(kube, "Gateway", "default/inner", "Accepted", "False", "UnsupportedAddress")
+    within(10, lambda: get(kube, "Service", "default/edge-raftgate")["kind"], "Service")
+    assert "routability" in json.dumps(get(kube, "Gateway", "default/inner")["status"]["conditions"])
+    assert get(kube, "Service", "default/inner-raftgate")["reason"] == "NotFound"
+
+
+for check in (expressions, budget, listener_filters, later_default, routability):
+    check()
+    print("passed:", check.__name__, flush=True)
