@@ -17,7 +17,14 @@ pub(super) async fn log_out(client: &Client, arguments: &LogoutArguments) -> any
     };
     let user = arguments.subject.as_deref().unwrap_or("all users");
     let action = format!("the logout of {user} from policy {}", arguments.policy);
-    send(client, "/v1/logouts", &body, arguments.wait, &action).await
+    send(client, "/v1/logouts", &body, arguments.wait, &action).await?;
+    if arguments.subject.is_some() {
+        out(
+            "it ends the sessions whose claim `sub`, `email` or `preferred_username` has this value; \
+             sessions from version 0.3.0 may lack the username and an unverified address, so use `sub` or --all for those",
+        );
+    }
+    Ok(())
 }
 
 pub(super) async fn purge(client: &Client, command: &CacheCommand) -> anyhow::Result<()> {

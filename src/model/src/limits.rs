@@ -36,7 +36,7 @@ use std::time::Duration;
 /// | 25 | `authentication.oidc` |
 /// | 26 | a policy's `script` |
 /// | 27 | a policy's `cache`, and purges |
-/// | 28 | a `Discovery`'s `ignoreFields` |
+/// | 28 | a `Discovery`'s `ignoreFields`; logouts by username or unverified address |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
     29
 } else {
@@ -45,6 +45,9 @@ pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
 
 /// The feature level required for a `Discovery`'s `ignoreFields`.
 pub const IGNORED_FIELDS_LEVEL: u32 = 28;
+
+/// The feature level at which all members end sessions by a username or an unverified address.
+pub const SUBJECTS_LEVEL: u32 = 28;
 
 /// The feature level required for a policy's `cache`, and for purges.
 pub const CACHE_LEVEL: u32 = 27;

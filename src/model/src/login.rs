@@ -12,6 +12,8 @@ use super::{Digest, Name, Status, Timestamp};
 pub const KEY_ID: &str = "key";
 /// The path to which a provider returns the browser.
 pub const CALLBACK_PATH: &str = "/.raftgate/callback";
+/// The claims with which the subject of a logout is compared.
+pub const SUBJECT_CLAIMS: [&str; 3] = ["sub", "email", "preferred_username"];
 
 /// The time for which a logout is kept: a day more than the longest `sessionLifetime`.
 const LOGOUT_KEPT_MILLIS: u64 = 31 * 24 * 3_600_000;
@@ -67,7 +69,7 @@ impl Logout {
     }
 
     /// Returns true if a logout has ended a session that was created at status `version`. `names` are
-    /// the user's subject and email address.
+    /// the user's [`SUBJECT_CLAIMS`].
     pub fn has_ended<'a>(
         status: &Status,
         policy: &Name,

@@ -1,6 +1,7 @@
 //! Starts nodes as processes and talks to them as a client would.
 
 mod backend;
+mod provider;
 mod traffic;
 mod turn;
 
@@ -17,6 +18,7 @@ use reqwest::{Client, Method, StatusCode};
 use serde_json::{Value, json};
 
 pub(crate) use self::backend::Backend;
+pub(crate) use self::provider::Provider;
 pub(crate) use self::traffic::{Traffic, expect_body, wait_for_responses};
 pub(crate) use self::turn::{Load, Turn};
 use crate::certificates::builder;

@@ -19,7 +19,7 @@ use super::target::Segments;
 use crate::Shared;
 use crate::access::accounts;
 use crate::api::{self, field_names};
-use crate::model::limits::CACHE_LEVEL;
+use crate::model::limits::{CACHE_LEVEL, SUBJECTS_LEVEL};
 use crate::model::login::Logout;
 use crate::model::path::{EscapedSlashes, escaped_for_clients, normalize};
 use crate::model::purge::{Purge, Selector};
@@ -68,11 +68,14 @@ pub(crate) async fn log_out(
             ))
         })?;
     call.trail.resource(Kind::Policy, policy.as_str());
+    let older_nodes = (subject.is_some() && state.feature_level() < SUBJECTS_LEVEL).then(|| {
+        format!("nodes of version 0.3.0 compare the subject only with `sub` and a verified `email`; upgrade all nodes, and raise the feature level to {SUBJECTS_LEVEL}")
+    });
     commit(
         &shared,
         &call,
         Logout::changes(state.status(), &policy, subject, now()),
-        Vec::new(),
+        Vec::from_iter(older_nodes),
     )
     .await
 }

@@ -11,7 +11,8 @@ use super::MemberLive;
 pub struct Logout {
     /// The name of a policy with `authentication.oidc`.
     pub policy: String,
-    /// The user's `sub` claim or email address.
+    /// The user's `sub`, `email` or `preferred_username` claim. Sessions that version 0.3.0 created
+    /// may lack the username and an unverified address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
     /// Whether the sessions of all users end.

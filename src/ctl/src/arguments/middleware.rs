@@ -45,7 +45,7 @@ pub enum CacheCommand {
 pub struct LogoutArguments {
     /// The policy that has `authentication.oidc`
     pub policy: String,
-    /// The user's `sub` claim or email address
+    /// The user's `sub`, `email` or `preferred_username` claim
     #[arg(long, value_name = "NAME", group = "users")]
     pub subject: Option<String>,
     /// End the sessions of all users

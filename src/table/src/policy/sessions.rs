@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use thiserror::Error;
 
 use super::{Claims, Question, cookie_values};
-use crate::model::login::Logout;
+use crate::model::login::{Logout, SUBJECT_CLAIMS};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::Login;
 use crate::model::{Digest, Name, Timestamp};
@@ -51,6 +51,9 @@ struct Session {
     /// The status version of the node that created the session.
     version: u64,
     claims: Value,
+    /// The user's names that `claims` lacks. They are not verified, so only a logout may use them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    names: Vec<String>,
 }
 
 /// The sessions of one policy on one host.
@@ -138,6 +141,7 @@ impl Sessions<'_> {
     /// Fails if the claims cannot be used.
     pub fn begin(self, mut claims: Map<String, Value>) -> Result<HeaderValue, SessionError> {
         let login = self.login;
+        let names = SUBJECT_CLAIMS.map(|name| Some((name, claims.get(name)?.as_str()?.to_owned())));
         let is_unverified = claims
             .get("email_verified")
             .is_some_and(|it| *it != true && *it != "true");
@@ -148,6 +152,11 @@ impl Sessions<'_> {
             claims.remove("email");
         }
         claims.retain(|name, _| login.claims.contains(name));
+        let names = names
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| !claims.contains_key(*name));
+        let names = names.map(|(_, text)| text).collect();
         let mut claims = Value::Object(claims);
         let groups = match &*login.tokens.groups_claim.0 {
             pointer if pointer.starts_with('/') => claims.pointer_mut(pointer),
@@ -161,6 +170,7 @@ impl Sessions<'_> {
             end: Timestamp::of(SystemTime::now() + login.session_lifetime),
             version: self.table.status().version(),
             claims,
+            names,
         };
         let plain = serde_json::to_vec(&session).unwrap_or_default();
         let value = self
@@ -194,12 +204,14 @@ impl Sessions<'_> {
             end,
             version,
             claims,
+            names,
         } = serde_json::from_slice(&plain).ok()?;
         // A shorter `sessionLifetime` also applies to existing sessions.
         let end = end.min(start.plus_millis(self.login.session_lifetime.as_secs() * 1000));
-        let names = ["sub", "email"]
+        let kept = SUBJECT_CLAIMS
             .into_iter()
             .filter_map(|name| claims[name].as_str());
+        let names = kept.chain(names.iter().map(String::as_str));
         let is_valid = Timestamp::of(SystemTime::now()) < end
             && !Logout::has_ended(self.table.status(), self.policy, names, version);
         is_valid.then(|| Claims(Arc::new(claims)))

@@ -228,7 +228,26 @@ fn verify_with(
             _ => "malformed token",
         })
     })?;
+    if reports_event(claims.header.typ.as_deref(), &claims.claims) {
+        return Err(TokenError::Refused(
+            "the token reports a logout or another event, and grants no access",
+        ));
+    }
     Ok(Claims(Arc::new(claims.claims)))
+}
+
+/// Returns true for logout tokens and other security events (RFC 8417), which have the issuer, audience
+/// and signature of an ID token. Some providers mark a logout only in the claims.
+fn reports_event(media_type: Option<&str>, claims: &Value) -> bool {
+    let subtype = media_type
+        .and_then(|it| it.rsplit('/').next())
+        .unwrap_or_default();
+    ["logout+jwt", "secevent+jwt"]
+        .iter()
+        .any(|it| subtype.eq_ignore_ascii_case(it))
+        || claims["events"]
+            .get("http://schemas.openid.net/event/backchannel-logout")
+            .is_some()
 }
 
 pub(super) fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {

@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
-use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, SET_COOKIE};
+use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, ORIGIN, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, request};
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
@@ -230,7 +230,13 @@ async fn finish(
         .iter()
         .all(|name| tokens.claims.contains_key(name))
     {
-        flow.complete(&mut tokens).await.map_err(fail)?;
+        let refusal = flow.complete(&mut tokens).await.map_err(fail)?;
+        static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
+        if let Some(cause) = refusal
+            && let Some(times) = LOGGED.note(policy.clone(), Instant::now())
+        {
+            tracing::warn!(%policy, %cause, times, "UserInfo cannot be used, so sessions have only the claims of the ID token");
+        }
     }
     sessions.begin(tokens.claims).map_err(|error| match error {
         SessionError::NoKey => no_key(),
@@ -246,6 +252,15 @@ fn log_out(head: &request::Parts) -> Result<Reply, ProxyError> {
             StatusCode::FORBIDDEN,
             "a page of another origin cannot end the session",
         ));
+    }
+    if is_from_provider(head) {
+        static LOGGED: LazyLock<LogThrottle<()>> = LazyLock::new(LogThrottle::default);
+        let reason =
+            "back-channel logout is not supported, so no session has ended; use `raftgate logout`";
+        if let Some(times) = LOGGED.note((), Instant::now()) {
+            tracing::warn!(reason, times, "a logout failed");
+        }
+        return Err(ProxyError::of_login(StatusCode::BAD_REQUEST, reason));
     }
     let reply = match parameter(head, "rd") {
         Some(path)
@@ -276,6 +291,14 @@ fn log_out(head: &request::Parts) -> Result<Reply, ProxyError> {
         reply,
         names.filter_map(|(name, _)| deletion(name)),
     ))
+}
+
+/// Returns true if a server requests a logout. It has no session, and none of a browser's headers.
+fn is_from_provider(head: &request::Parts) -> bool {
+    let is_from_browser = head.headers.contains_key(ORIGIN)
+        || head.headers.contains_key("sec-fetch-site")
+        || login_cookies(&head.headers).next().is_some();
+    (!head.method.is_safe() && !is_from_browser) || parameter(head, "logout_token").is_some()
 }
 
 fn flow<'a>(

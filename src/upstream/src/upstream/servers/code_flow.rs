@@ -241,20 +241,22 @@ impl CodeFlow<'_> {
         }
     }
 
-    /// Adds the claims of the provider's UserInfo endpoint, because many ID tokens have only `sub`. A
-    /// provider may refuse that request.
+    /// Adds the claims of the provider's UserInfo endpoint, because many ID tokens have only `sub`. If
+    /// the provider refuses that request, or signs its response, the cause is returned instead.
     ///
     /// # Errors
     ///
-    /// Fails if the provider is unreachable, or describes another user.
-    pub async fn complete(self, tokens: &mut Tokens) -> Result<(), LoginError> {
+    /// Fails if the provider is unreachable or busy, or describes another user.
+    pub async fn complete(self, tokens: &mut Tokens) -> Result<Option<LoginError>, LoginError> {
         let provider = self.provider().await?;
         let (Some(url), Some(token)) = (&provider.userinfo_endpoint, &tokens.access_token) else {
-            return Ok(());
+            return Ok(None);
         };
         let request = Request::get("/").header(AUTHORIZATION, format!("Bearer {token}"));
         let mut claims = match self.call(url, request, String::new()).await {
-            Err(LoginError::Refused(_) | LoginError::Invalid(_)) => return Ok(()),
+            Err(cause @ (LoginError::Refused(_) | LoginError::Invalid(_))) => {
+                return Ok(Some(cause));
+            }
             result => result?,
         };
         if claims.get("sub") != tokens.claims.get("sub") {
@@ -266,7 +268,7 @@ impl CodeFlow<'_> {
         }
         claims.append(&mut tokens.claims);
         tokens.claims = claims;
-        Ok(())
+        Ok(None)
     }
 
     async fn call(
@@ -283,9 +285,9 @@ impl CodeFlow<'_> {
         else {
             return Err(LoginError::Invalid("an endpoint or token is malformed"));
         };
-        let response = client
-            .send(&uri, request, |status| !status.is_server_error())
-            .await;
+        // Other statuses may be gone at the next attempt, such as 429 or the redirect to a maintenance page.
+        let is_final = |status: StatusCode| matches!(status.as_u16(), 200 | 400..=406);
+        let response = client.send(&uri, request, is_final).await;
         let response =
             response.map_err(|HttpError { message, .. }| LoginError::Unavailable(message))?;
         match serde_json::from_slice(response.body()) {
@@ -293,6 +295,13 @@ impl CodeFlow<'_> {
             Ok(body) => Err(LoginError::refused(
                 body["error"].as_str().unwrap_or_default(),
             )),
+            Err(_)
+                if response.status() == StatusCode::OK && !response.body().starts_with(b"eyJ") =>
+            {
+                Err(LoginError::Unavailable(
+                    "the response is neither JSON nor a JWT".to_owned(),
+                ))
+            }
             Err(_) => Err(LoginError::Invalid("it is not JSON")),
         }
     }

@@ -72,6 +72,14 @@ fn method(cursor: &Cursor<'_>, report: &mut Report) -> Option<JwtMethod> {
              accepted (RFC 8725 3.9)";
         report.warn(cursor.path(), message);
     }
+    if let Some(field) = object
+        .get("audiences")
+        .filter(|_| audiences.iter().any(|it| &**it == "account"))
+    {
+        let message = "Keycloak puts the audience `account` into the tokens of all its clients, so \
+                       all of them are accepted; add an audience mapper there, and list its value";
+        report.warn(field.path(), message);
+    }
     let has_secret = object.get("secret").is_some();
     let algorithms: Box<[SignatureAlgorithm]> = object.each(
         "algorithms",

@@ -1,0 +1,209 @@
+//! Tests logins and logouts on three nodes.
+
+use axum::Router;
+use http::HeaderMap;
+use raftgate_testing::wait::until;
+use reqwest::{Client, Method, Response, Url};
+use serde_json::{Value, json};
+
+use crate::certificates::builder;
+use crate::harness::{Backend, Cluster, Provider, route};
+
+struct Site {
+    cluster: Cluster,
+    provider: Provider,
+    browser: Client,
+    _backend: Backend,
+}
+
+/// Returns the cookies that a response sets, as the value of `Cookie`.
+fn cookies(response: &Response) -> String {
+    let all = response.headers().get_all("set-cookie").iter();
+    let pairs = all.map(|it| it.to_str().unwrap().split(';').next().unwrap());
+    Vec::from_iter(pairs.filter(|it| !it.ends_with('='))).join("; ")
+}
+
+impl Site {
+    /// Starts a site whose backend names the user in a response that it allows caches to share.
+    async fn start() -> Site {
+        let cluster = Cluster::start().await;
+        let provider = Provider::start().await;
+        let greet = |headers: HeaderMap| async move {
+            let name = headers["x-user"].to_str().unwrap().to_owned();
+            (
+                [
+                    ("cache-control", "s-maxage=60"),
+                    ("vary", "Cookie, Authorization"),
+                ],
+                name,
+            )
+        };
+        let backend = Backend::serve("127.0.0.1:0", Router::new().fallback(greet)).await;
+        let headers = json!({"X-User": "sub"});
+        let login =
+            json!({"issuer": provider.issuer(), "clientId": "wiki", "claimHeaders": headers});
+        let tokens =
+            json!({"issuer": provider.issuer(), "audiences": ["wiki"], "claimHeaders": headers});
+        let policy = json!({"listeners": ["*"], "authentication": {"oidc": login, "jwt": [tokens]}, "cache": {}});
+        cluster.put(0, "/v1/services/s", &backend.service()).await;
+        cluster.put(0, "/v1/routes/r", &route("/", "s")).await;
+        cluster
+            .put(0, "/v1/policies/staff?wait=live", &policy)
+            .await;
+        let browser = builder(&Default::default()).redirect(reqwest::redirect::Policy::none());
+        Site {
+            cluster,
+            provider,
+            browser: browser.build().unwrap(),
+            _backend: backend,
+        }
+    }
+
+    fn request(&self, node: usize, method: Method, path: &str) -> reqwest::RequestBuilder {
+        self.browser
+            .request(method, self.cluster.nodes[node].proxy(path))
+            .header("host", "localhost")
+    }
+
+    async fn await_log(&self, node: usize, text: &str) {
+        until(text, || self.cluster.nodes[node].log().contains(text)).await;
+    }
+
+    /// Starts a login at one node, and returns the response to its callback at another.
+    async fn log_in(&self, user: &str) -> Response {
+        let start = self
+            .request(0, Method::GET, "/")
+            .header("accept", "text/html")
+            .send()
+            .await
+            .unwrap();
+        assert_eq!(start.status(), 302);
+        let location = Url::parse(start.headers()["location"].to_str().unwrap()).unwrap();
+        let parameter = |name| {
+            location
+                .query_pairs()
+                .find(|(own, _)| own == name)
+                .unwrap()
+                .1
+        };
+        let path = format!(
+            "/.raftgate/callback?state={}&code={user}.{}",
+            parameter("state"),
+            parameter("nonce")
+        );
+        self.request(1, Method::GET, &path)
+            .header("cookie", cookies(&start))
+            .send()
+            .await
+            .unwrap()
+    }
+
+    /// Returns the page that each node serves for a credential, or its status.
+    async fn pages(&self, header: &str, value: &str) -> Vec<String> {
+        let mut pages = Vec::new();
+        for node in 0..3 {
+            let response = self
+                .request(node, Method::GET, "/")
+                .header(header, value)
+                .send()
+                .await
+                .unwrap();
+            pages.push(match response.status().as_u16() {
+                200 => response.text().await.unwrap(),
+                other => other.to_string(),
+            });
+        }
+        pages
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_logout_by_any_name_ends_only_that_users_sessions() {
+    let site = Site::start().await;
+    let other = cookies(&site.log_in("bob").await);
+    for subject in ["id-ada", "ada", "Ada@example.com"] {
+        let session = cookies(&site.log_in("ada").await);
+        assert_eq!(site.pages("cookie", &session).await, ["id-ada"; 3]);
+        let (code, text) = site
+            .cluster
+            .command(2, &format!("logout staff --subject {subject} --wait"))
+            .await;
+        assert!(
+            code == Some(0) && text.contains("confirmed") && text.contains("`preferred_username`"),
+            "{text}"
+        );
+        assert_eq!(
+            site.pages("cookie", &session).await,
+            ["401"; 3],
+            "{subject}"
+        );
+        assert_eq!(site.pages("cookie", &other).await, ["id-bob"; 3]);
+    }
+    // The address that a logout may use does not grant access.
+    let access = json!({"listeners": ["*"], "access": {"allow": [{"claims": {"email": "bob@example.com"}}]}});
+    site.cluster
+        .put(0, "/v1/policies/only-bob?wait=live", &access)
+        .await;
+    assert_eq!(site.pages("cookie", &other).await, ["403"; 3]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_providers_logout_is_an_error_and_its_token_grants_nothing() {
+    let site = Site::start().await;
+    let event = json!({"sub": "id-ada", "events": {"http://schemas.openid.net/event/backchannel-logout": {}}});
+    let user = |name: &str| json!({"sub": name});
+    for (media_type, claims, expected) in [
+        ("JWT", user("id-ada"), "id-ada"),
+        ("at+jwt", user("id-bob"), "id-bob"),
+        ("logout+jwt", user("id-ada"), "401"),
+        ("application/Logout+JWT", user("id-ada"), "401"),
+        ("JWT", event.clone(), "401"),
+    ] {
+        let bearer = format!("Bearer {}", site.provider.sign(media_type, claims));
+        assert_eq!(
+            site.pages("authorization", &bearer).await,
+            [expected; 3],
+            "{media_type}"
+        );
+    }
+    let logout = || site.request(0, Method::POST, "/.raftgate/logout");
+    let form = format!("logout_token={}", site.provider.sign("logout+jwt", event));
+    assert_eq!(logout().body(form).send().await.unwrap().status(), 400);
+    site.await_log(0, "back-channel logout is not supported")
+        .await;
+    let from_page = logout()
+        .header("origin", "http://localhost")
+        .send()
+        .await
+        .unwrap();
+    assert_eq!(from_page.status(), 200);
+
+    let broad = json!({"authentication": {"jwt": [{"issuer": site.provider.issuer(), "audiences": ["account"]}]}});
+    let (_, written): (_, Value) = site
+        .cluster
+        .call(0, Method::PUT, "/v1/policies/broad", &broad)
+        .await
+        .unwrap();
+    assert!(
+        written["warnings"].to_string().contains("Keycloak"),
+        "{written}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_provider_causes_no_session_and_a_refusal_is_logged() {
+    let site = Site::start().await;
+    for status in [429, 408, 302, 503] {
+        site.provider.fail_user_info_once(status);
+        let response = site.log_in("ada").await;
+        assert_eq!(
+            (response.status().as_u16(), cookies(&response)),
+            (503, String::new()),
+            "{status}"
+        );
+    }
+    assert_eq!(site.log_in("ada").await.status(), 302);
+    site.provider.fail_user_info_once(401);
+    assert_eq!(site.log_in("ada").await.status(), 302);
+    site.await_log(1, "UserInfo cannot be used").await;
+}
