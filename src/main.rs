@@ -73,6 +73,9 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
     for warning in config.warnings() {
         tracing::warn!("{warning}");
     }
+    if let Some(problem) = later.borrow().local.problem_of_kernel() {
+        tracing::error!("{problem}");
+    }
     observe::arm_crash_points();
     let announce = if is_standalone {
         ctl::announce_standalone
@@ -122,20 +125,27 @@ fn check(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
 }
 
 fn check_configuration(file: &Path, is_strict: bool) -> anyhow::Result<()> {
-    let config = NodeConfig::load(Some(file), Overrides::default())?;
+    let Configuration {
+        node: config,
+        later,
+    } = Configuration::load(Some(file), Overrides::default())?;
     config
         .admin
         .placeholder_errors()
         .next()
         .map_or(Ok(()), Err)?;
     observe::logging::check(&config.log)?;
-    ctl::report_warnings(&config.warnings(), is_strict)?;
+    let mut warnings = config.warnings();
+    warnings.extend(later.local.problem_of_kernel());
+    ctl::report_warnings(&warnings, is_strict)?;
     server::check_data_dir(&config, file)?;
     Ok(on_runtime(server::check_files(&config))??)
 }
 
 fn recover(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
-    let config = NodeConfig::load(arguments.node.config.as_deref(), arguments.node.overrides())?;
+    let config =
+        Configuration::load_given(arguments.node.config.as_deref(), arguments.node.overrides())?
+            .node;
     observe::logging::init(&config.log)?;
     let recovery = server::recover(&config, |report| ctl::confirm(report, arguments.yes))?;
     ctl::say(&recovery.to_string());
@@ -147,10 +157,8 @@ fn recover(arguments: &RecoverArguments) -> anyhow::Result<ExitCode> {
 }
 
 fn restore(arguments: &RestoreArguments) -> anyhow::Result<ExitCode> {
-    let config = NodeConfig::load_or_standalone(
-        arguments.node.config.as_deref(),
-        arguments.node.overrides(),
-    )?;
+    let config =
+        Configuration::load(arguments.node.config.as_deref(), arguments.node.overrides())?.node;
     observe::logging::init(&config.log)?;
     ctl::say(&server::restore(&config, &arguments.file, &arguments.key_file)?.to_string());
     Ok(ExitCode::SUCCESS)

@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
 
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+use rustix::io::Errno;
+
 use super::file::{FilesFile, ListenerFile};
 use super::validate::Checked;
 use super::{AcmeConfig, ConfigError, KubernetesConnection, NodeConfig};
@@ -13,6 +16,8 @@ use crate::model::Name;
 pub struct LocalConfig {
     /// The directories from which services may serve files, by name.
     pub roots: BTreeMap<Name, PathBuf>,
+    /// The node's data and secrets, each with its description. No root may overlap them.
+    pub private_paths: Vec<(&'static str, PathBuf)>,
     /// The paths of the Unix sockets that may be endpoints.
     pub sockets: BTreeSet<String>,
     /// The listeners without `escaped_slashes`, which forward `%2F` if that is safe.
@@ -29,6 +34,29 @@ impl LocalConfig {
     /// Returns the memory for cached responses, in bytes.
     pub fn cache_bytes(&self) -> u64 {
         self.cache_memory.unwrap_or(128 * 1024 * 1024)
+    }
+
+    /// Returns the description of the private path that `root` overlaps now. A root may be a link that
+    /// is changed later. This blocks.
+    pub fn overlap(&self, root: &Path) -> Option<&'static str> {
+        let root = real(root);
+        let overlaps = |path: &Path| path.starts_with(&root) || root.starts_with(path);
+        let found = self
+            .private_paths
+            .iter()
+            .find(|(_, path)| overlaps(&real(path)));
+        found.map(|(description, _)| *description)
+    }
+
+    /// Returns the problem if there are roots, but this process cannot open files below them safely.
+    pub fn problem_of_kernel(&self) -> Option<String> {
+        self.roots.first_key_value()?;
+        let flags = OFlags::PATH | OFlags::CLOEXEC;
+        let error = openat2(CWD, "/", flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS).err();
+        error.filter(|it| matches!(*it, Errno::NOSYS | Errno::PERM)).map(|_| {
+            "`files.roots` cannot be served, because the system call `openat2` is not available; use Linux 5.6 or later, \
+             allow the call in a container's seccomp profile, and remove `RestrictSUIDSGID` from a systemd unit".to_owned()
+        })
     }
 }
 
@@ -78,29 +106,34 @@ pub(super) fn resolve(
     (kubernetes, console_login): (BTreeMap<String, KubernetesConnection>, Option<ConsoleLogin>),
     own_file: Option<&Path>,
 ) -> Checked<LocalConfig> {
-    let mut roots = BTreeMap::new();
     let client_secret = console_login
         .as_ref()
         .and_then(|it| it.client_secret_file.as_deref());
+    let credentials = kubernetes.values().map(|it| {
+        it.kubeconfig
+            .as_deref()
+            .unwrap_or(Path::new("/var/run/secrets/kubernetes.io"))
+    });
+    let private = private_paths(node, acme, own_file)
+        .chain(credentials.map(|it| ("the credentials in `kubernetes`", it)))
+        .chain(client_secret.map(|it| ("`admin.oidc.console.client_secret_file`", it)));
+    let private = private.filter(|_| !file.roots.is_empty());
+    let mut config = LocalConfig {
+        private_paths: private
+            .map(|(description, path)| (description, path.to_owned()))
+            .collect(),
+        ..LocalConfig::default()
+    };
     for (name, path) in file.roots {
         let fail = |problem: String| ConfigError::key(format!("files.roots.{name}"), problem);
-        let root = real(&path);
-        let credentials = kubernetes.values().map(|it| {
-            it.kubeconfig
-                .as_deref()
-                .unwrap_or(Path::new("/var/run/secrets/kubernetes.io"))
-        });
-        let mut private = private_paths(node, acme, own_file)
-            .chain(credentials.map(|it| ("the credentials in `kubernetes`", it)))
-            .chain(client_secret.map(|it| ("`admin.oidc.console.client_secret_file`", it)));
-        if let Some((description, _)) =
-            private.find(|(_, path)| real(path).starts_with(&root) || root.starts_with(real(path)))
-        {
+        if let Some(description) = config.overlap(&path) {
             return Err(fail(format!(
                 "overlaps {description}, which clients could download; choose another directory"
             )));
         }
-        roots.insert(Name::new(&name).map_err(|it| fail(it.to_string()))?, path);
+        config
+            .roots
+            .insert(Name::new(&name).map_err(|it| fail(it.to_string()))?, path);
     }
     let socket = |text: String| {
         let path = text.trim_start_matches("unix:");
@@ -119,7 +152,6 @@ pub(super) fn resolve(
     let listeners = node.listeners.iter().enumerate();
     let listeners = listeners.filter(|(index, _)| default_slashes.get(*index).is_none_or(|it| *it));
     Ok(LocalConfig {
-        roots,
         kubernetes,
         sockets: file
             .sockets
@@ -129,6 +161,7 @@ pub(super) fn resolve(
         console_login,
         cache_memory: None,
         checks_slashes: listeners.map(|(_, it)| it.name.clone()).collect(),
+        ..config
     })
 }
 

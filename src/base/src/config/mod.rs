@@ -124,7 +124,59 @@ impl Configuration {
         if NodeConfig::is_absent(path, &overrides) {
             source::standalone(overrides)
         } else {
-            source::load_all(path, source::environment(), overrides)
+            Configuration::load_given(path, overrides)
+        }
+    }
+
+    /// Works like [`NodeConfig::load`], but accepts all keys.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read, or at the first key that is not valid.
+    pub fn load_given(
+        path: Option<&Path>,
+        overrides: Overrides,
+    ) -> Result<Configuration, ConfigError> {
+        source::load_all(path, source::environment(), overrides)
+    }
+
+    /// Returns the library's part, unless that would lose a setting.
+    fn into_node(self) -> Result<NodeConfig, ConfigError> {
+        let LaterSections {
+            acme,
+            local,
+            listener_resources,
+            roles,
+        } = &self.later;
+        let of_listeners = roles.iter().enumerate().map(|(index, role)| {
+            let key = if role.stream.is_some() {
+                "protocol"
+            } else {
+                "routes"
+            };
+            (
+                format!("listener[{index}].{key}"),
+                *role != ListenerRole::default(),
+            )
+        });
+        let others = [
+            ("acme", *acme != AcmeConfig::default()),
+            (
+                "files",
+                !local.roots.is_empty() || !local.sockets.is_empty(),
+            ),
+            ("listener_resources", listener_resources.is_some()),
+            ("kubernetes", !local.kubernetes.is_empty()),
+            ("admin.oidc.console", local.console_login.is_some()),
+            ("cache.memory", local.cache_memory.is_some()),
+        ];
+        let mut all = of_listeners.chain(others.map(|(key, is_set)| (key.to_owned(), is_set)));
+        match all.find(|(_, is_set)| *is_set) {
+            Some((key, _)) => Err(ConfigError::key(
+                key,
+                "the library cannot apply it; remove it, or run the program `raftgate`",
+            )),
+            None => Ok(self.node),
         }
     }
 }
@@ -135,7 +187,7 @@ impl NodeConfig {
     /// # Errors
     ///
     /// Fails if the file cannot be read, or at the first key that is unknown, has the wrong type,
-    /// is out of range or is not supported yet.
+    /// is out of range, or is supported only by the program, such as `files` and `acme`.
     pub fn load(path: Option<&Path>, overrides: Overrides) -> Result<NodeConfig, ConfigError> {
         source::load(path, source::environment(), overrides)
     }
@@ -196,7 +248,7 @@ impl NodeConfig {
         path: Option<&Path>,
         overrides: Overrides,
     ) -> Result<NodeConfig, ConfigError> {
-        Ok(Configuration::load(path, overrides)?.node)
+        Configuration::load(path, overrides)?.into_node()
     }
 
     /// Returns true if a file looks like a node configuration, meaning that it has the `.toml`

@@ -81,13 +81,13 @@ pub fn gives_key(name: &str, value: &str) -> bool {
         && !service_links::is_service_link(name, value)
 }
 
-/// Works like [`load_all`], but returns only the released keys.
+/// Works like [`load_all`], but refuses the keys that [`NodeConfig`] cannot represent.
 pub(super) fn load(
     path: Option<&Path>,
     environment: BTreeMap<String, String>,
     overrides: Overrides,
 ) -> Result<NodeConfig, ConfigError> {
-    Ok(load_all(path, environment, overrides)?.node)
+    load_all(path, environment, overrides)?.into_node()
 }
 
 /// Merges the three sources and validates the result.

@@ -242,6 +242,20 @@ impl Scope {
         )
     }
 
+    /// Returns the length of the start of `path` that the scope's widest matching `Files` entry names.
+    #[doc(hidden)]
+    pub fn granted_directory(&self, root: &str, path: &str) -> Option<usize> {
+        let start = format!("Files/{root}/");
+        let entry = format!("{start}{path}");
+        let grants = self
+            .r#use
+            .iter()
+            .filter(|own| is_below(entry.trim_end_matches('/'), own));
+        grants
+            .map(|own| own.len().saturating_sub(start.len()))
+            .min()
+    }
+
     /// Checks that `entry` is allowed by one of the scope's entries in `use`.
     fn check_entry(&self, entry: &str, is_allowed: fn(&str, &str) -> bool) -> Checked {
         let is_listed = self.r#use.iter().any(|own| is_allowed(entry, own));

@@ -34,13 +34,15 @@ fn lookup(
     path: &str,
 ) -> Result<Lookup, ProxyError> {
     let config = routed.connection.worker().live.local_config();
-    let root = config.roots.get(&files.root).ok_or_else(|| {
+    let name = &backend.service.id.name;
+    let confinement = routed.matched.snapshot.confinement(name, files);
+    let lacks_root = || {
         ProxyError::no_files(
-            &backend.service.id.name,
+            name,
             &format!("this node lacks `files.roots.{}`", files.root),
         )
-    })?;
-    Ok(Lookup::new(root.clone(), files, path))
+    };
+    Lookup::new(config, files, confinement, path).ok_or_else(lacks_root)
 }
 
 /// Waits for the disk, until the exchange's idle timeout.

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::fs::Stat;
 use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
 use tokio::sync::Semaphore;
 
@@ -38,9 +39,19 @@ pub(super) enum Disk {
     Remote,
 }
 
+/// The directory to which a root has led, and which has been checked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Root {
+    pub(super) disk: Disk,
+    /// The device, the inode and its time of change, because a new directory can reuse an inode.
+    identity: [i128; 4],
+}
+
+/// A root as its last blocking lookup has found it, and the permits for those lookups.
+type Known = (Option<Root>, Arc<Semaphore>);
+
 thread_local! {
-    /// The file system of each root at its last blocking lookup, and the permits for those lookups.
-    static ROOTS: RefCell<HashMap<PathBuf, (Disk, Arc<Semaphore>)>> = RefCell::default();
+    static ROOTS: RefCell<HashMap<PathBuf, Known>> = RefCell::default();
 }
 
 impl Disk {
@@ -52,14 +63,31 @@ impl Disk {
             _ => Disk::Remote,
         }
     }
+}
 
-    /// Returns the file system on which this worker has last found `root`.
-    pub(super) fn of_root(root: &Path) -> Disk {
-        ROOTS.with_borrow(|roots| roots.get(root).map_or(Disk::Remote, |(disk, _)| *disk))
+impl Root {
+    pub(super) fn new(disk: Disk, stat: &Stat) -> Root {
+        let identity = [
+            stat.st_dev.into(),
+            stat.st_ino.into(),
+            stat.st_ctime.into(),
+            stat.st_ctime_nsec.into(),
+        ];
+        Root { disk, identity }
     }
 
-    pub(super) fn note(self, root: &Path) {
-        ROOTS.with_borrow_mut(|roots| roots.get_mut(root).into_iter().for_each(|it| it.0 = self));
+    /// Returns the directory at which this worker has last found `path`.
+    pub(super) fn last_of(path: &Path) -> Option<Root> {
+        ROOTS.with_borrow(|roots| roots.get(path)?.0)
+    }
+
+    pub(super) fn note(self, path: &Path) {
+        ROOTS.with_borrow_mut(|roots| {
+            roots
+                .get_mut(path)
+                .into_iter()
+                .for_each(|it| it.0 = Some(self))
+        });
     }
 }
 
@@ -69,7 +97,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
     let permits = ROOTS.with_borrow_mut(|roots| {
-        let new = || (Disk::Remote, Arc::new(Semaphore::new(BLOCKED_MAX)));
+        let new = || (None, Arc::new(Semaphore::new(BLOCKED_MAX)));
         Arc::clone(&roots.entry(root.to_owned()).or_insert_with(new).1)
     });
     let permit = permits.acquire_owned().await;

@@ -10,7 +10,8 @@ use percent_encoding::percent_decode_str;
 use rustix::fs::{CWD, FileType, Mode, OFlags, ResolveFlags, Stat, fstat, openat2};
 use rustix::io::Errno;
 
-use super::disk::{Disk, Handle, blocking};
+use super::disk::{Disk, Handle, Root, blocking};
+use crate::config::LocalConfig;
 use crate::descriptors;
 use crate::model::spec::{Fallback, Files};
 
@@ -24,6 +25,9 @@ const RACES_MAX: usize = 8;
 pub(crate) struct Lookup {
     pub(crate) root: PathBuf,
     pub(crate) files: Files,
+    config: Arc<LocalConfig>,
+    /// The length of the start of `files.path` that links must not leave.
+    confined: usize,
     /// The decoded path without outer slashes, or `None` if no file may have it.
     path: Option<Vec<u8>>,
     /// Whether a part of the path is hidden, so that not even the fallback file is served.
@@ -59,6 +63,10 @@ pub(crate) struct Opened {
 pub(crate) enum LookupError {
     #[error("this node cannot open its directory: {0}")]
     Directory(Errno),
+    #[error("its root leads to {0} on this node")]
+    Private(&'static str),
+    #[error("its directory is a link that leaves the root, or the directory that its team may use")]
+    Escapes,
     #[error("this node cannot open the file: {0}")]
     File(Errno),
     #[error(transparent)]
@@ -89,53 +97,95 @@ fn decoded(path: &str) -> Option<Vec<u8>> {
 }
 
 impl Lookup {
-    pub(crate) fn new(root: PathBuf, files: &Files, path: &str) -> Lookup {
+    /// Returns `None` if the node lacks the root. `confinement` is a start of `files.path`.
+    pub(crate) fn new(
+        config: Arc<LocalConfig>,
+        files: &Files,
+        confinement: &str,
+        path: &str,
+    ) -> Option<Lookup> {
         let whole = Cow::from(percent_decode_str(path));
-        Lookup {
+        Some(Lookup {
             is_hidden: whole.split(|byte| *byte == b'/').any(is_hidden),
-            root,
+            root: config.roots.get(&files.root)?.clone(),
+            config,
+            confined: confinement.len(),
             files: files.clone(),
             path: decoded(path),
             is_directory: path.ends_with('/'),
             codings: Vec::new(),
-        }
+        })
     }
 
     pub(crate) async fn run(&self) -> Result<Found, LookupError> {
-        let disk = Disk::of_root(&self.root);
-        if disk != Disk::Remote
-            && let Ok((found, _)) = self.search(Some(disk))
+        if let Some(root) = Root::last_of(&self.root).filter(|it| it.disk != Disk::Remote)
+            && let Ok(found) = self.search_cached(root)
         {
             return Ok(found);
         }
         let copy = self.clone();
-        let (found, disk) = blocking(&self.root, move || copy.search(None)).await??;
-        disk.note(&self.root);
+        let (found, root) = blocking(&self.root, move || copy.search_blocking()).await??;
+        root.note(&self.root);
         Ok(found)
     }
 
-    /// Returns the result and the root's file system. If that is `known`, fails instead of blocking.
-    fn search(&self, known: Option<Disk>) -> Result<(Found, Disk), LookupError> {
-        let (of_root, below) = match known {
-            None => (ResolveFlags::empty(), ResolveFlags::BENEATH),
-            // tmpfs does not cache the names of missing files.
-            Some(Disk::Memory) => (
-                ResolveFlags::CACHED,
-                ResolveFlags::BENEATH | ResolveFlags::NO_XDEV,
-            ),
-            Some(_) => (
-                ResolveFlags::CACHED,
-                ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | ResolveFlags::CACHED,
-            ),
+    /// Searches a root that has been checked. Fails if it leads elsewhere now, or instead of blocking.
+    fn search_cached(&self, known: Root) -> Result<Found, LookupError> {
+        let directory = open_directory(
+            CWD,
+            self.root.as_os_str().as_encoded_bytes(),
+            ResolveFlags::CACHED,
+        )?;
+        let stat = fstat(&directory).map_err(LookupError::Directory)?;
+        if Root::new(known.disk, &stat) != known {
+            return Err(LookupError::Directory(Errno::AGAIN));
+        }
+        // tmpfs does not cache the names of missing files.
+        let cached = if known.disk == Disk::Memory {
+            ResolveFlags::empty()
+        } else {
+            ResolveFlags::CACHED
         };
-        let as_directory = OFlags::PATH | OFlags::DIRECTORY;
-        let root = self.root.as_os_str().as_encoded_bytes();
-        let mut directory =
-            open(CWD, root, as_directory, of_root).map_err(LookupError::Directory)?;
-        let disk = known.unwrap_or_else(|| Disk::of(&directory));
-        if !self.files.path.is_empty() {
-            let opened = open(&directory, self.files.path.as_bytes(), as_directory, below);
-            directory = opened.map_err(LookupError::Directory)?;
+        self.search(
+            directory,
+            ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | cached,
+            Some(known.disk),
+        )
+    }
+
+    /// Checks the directory to which the root leads, and searches it.
+    fn search_blocking(&self) -> Result<(Found, Root), LookupError> {
+        let real = self.root.canonicalize();
+        let real = real
+            .map_err(|it| LookupError::Directory(Errno::from_io_error(&it).unwrap_or(Errno::IO)))?;
+        // Without links, the path cannot lead elsewhere after the check.
+        let directory = open_directory(
+            CWD,
+            real.as_os_str().as_encoded_bytes(),
+            ResolveFlags::NO_SYMLINKS,
+        )?;
+        if let Some(description) = self.config.overlap(&real) {
+            return Err(LookupError::Private(description));
+        }
+        let root = Root::new(
+            Disk::of(&directory),
+            &fstat(&directory).map_err(LookupError::Directory)?,
+        );
+        Ok((self.search(directory, ResolveFlags::BENEATH, None)?, root))
+    }
+
+    fn search(
+        &self,
+        mut directory: OwnedFd,
+        below: ResolveFlags,
+        known: Option<Disk>,
+    ) -> Result<Found, LookupError> {
+        let (outer, inner) = self.files.path.split_at(self.confined);
+        for path in [outer, inner.trim_start_matches('/')]
+            .into_iter()
+            .filter(|it| !it.is_empty())
+        {
+            directory = open_directory(&directory, path.as_bytes(), below)?;
         }
         let search = Search {
             lookup: self,
@@ -143,8 +193,19 @@ impl Lookup {
             below,
             known,
         };
-        Ok((search.find().map_err(LookupError::File)?, disk))
+        search.find().map_err(LookupError::File)
     }
+}
+
+fn open_directory(
+    at: impl AsFd,
+    path: &[u8],
+    resolve: ResolveFlags,
+) -> Result<OwnedFd, LookupError> {
+    open(at, path, OFlags::PATH | OFlags::DIRECTORY, resolve).map_err(|error| match error {
+        Errno::XDEV => LookupError::Escapes,
+        other => LookupError::Directory(other),
+    })
 }
 
 fn open(
@@ -309,6 +370,10 @@ mod tests {
             index: "index.html".to_owned(),
             fallback: None,
         };
+        let config = Arc::new(LocalConfig {
+            roots: [(files.root.clone(), at("root"))].into(),
+            ..LocalConfig::default()
+        });
         let parts = [
             "a",
             "x",
@@ -338,7 +403,7 @@ mod tests {
         for _ in 0..20_000 {
             let chosen = (0..rng.usize(1..5)).map(|_| format!("/{}", rng.choice(parts).unwrap()));
             let path: String = chosen.collect();
-            let mut lookup = Lookup::new(at("root"), &files, &path);
+            let mut lookup = Lookup::new(Arc::clone(&config), &files, "", &path).unwrap();
             lookup.codings = CODINGS.into();
             if let Found::File(file) | Found::Directory(Some(file)) = lookup.run().await.unwrap() {
                 let mut content = [0; 6];

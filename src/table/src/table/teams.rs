@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::snapshot::Snapshot;
 use crate::model::Name;
 use crate::model::access::{Access, AccountSpec, Role, Scope};
+use crate::model::spec::Files;
 
 /// The accounts that have a scope.
 #[derive(Debug, Default)]
@@ -91,6 +92,29 @@ impl Snapshot {
         let guest =
             owners.find(|team| team.is_editor == has_editor && !team.scope.owns(service.as_str()));
         guest.map(|team| &team.name)
+    }
+
+    /// Returns the start of a service's `files.path` that its links must not leave. That is the grant
+    /// of the team that owns the service, or the path's first directory if the grant is gone.
+    #[doc(hidden)]
+    pub fn confinement<'f>(&self, service: &Name, files: &'f Files) -> &'f str {
+        let owners = self.teams.owners(service);
+        let granted = |team: &Team| {
+            team.scope
+                .granted_directory(files.root.as_str(), &files.path)
+        };
+        let first = || {
+            owners
+                .clone()
+                .next()
+                .map_or(0, |_| files.path.find('/').unwrap_or(files.path.len()))
+        };
+        let length = owners
+            .clone()
+            .filter_map(granted)
+            .max()
+            .unwrap_or_else(first);
+        files.path.get(..length).unwrap_or(&files.path)
     }
 
     /// Returns the account of a team that can write `route`, but may not use `listener`.

@@ -1,13 +1,14 @@
-//! Finds the services whose directory or socket this node lacks.
+//! Finds the services whose directory or socket this node lacks, or must not serve.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use super::problems::Rule;
 use crate::api::Alert;
-use crate::model::spec::socket_path;
+use crate::config::LocalConfig;
+use crate::model::spec::{Files, socket_path};
 use crate::model::{Kind, Name};
 use crate::table::{Live, Snapshot};
 
@@ -16,8 +17,8 @@ const DISK_TIMEOUT: Duration = Duration::from_millis(200);
 /// Whether a thread is still waiting for a disk.
 static IS_CHECKING: AtomicBool = AtomicBool::new(false);
 
-/// A path that a service needs, and its description.
-type Need = (Name, PathBuf, String);
+/// A service, and a check of its path that may block. The check returns the problem.
+type Need = (Name, Box<dyn FnOnce() -> Option<String> + Send>);
 
 fn alert(service: &Name, problem: &str) -> Alert {
     let text = format!("Service {service} {problem}");
@@ -27,18 +28,24 @@ fn alert(service: &Name, problem: &str) -> Alert {
 
 pub(super) fn of(live: &Live, table: &Snapshot) -> Vec<Alert> {
     let config = live.local_config();
+    let of_kernel = config.problem_of_kernel();
     let mut alerts = Vec::new();
     let mut needs: Vec<Need> = Vec::new();
     for (name, options) in table.services_with_options() {
         if let Some(files) = &options.files {
-            let key = format!("`files.roots.{}`", files.root);
-            match config.roots.get(&files.root) {
-                Some(root) => needs.push((
+            let confinement = table.confinement(name, files).to_owned();
+            let (config, files) = (Arc::clone(&config), files.clone());
+            match (config.roots.contains_key(&files.root), &of_kernel) {
+                (false, _) => {
+                    alerts.push(alert(name, &format!("needs `files.roots.{}`", files.root)))
+                }
+                (true, Some(problem)) => {
+                    alerts.push(alert(name, &format!("is not served: {problem}")))
+                }
+                (true, None) => needs.push((
                     name.clone(),
-                    root.join(&files.path),
-                    format!("its directory in {key}"),
+                    Box::new(move || problem_of(&config, &files, &confinement)),
                 )),
-                None => alerts.push(alert(name, &format!("needs {key}"))),
             }
         }
         let endpoints = table
@@ -47,25 +54,58 @@ pub(super) fn of(live: &Live, table: &Snapshot) -> Vec<Alert> {
             .flat_map(|it| &it.spec.endpoints);
         for path in endpoints.filter_map(|it| socket_path(&it.address)) {
             match config.sockets.contains(path) {
-                true => needs.push((name.clone(), path.into(), format!("the socket {path}"))),
+                true => {
+                    let path = path.to_owned();
+                    let check = move || {
+                        (!Path::new(&path).exists()).then(|| format!("lacks the socket {path}"))
+                    };
+                    needs.push((name.clone(), Box::new(check)));
+                }
                 false => alerts.push(alert(name, &format!("needs {path} in `files.sockets`"))),
             }
         }
     }
-    let missing = missing(needs).into_iter();
-    alerts.extend(missing.map(|(name, _, text)| alert(&name, &format!("lacks {text}"))));
+    alerts.extend(problems(needs).iter().map(|(name, text)| alert(name, text)));
+    if let Some(problem) = of_kernel.filter(|_| alerts.is_empty()) {
+        alerts.push(Rule::ResourceNotServed.warning("Files cannot be served", problem));
+    }
     alerts
 }
 
-/// Returns the paths that do not exist, or none if a disk hangs.
-fn missing(mut needs: Vec<Need>) -> Vec<Need> {
+/// Returns the reason why the proxy does not serve a directory.
+fn problem_of(config: &LocalConfig, files: &Files, confinement: &str) -> Option<String> {
+    let key = format!("`files.roots.{}`", files.root);
+    let root = config.roots.get(&files.root)?;
+    if let Some(description) = config.overlap(root) {
+        return Some(format!(
+            "is not served, because {key} now overlaps {description}"
+        ));
+    }
+    let real = ["", confinement, &files.path].map(|path| root.join(path).canonicalize());
+    match real {
+        [Ok(root), Ok(outer), Ok(inner)]
+            if outer.starts_with(&root) && inner.starts_with(&outer) =>
+        {
+            None
+        }
+        [_, _, Ok(_)] => Some(format!(
+            "is not served, because its directory is a link that leaves {key} or its team's part of it"
+        )),
+        _ => Some(format!("lacks its directory in {key}")),
+    }
+}
+
+/// Runs the checks, and returns no problems if a disk hangs.
+fn problems(needs: Vec<Need>) -> Vec<(Name, String)> {
     if needs.is_empty() || IS_CHECKING.load(Ordering::Relaxed) {
         return Vec::new();
     }
     let (sender, receiver) = mpsc::sync_channel(0);
     let thread = std::thread::Builder::new().spawn(move || {
-        needs.retain(|(_, path, _)| !path.exists());
-        drop(sender.send(needs));
+        let found = needs
+            .into_iter()
+            .filter_map(|(name, check)| Some((name, check()?)));
+        drop(sender.send(Vec::from_iter(found)));
         IS_CHECKING.store(false, Ordering::Relaxed);
     });
     let result = receiver.recv_timeout(DISK_TIMEOUT);

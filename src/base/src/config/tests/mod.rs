@@ -413,3 +413,28 @@ fn the_sample_files_are_three_nodes_of_one_cluster() {
         );
     }
 }
+
+#[test]
+fn the_library_refuses_keys_that_it_would_drop() {
+    for (more, key) in [
+        ("routes = \"Named\"", "routes"),
+        ("protocol = \"TCP\"", "protocol"),
+        ("[files]\nsockets = [\"/run/a.sock\"]", "files"),
+        ("[acme]\nproxy = \"http://127.0.0.1:1\"", "acme"),
+        (
+            "[listener_resources]\naddress = \"127.0.0.1\"\nallowed_ports = [80]",
+            "listener_resources",
+        ),
+        ("[cache]\nmemory = \"8MiB\"", "cache.memory"),
+    ] {
+        let text =
+            format!("{GOOD}\n[[listener]]\nname = \"other\"\naddress = \"127.0.0.1:8999\"\n{more}");
+        let error = read(&text, &[], Overrides::default())
+            .unwrap_err()
+            .to_string();
+        assert!(
+            error.contains(&format!("{key}`: the library cannot apply it")),
+            "{error}"
+        );
+    }
+}
