@@ -28,6 +28,7 @@ pub mod login;
 pub mod managed;
 mod method;
 mod outcome;
+pub mod overrides;
 pub mod path;
 pub mod pem;
 mod published;
@@ -62,7 +63,7 @@ pub use endpoints::{
 pub use history::{Change, ChangeCounts, HistoryEntry, Version};
 pub use ids::{EPHEMERAL_IDS, NodeId, Revision, Timestamp};
 pub use kinds::{Kind, KindInfo};
-pub use method::{MethodRefusal, known_method};
+pub use method::{MethodRefusal, is_grpc, known_method};
 pub use outcome::{Outcome, Refusal, ResultItem};
 pub use published::Published;
 pub use record::{DigestedRecord, RecordError, StateBuilder, StateRecord};

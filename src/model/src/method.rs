@@ -117,6 +117,28 @@ impl MethodRefusal {
     }
 }
 
+/// Returns true for a gRPC request (gRPC over HTTP/2, "Requests").
+///
+/// A gRPC request is a POST with the content type `application/grpc`, optionally followed by `+`
+/// and an encoding, or by parameters. gRPC-Web is a different protocol and does not count.
+#[inline]
+pub fn is_grpc(method: &Method, headers: &http::HeaderMap) -> bool {
+    const TYPE: &[u8] = b"application/grpc";
+    if method != Method::POST {
+        return false;
+    }
+    let Some(value) = headers.get(http::header::CONTENT_TYPE) else {
+        return false;
+    };
+    let Some((start, rest)) = value.as_bytes().split_at_checked(TYPE.len()) else {
+        return false;
+    };
+    start.eq_ignore_ascii_case(TYPE)
+        && rest
+            .first()
+            .is_none_or(|next| matches!(next, b'+' | b';' | b' '))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,10 +10,10 @@ use http::{HeaderName, Request, Response};
 use serde_json::Value;
 use thiserror::Error;
 
-use crate::message::Message;
-use crate::model::Name;
+use crate::message::{Message, Start};
 use crate::model::secret_text::HIDDEN;
 use crate::model::spec::{Script, Secret};
+use crate::model::{Name, is_grpc};
 
 /// The maximum length of a failure's message or a line of the log.
 const TEXT_BYTES_MAX: usize = 1024;
@@ -41,6 +41,23 @@ pub struct Facts {
     pub is_grpc: bool,
     /// Whether the request opens a tunnel, in which a body would be read as its first bytes.
     pub is_upgrade: bool,
+}
+
+impl Facts {
+    /// Returns the facts that follow from a request itself, which came over HTTP/1.1.
+    pub fn of(request: &Message) -> Facts {
+        let has = |name, value: &str| {
+            let found = request.headers.get(name);
+            found.is_some_and(|it| it.as_bytes().eq_ignore_ascii_case(value.as_bytes()))
+        };
+        Facts {
+            protocol: "HTTP/1.1",
+            is_https: has("x-forwarded-proto", "https"),
+            is_grpc: matches!(&request.start, Start::Request(method, _) if is_grpc(method, &request.headers)),
+            is_upgrade: has("upgrade", "websocket") && has("connection", "upgrade"),
+            ..Facts::default()
+        }
+    }
 }
 
 /// The state of a script in one exchange, from the request to the response.

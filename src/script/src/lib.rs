@@ -29,5 +29,5 @@ use raftgate_model as model;
 
 pub use self::job::{Call, Facts, Failure, Job, Step};
 pub use self::message::{Message, Start};
-pub use self::rehearsal::{Checked, check, explain};
+pub use self::rehearsal::{Checked, check, explain, rehearsed_request};
 pub use self::runner::{Runner, STACK_BYTES};

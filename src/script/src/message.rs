@@ -1,13 +1,14 @@
 //! A request or a response as a script sees it, with Envoy's pseudo-headers.
 
 use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, HOST};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
 use crate::job::Facts;
 use crate::model::client_info::{is_consumer_claim, is_spelled_like};
 use crate::model::hostname::host_of;
+use crate::model::overrides::{overrides_method, overrides_path, remove_listed, remove_where};
 use crate::model::path::has_dot_segment;
 
 /// The headers that describe a connection or delimit a body.
@@ -51,6 +52,8 @@ pub struct Message {
     pub has_new_body: bool,
     /// The names of the headers that scripts have changed.
     pub changed: Vec<HeaderName>,
+    /// The names of the headers whose values scripts have read.
+    pub read: Vec<HeaderName>,
 }
 
 pub(crate) fn is_framing(name: &HeaderName) -> bool {
@@ -105,6 +108,46 @@ impl Message {
             body: is_empty.then(Bytes::new),
             ..Message::default()
         }
+    }
+
+    /// Creates the request that the first script sees. Live traffic, `explain` and examples all use
+    /// this. `id` is the request's ID.
+    pub fn request(
+        method: Method,
+        target: PathAndQuery,
+        mut headers: HeaderMap,
+        id: HeaderValue,
+        is_empty: bool,
+    ) -> Message {
+        // Otherwise `Connection` could later remove a header that a script has checked or set.
+        if headers.contains_key(CONNECTION) {
+            let protocols = Vec::from_iter(headers.get_all(UPGRADE).iter().cloned());
+            remove_listed(&mut headers);
+            headers.remove(CONNECTION);
+            if !protocols.is_empty() && !headers.contains_key(UPGRADE) {
+                headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+                headers.extend(protocols.into_iter().map(|it| (UPGRADE, it)));
+            }
+        }
+        remove_where(&mut headers, |name| {
+            overrides_method(name) || overrides_path(name)
+        });
+        let cookies = Vec::from_iter(headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes));
+        if cookies.len() > 1
+            && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+        {
+            headers.insert(COOKIE, joined);
+        }
+        headers.insert("x-request-id", id);
+        Message::new(Start::Request(method, target), headers, is_empty)
+    }
+
+    /// Records that a script has read a header, if the message has it.
+    pub(crate) fn note_read(&mut self, name: &[u8]) {
+        let name = HeaderName::from_bytes(name).ok();
+        let is_new = |it: &HeaderName| self.headers.contains_key(it) && !self.read.contains(it);
+        let name = name.filter(is_new);
+        self.read.extend(name);
     }
 
     fn is_request(&self) -> bool {

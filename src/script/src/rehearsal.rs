@@ -7,13 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HOST};
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version};
 
 use crate::engine::Engine;
 use crate::engines::Engines;
 use crate::job::{Facts, Failure, Job, Step, printable};
 use crate::message::{Message, Start};
 use crate::model::Name;
+use crate::model::client_info::{ClientInfo, set_forwarded};
+use crate::model::path::{EscapedSlashes, normalize};
 use crate::model::spec::{Example, ExampleMessage, Script, Secret};
 use crate::runner::spawn;
 
@@ -59,6 +61,52 @@ fn message_of(start: Start, stated: &ExampleMessage) -> Message {
         message.body = Some(body.clone()).filter(Bytes::is_empty);
     }
     message
+}
+
+/// Returns a request that the proxy has not received. It keeps its ID, or gets a fixed one.
+pub fn rehearsed_request(method: Method, target: PathAndQuery, headers: HeaderMap) -> Message {
+    let fixed = || HeaderValue::from_static("00000000000000000000000000000000");
+    let id = headers.get("x-request-id").cloned().unwrap_or_else(fixed);
+    Message::request(method, target, headers, id, true)
+}
+
+/// Returns an example's request as it is after a listener for HTTPS. Forwarding headers that the
+/// example states are kept, so that it can describe any client.
+fn request_of(stated: &ExampleMessage) -> Message {
+    let Message {
+        mut headers, body, ..
+    } = message_of(Start::default(), stated);
+    let host = headers
+        .entry(HOST)
+        .or_insert(HeaderValue::from_static("example.com"))
+        .clone();
+    let client = ClientInfo {
+        address: &HeaderValue::from_static("127.0.0.1"),
+        is_trusted: false,
+        is_secured: true,
+        makes_claims: false,
+        version: Version::HTTP_11,
+    };
+    let mut forwarding = HeaderMap::new();
+    set_forwarded(&mut forwarding, &host, true, client);
+    for (name, value) in &forwarding {
+        headers.entry(name).or_insert_with(|| value.clone());
+    }
+    let written = stated
+        .path
+        .clone()
+        .unwrap_or(PathAndQuery::from_static("/"));
+    let normal = normalize(written.path(), EscapedSlashes::Keep)
+        .ok()
+        .and_then(|path| {
+            let query = written.query().map(|query| format!("?{query}"));
+            format!("{path}{}", query.unwrap_or_default()).parse().ok()
+        });
+    let method = stated.method.clone().unwrap_or_default();
+    Message {
+        body,
+        ..rehearsed_request(method, normal.unwrap_or(written), headers)
+    }
 }
 
 fn run_example(policy: &Name, script: &Script, example: &Example) -> Result<(), String> {
@@ -114,25 +162,12 @@ impl Exchange<'_> {
         example: &Example,
     ) -> Result<Message, Stop> {
         let stated = &example.request;
-        let path = stated
-            .path
-            .clone()
-            .unwrap_or(PathAndQuery::from_static("/"));
-        let mut request = message_of(
-            Start::Request(stated.method.clone().unwrap_or_default(), path),
-            stated,
-        );
-        request
-            .headers
-            .entry(HOST)
-            .or_insert(HeaderValue::from_static("example.com"));
+        let request = request_of(stated);
         let facts = Facts {
-            protocol: "HTTP/1.1",
-            is_https: true,
             client: Some(Ipv4Addr::LOCALHOST.into()),
             peer: Some(Ipv4Addr::LOCALHOST.into()),
             caller: example.caller.clone(),
-            ..Facts::default()
+            ..Facts::of(&request)
         };
         let job = Job::new(policy.clone(), Arc::clone(script), Arc::new(facts), request);
         let mut job = self.phase(job, stated, StatusCode::PAYLOAD_TOO_LARGE)?;

@@ -12,7 +12,7 @@ use crate::connection::ClientConnection;
 use crate::message::cors::Sharing;
 use crate::message::error::ProxyError;
 use crate::message::filter;
-use crate::message::overrides::{overrides_path, remove_where};
+use crate::model::overrides::{overrides_path, remove_where};
 use crate::model::path::{PRESERVED_DOTS, SlashRefusal, has_dot_segment};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Filter, RequestRedirect};

@@ -253,8 +253,7 @@ async fn run<'c>(
             Enforced::Responds(reply) => return Ok(reply),
         }
         if let (Some(scripts), Some(caller)) = (&mut scripts, &mut caller) {
-            let is_upgrade = upgrade.as_ref().is_some_and(Upgrade::is_needed);
-            let request = (&mut head, &mut body, is_upgrade);
+            let request = (&mut head, &mut body, upgrade.as_ref());
             let ran = scripts.on_request(routed, request, backend.as_ref().ok(), caller, record);
             if let Some(reply) = Box::pin(ran).await? {
                 return Ok(reply);

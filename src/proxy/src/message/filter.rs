@@ -3,8 +3,8 @@
 use http::header::{CONTENT_LENGTH, HOST, InvalidHeaderValue, TRANSFER_ENCODING};
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::overrides::remove_where;
 use crate::model::client_info::{is_spelled_like, is_told_of_senders};
+use crate::model::overrides::remove_where;
 use crate::model::spec::{Cors, Filter, HeaderModifier, RequestRedirect, UrlRewrite};
 
 /// Applies every `RequestHeaderModifier`, and the hostname of a `URLRewrite`, in list order. Fails

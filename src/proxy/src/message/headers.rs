@@ -9,6 +9,7 @@ use super::error::ProxyError;
 use super::filter;
 use super::header_set::HeaderSet;
 use crate::model::client_info;
+use crate::model::overrides::remove_listed;
 use crate::model::spec::Filter;
 
 /// The header that identifies a request across services.
@@ -81,52 +82,6 @@ pub(crate) fn prepare_response(
     filters
         .into_iter()
         .for_each(|filters| filter::modify_response(filters, headers));
-}
-
-/// Removes the headers that `Connection` lists, except for protected headers. Without that
-/// exception, a client could hide its address or credentials from the backend, or break the
-/// framing.
-fn remove_listed(headers: &mut HeaderMap) {
-    let listed = headers
-        .get_all(CONNECTION)
-        .iter()
-        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    let listed = listed.map(<[u8]>::trim_ascii);
-    let listed = listed.filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
-    let names = listed.filter_map(|name| HeaderName::from_bytes(name).ok());
-    let listed: Vec<HeaderName> = names.filter(|name| !is_protected(name)).collect();
-    for name in listed {
-        headers.remove(name);
-    }
-}
-
-fn is_protected(name: &HeaderName) -> bool {
-    let fixed = [
-        "host",
-        "content-length",
-        "content-type",
-        "content-encoding",
-        "authorization",
-        "cookie",
-        "set-cookie",
-        "forwarded",
-        "via",
-        "x-real-ip",
-        "x-request-id",
-        "traceparent",
-        "tracestate",
-        "origin",
-        "date",
-        "cache-control",
-        "location",
-        "proxy-status",
-        "strict-transport-security",
-        "content-security-policy",
-        "x-frame-options",
-        "x-content-type-options",
-        "www-authenticate",
-    ];
-    name.as_str().starts_with("x-forwarded-") || fixed.contains(&name.as_str())
 }
 
 /// Rejects any transfer coding other than a single `chunked` (RFC 9112 §6.1, 6.3), because hyper is

@@ -7,6 +7,7 @@ mod authority;
 mod balancing;
 mod blame;
 mod bodies;
+mod cache;
 mod compression;
 mod connections;
 mod error_pages;

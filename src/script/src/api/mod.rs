@@ -155,7 +155,9 @@ fn count(job: &mut Job, bytes: usize) -> Result<()> {
     }
 }
 
-fn values<'a>(job: &'a Job, name: &LuaString) -> Vec<&'a [u8]> {
+fn values<'a>(job: &'a mut Job, name: &LuaString) -> Vec<&'a [u8]> {
+    job.message.note_read(&name.as_bytes());
+    let job = &*job;
     name.to_str()
         .map(|name| job.message.values(&name, &job.facts))
         .unwrap_or_default()
@@ -213,7 +215,8 @@ fn headers(object: Object<'_>) -> Result<Table> {
 }
 
 /// Returns the names and values of all headers, alternating.
-fn header_list(lua: &Lua, job: &Job) -> Result<Table> {
+fn header_list(lua: &Lua, job: &mut Job) -> Result<Table> {
+    job.message.read = job.message.headers.keys().cloned().collect();
     let list = lua.create_table()?;
     for name in job.message.names() {
         for value in job.message.values(name, &job.facts) {

@@ -7,7 +7,7 @@ use crate::model::spec::Filter;
 use crate::table::AttachedPolicy;
 
 /// The parts of header names that suggest a credential, which the backend may check itself.
-const CREDENTIAL_WORDS: [&str; 15] = [
+const CREDENTIAL_WORDS: [&str; 17] = [
     "account",
     "auth",
     "cert",
@@ -16,7 +16,9 @@ const CREDENTIAL_WORDS: [&str; 15] = [
     "jwt",
     "key",
     "login",
+    "org",
     "password",
+    "scope",
     "secret",
     "session",
     "signature",
@@ -72,22 +74,61 @@ pub fn identity_by_rule<'a>(
     }
 }
 
-/// Returns true if a header's name suggests that it identifies the client.
-pub fn may_be_credential(name: &HeaderName) -> bool {
+/// Returns true for the headers that most requests have, and that do not identify a client.
+pub fn is_impersonal(name: &HeaderName) -> bool {
     let text = name.as_str();
-    let is_usual = text.starts_with("accept")
+    text.starts_with("accept")
         || text.starts_with("sec-")
         || matches!(
             text,
             "host"
+                | "origin"
                 | "user-agent"
                 | "via"
                 | "x-forwarded-for"
                 | "x-forwarded-host"
+                | "x-forwarded-port"
                 | "x-forwarded-proto"
                 | "x-request-id"
-        );
-    name == AUTHORIZATION || (!is_usual && CREDENTIAL_WORDS.iter().any(|word| text.contains(word)))
+        )
+}
+
+/// Returns true if a header's name suggests that it identifies the client.
+pub fn may_be_credential(name: &HeaderName) -> bool {
+    let has_word = || {
+        CREDENTIAL_WORDS
+            .iter()
+            .any(|word| name.as_str().contains(word))
+    };
+    name == AUTHORIZATION || (!is_impersonal(name) && has_word())
+}
+
+/// Returns the headers from which the policies read credentials, or that `filters` remove or replace.
+/// The backend may name them in `Vary`, although it does not get the client's values.
+pub fn withheld_headers<'a>(
+    chain: &[AttachedPolicy],
+    filters: impl Iterator<Item = &'a Filter>,
+) -> Vec<HeaderName> {
+    let mut names = vec![AUTHORIZATION, COOKIE];
+    for methods in chain
+        .iter()
+        .filter_map(|it| it.spec()?.authentication.as_ref())
+    {
+        names.extend(methods.api_key.iter().map(|it| it.header.clone()));
+        names.extend(methods.jwt.iter().map(|it| it.header.clone()));
+    }
+    for filter in filters {
+        if let Filter::RequestHeaderModifier(modifier) = filter {
+            names.extend(
+                modifier
+                    .remove
+                    .iter()
+                    .chain(modifier.set.iter().map(|it| &it.name))
+                    .cloned(),
+            );
+        }
+    }
+    names
 }
 
 impl Audience {

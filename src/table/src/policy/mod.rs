@@ -38,6 +38,7 @@ mod refusal;
 mod sessions;
 mod token_cache;
 mod tokens;
+mod withheld;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -48,7 +49,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 
 pub use self::authentication::NO_CREDENTIAL;
 use self::authentication::{authenticate, query_credentials};
-pub use self::caching::{Audience, cache_bypass, identity_by_rule, may_be_credential};
+pub use self::caching::{
+    Audience, cache_bypass, identity_by_rule, is_impersonal, may_be_credential, withheld_headers,
+};
 pub use self::client::{ClientCertificate, client_address};
 pub use self::connections::{Closed, Connection, section_for_requests};
 pub use self::credentials::{cookie_value, cookie_values, parameter_value};
@@ -65,6 +68,7 @@ pub use self::sessions::{
 pub use self::tokens::Claims;
 pub use self::tokens::TokenError;
 use self::tokens::Tokens;
+pub use self::withheld::{IdentityHeaders, hide};
 use crate::limits::Limits;
 use crate::model::Name;
 use crate::model::spec::{

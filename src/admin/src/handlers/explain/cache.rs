@@ -72,7 +72,7 @@ pub(super) fn step(
         _ => "passes: uses the cache".to_owned(),
     };
     if verdict.starts_with("passes: uses") && !table.scripts(chain).is_empty() {
-        verdict += "; if a script changes a header, only with `public` or `s-maxage`";
+        verdict += "; if a script changes or reads a header, only with `public` or `s-maxage`";
     }
     Some(Step {
         policy,

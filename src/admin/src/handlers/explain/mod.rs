@@ -280,7 +280,16 @@ async fn policies(
         result.as_ref(),
         service.map(|it| &**it),
     );
-    steps.extend(scripts::steps(matched, &chain, question, result, client).await);
+    steps.extend(
+        scripts::steps(
+            matched,
+            (&chain, service.map(|it| &**it)),
+            question,
+            result,
+            client,
+        )
+        .await,
+    );
     let describe = |steps| policy_steps(steps, &chain, &passed, question.listener.name());
     let of_cache = describe(Vec::from_iter(of_cache))
         .into_iter()

@@ -3,45 +3,74 @@
 
 use std::sync::Arc;
 
+use http::Uri;
+
 use super::Question;
 use crate::access::Principal;
 use crate::api::openapi::Right;
-use crate::policy::{Passed, Step};
+use crate::model::spec::Filter;
+use crate::policy::{IdentityHeaders, Passed, Step, hide};
 use crate::protocol::body::offload;
-use crate::script::{self, Facts, Job, Message, Start};
-use crate::table::{AttachedPolicy, Matched};
+use crate::script::{self, Facts, Job, Message};
+use crate::table::{AttachedPolicy, Matched, Service};
+
+/// Returns the request as the policies leave it.
+fn request_of(question: &Question, passed: &Passed, identity: &IdentityHeaders) -> Option<Message> {
+    let query = question.query.as_ref().map(|query| format!("?{query}"));
+    let mut uri: Uri = format!("{}{}", question.path, query.unwrap_or_default())
+        .parse()
+        .ok()?;
+    let mut headers = question.headers.clone();
+    identity.remove_forged(&mut headers);
+    hide(&passed.hidden, &mut headers, &mut uri);
+    identity.remove_replaced(&mut headers);
+    let target = uri.into_parts().path_and_query?;
+    Some(script::rehearsed_request(
+        question.method.clone(),
+        target,
+        headers,
+    ))
+}
+
+fn is_path_fixed(matched: &Matched, service: Option<&Service>) -> bool {
+    let rule = &matched.rule.rule;
+    let options = service.and_then(|it| matched.snapshot.service_options(&it.id.name));
+    let of_backend = rule
+        .backend_refs
+        .iter()
+        .filter(|it| service.is_some_and(|own| own.id.name == it.name));
+    let mut filters = rule
+        .filters
+        .iter()
+        .chain(of_backend.flat_map(|it| &it.filters));
+    options.is_some_and(|it| it.files.is_some())
+        || filters.any(|it| matches!(it, Filter::UrlRewrite(it) if it.path.is_some()))
+}
 
 /// Returns a step for each script. `passed` is `None` if an earlier step refuses the request.
 pub(super) async fn steps(
     matched: &Matched,
-    chain: &[AttachedPolicy],
+    (chain, service): (&[AttachedPolicy], Option<&Service>),
     question: &Question,
     passed: Option<Passed>,
     client: &Principal,
 ) -> Vec<Step> {
+    let identity = IdentityHeaders::of(&matched.snapshot, chain, service);
+    let mut request = passed
+        .as_ref()
+        .and_then(|it| request_of(question, it, &identity));
     let facts = Arc::new(Facts {
-        protocol: "HTTP/1.1",
-        is_https: question.is_secured,
         client: question.client(),
-        peer: question.client(),
+        peer: Some(question.source),
         route: Some(matched.rule.route.clone()),
         caller: passed
             .iter()
             .flat_map(|it| &it.callers)
             .next()
             .map(|it| it.for_scripts()),
-        ..Facts::default()
-    });
-    let query = question.query.as_ref().map(|query| format!("?{query}"));
-    let target = format!("{}{}", question.path, query.unwrap_or_default())
-        .parse()
-        .ok();
-    let mut request = passed.and(target).map(|target| {
-        Message::new(
-            Start::Request(question.method.clone(), target),
-            question.headers.clone(),
-            true,
-        )
+        identity_headers: identity.names,
+        is_path_fixed: is_path_fixed(matched, service),
+        ..request.as_ref().map(Facts::of).unwrap_or_default()
     });
     let mut steps = Vec::new();
     for (attached, script) in matched.snapshot.scripts(chain) {

@@ -181,6 +181,9 @@ impl Fetch<'_> {
         if KnownBug::purge_misses_fetches() {
             entry.status_version = self.connection.worker().live.load().status().version();
         }
+        // Other callers must not keep waiting for fetches that they cannot use.
+        let is_for_group = key.caller.is_none() || self.lookup.settings.is_per_caller;
+        let store = Arc::clone(self.store);
         let body = fill(
             response.into_body(),
             bytes_max,
@@ -188,7 +191,11 @@ impl Fetch<'_> {
             move |body| match body {
                 Some(body) => {
                     entry.body = body;
-                    flight.finish(key, Arc::new(entry));
+                    if is_for_group {
+                        return flight.finish(key, Arc::new(entry));
+                    }
+                    store.insert(key, &Arc::new(entry));
+                    flight.give_up();
                 }
                 None => flight.give_up(),
             },
@@ -215,15 +222,18 @@ impl Fetch<'_> {
         origin: &Origin<'_>,
     ) -> Result<(Key, Entry), &'static str> {
         let lookup = self.lookup;
-        let terms = Terms::of(
+        let mut terms = Terms::of(
             head.status(),
             head.headers(),
             lookup.audience,
             &lookup.settings,
             SystemTime::now(),
         )?;
+        if lookup.varies_by_caller(&terms.vary) {
+            terms.sharing = Sharing::Caller;
+        }
         let key = match terms.sharing {
-            Sharing::Caller => lookup.callers_key().ok_or("identity")?,
+            Sharing::Caller => lookup.callers_key(origin.headers).ok_or("identity")?,
             _ => lookup.key.clone(),
         };
         Ok((key, Entry::new(head, terms, origin)))

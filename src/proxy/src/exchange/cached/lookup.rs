@@ -1,5 +1,6 @@
 //! Finds the entry for a request. This module decides which responses two requests may share.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
 use http::header::{FORWARDED, HOST};
@@ -11,11 +12,14 @@ use crate::cache::entry::{Entry, Key, append, selecting};
 use crate::cache::rules::elements;
 use crate::cache::store::Store;
 use crate::exchange::Routed;
+use crate::exchange::policies::identity::CallerHeaders;
 use crate::exchange::prepare::backend::Backend;
-use crate::message::overrides::{describes_target, overrides_method, overrides_path};
-use crate::model::client_info::is_claim;
+use crate::model::client_info::{is_claim, is_consumer_claim, is_spelled_like};
+use crate::model::overrides::{describes_target, overrides_method, overrides_path};
 use crate::model::spec::{CacheSettings, Filter};
-use crate::policy::{Audience, Caller, identity_by_rule};
+use crate::policy::{
+    Audience, Caller, IdentityHeaders, identity_by_rule, is_impersonal, withheld_headers,
+};
 use crate::table::AttachedPolicy;
 
 /// The headers that differ between one caller's requests, and do not say who the caller is.
@@ -44,8 +48,12 @@ pub(crate) struct Lookup {
     pub(super) key: Key,
     pub(super) context: Vec<u8>,
     pub(super) audience: Audience,
-    /// The digest of the caller's identity, if entries are stored per caller.
-    pub(super) caller: Option<[u8; 32]>,
+    callers: Vec<Caller>,
+    /// The digest of the caller's identity. Requests that find a shared entry do not need it.
+    caller: OnceCell<[u8; 32]>,
+    identity_headers: IdentityHeaders,
+    /// The headers in which the backend does not get the client's values.
+    withheld: Vec<HeaderName>,
     /// An identity that the backend's request may not show.
     identity: Option<&'static str>,
 }
@@ -87,7 +95,7 @@ impl Lookup {
         chain: &[AttachedPolicy],
         head: &request::Parts,
         backend: &Backend<'_>,
-        callers: &[Caller],
+        caller: &CallerHeaders,
     ) -> Option<Box<Lookup>> {
         let Routed {
             admitted, matched, ..
@@ -124,11 +132,7 @@ impl Lookup {
             || SmolStr::new(path),
             |query| format_smolstr!("{path}?{query}"),
         );
-        let of_callers = || {
-            let described = callers.iter().map(|it| (&it.credential, it.for_scripts()));
-            Sha256::digest(serde_json::to_vec(&Vec::from_iter(described)).unwrap_or_default())
-                .into()
-        };
+        let callers = caller.callers();
         Some(Box::new(Lookup {
             settings,
             key: Key {
@@ -139,13 +143,23 @@ impl Lookup {
             },
             context,
             audience: Audience::Anonymous,
-            caller: settings.is_per_caller.then(of_callers),
+            callers: callers.to_vec(),
+            caller: OnceCell::new(),
+            identity_headers: caller.reserved.clone(),
+            withheld: withheld_headers(chain, filters.clone()),
             identity: identity_by_rule(!callers.is_empty(), chain, filters),
         }))
     }
 
-    pub(crate) fn note_scripted_headers(&mut self) {
-        self.identity.get_or_insert("a script has changed a header");
+    /// Records the headers that a script has read or changed, because they may identify the caller.
+    pub(crate) fn note_script(&mut self, read: &[HeaderName], changed: &[HeaderName]) {
+        let is_personal =
+            |name: &HeaderName| !is_impersonal(name) && !NOT_OF_CALLER.contains(&name.as_str());
+        if !changed.is_empty() || read.iter().any(is_personal) {
+            self.identity
+                .get_or_insert("a script has read or changed a header");
+        }
+        self.withheld.extend_from_slice(changed);
     }
 
     /// Adds the facts of the request that the backend would get.
@@ -177,37 +191,60 @@ impl Lookup {
         parameters
             .filter(|it| !is_address(it))
             .for_each(|it| append(&mut self.context, it));
-
-        // Any header may identify the caller to the backend or to an authorization service.
-        self.caller = self
-            .caller
-            .filter(|_| self.audience != Audience::Anonymous)
-            .map(|of_policies| {
-                let mut identity = of_policies.to_vec();
-                for (name, value) in sorted(headers, |name| !NOT_OF_CALLER.contains(&name.as_str()))
-                {
-                    append(&mut identity, name.as_bytes());
-                    append(&mut identity, value);
-                }
-                Sha256::digest(identity).into()
-            });
     }
 
-    pub(super) fn callers_key(&self) -> Option<Key> {
-        self.caller.map(|caller| Key {
+    /// Returns the digest of the caller's identity, unless the request is anonymous.
+    pub(super) fn caller(&self, headers: &HeaderMap) -> Option<[u8; 32]> {
+        let digest = || {
+            let described = self
+                .callers
+                .iter()
+                .map(|it| (&it.credential, it.for_scripts()));
+            let mut identity = Vec::new();
+            append(
+                &mut identity,
+                &serde_json::to_vec(&Vec::from_iter(described)).unwrap_or_default(),
+            );
+            // Any header may identify the caller to the backend or to an authorization service.
+            for (name, value) in sorted(headers, |name| !NOT_OF_CALLER.contains(&name.as_str())) {
+                append(&mut identity, name.as_bytes());
+                append(&mut identity, value);
+            }
+            Sha256::digest(identity).into()
+        };
+        (self.audience != Audience::Anonymous).then(|| *self.caller.get_or_init(digest))
+    }
+
+    pub(super) fn callers_key(&self, headers: &HeaderMap) -> Option<Key> {
+        self.caller(headers).map(|caller| Key {
             caller: Some(caller),
             ..self.key.clone()
         })
     }
 
-    /// Returns true if the request may use an entry that is stored under `key`, unless it is purged.
-    pub(super) fn accepts(&self, key: &Key, entry: &Entry, headers: &HeaderMap) -> bool {
-        (*key == self.key || self.callers_key().as_ref() == Some(key))
-            && entry.terms.sharing.allows(self.audience)
-            && entry.matches(&self.context, headers)
+    /// Returns true if a response that varies by these headers is only for this request's caller.
+    /// Comparing their values would not tell callers apart.
+    pub(super) fn varies_by_caller(&self, vary: &[HeaderName]) -> bool {
+        let is_withheld = |name: &HeaderName| {
+            is_consumer_claim(name.as_str())
+                || self.withheld.iter().any(|it| is_spelled_like(name, it))
+        };
+        self.identity.is_some()
+            && vary
+                .iter()
+                .any(|it| self.identity_headers.contains(it) || is_withheld(it))
     }
 
-    /// Searches the caller's entries, and then the shared ones.
+    /// Returns true if the request may use an entry that is stored under `key`, unless it is purged.
+    pub(super) fn accepts(&self, key: &Key, entry: &Entry, headers: &HeaderMap) -> bool {
+        let is_own = match key.caller {
+            None => *key == self.key && !self.varies_by_caller(&entry.terms.vary),
+            Some(_) => self.callers_key(headers).as_ref() == Some(key),
+        };
+        is_own && entry.terms.sharing.allows(self.audience) && entry.matches(&self.context, headers)
+    }
+
+    /// Searches the shared entries and the caller's. With `perCaller`, the caller's come first.
     pub(super) fn find(
         &self,
         store: &Store,
@@ -215,18 +252,27 @@ impl Lookup {
         is_purged: impl Fn(&Key, &Entry) -> bool,
     ) -> Found {
         let mut selected = None;
-        for key in self.callers_key().iter().chain([&self.key]) {
+        let mut search = |key: &Key| {
             for entry in store.get(key).iter().flat_map(|it| it.iter()) {
                 if is_purged(key, entry) {
                     store.remove(key.clone(), entry);
                 } else if self.accepts(key, entry, headers) {
-                    return Found::Entry(key.clone(), Arc::clone(entry));
+                    return Some(Found::Entry(key.clone(), Arc::clone(entry)));
                 } else {
                     selected.get_or_insert_with(|| selecting(&entry.terms.vary, headers));
                 }
             }
-        }
-        Found::Nothing(selected)
+            None
+        };
+        let found = match self.settings.is_per_caller {
+            true => self
+                .callers_key(headers)
+                .and_then(|it| search(&it))
+                .or_else(|| search(&self.key)),
+            false => search(&self.key)
+                .or_else(|| search(&self.identity.and_then(|_| self.callers_key(headers))?)),
+        };
+        found.unwrap_or(Found::Nothing(selected))
     }
 }
 

@@ -148,6 +148,9 @@ impl Cached<'_> {
             ..
         } = self.routed;
         let is_safe = request.method().is_safe();
+        let caller = (!is_safe)
+            .then(|| self.lookup.caller(request.headers()))
+            .flatten();
         self.count("bypass");
         let forwarded = send(connection, matched, self.backend, request, options, record).await?;
         let reply = respond(
@@ -170,7 +173,7 @@ impl Cached<'_> {
                 .map(|it| it.as_str())
                 .chain([&*own.target])
             {
-                for caller in [None].into_iter().chain(self.lookup.caller.map(Some)) {
+                for caller in [None].into_iter().chain(caller.map(Some)) {
                     self.store.remove_all(&Key {
                         target: target.into(),
                         caller,
@@ -230,9 +233,11 @@ impl Cached<'_> {
                 .map(|(_, entry)| entry)
                 .filter(|it| it.is_within(it.terms.stale_while_revalidate));
             let is_whole = self.is_get && !self.conditions.contains_key(RANGE);
+            let is_per_caller = lookup.settings.is_per_caller
+                || stale.as_ref().is_some_and(|(key, _)| key.caller.is_some());
             let group = (
                 &lookup.key,
-                lookup.caller,
+                is_per_caller.then(|| lookup.caller(request.headers())),
                 &lookup.context,
                 lookup.audience,
                 selected.as_deref().unwrap_or_default(),

@@ -13,15 +13,15 @@ use http::header::{
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, request};
 
-use super::credentials::hide;
 use super::service_call::{CallError, ServiceCall};
 use crate::connection::ClientConnection;
 use crate::exchange::admit::Admitted;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers;
-use crate::message::overrides::{describes_target, remove_where};
 use crate::model::client_info::{X_FORWARDED_HOST, is_told_of_senders};
+use crate::model::overrides::{describes_target, remove_where};
 use crate::model::spec::{ExternalAuth, Filter};
+use crate::policy::hide;
 use crate::policy::{AuthAnswer, AuthService, Hidden};
 use crate::table::{AttachedPolicy, Matched};
 use crate::upstream::RequestBody;

@@ -2,17 +2,15 @@
 
 use std::sync::Arc;
 
-use http::header::{AUTHORIZATION, COOKIE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use memchr::memmem::find;
 
 use crate::exchange::cached::lookup::Lookup;
 use crate::exchange::scripts::Scripted;
 use crate::message::filter::names_request_field;
-use crate::message::overrides::remove_where;
-use crate::model::client_info::{is_consumer_claim, is_spelled_like};
+use crate::model::overrides::remove_where;
 use crate::model::spec::Filter;
-use crate::policy::Caller;
+use crate::policy::{Caller, IdentityHeaders};
 use crate::table::{AttachedPolicy, Attachment, Matched, Policy, Service};
 
 /// The consumer's name.
@@ -23,10 +21,7 @@ const X_CONSUMER_GROUPS: HeaderName = HeaderName::from_static("x-consumer-groups
 /// The identity headers of one request.
 #[derive(Debug)]
 pub(crate) struct CallerHeaders {
-    /// Whether `X-Consumer` and related headers are reserved for the gateway.
-    reserves_consumer: bool,
-    /// The remaining reserved headers, including any that are not set for this request.
-    reserved: Vec<HeaderName>,
+    pub(crate) reserved: IdentityHeaders,
     /// The policies that apply only because the backend's service names them.
     of_service: Vec<Arc<Policy>>,
     /// The values that the client sent in reserved headers.
@@ -41,60 +36,25 @@ pub(crate) struct CallerHeaders {
 }
 
 impl CallerHeaders {
-    /// Removes identity headers sent by the client, so that no policy relies on them.
-    ///
-    /// This includes headers used by disabled policies, and headers named only by other rules for
-    /// `service`, because the backend trusts them in every request. They are removed even if the
-    /// peer is a trusted proxy, because most proxies forward whatever a client sends.
+    /// Removes the identity headers that the client has sent.
     pub(crate) fn new(
         chain: &[AttachedPolicy],
         matched: &Matched,
         service: Option<&Service>,
         headers: &mut HeaderMap,
     ) -> CallerHeaders {
-        let mut reserved = Vec::new();
-        for attached in chain {
-            let names = attached
-                .policy
-                .iter()
-                .flat_map(|policy| policy.identity_headers());
-            reserved.extend(
-                names
-                    .filter(|name| attached.spec().is_some() || !is_credential(name))
-                    .cloned(),
-            );
-        }
-        for policy in service
-            .into_iter()
-            .flat_map(|service| matched.snapshot.identity_policies(service))
-        {
-            reserved.extend(
-                policy
-                    .identity_headers()
-                    .filter(|name| !is_credential(name))
-                    .cloned(),
-            );
-        }
-        let of_templates = service
-            .into_iter()
-            .flat_map(|service| matched.snapshot.identity_templates(service));
-        reserved.extend(of_templates.filter(|name| !is_credential(name)).cloned());
+        let reserved = IdentityHeaders::of(&matched.snapshot, chain, service);
         let of_service = chain.iter().filter(|it| it.from == Attachment::Service);
-        let mut identity = CallerHeaders {
+        CallerHeaders {
             of_service: of_service.filter_map(|it| it.policy.clone()).collect(),
-            reserves_consumer: matched.snapshot.has_authentication(),
+            removed: reserved.remove_forged(headers),
             reserved,
-            removed: HeaderMap::new(),
             callers: Vec::new(),
             claims: Vec::new(),
             of_service_scripts: Vec::new(),
             scripted: Scripted::default(),
             cache: None,
-        };
-        identity.removed = remove_where(headers, |name| {
-            identity.are_about(name) && !is_credential(name)
-        });
-        identity
+        }
     }
 
     /// Returns the values that the client sent in reserved headers.
@@ -102,19 +62,12 @@ impl CallerHeaders {
         &self.removed
     }
 
-    pub(crate) fn reserved(&self) -> &[HeaderName] {
-        &self.reserved
-    }
-
     /// Reserves the headers that a script has changed, so that no trailer can repeat them.
     pub(crate) fn add_scripted(&mut self, names: Vec<HeaderName>, is_of_service: bool) {
-        if let Some(lookup) = self.cache.as_mut().filter(|_| !names.is_empty()) {
-            lookup.note_scripted_headers();
-        }
         if is_of_service {
             self.of_service_scripts.extend_from_slice(&names);
         }
-        self.reserved.extend(names);
+        self.reserved.names.extend(names);
     }
 
     pub(crate) fn callers(&self) -> &[Caller] {
@@ -128,17 +81,14 @@ impl CallerHeaders {
         claims: Vec<(HeaderName, HeaderValue)>,
         headers: &mut HeaderMap,
     ) {
-        for name in self.reserved.iter().filter(|name| is_credential(name)) {
-            headers.remove(name);
-        }
+        self.reserved.remove_replaced(headers);
         self.callers = callers;
         self.claims = claims;
     }
 
     /// Returns true if only the gateway may set a header with this name.
     pub(crate) fn are_about(&self, name: &HeaderName) -> bool {
-        (self.reserves_consumer && is_consumer_claim(name.as_str()))
-            || self.reserved.iter().any(|own| is_spelled_like(name, own))
+        self.reserved.contains(name)
     }
 
     /// Removes the headers that the policies of the backend's service have set, unless `mirror` has
@@ -197,12 +147,4 @@ impl CallerHeaders {
             headers.insert(X_CONSUMER_GROUPS, groups);
         }
     }
-}
-
-/// Returns true for headers that carry a client's credentials.
-///
-/// Policies need to read these headers, and a backend verifies them itself if no policy replaces
-/// them.
-fn is_credential(name: &HeaderName) -> bool {
-    name == AUTHORIZATION || name == COOKIE
 }

@@ -2,7 +2,6 @@
 //! responses.
 
 mod auth_options;
-mod credentials;
 mod external_auth;
 pub(crate) mod identity;
 pub(super) mod login;
@@ -14,7 +13,6 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
 
-use self::credentials::hide;
 use self::external_auth::AuthServices;
 use self::identity::CallerHeaders;
 use super::Routed;
@@ -28,12 +26,14 @@ use crate::message::compression::{CompressionOffer, offer_strong_tags};
 use crate::message::cors::Sharing;
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
-use crate::message::overrides::{overrides_method, remove_where};
 use crate::message::rate_limit;
 use crate::message::security_headers::SecurityAdvice;
 use crate::model::client_info::X_FORWARDED_PROTO;
+use crate::model::overrides::{overrides_method, remove_where};
 use crate::model::spec::{ContentCoding, ErrorPage, FixedResponse, PolicySpec};
-use crate::policy::{LimitState, Passed, Question, Reason, client_address, decide, login_cookies};
+use crate::policy::{
+    LimitState, Passed, Question, Reason, client_address, decide, hide, login_cookies,
+};
 use crate::table::{AttachedPolicy, Matched, is_grpc};
 
 /// The headers that a rule and its policies add to every response, including the gateway's own.
@@ -262,8 +262,7 @@ pub(super) async fn enforce(
     caller_headers.accept(callers, claim_headers, &mut head.headers);
     if let Some(backend) = backend {
         backend.add_modifiers(&chain);
-        caller_headers.cache =
-            Lookup::begin(routed, &chain, head, backend, caller_headers.callers());
+        caller_headers.cache = Lookup::begin(routed, &chain, head, backend, &caller_headers);
     }
     Ok(Enforced::Passes(Box::new(caller_headers), scripts))
 }

@@ -27,15 +27,15 @@ use super::prepare::backend::Backend;
 use super::respond::{Content, Reply};
 use crate::message::compression::DIGESTS;
 use crate::message::error::ProxyError;
-use crate::message::header_set::HeaderSet;
-use crate::message::overrides::remove_where;
-use crate::message::{filter, headers};
+use crate::message::filter;
+use crate::message::upgrade::Upgrade;
 use crate::model::Name;
-use crate::model::client_info::{X_FORWARDED_PROTO, is_spelled_like};
+use crate::model::client_info::is_spelled_like;
+use crate::model::overrides::remove_where;
 use crate::model::spec::Script;
 use crate::policy::client_address;
 use crate::script::{Call, Facts, Job, Message, Start, Step};
-use crate::table::{AttachedPolicy, Attachment, Snapshot, is_grpc};
+use crate::table::{AttachedPolicy, Attachment, Snapshot};
 use crate::upstream::{ClientBody, RequestBody};
 use crate::wire::Trailers;
 
@@ -91,26 +91,27 @@ impl Scripts {
     pub(super) async fn on_request(
         &mut self,
         routed: Routed<'_>,
-        (head, body, is_upgrade): (&mut request::Parts, &mut ClientBody, bool),
+        (head, body, upgrade): (&mut request::Parts, &mut ClientBody, Option<&Upgrade>),
         backend: Option<&Backend<'_>>,
         caller: &mut CallerHeaders,
         record: &mut ExchangeRecord,
     ) -> Result<Option<Reply>, ProxyError> {
-        let facts = Arc::new(Facts {
-            is_upgrade,
-            ..facts(routed, head, backend, caller)
-        });
         self.is_head = head.method == Method::HEAD;
-        // Otherwise `Connection` could later remove a header that a script has checked or set.
-        headers::remove_hop_by_hop(&mut head.headers, HeaderSet::CONNECTION);
-        headers::join_cookies(&mut head.headers, HeaderSet::COOKIE);
-        head.headers
-            .insert(headers::X_REQUEST_ID, record.request_id());
-        head.headers
-            .insert(HOST, routed.admitted.authority.field.clone());
+        // A WebSocket over HTTP/2 looks like one over HTTP/1.1.
+        if let Some(upgrade) = upgrade.filter(|_| head.version == Version::HTTP_2) {
+            upgrade.write_request_headers(&mut head.headers);
+        }
+        let mut headers = take(&mut head.headers);
+        headers.insert(HOST, routed.admitted.authority.field.clone());
         let target = normal_target(routed, &head.uri)?;
-        let start = Start::Request(head.method.clone(), target.clone());
-        let mut message = Message::new(start, take(&mut head.headers), body.is_end_stream());
+        let mut message = Message::request(
+            head.method.clone(),
+            target.clone(),
+            headers,
+            record.request_id(),
+            body.is_end_stream(),
+        );
+        let facts = Arc::new(facts(routed, (&message, head.version), backend, caller));
         for (policy, script, is_of_service) in take(&mut self.waiting) {
             let job = Job::new(policy, script, Arc::clone(&facts), message);
             let (mut job, response) = self.run(routed, job, Unread::Request(body), record).await?;
@@ -124,6 +125,9 @@ impl Scripts {
                 !changed.contains(name) && changed.iter().any(|own| is_spelled_like(name, own))
             };
             remove_where(&mut message.headers, is_other_spelling);
+            if let Some(lookup) = &mut caller.cache {
+                lookup.note_script(&message.read, &changed);
+            }
             caller.add_scripted(changed, is_of_service);
             if job.needs_response() {
                 self.started.push(job);
@@ -352,7 +356,7 @@ fn has_no_body(status: StatusCode) -> bool {
 
 fn facts(
     routed: Routed<'_>,
-    head: &request::Parts,
+    (request, version): (&Message, Version),
     backend: Option<&Backend<'_>>,
     caller: &CallerHeaders,
 ) -> Facts {
@@ -363,28 +367,23 @@ fn facts(
     } = routed;
     let rewrites_path = |filters| filter::url_rewrite(filters).is_some_and(|it| it.path.is_some());
     Facts {
-        protocol: match head.version {
+        protocol: match version {
             Version::HTTP_2 => "HTTP/2",
             Version::HTTP_10 => "HTTP/1.0",
             _ => "HTTP/1.1",
         },
-        is_https: head
-            .headers
-            .get(X_FORWARDED_PROTO)
-            .is_some_and(|it| it == "https"),
         client: match connection.is_trusted() {
-            true => client_address(&head.headers, &admitted.options.trusted_proxies),
+            true => client_address(&request.headers, &admitted.options.trusted_proxies),
             false => Some(connection.peer()),
         },
         peer: Some(connection.peer()),
         route: Some(matched.rule.route.clone()),
         caller: caller.callers().first().map(|it| it.for_scripts()),
-        identity_headers: caller.reserved().to_vec(),
+        identity_headers: caller.reserved.names.clone(),
         is_path_fixed: backend.is_some_and(|it| {
             it.files().is_some() || it.all_filters().into_iter().any(rewrites_path)
         }),
-        is_grpc: is_grpc(&head.method, &head.headers),
-        is_upgrade: false,
+        ..Facts::of(request)
     }
 }
 

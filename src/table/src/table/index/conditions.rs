@@ -2,12 +2,12 @@
 
 use std::borrow::Cow;
 
-use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Method};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 
 use super::rule::{Candidate, CompiledRule};
+pub use crate::model::is_grpc;
 use crate::model::spec::{HeaderMatch, QueryMatch, RouteMatch, ValueMatch};
 
 /// The parts of a request that rules can match on.
@@ -31,27 +31,6 @@ impl RequestView<'_> {
     pub(crate) fn is_grpc(&self) -> bool {
         is_grpc(self.method, self.headers)
     }
-}
-
-/// Returns true for a gRPC request (gRPC over HTTP/2, "Requests").
-///
-/// A gRPC request is a POST with the content type `application/grpc`, optionally followed by `+`
-/// and an encoding, or by parameters. gRPC-Web is a different protocol and does not count.
-pub fn is_grpc(method: &Method, headers: &HeaderMap) -> bool {
-    const TYPE: &[u8] = b"application/grpc";
-    if method != Method::POST {
-        return false;
-    }
-    let Some(value) = headers.get(CONTENT_TYPE) else {
-        return false;
-    };
-    let Some((start, rest)) = value.as_bytes().split_at_checked(TYPE.len()) else {
-        return false;
-    };
-    start.eq_ignore_ascii_case(TYPE)
-        && rest
-            .first()
-            .is_none_or(|next| matches!(next, b'+' | b';' | b' '))
 }
 
 /// A condition that a candidate can fail. The variants are in the order of evaluation.

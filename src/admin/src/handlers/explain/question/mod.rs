@@ -41,6 +41,8 @@ pub(super) struct Question {
     pub(super) query: Option<String>,
     pub(super) method: Method,
     pub(super) headers: HeaderMap,
+    /// The address of the connection's other end.
+    pub(super) source: IpAddr,
     /// The listener's trusted proxies.
     trusted_proxies: Vec<(IpAddr, u8)>,
     /// The revision to evaluate, or `None` for the live one.
@@ -92,7 +94,8 @@ impl Question {
         let host = host(&uri, &mut headers)?;
         let taking = taking(named, listeners, &host);
         let listener = taking.unwrap_or(named);
-        set_forwarding_headers(&mut headers, listener, source(fields)?)?;
+        let source = source(fields)?;
+        set_forwarding_headers(&mut headers, listener, source)?;
         let normal = normalize(uri.path(), listener.escaped_slashes);
         let has_checked_slash =
             normal == Err(PathError::EscapedSlash) && local.checks_slashes.contains(&listener.name);
@@ -117,6 +120,7 @@ impl Question {
             query: uri.query().map(str::to_owned),
             method,
             headers,
+            source,
             trusted_proxies: listener.trusted_proxies.clone(),
             revision: revision(fields)?,
         })

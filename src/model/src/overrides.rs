@@ -1,8 +1,9 @@
-//! Headers that a client can use to make a server act on a different method, host or path.
+//! Headers that a client can use to make a server act on a different request.
 //!
 //! Policies check the request line, so these headers are removed wherever they could make a backend
 //! or an authorization service see a different request.
 
+use http::header::CONNECTION;
 use http::{HeaderMap, HeaderName};
 
 /// Headers that IIS, Symfony and Laminas accept in place of the request's path.
@@ -37,17 +38,17 @@ const ABOUT_THE_CONNECTION: [&str; 3] = [
 ];
 
 /// Returns true if a backend may use this header in place of the request's path.
-pub(crate) fn overrides_path(name: &HeaderName) -> bool {
+pub fn overrides_path(name: &HeaderName) -> bool {
     is_among(name, &PATH_OVERRIDES)
 }
 
 /// Returns true if a backend may use this header in place of the request's method.
-pub(crate) fn overrides_method(name: &HeaderName) -> bool {
+pub fn overrides_method(name: &HeaderName) -> bool {
     is_among(name, &METHOD_OVERRIDES)
 }
 
 /// Returns true if an authorization service may read the method, host or URL from this header.
-pub(crate) fn describes_target(name: &HeaderName) -> bool {
+pub fn describes_target(name: &HeaderName) -> bool {
     let has_prefix = TARGET_PREFIXES
         .iter()
         .any(|prefix| starts_with(name, prefix));
@@ -57,7 +58,7 @@ pub(crate) fn describes_target(name: &HeaderName) -> bool {
 }
 
 /// Removes all headers whose name satisfies `is_unwanted`, and returns them.
-pub(crate) fn remove_where(
+pub fn remove_where(
     headers: &mut HeaderMap,
     is_unwanted: impl Fn(&HeaderName) -> bool,
 ) -> HeaderMap {
@@ -95,4 +96,50 @@ fn starts_with(name: &HeaderName, prefix: &str) -> bool {
         }
     });
     bytes.take(prefix.len()).eq(prefix.bytes())
+}
+
+/// Removes the headers that `Connection` lists, except for protected headers. Without that
+/// exception, a client could hide its address or credentials from the backend, or break the
+/// framing.
+pub fn remove_listed(headers: &mut HeaderMap) {
+    let listed = headers
+        .get_all(CONNECTION)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    let listed = listed.map(<[u8]>::trim_ascii);
+    let listed = listed.filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));
+    let names = listed.filter_map(|name| HeaderName::from_bytes(name).ok());
+    let listed: Vec<HeaderName> = names.filter(|name| !is_protected(name)).collect();
+    for name in listed {
+        headers.remove(name);
+    }
+}
+
+fn is_protected(name: &HeaderName) -> bool {
+    let fixed = [
+        "host",
+        "content-length",
+        "content-type",
+        "content-encoding",
+        "authorization",
+        "cookie",
+        "set-cookie",
+        "forwarded",
+        "via",
+        "x-real-ip",
+        "x-request-id",
+        "traceparent",
+        "tracestate",
+        "origin",
+        "date",
+        "cache-control",
+        "location",
+        "proxy-status",
+        "strict-transport-security",
+        "content-security-policy",
+        "x-frame-options",
+        "x-content-type-options",
+        "www-authenticate",
+    ];
+    name.as_str().starts_with("x-forwarded-") || fixed.contains(&name.as_str())
 }
