@@ -145,6 +145,24 @@ async fn a_logout_by_any_name_ends_only_that_users_sessions() {
         .put(0, "/v1/policies/only-bob?wait=live", &access)
         .await;
     assert_eq!(site.pages("cookie", &other).await, ["403"; 3]);
+    let bearer = |is_verified| {
+        let claims =
+            json!({"sub": "bob", "email": "bob@example.com", "email_verified": is_verified});
+        format!("Bearer {}", site.provider.sign("JWT", claims))
+    };
+    assert_eq!(site.pages("authorization", &bearer(true)).await, ["bob"; 3]);
+    assert_eq!(
+        site.pages("authorization", &bearer(false)).await,
+        ["403"; 3]
+    );
+    let access = json!({"listeners": ["*"], "access": {"allow": [{"claims": {"email": "bob@example.com", "email_verified": "false"}}]}});
+    site.cluster
+        .put(0, "/v1/policies/only-bob?wait=live", &access)
+        .await;
+    assert_eq!(
+        site.pages("authorization", &bearer(false)).await,
+        ["bob"; 3]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -25,7 +25,7 @@ const RESPOND: &str = r#"function envoy_on_request(h) h:respond({[":status"] = "
 const HEADERS: [&[(&str, &str)]; 11] = [
     &[
         ("connection", "Upgrade"),
-        ("upgrade", "websocket"),
+        ("upgrade", "WebSocket"),
         ("sec-websocket-version", "13"),
         ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZQ=="),
     ],

@@ -1,7 +1,7 @@
 //! A request or a response as a script sees it, with Envoy's pseudo-headers.
 
 use bytes::Bytes;
-use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, UPGRADE};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, Entry, HOST, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 
@@ -127,6 +127,13 @@ impl Message {
             if !protocols.is_empty() && !headers.contains_key(UPGRADE) {
                 headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
                 headers.extend(protocols.into_iter().map(|it| (UPGRADE, it)));
+            }
+        }
+        if let Entry::Occupied(mut protocols) = headers.entry(UPGRADE) {
+            // Backends ignore the case, so a script's comparison must not depend on it.
+            for protocol in protocols.iter_mut() {
+                let lower = HeaderValue::from_bytes(&protocol.as_bytes().to_ascii_lowercase());
+                *protocol = lower.unwrap_or_else(|_| protocol.clone());
             }
         }
         remove_where(&mut headers, |name| {

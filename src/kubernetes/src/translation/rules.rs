@@ -83,10 +83,10 @@ pub(super) fn translate(
     }
 }
 
-/// Returns false if the rule sends each of its requests to a backend.
+/// Returns false if the rule sends each of its requests to a backend, with the client's headers. A
+/// change of the request's headers may remove one that the backend trusts.
 fn may_guard(rule: &Value) -> bool {
-    const FORWARDING: [&str; 5] = [
-        "RequestHeaderModifier",
+    const FORWARDING: [&str; 4] = [
         "ResponseHeaderModifier",
         "URLRewrite",
         "RequestMirror",

@@ -77,8 +77,6 @@ fn expressions_of_go_are_accepted() {
     for (expression, matching, other) in [
         (r"/admin/[\w-.]+", "/admin/a-b.c", "/admin/a,b"),
         (r"/[\d-z]", "/-", "/y"),
-        ("/users/{id}", "/users/{id}", "/users/7"),
-        ("/a{,2}", "/a{,2}", "/a"),
         (r"/\Qa.b\E+", "/a.bb", "/axb"),
         ("/[[]a]", "/[a]", "/a"),
         (r"/[^]\w-&]", "/.", "/]"),
@@ -98,9 +96,27 @@ fn expressions_of_go_are_accepted() {
             "{pattern:?}"
         );
     }
-    for unchanged in ["[a&&b]", "/(?!a)", r"(a)\1", "[", r"\"] {
+    for unchanged in ["/[a-z.]+", "/users/{id}", "/(?!a)", r"(a)\1", "[", r"\"] {
         assert_eq!(respelled_expression(unchanged), unchanged);
     }
+    assert_eq!(respelled_expression("[a&&b]"), r"[a\&\&b]");
+}
+
+#[test]
+fn a_brace_is_a_literal_except_in_a_path() {
+    let condition = json!({"type": "RegularExpression", "value": "/users/{id}"});
+    let path = json!({"rules": [{"matches": [{"path": condition}]}]});
+    assert!(validated(Kind::Route, path).is_err());
+    let mut header = condition;
+    header["name"] = "x-target".into();
+    let spec = validated(
+        Kind::Route,
+        json!({"rules": [{"matches": [{"headers": [header]}]}]}),
+    );
+    assert_eq!(
+        spec.unwrap()["rules"][0]["matches"][0]["headers"][0]["value"],
+        r"/users/\{id}"
+    );
 }
 
 /// Describes the replacement of one match. `FIRST` stands for the padding that precedes all rules.

@@ -66,8 +66,8 @@ pub use self::sessions::{
     login_cookies,
 };
 pub use self::tokens::Claims;
-pub use self::tokens::TokenError;
 use self::tokens::Tokens;
+pub use self::tokens::{TokenError, denies_email};
 pub use self::withheld::{IdentityHeaders, hide};
 use crate::limits::Limits;
 use crate::model::Name;
@@ -548,12 +548,11 @@ impl<S: AuthService> Evaluation<'_, S> {
             let matches_caller = |caller: &Caller| {
                 let is_consumer =
                     |consumer: &Arc<Consumer>| rule.consumers.contains(&consumer.name);
-                let has_claim = |rule: &ClaimRule| {
-                    let claims = caller.claims.as_ref();
-                    claims.is_some_and(|claims| {
-                        rule.values
-                            .iter()
-                            .any(|value| rule.claim.has(&claims.0, value))
+                let has_claim = |wanted: &ClaimRule| {
+                    caller.claims.as_ref().is_some_and(|claims| {
+                        let mut values = wanted.values.iter();
+                        values.any(|value| wanted.claim.has(&claims.0, value))
+                            && !claims.is_unverified_for(wanted, rule)
                     })
                 };
                 (rule.consumers.is_empty() || caller.consumer.as_ref().is_some_and(is_consumer))

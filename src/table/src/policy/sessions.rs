@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use thiserror::Error;
 
-use super::{Claims, Question, cookie_values};
+use super::{Claims, Question, cookie_values, denies_email};
 use crate::model::login::{Logout, SUBJECT_CLAIMS};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::Login;
@@ -142,10 +142,7 @@ impl Sessions<'_> {
     pub fn begin(self, mut claims: Map<String, Value>) -> Result<HeaderValue, SessionError> {
         let login = self.login;
         let names = SUBJECT_CLAIMS.map(|name| Some((name, claims.get(name)?.as_str()?.to_owned())));
-        let is_unverified = claims
-            .get("email_verified")
-            .is_some_and(|it| *it != true && *it != "true");
-        if is_unverified && !login.allows_unverified_email {
+        if denies_email(&claims) && !login.allows_unverified_email {
             if login.needs_verified_email {
                 return Err(SessionError::UnverifiedEmail);
             }

@@ -14,12 +14,12 @@ use jsonwebtoken::signature::{self, Verifier};
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind, Header, Validation, decode, decode_header,
 };
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::Checks;
 use super::issuer_keys::{IssuerKeys, KeySet, Provider};
 use super::token_cache::{TokenCache, Verified};
-use crate::model::spec::{JwtMethod, SharedSecret, SignatureAlgorithm};
+use crate::model::spec::{AccessRule, ClaimRule, JwtMethod, SharedSecret, SignatureAlgorithm};
 
 /// The maximum token size. Longer tokens are rejected without being parsed.
 pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;
@@ -36,6 +36,23 @@ pub enum TokenError {
 /// The claims of a verified token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Claims(pub Arc<Value>);
+
+impl Claims {
+    /// Returns true if `wanted` tests a token's unverified address, and `rule` does not accept that by
+    /// naming `email_verified`. A session has no `exp`, and its login has already made this choice.
+    pub(super) fn is_unverified_for(&self, wanted: &ClaimRule, rule: &AccessRule) -> bool {
+        let tests = |it: &ClaimRule, name: &str| it.claim.0.trim_start_matches('/') == name;
+        tests(wanted, "email")
+            && self.0.get("exp").is_some()
+            && self.0.as_object().is_some_and(denies_email)
+            && !rule.claims.iter().any(|it| tests(it, "email_verified"))
+    }
+}
+
+/// Returns true if the provider states that it has not verified the address in `email`.
+pub fn denies_email(claims: &Map<String, Value>) -> bool {
+    (claims.get("email_verified")).is_some_and(|it| *it != true && *it != "true")
+}
 
 /// Verifies tokens for all workers of a node.
 #[derive(Debug, Default)]

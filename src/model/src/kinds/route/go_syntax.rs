@@ -1,5 +1,5 @@
 //! Converts expressions from the syntax of Go's `regexp`, which most Kubernetes controllers use, to
-//! that of the `regex` crate. Only an expression that the crate refuses is converted.
+//! that of the `regex` crate. A route's expression is converted only if the crate refuses it.
 
 use regex_syntax::escape;
 use serde_json::{Map, Value};
@@ -14,23 +14,33 @@ pub(crate) fn respell_condition(condition: &mut Map<String, Value>) {
     {
         return;
     }
+    // In a path, `{id}` is a template by mistake, which would match no request.
+    let allows_braces = condition.contains_key("name");
     for name in ["value", "service", "method"] {
-        if let Some(Value::String(text)) = condition.get_mut(name) {
-            *text = respelled_expression(text);
+        if let Some(Value::String(text)) = condition.get_mut(name)
+            && text.len() <= PATTERN_BYTES_MAX
+            && parse(text).is_err()
+            && let Some(valid) = valid_conversion(text, allows_braces)
+        {
+            *text = valid;
         }
     }
 }
 
-/// Returns `text` in the syntax of the `regex` crate, or unchanged if a conversion does not help.
+/// Converts an expression for a path that was written for Go or PCRE. It stays unchanged if the
+/// conversion has the same meaning, or does not help.
 pub fn respelled_expression(text: &str) -> String {
-    let needs_conversion = text.len() <= PATTERN_BYTES_MAX && parse(text).is_err();
-    let converted = needs_conversion.then(|| converted(text));
-    converted
-        .filter(|it| parse(it).is_ok())
-        .unwrap_or_else(|| text.to_owned())
+    let converted = (text.len() <= PATTERN_BYTES_MAX).then(|| valid_conversion(text, false));
+    let differs = |converted: &String| parse(converted) != parse(text);
+    (converted.flatten().filter(differs)).unwrap_or_else(|| text.to_owned())
 }
 
-pub(super) fn converted(text: &str) -> String {
+fn valid_conversion(text: &str, allows_braces: bool) -> Option<String> {
+    Some(converted(text, allows_braces)).filter(|it| parse(it).is_ok())
+}
+
+/// Converts `text`. With `allows_braces`, a brace that starts no repetition becomes a literal.
+pub(super) fn converted(text: &str, allows_braces: bool) -> String {
     let mut result = String::new();
     let mut rest = text;
     while let Some(next) = take_char(&mut rest) {
@@ -45,7 +55,7 @@ pub(super) fn converted(text: &str) -> String {
             }
             '\\' => result += &take_escape(&mut rest),
             '[' => result += &take_class(&mut rest),
-            '{' if !starts_with_count(rest) => result += r"\{",
+            '{' if allows_braces && !starts_with_count(rest) => result += r"\{",
             other => result.push(other),
         }
     }

@@ -15,7 +15,7 @@ const NEST_MAX: usize = 16;
 pub fn covering_expression(expression: &str) -> String {
     // Quoted text may contain `|` and brackets.
     let text = match expression.contains(r"\Q") {
-        true => converted(expression),
+        true => converted(expression, true),
         false => expression.to_owned(),
     };
     let flags: String = text

@@ -16,7 +16,7 @@ use crate::exchange::Routed;
 use crate::exchange::admit::Admitted;
 use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
-use crate::model::login::CALLBACK_PATH;
+use crate::model::login::{CALLBACK_PATH, SUBJECT_CLAIMS};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Login, Secret};
 use crate::model::{Name, Timestamp};
@@ -225,11 +225,13 @@ async fn finish(
     let redirect_uri = format!("{}{CALLBACK_PATH}", attempt.origin);
     let flow = flow(worker, login, &redirect_uri, &attempt.verifier);
     let mut tokens = flow.redeem(&code, secret).await.map_err(fail)?;
-    if !login
+    // A logout may name the user by any of `SUBJECT_CLAIMS`.
+    let mut wanted = login
         .claims
         .iter()
-        .all(|name| tokens.claims.contains_key(name))
-    {
+        .map(String::as_str)
+        .chain(SUBJECT_CLAIMS);
+    if !wanted.all(|name| tokens.claims.contains_key(name)) {
         let refusal = flow.complete(&mut tokens).await.map_err(fail)?;
         static LOGGED: LazyLock<LogThrottle<Name>> = LazyLock::new(LogThrottle::default);
         if let Some(cause) = refusal

@@ -19,7 +19,7 @@ use thiserror::Error;
 
 use super::{HttpError, IssuerClient};
 use crate::model::spec::JwtMethod;
-use crate::policy::{Checks, Provider, TokenError};
+use crate::policy::{Checks, Provider, TokenError, denies_email};
 use crate::secrets::random_bytes;
 use crate::table::Live;
 
@@ -39,7 +39,7 @@ pub enum LoginError {
     )]
     Unknown,
     /// The provider is unreachable, or has failed.
-    #[error("the provider does not respond; try again later")]
+    #[error("the provider is not available; try again later")]
     Unavailable(String),
     /// The provider has refused a request, with this error code.
     #[error("the provider has refused the login: {0}")]
@@ -262,8 +262,8 @@ impl CodeFlow<'_> {
         if claims.get("sub") != tokens.claims.get("sub") {
             return Err(LoginError::Invalid("its UserInfo describes another user"));
         }
-        if !tokens.claims.contains_key("email") {
-            // It does not describe the address from UserInfo.
+        if !tokens.claims.contains_key("email") && !denies_email(&tokens.claims) {
+            // It does not vouch for the address from UserInfo.
             tokens.claims.remove("email_verified");
         }
         claims.append(&mut tokens.claims);
@@ -286,7 +286,7 @@ impl CodeFlow<'_> {
             return Err(LoginError::Invalid("an endpoint or token is malformed"));
         };
         // Other statuses may be gone at the next attempt, such as 429 or the redirect to a maintenance page.
-        let is_final = |status: StatusCode| matches!(status.as_u16(), 200 | 400..=406);
+        let is_final = |status: StatusCode| matches!(status.as_u16(), 200 | 204 | 400..=406);
         let response = client.send(&uri, request, is_final).await;
         let response =
             response.map_err(|HttpError { message, .. }| LoginError::Unavailable(message))?;
