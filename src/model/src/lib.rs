@@ -36,6 +36,7 @@ pub mod purge;
 mod record;
 pub mod redirect;
 pub mod refusal;
+pub mod request_text;
 mod resource;
 pub mod schema;
 pub mod secret_text;

@@ -37,11 +37,15 @@ use std::time::Duration;
 /// | 26 | a policy's `script` |
 /// | 27 | a policy's `cache`, and purges |
 /// | 28 | a `Discovery`'s `ignoreFields`; logouts by username or unverified address |
+/// | 29 | a redirect's `url`; a rule's `notFound`; `setHeaders` and more placeholders in `externalAuth`; origins of applications; the `ingress` settings `sslPassthrough` and `keepGuardedPrefixes`; hashes other than bcrypt in Secrets |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    29
+    30
 } else {
-    28
+    29
 };
+
+/// The feature level required for the fields with which Ingresses follow ingress-nginx in detail.
+pub const NGINX_LEVEL: u32 = 29;
 
 /// The feature level required for a `Discovery`'s `ignoreFields`.
 pub const IGNORED_FIELDS_LEVEL: u32 = 28;

@@ -89,8 +89,9 @@ impl Object {
             ObjectKind::EndpointSlice => json!({"addressType": sent.address_type, "endpoints": sent.endpoints, "ports": sent.ports}).to_string(),
             ObjectKind::Secret | ObjectKind::ConfigMap => {
                 let mut data = sent.data.unwrap_or_default();
-                // In base64, a bcrypt hash starts with `JDJ`.
-                let is_login = |key: &str, value: &RawValue| kind == ObjectKind::Secret && (key == "auth" || value.get().starts_with("\"JDJ"));
+                // These are `$2`, `$ap`, `$1$`, `$5$` and `$6$` in base64.
+                let is_hash = |value: &RawValue| ["\"JDJ", "\"JGFw", "\"JDEk", "\"JDUk", "\"JDYk"].iter().any(|it| value.get().starts_with(it));
+                let is_login = |key: &str, value: &RawValue| kind == ObjectKind::Secret && (key == "auth" || is_hash(value));
                 let has_revocations = data.contains_key("ca.crl");
                 data.retain(|key, value| matches!(key.as_str(), "tls.crt" | "tls.key" | "ca.crt") || is_login(key, value));
                 let mut data = json!(data);

@@ -100,7 +100,13 @@ pub(super) fn redirected(
     } = request;
     let path = admitted.path.of(&head.uri);
     let client = ClientOrigin::of(&head.headers, connection.secured().is_some());
-    let location = matched.location(redirect, &client, path, head.uri.query());
+    let query = head.uri.query();
+    let location = match matched.redirect_url(&client, &head.method, path, query) {
+        Some(url) => {
+            url.ok_or_else(|| ProxyError::bad_request("the target of the redirect is too long"))?
+        }
+        None => matched.location(redirect, &client, path, query),
+    };
     let mut reply = Reply::redirect(redirect.status_code, location)?;
     request.modify_own_response(of_backend, reply.head.headers_mut());
     Ok(reply)

@@ -31,6 +31,7 @@ mod inputs;
 mod limits;
 mod listeners;
 mod mirrors;
+mod nginx_auth;
 mod over_tls;
 mod policies;
 mod publishing;

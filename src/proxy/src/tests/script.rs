@@ -87,7 +87,7 @@ fn rule(line: &str) -> Value {
     let redirects = rule["filters"]
         .as_array()
         .is_some_and(|filters| filters.iter().any(|f| f["type"] == "RequestRedirect"));
-    if rule.get("backendRefs").is_none() && !redirects {
+    if rule.get("backendRefs").is_none() && !redirects && rule["notFound"] != true {
         rule["backendRefs"] = json!([{"name": "s"}]);
     }
     rule

@@ -30,6 +30,7 @@ mod connections;
 mod credentials;
 mod explanation;
 mod guesses;
+mod hashes;
 mod issuer_keys;
 mod passwords;
 mod preflight;

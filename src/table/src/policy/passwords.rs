@@ -1,4 +1,4 @@
-//! Checks passwords against bcrypt hashes, which takes tens of milliseconds by design.
+//! Checks passwords against their hashes, which takes tens of milliseconds by design.
 //!
 //! Hashing runs on two threads that share a short queue. A correct password is cached for five
 //! minutes, as a digest that only this process can compute. [`Guesses`] limits the number of wrong
@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use super::guesses::{Admission, Digest, Guess, Guesses, Outcome, Source};
+use super::hashes::{DUMMY_HASH, verify};
 
 const THREADS: usize = 2;
 /// The maximum number of passwords that can be queued for hashing.
@@ -26,8 +27,6 @@ const NICENESS: i32 = 10;
 const CACHE_TTL: Duration = Duration::from_secs(300);
 /// The maximum number of users whose passwords are cached.
 const USERS_MAX: usize = 4096;
-/// A dummy hash against which the passwords of unknown users are checked, to equalize timing.
-const DUMMY_HASH: &str = "$2b$10$abcdefghijklmnopqrstuuJ5jw0qE1kVqgHqE3uZr2Cq0aY1x3n5K";
 
 /// The reason why a password was not checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,11 +110,12 @@ impl Passwords {
     ///
     /// Fails if the queue is full or the client has tried too many wrong passwords.
     pub(super) async fn check(&self, login: Login<'_>) -> Result<bool, PasswordError> {
-        // The hash has a fixed length and the username is length-prefixed, so the input is
-        // unambiguous.
+        // The hash and the username are length-prefixed, so the input is unambiguous.
+        let hash = login.hash.unwrap_or(DUMMY_HASH);
         let user = Sha256::new()
             .chain_update(self.key)
-            .chain_update(login.hash.unwrap_or(DUMMY_HASH));
+            .chain_update(hash.len().to_le_bytes())
+            .chain_update(hash);
         let user = user
             .chain_update(login.username.len().to_le_bytes())
             .chain_update(login.username);
@@ -237,11 +237,10 @@ fn work(jobs: &Mutex<Receiver<Job>>, cache: &Mutex<CheckCache>) {
     let _ = rustix::process::nice(NICENESS);
     loop {
         let Ok(job) = lock(jobs).recv() else { return };
-        let matches = bcrypt::verify(
+        let matches = verify(
             job.password.as_bytes(),
             job.hash.as_deref().unwrap_or(DUMMY_HASH),
-        )
-        .unwrap_or(false);
+        );
         lock(cache).finish(&job, matches && job.hash.is_some());
     }
 }

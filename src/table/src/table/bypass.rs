@@ -21,7 +21,7 @@ use crate::model::Name;
 use crate::model::folding::{
     Folding, READINGS_MAX, Reading, lower_case, readings, toggle_last_slash,
 };
-use crate::model::spec::{Filter, PathMatch, PathMatchType};
+use crate::model::spec::{BackendRef, Filter, PathMatch, PathMatchType};
 
 /// The reason why a request's path is ambiguous.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,6 +177,22 @@ impl Matched {
             .find(|name| !is_passed(name))
     }
 
+    /// Returns true if both rules are from Ingresses, and have no Kubernetes Service in common. ingress-nginx
+    /// serves such requests, and no spelling can take them to the guarded backend.
+    fn leads_to_other_services(&self, other: &CompiledRule) -> bool {
+        let services = |rule: &CompiledRule| -> Option<Vec<&str>> {
+            let without_port = |it: &BackendRef| {
+                let discovery = self.snapshot.service(&it.name)?.spec.discovery.as_ref()?;
+                discovery.service.as_deref()?.split(':').next()
+            };
+            let is_known = rule.scope.is_of_ingress
+                && (!rule.rule.backend_refs.is_empty() || rule.is_not_found());
+            is_known.then(|| rule.rule.backend_refs.iter().map(without_port).collect())?
+        };
+        let both = services(&self.rule).zip(services(other));
+        both.is_some_and(|(own, others)| !own.iter().any(|it| others.contains(it)))
+    }
+
     fn rewrites_path(&self) -> bool {
         let rule = &self.rule.rule;
         let mut filters = rule.filters.iter().chain(
@@ -269,6 +285,8 @@ impl Search<'_> {
         let rule = &other.rule;
         let policy = if rule.is_unservable {
             None
+        } else if self.matched.leads_to_other_services(rule) {
+            return None;
         } else {
             Some(self.matched.lacking_guard(rule, self.request.listener)?)
         };

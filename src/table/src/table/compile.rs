@@ -25,6 +25,7 @@ use super::policies::Policy;
 use super::policy_secrets::open_policy_secrets;
 use super::unreadable;
 use crate::model::kinds::SettingsReader;
+use crate::model::managed::ManagedBy;
 use crate::model::refusal::is_refusal;
 use crate::model::spec::{
     Document, FieldError, Filter, HeaderModifier, Parsed, PolicyModifiers, PolicyRef,
@@ -261,7 +262,11 @@ pub(super) fn compile_route(resource: &Resource, settings: RouteSettings) -> Com
         }
     }
     let unusual = (!options.is_empty()).then(|| Unusual::Options(options));
-    let scope = scope(spec.hostnames, spec.listeners, unusual);
+    let is_of_ingress = ManagedBy::of(&resource.spec).is_some_and(|it| it.kind == "Ingress");
+    let scope = Arc::new(Scope {
+        is_of_ingress,
+        ..scope(spec.hostnames, spec.listeners, unusual)
+    });
     let policies = spec.policies;
     let age = managed::age(resource);
     let rules = spec
@@ -310,7 +315,7 @@ pub(super) fn scope(
     mut hostnames: Vec<String>,
     listeners: Vec<String>,
     unusual: Option<Unusual>,
-) -> Arc<Scope> {
+) -> Scope {
     if hostnames.is_empty() {
         hostnames.push(ANY_HOST.to_owned());
     }
@@ -318,11 +323,12 @@ pub(super) fn scope(
     hostnames.dedup();
     let hostnames = hostnames.into_iter().map(SmolStr::from).collect();
     let listeners = listeners.into_iter().map(String::into_boxed_str).collect();
-    Arc::new(Scope {
+    Scope {
         hostnames,
         listeners,
         unusual: unusual.map(Box::new),
-    })
+        is_of_ingress: false,
+    }
 }
 
 pub(super) fn compiled_rule(

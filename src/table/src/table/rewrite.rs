@@ -2,7 +2,10 @@
 
 use std::borrow::Cow;
 
+use http::Method;
+
 use crate::model::redirect::{ClientOrigin, location};
+use crate::model::request_text::RequestParts;
 use crate::model::spec::{PathModifier, RequestRedirect};
 use crate::table::{Captures, Matched};
 
@@ -24,6 +27,30 @@ impl Matched {
                 modified_path(modifier, path, prefix, self.captures())
             });
         location(redirect, client, &path, query)
+    }
+
+    /// Returns the `Location` from the `url` of the rule's redirect, if it has one. The inner value is
+    /// `None` if the result would be too long.
+    #[doc(hidden)]
+    pub fn redirect_url(
+        &self,
+        client: &ClientOrigin,
+        method: &Method,
+        path: &str,
+        query: Option<&str>,
+    ) -> Option<Option<String>> {
+        let template = self.rule.options()?.redirect_url.as_ref()?;
+        let origin = client.text();
+        let (scheme, host) = origin.split_once("://").unwrap_or_default();
+        Some(template.fill(&RequestParts {
+            scheme,
+            host,
+            method: method.as_str(),
+            path,
+            query,
+            address: None,
+            group: &|name| self.captures().get(name),
+        }))
     }
 }
 

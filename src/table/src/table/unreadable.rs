@@ -86,11 +86,8 @@ fn strings(list: &Value) -> Option<Vec<String>> {
 fn route(resource: &Resource, document: &Value, reason: &str) -> Arc<CompiledRoute> {
     let [hostnames, listeners] =
         ["hostnames", "listeners"].map(|name| strings(&document[name]).unwrap_or_default());
-    let scope = scope(
-        hostnames,
-        listeners,
-        Some(Unusual::Unservable(reason.to_owned())),
-    );
+    let unusual = Some(Unusual::Unservable(reason.to_owned()));
+    let scope = Arc::new(scope(hostnames, listeners, unusual));
     let kind = resource.key.kind;
     // The services of a rule may have guards too, and they are not known here.
     let unserved = Unserved {

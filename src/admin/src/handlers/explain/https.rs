@@ -58,14 +58,12 @@ pub(super) fn rule_redirect(matched: &Matched, question: &Question) -> Option<ap
             _ => None,
         })?;
     let client = ClientOrigin::of(&question.headers, question.is_secured);
+    let query = shown_query(&matched.snapshot, question);
+    let (path, query) = (&question.path, query.as_deref());
+    let url = matched.redirect_url(&client, &question.method, path, query);
     Some(api::Redirect {
         status: redirect.status_code.as_u16(),
-        location: matched.location(
-            redirect,
-            &client,
-            &question.path,
-            shown_query(&matched.snapshot, question).as_deref(),
-        ),
+        location: url.unwrap_or_else(|| Some(matched.location(redirect, &client, path, query)))?,
     })
 }
 

@@ -100,13 +100,14 @@ fn admit(
     // The stored form, if the kind protects its secrets itself.
     let mut protected = None;
     document.warnings = match key.kind {
-        kind if let Some(read) = kind.route_reader() => {
+        kind if let Some(read) = kind.settings_reader() => {
             let parsed = read(&borrowed)?;
-            document.limit_captures.add_route(key, &parsed.spec);
             document.missing_backends.add_route(key, &parsed.spec);
-            document.streams.add_requests(key, &parsed.spec);
-            document.listeners.clone_from(&parsed.spec.listeners);
-            document.route = Some(parsed.spec);
+            let route = parsed.spec.spec;
+            document.limit_captures.add_route(key, &route);
+            document.streams.add_requests(key, &route);
+            document.listeners.clone_from(&route.listeners);
+            document.route = Some(route);
             parsed.warnings
         }
         kind if kind.is_stream_route() => {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::limit_captures::policies_of;
-use crate::model::spec::{Filter, RouteSpec};
+use crate::model::spec::{Filter, RouteSettings};
 use crate::model::{Name, ResourceKey};
 use crate::table::Snapshot;
 
@@ -23,10 +23,15 @@ pub(crate) struct MissingBackends {
 }
 
 impl MissingBackends {
-    pub(crate) fn add_route(&mut self, key: &ResourceKey, route: &RouteSpec) {
+    pub(crate) fn add_route(&mut self, key: &ResourceKey, settings: &RouteSettings) {
+        let route = &settings.spec;
         for (index, rule) in route.rules.iter().enumerate() {
+            let options = u32::try_from(index)
+                .ok()
+                .and_then(|it| settings.options.get(&it));
             let has = |is_wanted: fn(&Filter) -> bool| rule.filters.iter().any(is_wanted);
             if rule.backend_refs.is_empty()
+                && !options.is_some_and(|it| it.is_not_found)
                 && !has(|filter| matches!(filter, Filter::RequestRedirect(_)))
                 && (!route.policies.is_empty() || has(|filter| matches!(filter, Filter::Policy(_))))
             {

@@ -1,7 +1,7 @@
 //! The settings of the Ingress controller.
 
 use super::kubernetes::{Front, address, service_name};
-use crate::limits::INGRESS_LEVEL;
+use crate::limits::{INGRESS_LEVEL, NGINX_LEVEL};
 use crate::managed::namespace;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
@@ -41,6 +41,10 @@ pub struct IngressSettings {
     pub ignored: Vec<String>,
     /// The hosts outside the cluster that `auth-url` may name.
     pub auth_hosts: Vec<String>,
+    /// Whether the annotation `ssl-passthrough` applies.
+    pub allows_passthrough: bool,
+    /// Whether a guarded `ImplementationSpecific` path also covers the paths that merely start with its text.
+    pub keeps_guarded_prefixes: bool,
     hostnames: Vec<String>,
 }
 
@@ -71,7 +75,9 @@ pub(super) fn field() -> Field {
         Field::new("addresses", TEXT.list(16), "The IP addresses or hostnames for the status, instead of the Service's."),
         Field::new("defaultCertificate", TEXT, "The Secret for all hosts without a certificate, as `NAMESPACE/NAME`."),
         Field::new("hostnames", TEXT.list(1024), "The hosts and wildcards that Ingresses may take. Defaults to all, including rules without a host."),
-        Field::new("ignoreAnnotations", Type::text(317).list(256), "The annotations that count as absent, even if they may guard access."),
+        Field::new("ignoreAnnotations", Type::text(317).list(256), "The annotations that count as absent, even if they may guard access. `NAMESPACE/INGRESS:ANNOTATION` applies to one Ingress."),
+        Field::new("sslPassthrough", Type::Bool, "Whether `ssl-passthrough` applies. Set it to `false` if ingress-nginx runs without `--enable-ssl-passthrough`.").or(true).since(NGINX_LEVEL),
+        Field::new("keepGuardedPrefixes", Type::Bool, "Whether a guarded `ImplementationSpecific` path such as `/admin` also covers `/admin.php`, unlike in ingress-nginx.").or(true).since(NGINX_LEVEL),
         Field::new("authHosts", TEXT.list(256), "The hosts that `auth-url` may name, besides Services and the Ingress's own host."),
         Field::new("listeners", Type::Name.list(64), "Existing listeners that serve the Ingresses. Without them, the controller creates its own, with the next four fields."),
         Field::new("httpPort", PORT, "The port that nodes bind for port 80.").or(80),
@@ -123,6 +129,8 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<IngressS
         service: object.optional("service", |it| it.read(service_name, report))?,
         default_certificate: object
             .optional("defaultCertificate", |it| it.read(secret_name, report))?,
+        allows_passthrough: object.boolean("sslPassthrough", report)?,
+        keeps_guarded_prefixes: object.boolean("keepGuardedPrefixes", report)?,
         class: object.string("class", report)?.to_owned(),
         status: object.choice("status", &WRITES, report)?,
         front: Front::parse(&object, report)?,

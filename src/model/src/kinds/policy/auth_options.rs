@@ -1,52 +1,50 @@
 //! The fields of `externalAuth` for services that are written for nginx.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use std::net::Ipv4Addr;
 
-use crate::limits::INGRESS_LEVEL;
+use http::{HeaderName, HeaderValue};
+
+use crate::kinds::route::parse::matches::header_name;
+use crate::limits::{INGRESS_LEVEL, NGINX_LEVEL};
+use crate::request_text::{PLACEHOLDERS, RequestParts};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
-use crate::schema::{Field, Type};
+use crate::schema::{Field, Reach, Type};
+use crate::spec::Document;
 
 /// Each style, with whether it is nginx's.
 const STYLES: [(&str, bool); 2] = [("Forward", false), ("Nginx", true)];
-/// The characters that cannot stay in the value of a query parameter.
-const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
-    .remove(b'-')
-    .remove(b'.')
-    .remove(b'_')
-    .remove(b'~');
+/// The headers that delimit a body or describe a connection.
+const FRAMING: [&str; 7] = [
+    "connection",
+    "content-length",
+    "expect",
+    "te",
+    "trailer",
+    "transfer-encoding",
+    "upgrade",
+];
 
 /// The settings that the released `ExternalAuth` lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AuthOptions {
     /// Whether the service gets nginx's headers, and can only refuse with 401 or 403.
     pub is_like_nginx: bool,
-    sign_in_url: Option<String>,
+    /// The URL to which a 401 is redirected, with placeholders.
+    pub sign_in_url: Option<String>,
+    /// The headers for the service, with placeholders. An empty value removes the header.
+    pub headers: Vec<(HeaderName, String)>,
 }
 
-impl AuthOptions {
-    /// Returns the URL to which a 401 for this request is redirected, if there is one.
-    pub fn sign_in_url(&self, scheme: &str, host: &str, uri: &str) -> Option<String> {
-        fill(self.sign_in_url.as_ref()?, scheme, host, uri)
-    }
-}
-
-/// Replaces the placeholders. Returns `None` if one is unknown.
-fn fill(template: &str, scheme: &str, host: &str, uri: &str) -> Option<String> {
-    let mut parts = template.split('{');
-    let mut url = parts.next()?.to_owned();
-    for part in parts {
-        let (name, rest) = part.split_once('}')?;
-        match name {
-            "scheme" => url.push_str(scheme),
-            "host" => url.push_str(host),
-            "uri" => url.push_str(uri),
-            "escapedUri" => url.extend(utf8_percent_encode(uri, RESERVED)),
-            _ => return None,
-        }
-        url.push_str(rest);
-    }
-    Some(url)
+/// Returns true if a URL has a placeholder that [`INGRESS_LEVEL`] lacks.
+fn has_later_placeholder(url: &Document<'_>) -> bool {
+    let is_early = |it: &str| {
+        ["scheme}", "host}", "uri}", "escapedUri}"]
+            .iter()
+            .any(|name| it.starts_with(name))
+    };
+    url.as_str()
+        .is_some_and(|it| !it.split('{').skip(1).all(is_early))
 }
 
 pub(super) fn style_field() -> Field {
@@ -59,17 +57,44 @@ pub(super) fn style_field() -> Field {
 }
 
 pub(super) fn sign_in_field() -> Field {
-    let doc = "The URL to which a 401 is redirected. `{scheme}`, `{host}`, `{uri}` and `{escapedUri}` describe the request.";
+    let doc = "The URL to which a 401 is redirected. It may have the placeholders of a redirect's `url`, such as `{host}` and `{escapedUri}`.";
     Field::new("signInUrl", Type::text(2048), doc)
         .harmless()
         .since(INGRESS_LEVEL)
+        .since_if((has_later_placeholder, "signInUrl"), NGINX_LEVEL)
+}
+
+pub(super) fn headers_field() -> Field {
+    let doc = "Headers for the service, such as `{X-Method: \"{method}\"}`. They may have `{address}` and the placeholders of a redirect's `url`. An empty value removes a header.";
+    Field::new("setHeaders", Type::Text(0..=2048).map(16), doc)
+        .reach(Reach::Cluster(
+            "an authorization service trusts these headers; refer to a shared policy",
+        ))
+        .since(NGINX_LEVEL)
+}
+
+fn header((name, text): (String, String)) -> Result<(HeaderName, String), String> {
+    let header = header_name(&name)?;
+    if FRAMING.contains(&header.as_str()) || (header == "host" && text.is_empty()) {
+        return Err(format!("{name:?} is set by the gateway; remove it"));
+    }
+    let example = RequestParts {
+        address: Some(Ipv4Addr::LOCALHOST.into()),
+        ..RequestParts::example()
+    };
+    match example.fill(&text).map(HeaderValue::try_from) {
+        Some(Ok(_)) => Ok((header, text)),
+        _ => Err(format!(
+            "{name:?} must have no control characters, and only the placeholders {{address}}, {PLACEHOLDERS}"
+        )),
+    }
 }
 
 pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> AuthOptions {
     let url = |text: &str| {
-        // A start from the request's path would let a link choose the site.
-        let example = fill(text, "https", "example.com", "?")
-            .filter(|it| it.bytes().all(|it| it.is_ascii_graphic()));
+        // A start from the request's path would let a link choose the site. `?` stands for such a value.
+        let example = RequestParts::example().fill(&text.replace("{&query}", "?"));
+        let example = example.filter(|it| it.bytes().all(|it| it.is_ascii_graphic()));
         let is_valid = example.is_some_and(|it| {
             let path = it
                 .strip_prefix("https://")
@@ -79,9 +104,17 @@ pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> AuthOptions {
                 });
             path.starts_with('/') && !it.starts_with("/?") && !it.starts_with("//")
         });
-        is_valid.then(|| text.to_owned()).ok_or("must be a URL with a path, whose only placeholders are {scheme}, {host}, {uri} and {escapedUri}")
+        is_valid.then(|| text.to_owned()).ok_or_else(|| {
+            format!("must be a URL with a path, whose only placeholders are {PLACEHOLDERS}")
+        })
     };
+    let mut headers = Vec::new();
+    if let Some(field) = section.peek("http").and_then(|it| it.peek("setHeaders")) {
+        let texts = field.texts(report).into_iter().flatten();
+        headers.extend(texts.filter_map(|it| field.check(report, header(it))));
+    }
     AuthOptions {
+        headers,
         is_like_nginx: section
             .peek("style")
             .and_then(|it| it.choice(&STYLES, report))

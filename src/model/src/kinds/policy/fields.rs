@@ -392,6 +392,7 @@ fn external_auth() -> Type {
             "The headers to copy from the service's response into the backend request.",
         )
         .harmless(),
+        super::auth_options::headers_field(),
     ]);
     Type::object([
         Field::new(

@@ -49,7 +49,7 @@ pub struct OriginPattern {
     pub is_https: bool,
     /// The pattern for the host.
     pub host: OriginHost,
-    /// The port. Defaults to the scheme's port.
+    /// The port. Defaults to the scheme's port. It is 0 for another scheme, and `host` then has the whole origin.
     pub port: u16,
 }
 
@@ -124,11 +124,12 @@ impl Origins {
     pub fn contain(&self, value: &HeaderValue) -> bool {
         match self {
             Origins::All => true,
-            Origins::Of(patterns) => value
-                .to_str()
-                .ok()
-                .and_then(Origin::parse)
-                .is_some_and(|origin| patterns.iter().any(|pattern| pattern.matches(&origin))),
+            Origins::Of(patterns) => value.to_str().is_ok_and(|text| match Origin::parse(text) {
+                Some(origin) => patterns.iter().any(|pattern| pattern.matches(&origin)),
+                None => patterns.iter().any(|it| {
+                    it.port == 0 && matches!(&it.host, OriginHost::Exact(own) if own == text)
+                }),
+            }),
         }
     }
 }

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::go_syntax::respell_condition;
 use super::parse::cors::ENTRY_BYTES_MAX;
+use super::parse::cors::is_of_application;
 use super::parse::edits::{edit_fields, query_fields};
 use super::parse::filters::{BACKEND_FILTER_TYPES, FilterType, PATH_MODIFIERS, SCHEMES, TYPES};
 use super::parse::matches::{METHODS, PATH_TYPES, VALUE_TYPES};
@@ -13,7 +14,9 @@ use super::parse::rewrite::inserts_groups;
 use super::session;
 use crate::kinds::policy;
 use crate::limits::LISTENERS_LEVEL;
-use crate::limits::{APPLICATIONS_LEVEL, BACKEND_REDIRECT_LEVEL, EDGE_LEVEL, POLICY_LEVEL};
+use crate::limits::{
+    APPLICATIONS_LEVEL, BACKEND_REDIRECT_LEVEL, EDGE_LEVEL, NGINX_LEVEL, POLICY_LEVEL,
+};
 use crate::schema::document::Document;
 use crate::schema::{Field, Reach, Type};
 use crate::{Kind, units};
@@ -67,6 +70,10 @@ pub(super) fn spec() -> Type {
         .or(false)
         .reach(Reach::PastGuards)
         .since(APPLICATIONS_LEVEL),
+        Field::new("notFound", Type::Bool, "If `true`, the rule has no backend, and requests that pass its policies get 404.")
+            .harmless()
+            .or(false)
+            .since(NGINX_LEVEL),
     ];
     let rules = parts.rules(own_fields);
     let rules = Field::new("rules", rules, RULES).harmless().or([json!({})]);
@@ -389,6 +396,13 @@ fn redirect() -> Type {
         )
         .harmless(),
         Field::new(
+            "url",
+            Type::text(2048),
+            "The whole target, with placeholders, instead of the previous fields.",
+        )
+        .harmless()
+        .since(NGINX_LEVEL),
+        Field::new(
             "statusCode",
             Type::Integer(301..=308),
             "The status, which must be 301, 302, 303, 307 or 308.",
@@ -426,9 +440,10 @@ pub(crate) fn cors() -> Type {
         entries(
             "allowOrigins",
             "The allowed origins, such as `https://app.example.com` or `https://*.example.com`, \
-             or `*`.",
+             or `*`. An application's origin, such as `capacitor://localhost`, has no wildcard.",
         )
-        .containing_host(),
+        .containing_host()
+        .since_if((is_of_application, "allowOrigins"), NGINX_LEVEL),
         Field::new(
             "allowCredentials",
             Type::Bool,

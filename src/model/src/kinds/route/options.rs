@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::request_text::UrlTemplate;
 use crate::spec::{RouteSpec, TemplatePart};
 
 /// A parsed route, with all fields.
@@ -33,6 +34,10 @@ pub struct RuleOptions {
     pub query: Option<QueryModifier>,
     /// The edits of the filter `ResponseHeaderModifier`.
     pub edits: HeaderEdits,
+    /// The whole target of the filter `RequestRedirect`.
+    pub redirect_url: Option<UrlTemplate>,
+    /// Whether requests that pass the policies get 404.
+    pub is_not_found: bool,
 }
 
 /// Changes of the query. Each name occurs once.

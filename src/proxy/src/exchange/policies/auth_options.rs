@@ -1,14 +1,20 @@
 //! Adapts external authorization to services that are written for nginx's `auth_request`.
 
+use std::net::IpAddr;
+
 use bytes::Bytes;
 use http::header::{LOCATION, SET_COOKIE, WWW_AUTHENTICATE};
-use http::{HeaderMap, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 use super::external_auth::AuthServices;
-use crate::model::client_info::X_FORWARDED_PROTO;
+use crate::model::client_info::{X_FORWARDED_PROTO, is_spelled_like};
+use crate::model::overrides::remove_where;
+use crate::model::request_text::RequestParts;
 use crate::model::spec::{AuthOptions, ExternalAuth};
-use crate::policy::{AuthAnswer, Hidden};
+use crate::policy::{AuthAnswer, Hidden, client_address};
 use crate::table::AttachedPolicy;
+
+const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 impl AuthServices<'_> {
     /// Returns the options of the policy that has `settings`.
@@ -34,23 +40,55 @@ impl AuthServices<'_> {
         ))
     }
 
-    /// Adds nginx's headers if the policy has that style. Returns `None` if a value is not valid.
-    pub(super) fn describe_like_nginx(
+    /// Returns the client's address, which a trusted proxy may have stated.
+    fn address(&self) -> Option<IpAddr> {
+        client_address(&self.head.headers, &self.admitted.options.trusted_proxies)
+    }
+
+    /// Replaces the placeholders in `text`. `target` is the request's path and query.
+    fn fill(&self, text: &str, target: &str) -> Option<HeaderValue> {
+        let (scheme, host) = self.origin()?;
+        let (path, query) = target
+            .split_once('?')
+            .map_or((target, None), |(path, query)| (path, Some(query)));
+        let request = RequestParts {
+            scheme,
+            host,
+            method: self.head.method.as_str(),
+            path,
+            query,
+            address: self.address(),
+            group: &|name| self.matched.captures().get(name),
+        };
+        HeaderValue::try_from(request.fill(text)?).ok()
+    }
+
+    /// Adds nginx's headers if the policy has that style, and then the policy's own. Returns `None` if a value is not valid.
+    pub(super) fn set_headers(
         &self,
         settings: &ExternalAuth,
         target: &str,
         headers: &mut HeaderMap,
     ) -> Option<()> {
-        if self.options(settings).is_some_and(|it| it.is_like_nginx) {
-            let (scheme, host) = self.origin()?;
-            for (name, value) in [
-                ("x-original-url", &*format!("{scheme}://{host}{target}")),
-                ("x-original-uri", target),
-                ("x-original-method", self.head.method.as_str()),
-                ("x-auth-request-redirect", target),
+        let Some(options) = self.options(settings) else {
+            return Some(());
+        };
+        if options.is_like_nginx {
+            for (name, text) in [
+                ("x-original-url", "{scheme}://{host}{uri}"),
+                ("x-original-uri", "{uri}"),
+                ("x-original-method", "{method}"),
+                ("x-auth-request-redirect", "{uri}"),
             ] {
-                headers.insert(name, HeaderValue::from_str(value).ok()?);
+                headers.insert(name, self.fill(text, target)?);
             }
+            remove_where(headers, |name| is_spelled_like(name, &X_REAL_IP));
+            headers.extend(self.fill("{address}", target).map(|it| (X_REAL_IP, it)));
+        }
+        for (name, text) in &options.headers {
+            remove_where(headers, |other| is_spelled_like(other, name));
+            let value = self.fill(text, target)?;
+            headers.extend((!value.is_empty()).then(|| (name.clone(), value)));
         }
         Some(())
     }
@@ -66,13 +104,10 @@ impl AuthServices<'_> {
             return AuthAnswer::Responds(response);
         };
         let location = || {
-            let (scheme, host) = self.origin()?;
-            HeaderValue::try_from(options.sign_in_url(
-                scheme,
-                host,
+            self.fill(
+                options.sign_in_url.as_ref()?,
                 &self.target(hidden)?.to_string(),
-            )?)
-            .ok()
+            )
         };
         let mut own = Response::new(Bytes::new());
         *own.status_mut() = response.status();

@@ -152,7 +152,7 @@ impl AuthServices<'_> {
         );
         sent.insert(X_FORWARDED_URI, HeaderValue::from_str(target).ok()?);
         sent.insert(HOST, self.admitted.authority.field.clone());
-        self.describe_like_nginx(settings, target, &mut sent)?;
+        self.set_headers(settings, target, &mut sent)?;
         *request.headers_mut() = sent;
         Some(request)
     }

@@ -254,6 +254,9 @@ pub(crate) fn choose_backend<'a>(
         ),
     };
     let Some(BackendRef { name, filters, .. }) = index.map(|index| &references[index]) else {
+        if matched.rule.is_not_found() {
+            return Err(ProxyError::no_route());
+        }
         let reason = if references.is_empty() {
             "the rule has no backends"
         } else {

@@ -365,3 +365,31 @@ fn a_service_without_its_own_cas_trusts_those_of_the_system() {
     .get("/");
     assert_eq!(status(&response), 200, "{response}");
 }
+
+#[test]
+fn an_unverified_endpoint_may_have_a_version_1_certificate_but_must_have_its_key() {
+    let authority = Authority::another();
+    let backend = Backend::responding(OK);
+    for version in rustls::ALL_VERSIONS {
+        for (has_key, expected) in [(true, 200), (false, 502)] {
+            let mut issued = authority.issue_as(NAME, |_| ());
+            let mut der = issued.certificate.to_vec();
+            let at = der
+                .windows(5)
+                .position(|it| it == [0xa0, 3, 2, 1, 2])
+                .unwrap();
+            der[at + 4] = 0;
+            issued.certificate = der.into();
+            if !has_key {
+                issued.key = authority.issue_as(NAME, |_| ()).key;
+            }
+            let terms = Terms {
+                versions: &[version],
+                ..Terms::new(&issued, HTTP1)
+            };
+            let front = Front::before(backend.address, &terms);
+            let spec = front.service_with("https", json!({"insecureSkipVerify": true}));
+            assert_eq!(status(&gateway(spec).get("/")), expected, "{version:?}");
+        }
+    }
+}

@@ -130,6 +130,12 @@ impl CompiledRule {
             Unusual::Unservable(_) => None,
         }
     }
+
+    /// Returns true if requests that pass the rule's policies get 404.
+    #[doc(hidden)]
+    pub fn is_not_found(&self) -> bool {
+        self.options().is_some_and(|it| it.is_not_found)
+    }
 }
 
 /// The settings that all rules of a route share.
@@ -140,6 +146,8 @@ pub(crate) struct Scope {
     /// The listeners that the route is bound to. An empty list means all listeners.
     pub(crate) listeners: Box<[Box<str>]>,
     pub(crate) unusual: Option<Box<Unusual>>,
+    /// Whether the route is derived from an Ingress.
+    pub(crate) is_of_ingress: bool,
 }
 
 /// The facts that few routes have.

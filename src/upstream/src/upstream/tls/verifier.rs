@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::crypto::{
+    CryptoProvider, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
 };
-use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate, X509Version};
 
 use crate::model::hostname::wildcard_of;
 
@@ -70,6 +73,19 @@ impl Verifier {
     /// Requires one of these hostnames or URIs, instead of the server name.
     pub(super) fn requiring(self, alt_names: Vec<String>) -> Verifier {
         Verifier { alt_names, ..self }
+    }
+
+    /// Returns the key of an X.509 version 1 certificate, if any certificate is accepted. webpki cannot
+    /// parse that version, which older releases of OpenSSL create by default.
+    fn key_of_version_1<'c>(
+        &self,
+        certificate: &'c CertificateDer<'_>,
+    ) -> Option<SubjectPublicKeyInfoDer<'c>> {
+        let (_, parsed) = self
+            .trusted
+            .is_none()
+            .then(|| X509Certificate::from_der(certificate).ok())??;
+        (parsed.version() == X509Version::V1).then(|| parsed.tbs_certificate.subject_pki.raw.into())
     }
 
     fn has_alt_name(&self, certificate: &CertificateDer<'_>) -> Option<bool> {
@@ -179,12 +195,24 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(
-            message,
-            certificate,
-            signed,
-            &self.provider.signature_verification_algorithms,
-        )
+        let algorithms = &self.provider.signature_verification_algorithms;
+        let Some(key) = self.key_of_version_1(certificate) else {
+            return verify_tls12_signature(message, certificate, signed, algorithms);
+        };
+        let key = webpki::RawPublicKeyEntity::try_from(&key)
+            .map_err(|_| CertificateError::BadEncoding)?;
+        let of_scheme = algorithms
+            .mapping
+            .iter()
+            .filter(|(scheme, _)| *scheme == signed.scheme);
+        let mut candidates = of_scheme.flat_map(|(_, all)| *all);
+        match candidates.any(|it| {
+            key.verify_signature(*it, message, signed.signature())
+                .is_ok()
+        }) {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -193,12 +221,11 @@ impl ServerCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(
-            message,
-            certificate,
-            signed,
-            &self.provider.signature_verification_algorithms,
-        )
+        let algorithms = &self.provider.signature_verification_algorithms;
+        match self.key_of_version_1(certificate) {
+            Some(key) => verify_tls13_signature_with_raw_key(message, &key, signed, algorithms),
+            None => verify_tls13_signature(message, certificate, signed, algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -9,7 +9,7 @@ use crate::schema::cursor::{Cursor, Object, Pointer};
 use crate::schema::host;
 use crate::schema::report::{Report, shown};
 use crate::spec::{Cors, Listed, Origin, OriginHost, OriginPattern, Origins};
-use crate::spec::{Filter, RouteMatch, Rule};
+use crate::spec::{Document, Filter, RouteMatch, Rule};
 
 /// The maximum length of an origin or a header name.
 pub(crate) const ENTRY_BYTES_MAX: usize = 253;
@@ -178,12 +178,40 @@ fn method(text: &str) -> Result<Method, String> {
         })
 }
 
+/// Returns true for the origin of an application, such as `capacitor://localhost`.
+fn has_own_scheme(origin: &str) -> bool {
+    let is_name = |text: &str| {
+        text.starts_with(|it: char| it.is_ascii_alphanumeric())
+            && text
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || b"+-.:".contains(&it))
+    };
+    origin.split_once("://").is_some_and(|(scheme, host)| {
+        let is_web = ["http", "https", "ws", "wss", "ftp", "file"]
+            .iter()
+            .any(|it| scheme.eq_ignore_ascii_case(it));
+        !is_web && is_name(scheme) && is_name(host)
+    })
+}
+
+/// Returns true if an entry of `allowOrigins` has its own scheme.
+pub(crate) fn is_of_application(entry: &Document<'_>) -> bool {
+    entry.as_str().is_some_and(has_own_scheme)
+}
+
 /// Parses an origin pattern (Gateway API's `CORSOrigin`, except a bare `*`). The host is
 /// lower-cased, because browsers send it in lower case.
 fn origin(text: &str) -> Result<OriginPattern, String> {
     let expected_format = "an origin must be http:// or https:// followed by a host, `*.` plus a host, or `*`, \
          with an optional port and no path";
     let lower = text.to_ascii_lowercase();
+    if has_own_scheme(&lower) {
+        return Ok(OriginPattern {
+            is_https: false,
+            host: OriginHost::Exact(lower),
+            port: 0,
+        });
+    }
     let Origin {
         is_https,
         host,

@@ -8,6 +8,7 @@ use crate::hostname;
 use crate::kinds::policy::parse as policy;
 use crate::kinds::route::options::{HeaderEdits, QueryModifier, RuleOptions};
 use crate::kinds::route::variable::template_parts;
+use crate::request_text::UrlTemplate;
 use crate::schema::cursor::{Cursor, Object, Pointer};
 use crate::schema::report::Report;
 use crate::schema::{Type, host};
@@ -158,6 +159,7 @@ fn filters(
                 modifier(&settings, false, matches, report).map(Filter::ResponseHeaderModifier)
             }
             FilterType::RequestRedirect => {
+                options.redirect_url = redirect_url(&settings, allowed.is_some(), report);
                 redirect(&settings, matches, report).map(Filter::RequestRedirect)
             }
             FilterType::UrlRewrite => {
@@ -399,7 +401,7 @@ fn redirect(
         .and_then(|field| path_modifier(&field, matches, report));
     let port = object.get("port").and_then(|field| field.short(report));
     let status_code = status_code(&object.require("statusCode", report)?, report)?;
-    if ["scheme", "hostname", "path", "port"]
+    if ["scheme", "hostname", "path", "port", "url"]
         .iter()
         .all(|name| object.get(name).is_none())
     {
@@ -415,6 +417,25 @@ fn redirect(
         port,
         status_code,
     })
+}
+
+fn redirect_url(
+    redirect: &Cursor<'_>,
+    is_of_backend: bool,
+    report: &mut Report,
+) -> Option<UrlTemplate> {
+    let field = redirect.peek("url")?;
+    if is_of_backend {
+        field.fail(
+            report,
+            "applies to the whole rule: move the filter to the rule's `filters`",
+        );
+    }
+    let parts = ["scheme", "hostname", "path", "port"].into_iter();
+    for part in parts.filter_map(|it| redirect.peek(it)) {
+        part.fail(report, "cannot be combined with `url`: remove one of them");
+    }
+    field.read(UrlTemplate::new, report)
 }
 
 fn status_code(cursor: &Cursor<'_>, report: &mut Report) -> Option<StatusCode> {

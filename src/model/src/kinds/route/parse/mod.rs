@@ -154,7 +154,19 @@ fn rule(cursor: &Cursor<'_>, seen: &mut SeenInRoute, report: &mut Report) -> Opt
             "a rule with a RequestRedirect cannot have backendRefs",
         );
     }
-    if backends.is_empty() && !is_redirect && !seen.may_respond(&filters) {
+    if let Some(field) = object
+        .get("notFound")
+        .filter(|it| it.boolean(report) == Some(true))
+    {
+        options.is_not_found = true;
+        if is_redirect || !backends.is_empty() {
+            field.fail(
+                report,
+                "cannot be combined with backendRefs or a RequestRedirect: remove one of them",
+            );
+        }
+    }
+    if backends.is_empty() && !is_redirect && !options.is_not_found && !seen.may_respond(&filters) {
         report.warn(
             cursor.path(),
             "the rule has neither backendRefs nor a redirect, so it responds with 500",
