@@ -84,6 +84,10 @@ ingress:
   hostnames: []
   ignoreAnnotations: []
   authHosts: []
+  # Set this to false if ingress-nginx runs without --enable-ssl-passthrough.
+  sslPassthrough: true
+  # Whether a guarded ImplementationSpecific path such as /admin also covers /admin.php, unlike in ingress-nginx.
+  keepGuardedPrefixes: true
   proxyProtocol: false
   trustedProxies: []
   # The Service NAME-ingress.

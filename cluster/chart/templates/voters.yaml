@@ -56,7 +56,13 @@ data:
   {{- with .Values.ingress.defaultCertificate }}
   {{- $_ := set $own "defaultCertificate" . }}
   {{- end }}
-  {{- $_ := set $spec "ingress" (merge $own (omit .Values.ingress "enabled" "className" "service" "defaultCertificate")) }}
+  {{- $_ := set $spec "ingress" (merge $own (omit .Values.ingress "enabled" "className" "service" "defaultCertificate" "sslPassthrough" "keepGuardedPrefixes")) }}
+  {{- /* These fields need feature level 29, even with their defaults. */}}
+  {{- range $field, $isSet := pick .Values.ingress "sslPassthrough" "keepGuardedPrefixes" }}
+  {{- if not $isSet }}
+  {{- $_ := set $spec.ingress $field false }}
+  {{- end }}
+  {{- end }}
   {{- end }}
   discovery.yaml: |
     {{- toYaml $spec | nindent 4 }}

@@ -1,5 +1,6 @@
 //! An Ingress, as a flat list of paths.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
@@ -7,6 +8,7 @@ use serde_json::Value;
 
 use crate::Finding;
 use crate::annotations::{self, Options, Refusal};
+use crate::model::acme::CHALLENGE_PATH;
 use crate::model::hostname::wildcard_of;
 use crate::model::managed::ManagedBy;
 use crate::model::spec::IngressSettings;
@@ -20,6 +22,11 @@ pub struct Ingress {
     pub(crate) options: Options,
     /// The paths of each host. The empty host matches all.
     pub(crate) paths: BTreeMap<String, Vec<Path>>,
+    /// The root of each host on which this Ingress is the oldest, unless a rule has that path.
+    pub(crate) root: Path,
+    /// The hosts that redirect to another, each with its target.
+    pub(crate) redirected: BTreeMap<String, String>,
+    pub(crate) has_rules: bool,
     tls: Vec<Tls>,
 }
 
@@ -27,7 +34,7 @@ pub struct Ingress {
 pub(crate) enum PathType {
     Exact,
     Prefix,
-    /// A prefix that can end within an element, as nginx's locations do.
+    /// The same as `Prefix`, but a guard may also cover the rest of the last element.
     #[default]
     ImplementationSpecific,
 }
@@ -37,8 +44,8 @@ pub(crate) enum PathType {
 pub(crate) struct Path {
     pub(crate) path: String,
     pub(crate) path_type: PathType,
-    pub(crate) backend: Backend,
-    /// Whether this is the `defaultBackend`.
+    pub(crate) backend: Option<Backend>,
+    /// Whether this is the root that no rule lists. Its backend is the `defaultBackend`.
     #[serde(skip)]
     pub(crate) is_default: bool,
 }
@@ -48,13 +55,13 @@ pub(crate) struct Backend {
     pub(crate) service: Option<ServiceBackend>,
 }
 
-#[derive(Clone, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(crate) struct ServiceBackend {
     pub(crate) name: String,
     port: Port,
 }
 
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(default)]
 struct Port {
     name: String,
@@ -85,6 +92,43 @@ struct Http {
 struct Tls {
     hosts: Option<Vec<String>>,
     secret_name: Option<String>,
+}
+
+impl Path {
+    /// Returns true if the path is that of one HTTP-01 challenge, which the CA requests without a login.
+    pub(crate) fn is_challenge(&self) -> bool {
+        let is_token = |it: &str| {
+            !it.is_empty()
+                && it
+                    .bytes()
+                    .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+        };
+        self.path.strip_prefix(CHALLENGE_PATH).is_some_and(is_token)
+    }
+
+    pub(crate) fn is_exact(&self) -> bool {
+        self.path_type == PathType::Exact
+    }
+
+    /// Returns the parts by which two paths are the same for ingress-nginx.
+    pub(crate) fn key(&self) -> (&str, bool) {
+        (&self.path, self.is_exact())
+    }
+
+    pub(crate) fn service(&self) -> Option<&ServiceBackend> {
+        self.backend.as_ref()?.service.as_ref()
+    }
+
+    /// Returns the target of the rewrite, unless it changes nothing.
+    pub(crate) fn rewrite<'a>(&self, ingress: &'a Ingress) -> Option<&'a str> {
+        let target = ingress.options.rewrite_target.as_deref();
+        target.filter(|it| *it != self.path && !self.is_challenge())
+    }
+
+    /// Returns true if the path makes all paths of its host expressions.
+    pub(crate) fn is_expression(&self, ingress: &Ingress) -> bool {
+        ingress.options.uses_regex || self.rewrite(ingress).is_some()
+    }
 }
 
 impl ServiceBackend {
@@ -119,8 +163,7 @@ impl Ingress {
         spec: &Value,
         settings: &IngressSettings,
     ) -> Ingress {
-        let (mut options, mut findings) =
-            annotations::read(annotations, &owner.namespace, settings);
+        let (mut options, mut findings) = annotations::read(annotations, &owner, settings);
         let spec = Spec::deserialize(spec).unwrap_or_else(|error| {
             findings.push(Finding::refused(format!(
                 "all paths of its hosts respond with 500, because `spec` is not valid: {error}"
@@ -147,17 +190,16 @@ impl Ingress {
                 .or_default();
             of_host.extend(rule.http.into_iter().flat_map(|it| it.paths));
         }
-        if let Some(backend) = spec.default_backend {
-            if paths.is_empty() {
-                paths.insert(String::new(), Vec::new());
-            }
-            let default = Path {
-                backend,
-                is_default: true,
-                ..Path::default()
-            };
-            paths.values_mut().for_each(|it| it.push(default.clone()));
+        let has_rules = !paths.is_empty();
+        if !has_rules && spec.default_backend.is_some() {
+            paths.insert(String::new(), Vec::new());
         }
+        let root = Path {
+            path: "/".to_owned(),
+            path_type: PathType::Prefix,
+            backend: spec.default_backend,
+            is_default: true,
+        };
         for path in paths.values_mut().flatten().filter(|it| it.path.is_empty()) {
             path.path.push('/');
         }
@@ -166,9 +208,27 @@ impl Ingress {
                 "`spec` has neither `rules` nor a `defaultBackend`",
             ));
         }
-        let foreign = paths.extract_if(.., |host, _| !settings.allows(host));
-        let aliases = options.aliases.extract_if(.., |it| !settings.allows(it));
-        for host in foreign.map(|(host, _)| host).chain(aliases) {
+        let mut foreign = Vec::from_iter(
+            paths
+                .extract_if(.., |host, _| !settings.allows(host))
+                .map(|(host, _)| host),
+        );
+        let hosts = paths
+            .keys()
+            .filter(|it| options.redirects_www && !it.is_empty() && !it.starts_with('*'));
+        let other_spelling = |host: &str| {
+            host.strip_prefix("www.")
+                .map_or_else(|| format!("www.{host}"), str::to_owned)
+        };
+        let mut redirected = BTreeMap::from_iter(hosts.map(|it| (other_spelling(it), it.clone())));
+        redirected.retain(|host, _| !paths.contains_key(host) && !options.aliases.contains(host));
+        foreign.extend(
+            redirected
+                .extract_if(.., |host, _| !settings.allows(host))
+                .map(|(host, _)| host),
+        );
+        foreign.extend(options.aliases.extract_if(.., |it| !settings.allows(it)));
+        for host in foreign {
             let subject = if host.is_empty() {
                 "a rule without a host"
             } else {
@@ -186,6 +246,9 @@ impl Ingress {
             findings,
             options,
             paths,
+            root,
+            redirected,
+            has_rules,
             tls: spec.tls.unwrap_or_default(),
         }
     }
@@ -207,15 +270,20 @@ impl Ingress {
         self.paths.keys().map(String::as_str).chain(self.aliases())
     }
 
-    /// Returns the other names of the first host, which depend on all its Ingresses.
-    pub fn aliases(&self) -> impl Iterator<Item = &str> {
-        self.options.aliases.iter().map(String::as_str)
+    /// Returns the other names of its hosts, which depend on all Ingresses of those hosts.
+    pub(crate) fn aliases(&self) -> impl Iterator<Item = &str> {
+        self.options
+            .aliases
+            .iter()
+            .chain(self.redirected.keys())
+            .map(String::as_str)
     }
 
-    /// Returns the order in which conflicts are resolved.
-    pub fn age(&self) -> (Option<&str>, &str, &str) {
-        let owner = &self.owner;
-        (owner.created_at.as_deref(), &owner.namespace, &owner.name)
+    /// Returns the order in which ingress-nginx resolves conflicts. Within one second, the greater name
+    /// counts as older. An object without a time has not been created yet.
+    pub(crate) fn age(&self) -> (bool, Option<&str>, Reverse<String>) {
+        let created = self.owner.created_at.as_deref();
+        (created.is_none(), created, Reverse(self.label()))
     }
 
     pub(crate) fn label(&self) -> String {

@@ -2,22 +2,38 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use crate::model::limits::DOCUMENT_BYTES_MAX;
-use crate::model::managed::{ManagedBy, digest, resource_name, validated};
+use crate::model::limits::{DOCUMENT_BYTES_MAX, NGINX_LEVEL};
+use crate::model::managed::{ManagedBy, resource_name, validated};
+use crate::model::schema::walk::feature_level;
 use crate::model::spec::{IngressSettings, canonical};
 use crate::model::{Kind, Name, ResourceKey};
-use crate::{Finding, Ingress};
+use crate::object::ServiceBackend;
+use crate::{Finding, Ingress, Ingresses};
+
+/// The result of looking for an object.
+pub enum Known<T> {
+    /// The object's content.
+    Present(T),
+    /// The object does not exist.
+    Missing,
+    /// The check has not been given such objects.
+    Unknown,
+}
 
 /// The objects and resources besides the Ingresses.
 pub trait Cluster {
     /// Returns the entries of a Secret.
-    fn secret(&self, namespace: &str, name: &str) -> Option<BTreeMap<String, String>>;
-    /// Returns the reason why a port of a Service cannot be used, if there is one.
-    fn problem_of_service(&self, namespace: &str, name: &str, port: &str) -> Option<String>;
+    fn secret(&self, namespace: &str, name: &str) -> Known<BTreeMap<String, String>>;
+    /// Returns the spec of a Service.
+    fn service(&self, namespace: &str, name: &str) -> Known<Value>;
+    /// Returns true if a Service may have a pod that is ready.
+    fn has_pods(&self, namespace: &str, name: &str) -> bool;
     /// Returns true if no resource of another owner has the key.
     fn is_free(&self, key: &ResourceKey) -> bool;
+    /// Returns the feature level of raftgate's cluster.
+    fn feature_level(&self) -> u32;
 }
 
 /// The surroundings of a translation.
@@ -27,8 +43,8 @@ pub struct Context<'a> {
     pub discovery: &'a Name,
     /// The controller's settings.
     pub settings: &'a IngressSettings,
-    /// The cluster, or `None` to assume that all other objects exist.
-    pub cluster: Option<&'a dyn Cluster>,
+    /// The other objects.
+    pub cluster: &'a dyn Cluster,
     /// The source of room for regular expressions. It receives an Ingress and the number that it needs
     /// on this host, and returns the number that it may have.
     pub room: &'a dyn Fn(&Ingress, usize) -> usize,
@@ -48,6 +64,9 @@ pub struct Plan<'a> {
 pub(crate) struct Planner<'a, 'c> {
     pub(crate) context: Context<'c>,
     pub(crate) host: &'c str,
+    pub(crate) all: &'a Ingresses,
+    /// The namespace and backend that `ssl-passthrough` marks as expecting TLS.
+    pub(crate) tls_backend: Option<(&'a str, &'a ServiceBackend)>,
     pub(crate) plan: Plan<'a>,
 }
 
@@ -92,7 +111,7 @@ impl<'a> Planner<'a, '_> {
             &format!("_ingress{suffix}"),
         )?;
         let key = ResourceKey::new(kind, name.clone());
-        if self.context.cluster.is_some_and(|it| !it.is_free(&key)) {
+        if !self.context.cluster.is_free(&key) {
             return Err(format!("raftgate already has another {key}"));
         }
         spec["managedBy"] = json!(owner);
@@ -100,8 +119,24 @@ impl<'a> Planner<'a, '_> {
         if !canonical(&spec).is_ok_and(|it| it.len() <= DOCUMENT_BYTES_MAX) {
             return Err(format!("{key} would exceed {DOCUMENT_BYTES_MAX} bytes"));
         }
+        self.check_level(kind, &spec)?;
         self.plan.resources.insert(key, spec);
         Ok(name)
+    }
+
+    /// Returns true if all members understand the fields of [`NGINX_LEVEL`].
+    pub(crate) fn has_nginx_level(&self) -> bool {
+        self.context.cluster.feature_level() >= NGINX_LEVEL
+    }
+
+    /// Checks that all members can read a spec, because they would refuse the whole write.
+    pub(crate) fn check_level(&self, kind: Kind, spec: &Value) -> Result<(), String> {
+        match self.has_nginx_level()
+            || feature_level(kind, spec.to_string().as_bytes()) < NGINX_LEVEL
+        {
+            true => Ok(()),
+            false => Err(needs_level()),
+        }
     }
 
     /// Returns the part of a name that stands for the host.
@@ -111,59 +146,8 @@ impl<'a> Planner<'a, '_> {
             host => format!("_{}", host.replace('*', "_any")),
         }
     }
+}
 
-    /// Plans the service for a port, which `user` refers to. Equal `fields` share one service.
-    pub(crate) fn service(
-        &mut self,
-        user: &'a Ingress,
-        [namespace, name, port]: [&str; 3],
-        fields: &Map<String, Value>,
-    ) -> Result<Name, String> {
-        if let Some(problem) = self
-            .context
-            .cluster
-            .and_then(|it| it.problem_of_service(namespace, name, port))
-        {
-            self.note(
-                user,
-                Finding::differs(format!(
-                    "{namespace}/{name}:{port} responds with 503, because {problem}"
-                )),
-            );
-        }
-        let mut spec = Value::Object(fields.clone());
-        let variant = if fields.is_empty() {
-            String::new()
-        } else {
-            format!("_{}", digest(&spec.to_string()))
-        };
-        let discovery = self.context.discovery;
-        spec["discovery"] =
-            json!({"source": discovery, "service": format!("{namespace}/{name}:{port}")});
-        self.add(
-            Kind::Service,
-            &ManagedBy::new(discovery, "Service", namespace, name),
-            &format!("_{port}{variant}"),
-            spec,
-        )
-    }
-
-    /// Plans the service for a path of `ingress`.
-    pub(crate) fn backend(
-        &mut self,
-        ingress: &'a Ingress,
-        path: &crate::object::Path,
-        fields: &Map<String, Value>,
-    ) -> Result<Name, String> {
-        let service = path
-            .backend
-            .service
-            .as_ref()
-            .ok_or("its backend is not a Service")?;
-        self.service(
-            ingress,
-            [&ingress.owner.namespace, &service.name, &service.port()],
-            fields,
-        )
-    }
+pub(crate) fn needs_level() -> String {
+    format!("it needs `raftgate cluster raise-feature-level {NGINX_LEVEL}`")
 }

@@ -1,19 +1,18 @@
 //! Turns the guards of an Ingress into policies.
 
-use std::collections::BTreeMap;
-
-use itertools::Itertools as _;
 use serde_json::{Map, Value, json};
 
-use crate::annotations::{AuthTarget, Basic, External};
-use crate::model::managed::{ManagedBy, digest, validated};
+use crate::annotations::{AuthTarget, Basic, External, unverified_tls};
+use crate::locations::{Location, Role};
+use crate::model::managed::{ManagedBy, digest};
 use crate::model::{Kind, Name};
-use crate::paths::Location;
-use crate::planner::Planner;
-use crate::{Finding, Ingress};
+use crate::passwords::{Format, users};
+use crate::planner::{Planner, needs_level};
+use crate::{Finding, Ingress, Known};
 
 /// The maximum number of passwords of one consumer.
 const PASSWORDS_MAX: usize = 64;
+const REHASH: &str = "create a bcrypt hash with `htpasswd -B`";
 
 /// The names of an Ingress's policies.
 #[derive(Default)]
@@ -22,8 +21,6 @@ pub(crate) struct Policies {
     pub(crate) general: Vec<Name>,
     /// The policies that need credentials, which an HTTP-01 challenge skips.
     pub(crate) logins: Vec<Name>,
-    /// Whether the host requests certificates from clients.
-    pub(crate) has_clients: bool,
 }
 
 impl<'a> Planner<'a, '_> {
@@ -61,29 +58,43 @@ impl<'a> Planner<'a, '_> {
 
     fn basic(&mut self, ingress: &'a Ingress, basic: &Basic) -> Result<Option<Name>, String> {
         let namespace = &ingress.owner.namespace;
-        let Some(cluster) = self.context.cluster else {
-            let text = format!(
-                "`auth-secret` works only if the Secret {} has bcrypt hashes, as from `htpasswd -B`",
-                basic.secret
-            );
-            self.note(ingress, Finding::differs(text));
-            return Ok(None);
+        let secret = &basic.secret;
+        let entries = match self.context.cluster.secret(namespace, secret) {
+            Known::Present(entries) => entries,
+            Known::Missing => return Err(format!("the Secret {secret} does not exist")),
+            Known::Unknown => {
+                let text = format!(
+                    "`auth-secret` works only if the Secret {secret} has bcrypt, apr1 or SHA-crypt hashes; pass it to the check"
+                );
+                self.note(ingress, Finding::differs(text));
+                return Ok(None);
+            }
         };
-        let entries = cluster
-            .secret(namespace, &basic.secret)
-            .ok_or_else(|| format!("the Secret {} does not exist", basic.secret))?;
         let mut passwords = Vec::new();
+        let mut problem = REHASH.to_owned();
         for (username, hash) in users(&entries, basic.is_map) {
-            match validated(Kind::Consumer, json!({"passwords": [{"username": username, "hash": hash}]})) {
-                Ok(_) => passwords.push(json!({"username": username, "password": {"hash": hash, "secretDigest": digest(hash)}})),
-                Err(_) => self.note(ingress, Finding::differs(format!("{username:?} cannot log in; create a bcrypt hash with `htpasswd -B`"))),
+            let format = match Format::of(username, hash) {
+                Some(Format::Md5 | Format::Sha) if !self.has_nginx_level() => Err(needs_level()),
+                found => found.ok_or_else(|| REHASH.to_owned()),
+            };
+            match format {
+                Ok(format) => {
+                    passwords.push(json!({"username": username, "password": {"hash": hash, "secretDigest": digest(hash)}}));
+                    if format == Format::Md5 {
+                        self.note(ingress, Finding::unchanged(format!("the Secret {secret} has apr1 or MD5 hashes, which are weak; {REHASH}")));
+                    }
+                }
+                Err(fix) => {
+                    self.note(
+                        ingress,
+                        Finding::differs(format!("{username:?} cannot log in; {fix}")),
+                    );
+                    problem = fix;
+                }
             }
         }
         if passwords.is_empty() {
-            return Err(format!(
-                "the Secret {} has no bcrypt hash; create one with `htpasswd -B`",
-                basic.secret
-            ));
+            return Err(format!("the Secret {secret} has no usable hash; {problem}"));
         }
         let owner = ManagedBy::new(self.context.discovery, "Secret", namespace, &basic.secret);
         let form = if basic.is_map { "map" } else { "file" };
@@ -105,23 +116,50 @@ impl<'a> Planner<'a, '_> {
             .map(Some)
     }
 
+    /// Returns the name and namespace of a Service, if `host` stands for one.
+    fn short_name<'h>(
+        &mut self,
+        ingress: &'a Ingress,
+        host: &'h str,
+        port: u16,
+    ) -> Result<(&'h str, &'h str), String> {
+        let outside = || {
+            format!(
+                "{host} is neither a Service nor in `ingress.authHosts`; add it there, or write NAME.NAMESPACE.svc"
+            )
+        };
+        let (name, namespace) = host
+            .split_once('.')
+            .filter(|(_, it)| !it.contains('.'))
+            .ok_or_else(outside)?;
+        match self.context.cluster.service(namespace, name) {
+            Known::Present(_) => {}
+            Known::Unknown if port != 443 => {
+                let text = format!(
+                    "`auth-url` works only if {host} is a Service or in `ingress.authHosts`; pass the Services to the check"
+                );
+                self.note(ingress, Finding::differs(text));
+            }
+            Known::Missing | Known::Unknown => return Err(outside()),
+        }
+        Ok((name, namespace))
+    }
+
     fn external(
         &mut self,
         ingress: &'a Ingress,
         external: &External,
         locations: &[Location<'a>],
     ) -> Result<Name, String> {
-        let mut fields = Map::new();
+        let fields = if external.is_https {
+            unverified_tls("https")
+        } else {
+            Map::new()
+        };
         let path = &external.path;
         let is_listed = |host: &String| self.context.settings.auth_hosts.contains(host);
         let service = match &external.target {
             AuthTarget::Service(namespace, name, port) => {
-                if external.is_https {
-                    fields.extend([
-                        ("protocol".to_owned(), json!("https")),
-                        ("tls".to_owned(), json!({"insecureSkipVerify": true})),
-                    ]);
-                }
                 self.service(ingress, [namespace, name, &port.to_string()], &fields)?
             }
             AuthTarget::Host(host, port) if is_listed(host) => {
@@ -130,20 +168,24 @@ impl<'a> Planner<'a, '_> {
                 let suffix = format!("_auth_{}", digest(&spec.to_string()));
                 self.add(Kind::Service, &ingress.owner, &suffix, spec)?
             }
-            AuthTarget::Host(host, _) if host != self.host => {
-                return Err(format!(
-                    "{host} is not in `ingress.authHosts`; add it, or write NAME.NAMESPACE.svc"
-                ));
+            AuthTarget::Host(host, port) if host != self.host => {
+                let (name, namespace) = self.short_name(ingress, host, *port)?;
+                self.service(ingress, [namespace, name, &port.to_string()], &fields)?
             }
             // The request would come back through the gateway, so it goes straight to that backend.
             AuthTarget::Host(..) | AuthTarget::OwnHost => {
                 let without_query = path.split('?').next().unwrap_or_default();
                 let is_plain = |it: &&Location<'a>| {
-                    it.ingress.options.is_plain() && it.path.rewrite(it.ingress).is_none()
+                    matches!(it.role, Role::Serves)
+                        && it.ingress.options.is_plain()
+                        && it.path.rewrite(it.ingress).is_none()
                 };
-                let location = locations
+                let ranked = locations
                     .iter()
-                    .rfind(|it| it.matches(without_query))
+                    .filter_map(|it| Some((it.condition.rank_for(without_query)?, it)));
+                let location = ranked
+                    .max_by_key(|(rank, _)| *rank)
+                    .map(|(_, it)| it)
                     .filter(is_plain);
                 let location = location.ok_or_else(|| {
                     format!(
@@ -174,21 +216,4 @@ impl<'a> Planner<'a, '_> {
             json!({"externalAuth": section}),
         )
     }
-}
-
-/// Returns the hash of each user. As in nginx, the first line of a user counts.
-fn users(entries: &BTreeMap<String, String>, is_map: bool) -> BTreeMap<&str, &str> {
-    if is_map {
-        return entries
-            .iter()
-            .map(|(name, hash)| (name.as_str(), hash.trim()))
-            .collect();
-    }
-    let file = entries
-        .get("auth")
-        .map_or("", |it| it.trim_start_matches('\u{feff}'));
-    let lines = file.lines().rev().filter(|it| !it.starts_with('#'));
-    lines
-        .filter_map(|line| line.trim().split(':').next_tuple())
-        .collect()
 }

@@ -1,14 +1,21 @@
 //! Builds the rules for the locations of one Ingress on one host.
 
+use percent_encoding::percent_decode_str;
 use regex_syntax::escape;
 use serde_json::{Value, json};
 
-use crate::annotations::{Options, substitute};
-use crate::model::Name;
+use crate::annotations::{
+    HeaderEdit, Redirect, Side, Statics, expand, is_url, modifier, rewrite_redirect, substitute,
+};
+use crate::locations::{Location, Role};
+use crate::matches::{Match, encoded};
 use crate::model::acme::CHALLENGE_PATH;
-use crate::paths::Location;
+use crate::model::{Kind, Name};
+use crate::object::Path;
 use crate::planner::Planner;
 use crate::policies::Policies;
+use crate::server::Server;
+use crate::{Finding, Ingress};
 
 /// The maximum number of matches in a rule.
 const MATCHES_MAX: usize = 64;
@@ -41,67 +48,172 @@ impl<'a> Planner<'a, '_> {
 
     /// Returns a rule that has only the match of a location.
     pub(crate) fn bare_rule(&self, location: &Location<'a>) -> Value {
-        json!({"matches": [self.matching(location.condition(), None)]})
+        json!({"matches": [self.matching(location.condition.to_json(), None)]})
+    }
+
+    /// Returns the filter for a redirect, in a form that all members can read.
+    fn redirect(&self, target: &Redirect) -> Value {
+        let older = target.older.as_ref().filter(|_| !self.has_nginx_level());
+        redirect(older.unwrap_or(&json!({"url": target.url, "statusCode": target.status})))
+    }
+
+    pub(crate) fn redirect_to_host(&self, host: &str) -> Value {
+        let target = Redirect {
+            url: format!("{{scheme}}://{host}{{trimmedUri}}"),
+            status: 308,
+            older: Some(json!({"hostname": host, "statusCode": 308})),
+        };
+        json!({"filters": [self.redirect(&target)]})
     }
 
     /// Returns the rules that redirect HTTP. They must come first, to win against those of a canary.
-    pub(crate) fn to_https(&self, locations: &[&Location<'a>]) -> Vec<Value> {
+    pub(crate) fn to_https(&self, locations: &[&Location<'a>], server: &Server<'a>) -> Vec<Value> {
+        let Some(options) = locations
+            .first()
+            .map(|it| &it.ingress.options)
+            .filter(|it| it.redirects_http(server.has_tls))
+        else {
+            return Vec::new();
+        };
         let is_http = json!({"name": "X-Forwarded-Proto", "value": "http"});
+        let is_challenge = |it: &Path| it.path.starts_with(CHALLENGE_PATH.trim_end_matches('/'));
+        // nginx sends its other redirects first.
         let redirected = locations.iter().filter(|it| {
-            !it.path
-                .path
-                .starts_with(CHALLENGE_PATH.trim_end_matches('/'))
+            !is_challenge(it.path) && !self.is_omitted(it) && matches!(own_redirect(it), Ok(None))
         });
-        let matches: Vec<Value> = redirected
-            .map(|it| self.matching(it.condition(), Some(&is_http)))
-            .collect();
-        let filter = redirect(&json!({"scheme": "https", "statusCode": 308}));
+        let matches = Vec::from_iter(
+            redirected.map(|it| self.matching(it.condition.to_json(), Some(&is_http))),
+        );
+        let older = json!({"scheme": "https", "statusCode": 308});
+        let filter = match options.keeps_last_slash {
+            true => redirect(&older),
+            false => self.redirect(&Redirect {
+                url: "https://{hostname}{trimmedUri}".to_owned(),
+                status: 308,
+                older: Some(older),
+            }),
+        };
         matches
             .chunks(MATCHES_MAX)
             .map(|it| json!({"matches": it, "filters": [filter]}))
             .collect()
     }
 
-    pub(crate) fn app_root(&self, options: &Options) -> Option<Value> {
-        let root = self.matching(json!({"type": "Exact", "value": "/"}), None);
-        Some(json!({"matches": [root], "filters": [redirect(options.app_root.as_ref()?)]}))
+    /// Returns true for a root without a backend or a guard, if older members cannot respond with 404.
+    fn is_omitted(&self, location: &Location<'a>) -> bool {
+        let is_empty = location.path.is_default
+            && location.path.backend.is_none()
+            && matches!(own_redirect(location), Ok(None));
+        is_empty && !location.ingress.options.may_guard() && !self.has_nginx_level()
     }
 
     /// Returns the rules of a location: those that select or avoid its canary, and the ordinary one.
     pub(crate) fn rules(
         &mut self,
         location: &Location<'a>,
-        policies: &Policies,
+        server: &Server<'a>,
+        guards: &[&Policies],
     ) -> Result<Vec<Value>, String> {
         let options = &location.ingress.options;
+        let statics = Statics {
+            owner: &location.ingress.owner,
+            path: location.path,
+        };
         let mut rule = self.bare_rule(location);
-        if let Some(settings) = options
-            .redirect
-            .as_ref()
-            .filter(|_| !location.path.is_challenge())
-        {
-            rule["filters"] = json!([redirect(settings)]);
+        let of_response = modifier(
+            Side::Response,
+            server.edits.iter().chain(&options.edits),
+            statics,
+        )?;
+        if let Some(target) = own_redirect(location)? {
+            rule["filters"] = [self.redirect(&target)]
+                .into_iter()
+                .chain(of_response)
+                .collect();
             return Ok(vec![rule]);
         }
+        let is_challenge = location.path.is_challenge();
+        let logins = guards
+            .iter()
+            .flat_map(|it| &it.logins)
+            .chain(&server.clients)
+            .filter(|_| !is_challenge);
+        let policies = guards.iter().flat_map(|it| &it.general).chain(logins);
+        let mut filters =
+            Vec::from_iter(policies.map(|it| json!({"type": "Policy", "policy": {"name": it}})));
+        if location.path.is_default && location.path.backend.is_none() {
+            rule["filters"] = filters.into();
+            // Older members respond with 500 instead.
+            if self.has_nginx_level() {
+                rule["notFound"] = true.into();
+            }
+            return Ok(Vec::from_iter((!self.is_omitted(location)).then_some(rule)));
+        }
+        filters.extend(self.cors(location.ingress));
+        filters.extend(modifier(
+            Side::Request,
+            request_edits(location, server).iter().chain(&options.edits),
+            statics,
+        )?);
+        filters.extend(rewrite(location).map_err(|it| format!("`rewrite-target` {it}"))?);
+        filters.extend(of_response);
+        rule["filters"] = filters.into();
         options
             .rule
             .iter()
             .for_each(|(name, value)| rule[name] = value.clone());
-        rule["filters"] = filters(location, policies)?.into();
-        let main = self.backend(location.ingress, location.path, &options.service)?;
+        if let Some(Value::Object(cookie)) = rule.pointer_mut("/sessionPersistence/cookie") {
+            cookie
+                .entry("path")
+                .or_insert_with(|| cookie_path(location).into());
+        }
+        self.with_backends(location, rule)
+    }
+
+    fn cors(&mut self, ingress: &'a Ingress) -> Option<Value> {
+        let filter = ingress.options.cors.as_ref()?;
+        let checked = self.check_level(Kind::Route, &json!({"rules": [{"filters": [filter]}]}));
+        let note = |problem| {
+            self.note(
+                ingress,
+                Finding::differs(format!("`enable-cors` is ignored: {problem}")),
+            )
+        };
+        checked.map_err(note).ok().map(|()| filter.clone())
+    }
+
+    /// Returns the canary of a location's backend, unless it has no pods.
+    fn canary(&self, location: &Location<'a>) -> Option<(&'a Ingress, &'a Path)> {
+        let namespace = location.ingress.owner.namespace.as_str();
+        let (ingress, path) = self.all.canary(namespace, location.path.service()?)?;
+        let service = path.service()?;
+        let has_port = self
+            .port([namespace, &service.name, &service.port()])
+            .is_ok();
+        (has_port && self.context.cluster.has_pods(namespace, &service.name))
+            .then_some((ingress, path))
+    }
+
+    fn with_backends(
+        &mut self,
+        location: &Location<'a>,
+        mut rule: Value,
+    ) -> Result<Vec<Value>, String> {
+        let fields = &location.ingress.options.service;
+        let main = self.backend(location.ingress, location.path, fields)?;
         let only = |name: &Name| json!([{"name": name}]);
         rule["backendRefs"] = only(&main);
-        let Some((canary, (ingress, path))) = location
-            .canary
+        let Some((canary, (ingress, path))) = self
+            .canary(location)
             .and_then(|it| Some((it.0.options.canary.as_ref()?, it)))
         else {
             return Ok(vec![rule]);
         };
-        let other = self.backend(ingress, path, &options.service)?;
+        let other = self.backend(ingress, path, fields)?;
         let mut rules = Vec::new();
         for (header, selects) in &canary.conditions {
             let mut variant = rule.clone();
-            variant["matches"] = json!([self.matching(location.condition(), Some(header))]);
+            variant["matches"] = json!([self.matching(location.condition.to_json(), Some(header))]);
             variant["backendRefs"] = only(if *selects { &other } else { &main });
             rules.push(variant);
         }
@@ -113,51 +225,129 @@ impl<'a> Planner<'a, '_> {
     }
 }
 
-fn filters(location: &Location<'_>, policies: &Policies) -> Result<Vec<Value>, String> {
+/// Returns the redirect with which a location responds to every request, before its guards.
+pub(crate) fn own_redirect(location: &Location<'_>) -> Result<Option<Redirect>, String> {
     let options = &location.ingress.options;
-    let logins = policies
-        .logins
-        .iter()
-        .filter(|_| !location.path.is_challenge());
-    let mut filters: Vec<Value> = policies
-        .general
-        .iter()
-        .chain(logins)
-        .map(|it| json!({"type": "Policy", "policy": {"name": it}}))
-        .collect();
-    filters.extend(options.cors.clone());
-    let literal = [
+    Ok(
+        match (location.role, location.path.rewrite(location.ingress)) {
+            (Role::AppRoot, _) => options.app_root.clone(),
+            (Role::AddsSlash, _) => {
+                let path = encoded(&location.path.path)
+                    .replace('{', "%7B")
+                    .replace('}', "%7D");
+                let older = json!({"path": {"type": "ReplaceFullPath", "replaceFullPath": path}, "statusCode": 301});
+                Some(Redirect {
+                    url: format!("{path}{{?query}}"),
+                    status: 301,
+                    older: Some(older),
+                })
+            }
+            _ if location.path.is_challenge() => None,
+            _ if options.redirect.is_some() => options.redirect.clone(),
+            (_, Some(target)) if is_url(target) => {
+                Some(rewrite_redirect(target).map_err(|it| format!("`rewrite-target` {it}"))?)
+            }
+            _ => None,
+        },
+    )
+}
+
+/// Returns the changes that ingress-nginx makes to every request, and those of simple annotations.
+fn request_edits(location: &Location<'_>, server: &Server<'_>) -> Vec<HeaderEdit> {
+    let options = &location.ingress.options;
+    let always = [
+        ("X-Real-IP", "$remote_addr"),
+        ("X-Scheme", "$scheme"),
+        ("X-Forwarded-Scheme", "$scheme"),
+        ("Proxy", ""),
+    ];
+    let annotated = [
         ("Host", &options.backend_host),
         ("X-Forwarded-Prefix", &options.forwarded_prefix),
     ];
-    let literal = literal
+    let annotated = annotated
         .into_iter()
-        .filter_map(|(name, value)| Some(json!({"name": name, "value": value.as_ref()?})));
-    let set: Vec<Value> = literal
-        .chain([json!({"name": "X-Real-IP", "template": "{address}"})])
-        .collect();
-    let mut modifier = json!({"set": set});
-    if policies.has_clients {
-        modifier["remove"] = json!(CLIENT_HEADERS);
+        .filter_map(|(name, value)| Some((name, value.as_deref()?)));
+    let of_clients = CLIENT_HEADERS
+        .into_iter()
+        .filter(|_| server.has_clients)
+        .map(|it| (it, ""));
+    let all = annotated.chain(always).chain(of_clients);
+    all.map(|(name, value)| HeaderEdit::set(Side::Request, name, value))
+        .collect()
+}
+
+/// Returns the path for an affinity cookie. That of an expression has the elements before its first operator.
+pub(crate) fn cookie_path(location: &Location<'_>) -> String {
+    let text = encoded(&location.path.path);
+    let is_expression = matches!(location.condition, Match::Expression(_))
+        && location.path.is_expression(location.ingress);
+    let is_literal = |it: char| {
+        it.is_ascii_alphanumeric() || "/-_%~".contains(it) || (it == '.' && !is_expression)
+    };
+    let (start, rest) = text.split_at(text.find(|it| !is_literal(it)).unwrap_or(text.len()));
+    let ends_element = ["(/|$)", "($|/)", "(/.*)", "(?:/|$)", "$"]
+        .iter()
+        .any(|it| rest.starts_with(it));
+    match rest.is_empty() || ends_element {
+        true => start.to_owned(),
+        false if text.contains('|') && !text.contains('(') => "/".to_owned(),
+        false => match start.rsplit_once('/') {
+            Some((directory, _)) if !directory.is_empty() => directory.to_owned(),
+            _ => "/".to_owned(),
+        },
     }
-    filters.push(json!({"type": "RequestHeaderModifier", "requestHeaderModifier": modifier}));
-    if let Some(target) = location.path.rewrite(location.ingress) {
-        let groups = location.groups();
-        // nginx replaces a group that does not exist with nothing.
-        let group = |name: &str| {
-            name.parse().ok().map(|it: usize| {
-                if (1..=groups).contains(&it) {
-                    format!("{{{it}}}")
-                } else {
-                    String::new()
-                }
-            })
+}
+
+/// Returns the filters for `rewrite-target`. nginx adds the target's query to that of the request.
+fn rewrite(location: &Location<'_>) -> Result<Vec<Value>, String> {
+    let Some(target) = location.path.rewrite(location.ingress) else {
+        return Ok(Vec::new());
+    };
+    let groups = location.condition.groups();
+    // nginx replaces a group that does not exist with nothing.
+    let group = |prefix: &str, name: &str| {
+        let number: usize = name.parse().ok()?;
+        Some(if (1..=groups).contains(&number) {
+            format!("{{{prefix}{number}}}")
+        } else {
+            String::new()
+        })
+    };
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let path = substitute(path, |name| group("", name))?;
+    if !path.starts_with('/') || target.ends_with('?') {
+        return Err("must start with `/`, and must not end with `?`".to_owned());
+    }
+    let parameter = |text: &str| {
+        let (name, value) = text.split_once('=').unwrap_or((text, ""));
+        let decoded = |it: &str| {
+            percent_decode_str(&it.replace('+', " "))
+                .decode_utf8_lossy()
+                .into_owned()
         };
-        let path = substitute(target, group).map_err(|it| format!("`rewrite-target` {it}"))?;
-        if !path.starts_with('/') || path.contains('?') {
-            return Err("`rewrite-target` must start with `/`, and have no query".to_owned());
+        let name = expand(name, decoded, |_| None)?;
+        if let Ok(value) = expand(value, decoded, |name| {
+            group("", name).filter(String::is_empty)
+        }) {
+            return Ok(json!({"name": name, "value": value}));
         }
-        filters.push(json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplaceFullPath", "replaceFullPath": path}}}));
-    }
+        let literal = |it: &str| decoded(it).replace('{', "{{").replace('}', "}}");
+        Ok(
+            json!({"name": name, "template": expand(value, literal, |name| group("capture:", name))?}),
+        )
+    };
+    let added: Vec<Value> = query
+        .split('&')
+        .filter(|it| !it.is_empty())
+        .map(parameter)
+        .collect::<Result<_, String>>()?;
+    let mut filters = vec![
+        json!({"type": "URLRewrite", "urlRewrite": {"path": {"type": "ReplaceFullPath", "replaceFullPath": path}}}),
+    ];
+    filters.extend(
+        (!added.is_empty())
+            .then(|| json!({"type": "QueryModifier", "queryModifier": {"add": added}})),
+    );
     Ok(filters)
 }

@@ -15,17 +15,19 @@ NODE, TOKEN = "127.0.1.2", "/.well-known/acme-challenge/Ab-1_c"
 
 
 class Backend(http.server.BaseHTTPRequestHandler):
-    """Describes the request. Below /oauth2, it is a login service."""
+    """Describes the request. For a path with /auth, it is a login service."""
 
     protocol_version = "HTTP/1.1"
 
     def do_GET(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        is_login = self.path.startswith("/oauth2/auth")
+        is_login = "/auth" in self.path
         if self.path == "/slow":
             return threading.Event().wait(3)
         self.send_response(int(self.headers.get("X-Verdict", 401)) if is_login else 200)
         self.send_header("X-User", f"{self.headers['X-Original-Method']} {self.headers['X-Original-URL']}")
+        for name in ("Remote-User", "X-authentik-username"):
+            self.send_header(name, self.headers.get("X-Forwarded-Host", ""))
         headers = {name.lower(): value for name, value in self.headers.items()}
         body = json.dumps({"pod": self.connection.getsockname()[0], "path": self.path, **headers}).encode()
         self.send_header("Content-Length", len(body))
@@ -117,19 +119,19 @@ def classes():
 
 
 def documented_cases():
-    """The tables for path types and wildcards in Kubernetes's documentation of Ingress."""
+    """The tables for path types and wildcards in Kubernetes's documentation of Ingress. Where that has a match, nginx may add a slash."""
     cases = [
         ({"/": "a"}, {"/": "a", "/any": "a"}),
         ({"=/foo": "a"}, {"/foo": "a", "/bar": 404, "/foo/": 404}),
-        ({"=/foo/": "a"}, {"/foo": 404}),
+        ({"=/foo/": "a"}, {"/foo": 301}),
         ({"/foo": "a"}, {"/foo": "a", "/foo/": "a"}),
-        ({"/foo/": "a"}, {"/foo": "a", "/foo/": "a"}),
+        ({"/foo/": "a"}, {"/foo": 301, "/foo/": "a"}),
         ({"/aaa/bb": "a"}, {"/aaa/bbb": 404}),
         ({"/aaa/bbb": "a"}, {"/aaa/bbb": "a", "/aaa/bbb/": "a", "/aaa/bbb/ccc": "a", "/aaa/bbbxyz": 404}),
-        ({"/aaa/bbb/": "a"}, {"/aaa/bbb": "a"}),
+        ({"/aaa/bbb/": "a"}, {"/aaa/bbb": 301}),
         ({"/": "a", "/aaa": "b", "/aaa/bbb": "c"}, {"/aaa/ccc": "b", "/aaa/bbb": "c", "/ccc": "a"}),
         ({"/foo": "a", "=/foo": "b"}, {"/foo": "b", "/foo/x": "a"}),
-        ({"/": "a", "~/admin": "b", "/admin/open": "c"}, {"/admin.php": "b", "/admin/open/x": "c", "/admin/opened": "b", "/x": "a"}),
+        ({"/": "a", "~/admin": "b", "/admin/open": "c"}, {"/admin.php": "a", "/admin/open/x": "c", "/admin/opened": "b", "/x": "a"}),
     ]
     for number, (paths, expected) in enumerate(cases):
         serve(ingress(f"case{number}", f"case{number}.test", paths))
@@ -143,9 +145,10 @@ def documented_cases():
     serve(new("Ingress", "default/all", spec={"defaultBackend": fallback}))
     assert outcome("any.test") == "c"
     delete(kube, "Ingress", "default/all")
-    serve(ingress("younger", "fallback.test", {"/a": "b", "/b": "b"}))
+    # Within one second, the smaller name is younger.
+    serve(ingress("added", "fallback.test", {"/a": "b", "/b": "b"}))
     assert [outcome("fallback.test", "/a"), outcome("fallback.test", "/b")] == ["a", "b"]
-    await_event("younger", "the older Ingress default/fallback")
+    await_event("added", "the older Ingress default/fallback")
 
 
 def traffic():
@@ -188,6 +191,13 @@ def traffic():
         ({"Cookie": "a=1; beta=always"}, "b"),
     ):
         assert {outcome("canary.test", headers=headers) for _ in range(40)} == set(expected), headers
+    # It covers all paths of the main Service, until its last pod is gone.
+    assert outcome("next.test", headers={"X-Canary": "always"}) == "b"
+    put(kube, *backend("default/b"))
+    within(10, lambda: outcome("next.test", headers={"X-Canary": "always"}), "a")
+    delete(kube, "Ingress", "default/canary")
+    put(kube, *backend("default/b", PODS["b"]))
+    within(10, lambda: outcome("regex.test", "/docs"), "b")
 
 
 def login(user, password):
@@ -208,13 +218,17 @@ def guards():
         put(kube, users(name, name))
         serve(ingress(name, f"{name}.test", {"/": "a"}, {"auth-type": "basic", "auth-secret": name}))
     for host, password, expected in (("one", "one", "a"), ("two", "two", "a"), ("one", "two", 401), ("two", "one", 401)):
-        assert outcome(f"{host}.test", headers=login("admin", password)) == expected
+        assert outcome(f"{host}.test", headers=login("admin", password)) == expected, (host, password)
     # The users of a Secret pass no other policy.
     apply("Policy", "all", {"listeners": ["*"], "authentication": {"basic": {}}})
     assert outcome("next.test", headers=login("admin", "one")) == 401
     run("raftgate", "delete", "policy", "all")
-    put(kube, users("one", "one", "-m"))
-    await_event("one", "has no bcrypt hash")
+    for flag in ("-2", "-5", "-m"):
+        put(kube, users("one", flag[1], flag))
+        within(10, lambda flag=flag: outcome("one.test", headers=login("admin", flag[1])), "a")
+    await_event("one", "which are weak")
+    put(kube, users("one", "one", "-s"))
+    await_event("one", "has no usable hash")
     within(10, lambda: outcome("one.test", headers=login("admin", "one")), 500)
 
     external = {"auth-url": "https://$host/oauth2/auth", "auth-signin": "https://$host/oauth2/start", "auth-response-headers": "X-User"}
@@ -263,13 +277,13 @@ def guards():
 def unknown_guards():
     snippet = {"configuration-snippet": "deny all;"}
     serve(ingress("open", "snippet.test", {"/": "a"}), ingress("snippet", "snippet.test", {"/admin": "a"}, snippet))
-    await_event("snippet", "`configuration-snippet` may guard access")
+    await_event("snippet", "`configuration-snippet` has the directive")
     assert [outcome("snippet.test", it) for it in ("/admin/x", "/")] == [500, "a"]
     within(10, lambda: "is refused" in run("raftgate", "status", check=False))
     serve(ingress("server", "snippet.test", {"/other": "a"}, {"server-snippet": "deny all;"}))
     assert outcome("snippet.test") == 500
     delete(kube, "Ingress", "default/server")
-    control(ignoreAnnotations=["configuration-snippet"])
+    control(ignoreAnnotations=["default/snippet:configuration-snippet"])
     within(10, lambda: outcome("snippet.test", "/admin/x"), "a")
 
 
@@ -310,11 +324,54 @@ def certificates():
     assert send("one.apps.test", tls=True)[1]["Set-Cookie"].startswith("INGRESSCOOKIE=")
 
 
+def published():
+    """The annotations in the manuals of Authelia, authentik and Longhorn, and in the chart of the Kubernetes dashboard."""
+    authelia = {
+        "auth-method": "GET",
+        "auth-url": "http://b.default.svc.cluster.local/api/authz/auth-request",
+        "auth-signin": "https://auth.example.com?rm=$request_method",
+        "auth-response-headers": "Remote-User,Remote-Name,Remote-Groups,Remote-Email",
+    }
+    authentik = {
+        "auth-url": "http://b.default.svc.cluster.local:80/outpost.goauthentik.io/auth/nginx",
+        "auth-signin": "https://authentik.test/outpost.goauthentik.io/start?rd=$scheme://$http_host$escaped_request_uri",
+        "auth-response-headers": "Set-Cookie,X-authentik-username,X-authentik-groups,X-authentik-email,X-authentik-name,X-authentik-uid",
+        "auth-snippet": "proxy_set_header X-Forwarded-Host $http_host;\n",
+    }
+    for name, annotations, start, header in (
+        ("authelia", authelia, "https://auth.example.com/?rm=GET&rd=", "remote-user"),
+        ("authentik", authentik, "https://authentik.test/outpost.goauthentik.io/start?rd=", "x-authentik-username"),
+    ):
+        host = f"{name}.test"
+        serve(ingress(name, host, {"/": "a"}, annotations))
+        assert send(host, "/a")[1]["Location"] == f"{start}http://{host}%2Fa"
+        described = seen(host, headers={"X-Verdict": "200", header: "forged", "Proxy": "forged", "X-Scheme": "forged"})
+        assert (described[header], described["x-scheme"]) == (host, "http") and "forged" not in str(described)
+
+    put(kube, new("Secret", "default/basic-auth", stringData={"auth": "admin:" + run("openssl", "passwd", "-apr1", "pw")}))
+    longhorn = {
+        "auth-type": "basic",
+        "ssl-redirect": "false",
+        "auth-secret": "basic-auth",
+        "auth-realm": "Authentication Required ",
+        "proxy-body-size": "10000m",
+    }
+    serve(ingress("longhorn", "", {"/": "a"}, longhorn))
+    assert [outcome("any.test"), outcome("any.test", headers=login("admin", "pw"))] == [401, "a"]
+    delete(kube, "Ingress", "default/longhorn")
+
+    control(sslPassthrough=False)
+    put(kube, secret("default/dashboard", certificate("dashboard.test")))
+    dashboard = {"backend-protocol": "HTTPS", "ssl-passthrough": "true", "ssl-redirect": "true"}
+    serve(ingress("dashboard", "dashboard.test", {"~/": "secure"}, dashboard, tls="dashboard"))
+    within(10, lambda: seen("dashboard.test", tls=True)["pod"], "10.1.0.4")
+
+
 def check():
-    pathlib.Path("all.yaml").write_text(kube.kubectl("get", "ingress", "-A", "-o", "yaml"))
+    pathlib.Path("all.yaml").write_text(kube.kubectl("get", "ingress,ingressclass,service,secret", "-A", "-o", "yaml"))
     report = json.loads(run("sh", "-c", "raftgate ingress check -f all.yaml -o json --class nginx; test $? = 3"))
     verdicts = {it["name"]: it["verdict"] for it in report["items"]}
-    assert [verdicts.get(it) for it in ("wiki", "rate", "snippet", "younger", "foreign")] == [
+    assert [verdicts.get(it) for it in ("wiki", "rate", "snippet", "added", "foreign")] == [
         "unchanged",
         "differs",
         "refused",
@@ -334,5 +391,5 @@ def shared_listeners():
     within(10, lambda: [fetch(NODE, "/", 8080, it)[0] for it in ("next.test", "outside.example")], [200, 404])
 
 
-for step in (classes, documented_cases, traffic, guards, unknown_guards, solver, certificates, check, shared_listeners):
+for step in (classes, documented_cases, traffic, guards, unknown_guards, solver, certificates, published, check, shared_listeners):
     step()

@@ -29,7 +29,7 @@ def status():
     return get(kube, "Ingress", "default/shop")["status"]
 
 
-assert "0 unchanged, 1 different, 0 refused" in follow(check)
+assert "0 unchanged, 2 different, 0 refused" in follow(check)
 follow(install)
 within(30, lambda: all(it in follow(compare) for it in ('"pod": "shop-1"', "custom-http-errors")), pause=1)
 assert status() == theirs

@@ -9,7 +9,7 @@ use super::Output;
 /// Check how Ingresses that ingress-nginx serves would work here; needs no cluster
 #[derive(Debug, Args)]
 pub struct IngressArguments {
-    /// Output of `kubectl get ingress -A -o yaml`, a directory, or - for stdin; may be repeated
+    /// Output of `kubectl get ingress,ingressclass,service -A -o yaml`, other objects, a directory, or - for stdin; may be repeated
     #[arg(short = 'f', long = "file", value_name = "FILE", required = true)]
     pub files: Vec<PathBuf>,
     /// Check only the Ingresses of this class, and those without one
@@ -21,6 +21,12 @@ pub struct IngressArguments {
     /// An annotation that counts as absent, as in `ingress.ignoreAnnotations`; may be repeated
     #[arg(long = "ignore-annotation", value_name = "NAME")]
     pub ignored: Vec<String>,
+    /// The value of `ingress.sslPassthrough` [default: as in the Deployment of ingress-nginx]
+    #[arg(long, value_name = "BOOL")]
+    pub ssl_passthrough: Option<bool>,
+    /// The value of `ingress.keepGuardedPrefixes`
+    #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
+    pub keep_guarded_prefixes: bool,
     /// Exit with status 3 also if an Ingress behaves differently, not only if one is refused
     #[arg(long)]
     pub strict: bool,

@@ -1,8 +1,10 @@
 //! The annotations that guard access. Any doubt about one refuses the Ingress.
 
+use ipnet::IpNet;
+use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::{Reader, list, urls, without_path};
+use super::{Reader, list, snippets, urls, without_path};
 use crate::model::Kind;
 use crate::model::managed::validated;
 
@@ -61,6 +63,15 @@ impl Guards {
 }
 
 pub(super) fn read(reader: &mut Reader<'_>) -> Guards {
+    if ["auth-type", "auth-url", "auth-signin"]
+        .iter()
+        .all(|it| reader.unread.contains_key(it))
+    {
+        reader.differs(
+            "auth-type",
+            "responds with 401 to a missing password, instead of redirecting to `auth-signin`",
+        );
+    }
     Guards {
         addresses: addresses(reader),
         rate_limits: rate_limits(reader),
@@ -83,7 +94,12 @@ fn addresses(reader: &mut Reader<'_>) -> Option<Value> {
         ("denylist-source-range", "deny"),
     ] {
         if let Some(text) = reader.take(name) {
-            let networks = list(text);
+            // nginx ignores the bits of the host in `10.0.0.1/24`.
+            let network = |it: &str| {
+                it.parse::<IpNet>()
+                    .map_or(it.to_owned(), |it| it.trunc().to_string())
+            };
+            let networks = Vec::from_iter(list(text).into_iter().map(network).unique());
             let spec = if networks.is_empty() {
                 Err("lists no network".to_owned())
             } else {
@@ -119,8 +135,10 @@ fn rate_limits(reader: &mut Reader<'_>) -> Vec<(&'static str, Value)> {
 
 /// Returns the name of a Secret, which must be in the Ingress's namespace.
 fn secret(reader: &mut Reader<'_>, name: &str, text: &str) -> Option<String> {
-    let (namespace, secret) = text.split_once('/').unwrap_or((reader.namespace, text));
-    let own = (namespace == reader.namespace).then(|| secret.to_owned());
+    let (namespace, secret) = text
+        .split_once('/')
+        .unwrap_or((&reader.owner.namespace, text));
+    let own = (namespace == reader.owner.namespace).then(|| secret.to_owned());
     reader.or_refuse(name, own.ok_or("names a Secret in another namespace"))
 }
 
@@ -151,12 +169,16 @@ fn basic(reader: &mut Reader<'_>) -> Option<Basic> {
 }
 
 fn external(reader: &mut Reader<'_>) -> Option<External> {
+    let own_headers = snippets::for_auth(reader);
     let text = reader.take("auth-url")?;
     let method = reader.take("auth-method").unwrap_or("GET");
     let headers = list(reader.take("auth-response-headers").unwrap_or_default());
     let parameter = reader.take("auth-signin-redirect-param").unwrap_or("rd");
     let mut section =
         json!({"style": "Nginx", "timeout": "30s", "http": {"allowedResponseHeaders": headers}});
+    if !own_headers.is_empty() {
+        section["http"]["setHeaders"] = json!(own_headers);
+    }
     if let Some(url) = reader.take("auth-signin") {
         section["signInUrl"] = reader
             .or_refuse("auth-signin", urls::sign_in(url, parameter))?
@@ -228,7 +250,7 @@ fn clients(reader: &mut Reader<'_>) -> Option<Clients> {
     let difference = "fails the handshake instead of responding, accepts chains of any depth, and describes the client in X-Forwarded-Client-Cert instead of ssl-client-*";
     reader.differs("auth-tls-secret", difference);
     Some(Clients {
-        namespace: reader.namespace.to_owned(),
+        namespace: reader.owner.namespace.clone(),
         secret: secret(reader, "auth-tls-secret", name)?,
         mode,
     })

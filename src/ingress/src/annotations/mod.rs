@@ -3,7 +3,9 @@
 
 mod canary;
 mod guards;
+mod headers;
 mod rest;
+mod snippets;
 mod traffic;
 mod urls;
 
@@ -13,13 +15,15 @@ use serde_json::{Map, Value};
 
 pub(crate) use self::canary::Canary;
 pub(crate) use self::guards::{AuthTarget, Basic, Clients, External, Guards};
-pub(crate) use self::urls::substitute;
+pub(crate) use self::headers::{HeaderEdit, Side, Statics, modifier};
+pub(crate) use self::traffic::unverified_tls;
+pub(crate) use self::urls::{Redirect, expand, is_url, rewrite_redirect, substitute};
 use crate::Finding;
 use crate::model::Kind;
-use crate::model::managed::validated;
+use crate::model::managed::{ManagedBy, validated};
 use crate::model::spec::IngressSettings;
 
-const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+pub(crate) const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 
 /// The paths that respond with 500.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,11 +47,19 @@ pub(crate) struct Options {
     pub(crate) always_redirects: bool,
     pub(crate) uses_regex: bool,
     pub(crate) rewrite_target: Option<String>,
-    /// The `requestRedirect` for all paths.
-    pub(crate) redirect: Option<Value>,
-    /// The `requestRedirect` for `/`.
-    pub(crate) app_root: Option<Value>,
-    pub(crate) is_passthrough: bool,
+    /// Whether the redirect to HTTPS keeps a slash at the end.
+    pub(crate) keeps_last_slash: bool,
+    pub(crate) redirects_www: bool,
+    /// The redirect for all paths.
+    pub(crate) redirect: Option<Redirect>,
+    /// The redirect for `/`.
+    pub(crate) app_root: Option<Redirect>,
+    /// Whether `ssl-passthrough` is set, although the settings may disable it.
+    pub(crate) asks_for_passthrough: bool,
+    /// The directives of `configuration-snippet`.
+    pub(crate) edits: Vec<HeaderEdit>,
+    /// The directives of `server-snippet`.
+    pub(crate) server_edits: Vec<HeaderEdit>,
     pub(crate) aliases: Vec<String>,
     pub(crate) cors: Option<Value>,
     pub(crate) backend_host: Option<String>,
@@ -62,7 +74,7 @@ pub(crate) struct Options {
 struct Reader<'a> {
     /// The annotations of ingress-nginx, without their prefix.
     unread: BTreeMap<&'a str, &'a str>,
-    namespace: &'a str,
+    owner: &'a ManagedBy,
     settings: &'a IngressSettings,
     findings: Vec<Finding>,
     refusal: Refusal,
@@ -70,14 +82,16 @@ struct Reader<'a> {
 
 pub(crate) fn read(
     all: &BTreeMap<String, String>,
-    namespace: &str,
+    owner: &ManagedBy,
     settings: &IngressSettings,
 ) -> (Options, Vec<Finding>) {
+    let scope = format!("{}/{}:", owner.namespace, owner.name);
     let is_ignored = |name: &str| {
-        settings
+        let mut entries = settings
             .ignored
             .iter()
-            .any(|it| it == name || Some(it.as_str()) == name.strip_prefix(PREFIX))
+            .map(|it| it.strip_prefix(&scope).unwrap_or(it));
+        entries.any(|it| it == name || Some(it) == name.strip_prefix(PREFIX))
     };
     let all = all
         .iter()
@@ -88,7 +102,7 @@ pub(crate) fn read(
             .clone()
             .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value)))
             .collect(),
-        namespace,
+        owner,
         settings,
         findings: Vec::new(),
         refusal: Refusal::None,
@@ -106,7 +120,11 @@ pub(crate) fn read(
     }
     let mut options = traffic::read(&mut reader);
     options.guards = guards::read(&mut reader);
-    if options.is_passthrough && options.guards.exist() {
+    options.edits = snippets::read(&mut reader, "configuration-snippet");
+    // nginx does not pass `proxy_set_header` from a server on to locations that have their own.
+    options.server_edits = snippets::read(&mut reader, "server-snippet");
+    options.server_edits.retain(|it| it.side == Side::Response);
+    if options.asks_for_passthrough && settings.allows_passthrough && options.guards.exist() {
         reader.refuse(
             "ssl-passthrough",
             "would bypass the guards in the other annotations",
@@ -138,7 +156,7 @@ fn boolean(text: &str) -> Option<bool> {
 }
 
 /// Returns the fields of a rule as they are stored.
-fn valid_rule(rule: Value) -> Result<Value, String> {
+pub(crate) fn valid_rule(rule: Value) -> Result<Value, String> {
     let mut route =
         validated(Kind::Route, serde_json::json!({"rules": [rule]})).map_err(without_path)?;
     Ok(route["rules"][0].take())
@@ -158,7 +176,7 @@ impl<'a> Reader<'a> {
 
     fn flag(&mut self, name: &str) -> Option<bool> {
         let value = boolean(self.take(name)?).ok_or("must be \"true\" or \"false\"");
-        self.or_ignore(name, value)
+        self.or_skip(name, value)
     }
 
     fn number(&mut self, name: &str) -> Option<u32> {
@@ -166,7 +184,19 @@ impl<'a> Reader<'a> {
             .take(name)?
             .parse()
             .map_err(|_| "must be a whole number without a unit");
-        self.or_ignore(name, value)
+        self.or_skip(name, value)
+    }
+
+    /// Returns the value, or notes that it has no effect in ingress-nginx either.
+    fn or_skip<T>(&mut self, name: &str, value: Result<T, &str>) -> Option<T> {
+        let note = |problem| {
+            Finding::unchanged(format!(
+                "`{name}` is ignored, as in ingress-nginx: it {problem}"
+            ))
+        };
+        value
+            .map_err(|problem| self.findings.push(note(problem)))
+            .ok()
     }
 
     /// Returns the value, or notes that the annotation has no effect.
@@ -206,6 +236,11 @@ impl Options {
     /// Returns true if every request reaches the backend.
     pub(crate) fn is_plain(&self) -> bool {
         !self.may_guard() && self.redirect.is_none()
+    }
+
+    /// Returns true if requests over HTTP are redirected to HTTPS.
+    pub(crate) fn redirects_http(&self, has_tls: bool) -> bool {
+        self.always_redirects || (self.redirects_with_tls && has_tls)
     }
 
     /// Returns true if a request may be refused.

@@ -2,41 +2,51 @@
 
 use super::{Reader, boolean};
 
-/// The annotations that only tune nginx, that it no longer reads, or whose effect is our default.
-const WITHOUT_EFFECT: [&str; 24] = [
-    "add-base-url",
-    "affinity-mode",
-    "auth-always-set-cookie",
-    "client-body-buffer-size",
-    "enable-access-log",
-    "enable-global-auth",
-    "enable-opentelemetry",
-    "enable-opentracing",
-    "enable-rewrite-log",
-    "http2-push-preload",
-    "preserve-trailing-slash",
-    "proxy-buffer-size",
-    "proxy-buffering",
-    "proxy-buffers-number",
-    "proxy-busy-buffers-size",
-    "proxy-http-version",
-    "proxy-max-temp-file-size",
-    "proxy-request-buffering",
-    "secure-backends",
-    "session-cookie-change-on-failure",
-    "session-cookie-hash",
-    "ssl-prefer-server-ciphers",
-    "use-port-in-redirects",
-    "websocket-services",
+/// The annotations of ingress-nginx 1.15 that change requests or responses, and that are not translated.
+/// nginx ignores other names too, or they only tune it.
+const UNSUPPORTED: [&str; 31] = [
+    "affinity-canary-behavior",
+    "auth-cache-duration",
+    "auth-cache-key",
+    "auth-request-redirect",
+    "connection-proxy-header",
+    "custom-headers",
+    "custom-http-errors",
+    "default-backend",
+    "fastcgi-index",
+    "fastcgi-params-configmap",
+    "limit-allowlist",
+    "limit-connections",
+    "limit-rate",
+    "limit-rate-after",
+    "limit-whitelist",
+    "mirror-target",
+    "proxy-cookie-domain",
+    "proxy-cookie-path",
+    "proxy-next-upstream",
+    "proxy-next-upstream-timeout",
+    "proxy-next-upstream-tries",
+    "proxy-redirect-from",
+    "proxy-redirect-to",
+    "satisfy",
+    "service-upstream",
+    "session-cookie-conditional-samesite-none",
+    "session-cookie-domain",
+    "session-cookie-secure",
+    "ssl-ciphers",
+    "upstream-hash-by-subset",
+    "upstream-hash-by-subset-size",
 ];
 
 /// The annotations that look like guards, although no request gets further without them.
-const HARMLESS: [&str; 8] = [
+const HARMLESS: [&str; 10] = [
+    "auth-always-set-cookie",
     "auth-cache-duration",
     "auth-cache-key",
     "auth-keepalive",
     "auth-realm",
     "auth-request-redirect",
+    "enable-global-auth",
     "limit-allowlist",
     "limit-whitelist",
     "modsecurity-transaction-id",
@@ -76,15 +86,11 @@ pub(super) fn judge<'a>(reader: &mut Reader<'_>, others: impl Iterator<Item = (&
     const UNKNOWN_GUARD: &str =
         "may guard access and is not supported (see `ingress.ignoreAnnotations`)";
     for (name, value) in std::mem::take(&mut reader.unread) {
-        if WITHOUT_EFFECT.contains(&name)
-            || boolean(value) == Some(false)
-            || name.starts_with("canary-")
-        {
-            continue;
-        }
-        match may_guard(name, value) {
-            true => reader.refuse(name, UNKNOWN_GUARD),
-            false => reader.differs(name, "is not supported, and is ignored"),
+        let is_default = matches!(value, "off" | "all") || boolean(value) == Some(false);
+        if may_guard(name, value) && !name.starts_with("canary-") {
+            reader.refuse(name, UNKNOWN_GUARD);
+        } else if UNSUPPORTED.contains(&name) && (!is_default || name == "proxy-next-upstream") {
+            reader.differs(name, "is not supported, and is ignored");
         }
     }
     // ingress-nginx may run with another prefix, and another controller may have served the Ingress.

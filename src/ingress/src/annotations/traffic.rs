@@ -1,13 +1,16 @@
 //! The annotations that do not guard access.
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use super::{Options, Reader, list, urls, valid_rule, without_path};
+use super::{Options, Reader, Redirect, Statics, list, urls, valid_rule, without_path};
 use crate::model::Kind;
 use crate::model::managed::validated;
+use crate::object::Path;
 
 /// The longest `timeouts.idle`, in seconds.
 const IDLE_MAX: u32 = 168 * 3600;
+/// The idle timeout of a listener, in seconds.
+const IDLE_DEFAULT: u32 = 300;
 /// The longest `connectTimeout`, in seconds.
 const CONNECT_MAX: u32 = 600;
 const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
@@ -23,7 +26,9 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Options {
         app_root: reader
             .take("app-root")
             .and_then(|it| reader.or_ignore("app-root", urls::redirect(it, 302))),
-        is_passthrough: reader.flag("ssl-passthrough").unwrap_or(false),
+        keeps_last_slash: reader.flag("preserve-trailing-slash").unwrap_or(false),
+        redirects_www: reader.flag("from-to-www-redirect").unwrap_or(false),
+        asks_for_passthrough: reader.flag("ssl-passthrough").unwrap_or(false),
         aliases: aliases(reader),
         cors: cors(reader),
         backend_host: reader
@@ -34,7 +39,10 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Options {
             .and_then(|it| header(reader, "x-forwarded-prefix", "X-Forwarded-Prefix", it)),
         ..Options::default()
     };
-    if options.is_passthrough && !reader.settings.listeners.is_empty() {
+    if options.asks_for_passthrough
+        && reader.settings.allows_passthrough
+        && !reader.settings.listeners.is_empty()
+    {
         reader.refuse(
             "ssl-passthrough",
             "cannot be combined with `ingress.listeners`",
@@ -70,7 +78,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Options {
 }
 
 /// Reads a redirect. An invalid one refuses the Ingress, because no request has reached its backends.
-fn redirect(reader: &mut Reader<'_>) -> Option<Value> {
+fn redirect(reader: &mut Reader<'_>) -> Option<Redirect> {
     let redirects =
         [("temporal-redirect", 302), ("permanent-redirect", 301)].map(|(name, status)| {
             let status = reader.number(&format!("{name}-code")).unwrap_or(status);
@@ -97,11 +105,16 @@ fn aliases(reader: &mut Reader<'_>) -> Vec<String> {
     valid.collect()
 }
 
-/// Returns the literal value of a request header.
+/// Returns the value of a request header. Only variables that no client can choose are allowed.
 fn header(reader: &mut Reader<'_>, annotation: &str, name: &str, value: &str) -> Option<String> {
-    let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": name, "value": value}]}});
-    let checked =
-        urls::substitute(value, |_| None).and_then(|_| valid_rule(json!({"filters": [filter]})));
+    let statics = Statics {
+        owner: reader.owner,
+        path: &Path::default(),
+    };
+    let checked = urls::expand(value, str::to_owned, |it| statics.get(it).map(|_| "1".to_owned())).and_then(|value| {
+        let filter = json!({"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": name, "value": value}]}});
+        valid_rule(json!({"filters": [filter]}))
+    });
     reader
         .or_ignore(annotation, checked)
         .map(|_| value.to_owned())
@@ -144,9 +157,16 @@ fn body_limit(reader: &mut Reader<'_>) -> Option<Value> {
 }
 
 fn idle_timeout(reader: &mut Reader<'_>) -> Option<Value> {
-    let seconds = reader
-        .number("proxy-read-timeout")
-        .max(reader.number("proxy-send-timeout"))?;
+    // One timeout covers both directions, so a short limit for sending must not shorten reading.
+    let read = reader.number("proxy-read-timeout");
+    let send = reader.number("proxy-send-timeout");
+    if send.is_some_and(|it| it < read.unwrap_or(IDLE_DEFAULT)) {
+        reader.differs(
+            "proxy-send-timeout",
+            "is ignored, because the longer timeout for reading applies in both directions",
+        );
+    }
+    let seconds = read.max(send.filter(|it| read.is_some() || *it > IDLE_DEFAULT))?;
     Some(json!({"timeouts": {"idle": format!("{}s", seconds.clamp(1, IDLE_MAX))}}))
 }
 
@@ -174,18 +194,29 @@ fn session(reader: &mut Reader<'_>) -> Option<Value> {
         .map(|()| json!({"sessionPersistence": session}))
 }
 
+/// Returns the fields of a service whose certificate is not verified. nginx verifies a backend only
+/// with `proxy-ssl-verify`, which is refused.
+pub(crate) fn unverified_tls(protocol: &str) -> Map<String, Value> {
+    let fields = [
+        ("protocol", json!(protocol)),
+        ("tls", json!({"insecureSkipVerify": true})),
+    ];
+    fields
+        .into_iter()
+        .map(|(name, value)| (name.to_owned(), value))
+        .collect()
+}
+
 fn protocol(reader: &mut Reader<'_>) -> Option<Value> {
-    // nginx does not verify a backend unless `proxy-ssl-verify` is on, which is refused.
-    let unverified = |protocol| json!({"protocol": protocol, "tls": {"insecureSkipVerify": true}});
     match reader
         .take("backend-protocol")?
         .to_ascii_uppercase()
         .as_str()
     {
         "HTTP" => None,
-        "HTTPS" => Some(unverified("https")),
+        "HTTPS" => Some(unverified_tls("https").into()),
         "GRPC" => Some(json!({"protocol": "h2c"})),
-        "GRPCS" => Some(unverified("h2")),
+        "GRPCS" => Some(unverified_tls("h2").into()),
         _ => reader.or_refuse(
             "backend-protocol",
             Err("must be HTTP, HTTPS, GRPC or GRPCS"),

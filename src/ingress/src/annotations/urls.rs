@@ -6,23 +6,63 @@ use serde_json::{Value, json};
 
 use super::valid_rule;
 
-/// The variables of `auth-signin`, with the placeholders of `signInUrl`.
-const VARIABLES: [(&str, &str); 7] = [
-    ("scheme", "{scheme}"),
-    ("pass_access_scheme", "{scheme}"),
-    ("host", "{host}"),
-    ("http_host", "{host}"),
-    ("best_http_host", "{host}"),
-    ("request_uri", "{uri}"),
-    ("escaped_request_uri", "{escapedUri}"),
-];
+/// A redirect.
+#[derive(Clone)]
+pub(crate) struct Redirect {
+    /// The target, with placeholders.
+    pub(crate) url: String,
+    pub(crate) status: u32,
+    /// The closest `requestRedirect` without `url`, for a cluster whose feature level lacks that field.
+    pub(crate) older: Option<Value>,
+}
+
+/// Returns the placeholder for a variable that describes the request.
+pub(super) fn placeholder(variable: &str) -> Option<String> {
+    let name = match variable {
+        "scheme" | "pass_access_scheme" => "scheme",
+        "http_host" | "best_http_host" => "host",
+        "host" | "server_name" => "hostname",
+        "request_method" => "method",
+        "request_uri" => "uri",
+        "escaped_request_uri" => "escapedUri",
+        "uri" | "document_uri" => "path",
+        "args" | "query_string" => "query",
+        "?query" => variable,
+        _ if matches!(variable.as_bytes(), [b'1'..=b'9']) => variable,
+        _ => return None,
+    };
+    Some(format!("{{{name}}}"))
+}
+
+/// Converts a text whose variables describe the request. `own` has precedence over [`placeholder`].
+pub(super) fn with_placeholders(
+    text: &str,
+    own: impl Fn(&str) -> Option<String>,
+) -> Result<String, String> {
+    let text = text
+        .replace("$is_args$args", "${?query}")
+        .replace("$is_args$query_string", "${?query}");
+    substitute(&text, |name| own(name).or_else(|| placeholder(name)))
+}
 
 /// Replaces each `$name` and `${name}`, and percent-encodes all other braces.
 pub(crate) fn substitute(
     text: &str,
     replacement: impl Fn(&str) -> Option<String>,
 ) -> Result<String, String> {
-    let literal = |text: &str| text.replace('{', "%7B").replace('}', "%7D");
+    expand(
+        text,
+        |it| it.replace('{', "%7B").replace('}', "%7D"),
+        replacement,
+    )
+}
+
+/// Replaces each `$name` and `${name}`, and converts the text between them with `literal`.
+pub(crate) fn expand(
+    text: &str,
+    literal: impl Fn(&str) -> String,
+    replacement: impl Fn(&str) -> Option<String>,
+) -> Result<String, String> {
     let mut parts = text.split('$');
     let mut result = literal(parts.next().unwrap_or_default());
     for part in parts {
@@ -42,13 +82,8 @@ pub(crate) fn substitute(
 
 /// Returns `signInUrl`. The requested URL is added as `parameter`, unless the URL has that.
 pub(super) fn sign_in(text: &str, parameter: &str) -> Result<String, String> {
-    let known = |name: &str| {
-        VARIABLES
-            .iter()
-            .find(|(it, _)| *it == name)
-            .map(|(_, placeholder)| (*placeholder).to_owned())
-    };
-    let mut url = substitute(text, known)?;
+    // The login returns to this URL, so it keeps the port.
+    let mut url = with_placeholders(text, |name| (name == "host").then(|| "{host}".to_owned()))?;
     let end = url.find('?').unwrap_or(url.len());
     if url[..end]
         .split_once("://")
@@ -81,10 +116,43 @@ pub(super) fn absolute(text: &str) -> Result<Uri, String> {
         .ok_or_else(|| "must be an HTTP or HTTPS URL without a username".to_owned())
 }
 
-/// Returns a `requestRedirect`. The target is a path or a URL, whose path may be `$request_uri`.
-pub(super) fn redirect(target: &str, status: u32) -> Result<Value, String> {
+/// Returns true if nginx treats the target of a rewrite as a redirect.
+pub(crate) fn is_url(target: &str) -> bool {
+    ["http://", "https://", "$scheme"]
+        .iter()
+        .any(|it| target.starts_with(it))
+}
+
+/// Returns the redirect for a URL in `rewrite-target`. nginx appends the query, unless the URL ends with `?`.
+pub(crate) fn rewrite_redirect(target: &str) -> Result<Redirect, String> {
+    let (target, query) = match target.strip_suffix('?') {
+        Some(target) => (target, ""),
+        None if target.contains('?') => (target, "{&query}"),
+        None => (target, "{?query}"),
+    };
+    checked(with_placeholders(target, |_| None)? + query, 302, None)
+}
+
+/// Returns the redirect to a path or a URL.
+pub(super) fn redirect(target: &str, status: u32) -> Result<Redirect, String> {
+    checked(
+        with_placeholders(target, |_| None)?,
+        status,
+        without_url(target, status).ok(),
+    )
+}
+
+fn checked(url: String, status: u32, older: Option<Value>) -> Result<Redirect, String> {
+    valid_rule(
+        json!({"filters": [{"type": "RequestRedirect", "requestRedirect": {"url": url, "statusCode": status}}]}),
+    )?;
+    Ok(Redirect { url, status, older })
+}
+
+/// Returns a `requestRedirect` that keeps the query. The target's path may be `$request_uri`.
+fn without_url(target: &str, status: u32) -> Result<Value, String> {
     if target.contains(['?', '#']) {
-        return Err("has a query or a fragment, which is not supported".to_owned());
+        return Err("has a query or a fragment".to_owned());
     }
     let mut redirect = json!({"statusCode": status});
     let origin = target.strip_suffix("$request_uri");

@@ -49,7 +49,8 @@ impl Events {
         let findings = translation.ingresses.findings(&ingress.id);
         let (kind, reason) = match findings.last().map(|it| it.verdict) {
             Some(Verdict::Refused) => ("Warning", "Refused"),
-            Some(_) => ("Warning", "Differs"),
+            Some(Verdict::Differs) => ("Warning", "Differs"),
+            Some(Verdict::Unchanged) => ("Warning", "Served"),
             None => self.reported.get(id).map(|_| ("Normal", "Served"))?,
         };
         let all = findings.iter().rev().map(|it| &it.message).join(". ");

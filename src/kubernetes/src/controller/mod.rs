@@ -170,6 +170,7 @@ impl Controller {
         };
         if change.is_input && !{ is_delayed }() {
             leading.translation.note_object(&change.id);
+            leading.translation.note_pods(&change.services);
         }
     }
 

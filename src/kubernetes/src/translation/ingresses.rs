@@ -10,10 +10,12 @@ use serde_json::{Value, json};
 
 use super::certificates::{entries, seal};
 use super::fields::Read;
-use super::reader::{Checked, Fault, Reader};
+use super::reader::{Checked, Fault, Input, Reader};
 use super::{Effects, Translation, Unit, remove_from};
-use crate::endpoints::ServiceSpec;
-use crate::ingress::{Cluster, Context, Finding, Ingress, Verdict, own_listeners, plan_host};
+use crate::endpoints::Slice;
+use crate::ingress::{
+    self, Cluster, Context, Finding, Ingress, Known, Verdict, own_listeners, plan_host,
+};
 use crate::model::spec::IngressSettings;
 use crate::model::{Kind, Name, ResourceKey};
 use crate::server::{Id, ObjectKind};
@@ -21,9 +23,7 @@ use crate::server::{Id, ObjectKind};
 /// The translation of all Ingresses of our class.
 #[derive(Default)]
 pub(crate) struct Ingresses {
-    objects: BTreeMap<Id, Ingress>,
-    /// The Ingresses of each host.
-    members: BTreeMap<Rc<str>, BTreeSet<Id>>,
+    objects: ingress::Ingresses,
     hosts: BTreeMap<Rc<str>, HostReport>,
     /// The hosts of each Secret.
     certificates: BTreeMap<Id, BTreeSet<Rc<str>>>,
@@ -39,16 +39,29 @@ struct HostReport {
 }
 
 impl Cluster for Reader<'_> {
-    fn secret(&self, namespace: &str, name: &str) -> Option<BTreeMap<String, String>> {
-        self.get(&Id::new(ObjectKind::Secret, namespace, name))
-            .map(entries)
+    fn secret(&self, namespace: &str, name: &str) -> Known<BTreeMap<String, String>> {
+        let secret = self.get(&Id::new(ObjectKind::Secret, namespace, name));
+        secret.map_or(Known::Missing, |it| Known::Present(entries(it)))
     }
 
-    fn problem_of_service(&self, namespace: &str, name: &str, port: &str) -> Option<String> {
-        match self.get(&Id::new(ObjectKind::Service, namespace, name)) {
-            Some(service) => service.spec::<ServiceSpec>().port(Some(port)).err(),
-            None => Some("the Service does not exist".to_owned()),
-        }
+    fn service(&self, namespace: &str, name: &str) -> Known<Value> {
+        let service = self.get(&Id::new(ObjectKind::Service, namespace, name));
+        service.map_or(Known::Missing, |it| Known::Present(it.spec()))
+    }
+
+    fn has_pods(&self, namespace: &str, name: &str) -> bool {
+        let service = Id::new(ObjectKind::Service, namespace, name);
+        self.note(Input::Pods(service.clone()));
+        let slices = self.store.slices_of(&service).map(|it| it.spec::<Slice>());
+        slices
+            .flat_map(|it| it.endpoints)
+            .flatten()
+            .any(|it| it.is_ready())
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.note(Input::FeatureLevel);
+        self.state.feature_level()
     }
 
     fn is_free(&self, key: &ResourceKey) -> bool {
@@ -108,34 +121,26 @@ fn read(reader: &Reader<'_>, settings: &IngressSettings, id: &Id) -> Option<Ingr
 }
 
 impl Ingresses {
+    fn get(&self, id: &Id) -> Option<&Ingress> {
+        (id.kind == ObjectKind::Ingress).then(|| self.objects.get(&id.namespace, &id.name))?
+    }
+
     pub(crate) fn contains(&self, id: &Id) -> bool {
-        self.objects.contains_key(id)
+        self.get(id).is_some()
     }
 
     /// Returns the Ingresses and their Events.
     pub(crate) fn written(&self) -> impl Iterator<Item = Id> {
-        self.objects.keys().flat_map(with_event)
+        self.objects.iter().flat_map(|it| with_event(&id_of(it)))
     }
 
     pub(super) fn hosts_of(&self, id: &Id) -> impl Iterator<Item = &str> {
-        self.objects.get(id).into_iter().flat_map(Ingress::hosts)
-    }
-
-    fn of_host(&self, host: &str) -> impl Iterator<Item = &Ingress> + use<'_> {
-        let members = self.members.get(host).into_iter().flatten();
-        members.filter_map(|it| self.objects.get(it))
-    }
-
-    /// Returns the hosts that depend on an Ingress, which include the aliases of its hosts.
-    fn dependents(&self, id: &Id) -> impl Iterator<Item = Unit> {
-        let siblings = self.hosts_of(id).flat_map(|host| self.of_host(host));
-        let hosts = self.hosts_of(id).chain(siblings.flat_map(Ingress::aliases));
-        hosts.map(|it| Unit::Host(it.into()))
+        self.get(id).into_iter().flat_map(Ingress::hosts)
     }
 
     /// Returns the findings of an Ingress, with the worst last.
     pub(crate) fn findings(&self, id: &Id) -> BTreeSet<&Finding> {
-        let own = self.objects.get(id).into_iter().flat_map(|it| &it.findings);
+        let own = self.get(id).into_iter().flat_map(|it| &it.findings);
         let of_hosts = self
             .hosts_of(id)
             .filter_map(|host| self.hosts.get(host)?.findings.get(id));
@@ -222,20 +227,11 @@ impl Translation {
         effects: &mut Effects,
     ) {
         let all = &mut self.ingresses;
-        self.dirty.extend(all.dependents(id));
-        for host in all.objects.remove(id).iter().flat_map(Ingress::hosts) {
-            remove_from(&mut all.members, host.into(), id);
-        }
-        if let Some(ingress) = read(reader, settings, id) {
-            for host in ingress.hosts() {
-                all.members
-                    .entry(host.into())
-                    .or_default()
-                    .insert(id.clone());
-            }
-            all.objects.insert(id.clone(), ingress);
-            self.dirty.extend(all.dependents(id));
-        }
+        let hosts = all
+            .objects
+            .set(&id.namespace, &id.name, read(reader, settings, id));
+        self.dirty
+            .extend(hosts.into_iter().map(|it| Unit::Host(it.into())));
         all.note_change(id, effects);
     }
 
@@ -248,14 +244,14 @@ impl Translation {
     ) {
         let all = &mut self.ingresses;
         let old = all.hosts.remove(host).unwrap_or_default();
-        let members = all.members.get(host).cloned().unwrap_or_default();
+        let members = Vec::from_iter(all.objects.of_host(host).map(id_of));
         let context = Context {
             discovery: &reader.settings.discovery,
             settings,
-            cluster: Some(reader),
+            cluster: reader,
             room: &|ingress, wanted| reader.room(&id_of(ingress), wanted),
         };
-        let plan = plan_host(context, host, |host| all.of_host(host).collect());
+        let plan = plan_host(context, host, &all.objects);
         let mut new = HostReport {
             certificate: plan
                 .certificate

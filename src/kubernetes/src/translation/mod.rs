@@ -86,6 +86,8 @@ pub(crate) struct Translation {
     incomplete: BTreeSet<Rc<Id>>,
     expressions: Expressions,
     defaults: Rc<Defaults>,
+    /// The feature level of the last translation.
+    feature_level: u32,
     sealed: Sealed,
     footprints: BTreeMap<Unit, Footprint>,
     readers: BTreeMap<Input, BTreeSet<Unit>>,
@@ -107,6 +109,7 @@ impl Translation {
             incomplete: BTreeSet::new(),
             expressions: Expressions::default(),
             defaults: Rc::default(),
+            feature_level: 0,
             sealed: Sealed::default(),
             footprints: BTreeMap::new(),
             readers: BTreeMap::new(),
@@ -160,6 +163,13 @@ impl Translation {
         self.note(&Input::Object(id.clone()));
         self.note(&Input::All(id.kind, id.namespace.clone()));
         self.note(&Input::All(id.kind, String::new()));
+    }
+
+    /// Notes that the endpoints of these Services may have changed.
+    pub(crate) fn note_pods(&mut self, services: &[Id]) {
+        services
+            .iter()
+            .for_each(|it| self.note(&Input::Pods(it.clone())));
     }
 
     /// Notes a change of a resource that the controller does not own.
@@ -216,6 +226,11 @@ impl Translation {
 
     /// Translates the units whose inputs have changed.
     pub(crate) fn run(&mut self, store: &Store, state: &State) -> Effects {
+        if std::mem::replace(&mut self.feature_level, state.feature_level())
+            != state.feature_level()
+        {
+            self.note(&Input::FeatureLevel);
+        }
         let mut effects = Effects::default();
         let settings = self.settings.clone();
         let defaults = Rc::clone(&self.defaults);

@@ -67,6 +67,10 @@ pub(super) enum Input {
     Unknown(String),
     /// The defaults that the API server fills in.
     Defaults,
+    /// The endpoints of a Service.
+    Pods(Id),
+    /// The feature level of raftgate's cluster.
+    FeatureLevel,
 }
 
 pub(super) type Resources = BTreeMap<ResourceKey, Bytes>;

@@ -178,8 +178,12 @@ impl Matched {
     }
 
     /// Returns true if both rules are from Ingresses, and have no Kubernetes Service in common. ingress-nginx
-    /// serves such requests, and no spelling can take them to the guarded backend.
-    fn leads_to_other_services(&self, other: &CompiledRule) -> bool {
+    /// serves such a request, and it cannot reach the guarded backend.
+    fn leads_to_other_services(&self, other: &CompiledRule, path: &str) -> bool {
+        // nginx merges slashes and decodes escapes before it matches, so it may apply the guard.
+        if path.contains('%') || path.contains("//") {
+            return false;
+        }
         let services = |rule: &CompiledRule| -> Option<Vec<&str>> {
             let without_port = |it: &BackendRef| {
                 let discovery = self.snapshot.service(&it.name)?.spec.discovery.as_ref()?;
@@ -285,7 +289,10 @@ impl Search<'_> {
         let rule = &other.rule;
         let policy = if rule.is_unservable {
             None
-        } else if self.matched.leads_to_other_services(rule) {
+        } else if self
+            .matched
+            .leads_to_other_services(rule, self.request.path)
+        {
             return None;
         } else {
             Some(self.matched.lacking_guard(rule, self.request.listener)?)

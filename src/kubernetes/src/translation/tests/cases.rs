@@ -3,6 +3,7 @@
 //! | step | meaning |
 //! |---|---|
 //! | `{settings: FIELDS}` | as the first step, sets fields of the `Discovery` |
+//! | `{level: N}` | sets the feature level. Unless this is the first step, it starts at the highest |
 //! | `{KIND NAME: SPEC}` | stores an object, by default in `shop`. It is younger than those before it. Other keys are `metadata` |
 //! | `{resource: {kind, name, spec}}` | stores a resource of raftgate |
 //! | `{defaults: DOCUMENT}` | sets the API server's OpenAPI document |
@@ -22,6 +23,8 @@ use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::world::{World, certificate, object, settings_for};
+use crate::model::CommandBody;
+use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::server::{Defaults, Event, Id, Object, ObjectKind};
 
 /// Returns the objects and resources that every case has.
@@ -96,7 +99,11 @@ fn run_line(world: &mut World, line: &str) -> Option<String> {
 }
 
 fn run(steps: &[Value]) -> Vec<String> {
-    let mut world = World::new(steps[0].get("settings").unwrap_or(&settings_for(steps)));
+    let level = u32::deserialize(&steps[0]["level"]).unwrap_or(FEATURE_LEVEL_MAX);
+    let mut world = World::at_level(
+        steps[0].get("settings").unwrap_or(&settings_for(steps)),
+        level,
+    );
     basics().iter().for_each(|it| world.put(it));
     let mut ages = BTreeMap::new();
     let mut failures = Vec::new();
@@ -105,6 +112,8 @@ fn run(steps: &[Value]) -> Vec<String> {
             failures.extend(
                 run_line(&mut world, line).map(|found| format!("{line}\n    found {found}")),
             );
+        } else if let Ok(level) = u32::deserialize(&step["level"]) {
+            world.commit(CommandBody::RaiseFeatureLevel(level));
         } else if let Some(resource) = step.get("resource") {
             world.put(resource);
         } else if let Some(document) = step.get("defaults") {

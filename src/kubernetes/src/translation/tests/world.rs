@@ -75,6 +75,9 @@ pub(super) fn object(kind: &str, name: &str, age: usize, spec: Value) -> Value {
                 .map(|(key, text)| (key.clone(), json!(STANDARD.encode(text.as_str().unwrap()))));
             object["data"] = Value::Object(encoded.collect());
         }
+        Some(fields) if kind == "EndpointSlice" => fields
+            .iter()
+            .for_each(|(name, it)| object[name] = it.clone()),
         _ if kind == "ConfigMap" => object["data"] = spec,
         _ => object["spec"] = spec,
     }
@@ -106,6 +109,10 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(more_settings: &Value) -> World {
+        World::at_level(more_settings, FEATURE_LEVEL_MAX)
+    }
+
+    pub(super) fn at_level(more_settings: &Value, level: u32) -> World {
         let settings = settings(more_settings);
         let mut world = World {
             store: Store::default(),
@@ -114,11 +121,11 @@ impl World {
             translation: Translation::new(settings, Ports::default()),
             written: BTreeMap::new(),
         };
-        world.commit(CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX));
+        world.commit(CommandBody::RaiseFeatureLevel(level));
         world
     }
 
-    fn commit(&mut self, body: CommandBody) {
+    pub(super) fn commit(&mut self, body: CommandBody) {
         let old = self.state.clone();
         self.state.apply(&Command {
             proposed_at: Timestamp(1),
@@ -161,6 +168,7 @@ impl World {
     pub(super) fn note(&mut self, event: Event) {
         for change in self.store.apply(event, Instant::now()) {
             self.translation.note_object(&change.id);
+            self.translation.note_pods(&change.services);
         }
     }
 
@@ -241,6 +249,7 @@ impl World {
         };
         match self.table.find(&view) {
             None => "404".to_owned(),
+            Some(matched) if matched.rule.is_not_found() => "404".to_owned(),
             Some(matched) if matched.rule.unservable().is_some() => "500".to_owned(),
             Some(matched) if matched.bypass(&view).is_some() => "400".to_owned(),
             Some(matched) => self.destination(&matched, listener.name()),

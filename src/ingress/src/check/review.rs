@@ -1,0 +1,327 @@
+//! The differences that need no Event, and the rules that have changed since version 0.3.0.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use itertools::Itertools as _;
+
+use super::Report;
+use crate::annotations::{PREFIX, Refusal};
+use crate::locations::{self, Location, Role, Written};
+use crate::model::hostname::wildcard_of;
+use crate::model::spec::IngressSettings;
+use crate::object::PathType;
+use crate::rules::cookie_path;
+use crate::{Finding, Ingress, Ingresses};
+
+/// The defaults that differ for all Ingresses: the subject, ingress-nginx's behaviour, and ours.
+pub const DIFFERENCES: [[&str; 3]; 9] = [
+    [
+        "request bodies",
+        "up to 1 MiB, and buffered",
+        "no limit, and streamed",
+    ],
+    ["silence", "60 s", "300 s"],
+    ["connecting to a pod", "5 s", "1 s"],
+    [
+        "Strict-Transport-Security",
+        "sent",
+        "sent only with a policy",
+    ],
+    [
+        "a host without a certificate",
+        "a self-signed one",
+        "`defaultCertificate`, or no handshake",
+    ],
+    [
+        "`//`, `.` and `%61` in a path",
+        "resolved for matching, and forwarded as sent",
+        "`//` is kept; the others are resolved for both",
+    ],
+    [
+        "other spellings of a guarded path",
+        "may reach another path",
+        "400, if that has the same Service",
+    ],
+    ["ExternalName Services", "resolved", "503"],
+    [
+        "the controller's ConfigMap and flags",
+        "apply to all Ingresses",
+        "not read",
+    ],
+];
+
+/// A rule by which requests go elsewhere than in version 0.3.0.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[expect(missing_docs, reason = "`describe` explains each")]
+pub enum Move {
+    Order,
+    Prefix,
+    Root,
+    SameSecond,
+    AddedSlash,
+    Redirect,
+    Https,
+    Canary,
+    Cookie,
+    Timeout,
+    Spelling,
+    Supported,
+}
+
+impl Move {
+    /// Returns the new rule.
+    pub fn describe(self) -> &'static str {
+        match self {
+            Move::Order => "among expressions of equal length, the greater text wins",
+            Move::Prefix => "an open ImplementationSpecific path matches only whole elements",
+            Move::Root => "the oldest Ingress of a host gets the paths that no rule lists",
+            Move::SameSecond => "within one second, the greater name counts as older",
+            Move::AddedSlash => "/app is redirected to the path /app/",
+            Move::Redirect => "a redirect drops the query, and `app-root` covers the host",
+            Move::Https => "the redirect to HTTPS drops a slash at the end",
+            Move::Canary => "a canary covers all paths of its main Service, and needs pods",
+            Move::Cookie => "an affinity cookie has the path of its rule",
+            Move::Timeout => "`proxy-send-timeout` alone does not shorten reading",
+            Move::Spelling => "another spelling of a guarded path may reach another Service",
+            Move::Supported => "annotations and hashes that were refused or ignored now apply",
+        }
+    }
+}
+
+/// Reviews the annotations of one Ingress.
+pub(super) fn of_ingress(
+    ingress: &Ingress,
+    annotations: &BTreeMap<String, String>,
+    report: &mut Report,
+) {
+    let options = &ingress.options;
+    let value = |name: &str| annotations.get(&format!("{PREFIX}{name}"));
+    let has_snippet = ["auth", "configuration", "server"]
+        .iter()
+        .any(|it| value(&format!("{it}-snippet")).is_some_and(|it| !it.trim().is_empty()));
+    let is_supported = options.refusal == Refusal::None
+        && options.canary.is_none()
+        && (has_snippet || options.redirects_www);
+    let drops_query = options
+        .redirect
+        .as_ref()
+        .is_some_and(|it| it.older.is_some() && !it.url.contains("{uri}"));
+    let sends_briefly = value("proxy-send-timeout").is_some()
+        && !options.rule.contains_key("timeouts")
+        && options.canary.is_none();
+    let rules = [
+        (Move::Supported, is_supported),
+        (Move::Redirect, drops_query || options.app_root.is_some()),
+        (Move::Canary, options.canary.is_some()),
+        (Move::Timeout, sends_briefly),
+    ];
+    rules
+        .into_iter()
+        .filter(|(_, applies)| *applies)
+        .for_each(|(rule, _)| report.note_move(rule, ingress));
+    if options.rule.contains_key("sessionPersistence") || value("upstream-hash-by").is_some() {
+        report.note_for(
+            ingress,
+            Finding::unchanged("the move assigns each client to a new pod once"),
+        );
+    }
+    if ingress.has_rules && ingress.paths.contains_key("") && ingress.root.backend.is_some() {
+        let text = "its `defaultBackend` serves unknown hosts, which ingress-nginx does only for an Ingress without rules";
+        report.note_for(ingress, Finding::differs(text));
+    }
+}
+
+/// Reviews the paths of one host.
+pub(super) fn of_host(
+    host: &str,
+    all: &Ingresses,
+    settings: &IngressSettings,
+    report: &mut Report,
+) {
+    let ingresses = all.with_rules_for(host);
+    let written = locations::written_paths(host, &ingresses);
+    let mut guarded = locations::guarded_prefixes(host, &ingresses);
+    guarded.retain(|_| settings.keeps_guarded_prefixes);
+    let found = locations::locations(&written, &guarded);
+    let is_plain = !locations::has_expressions(&written);
+    let has_tls = ingresses.iter().any(|it| it.has_tls());
+    let kept = BTreeSet::from_iter(guarded.iter().map(|(_, it)| it.path.as_str()));
+    for location @ Location {
+        ingress,
+        path,
+        role,
+        ..
+    } in &found
+    {
+        let (text, options) = (path.path.as_str(), &ingress.options);
+        if let Role::Extends(_) = role {
+            let message = format!(
+                "{host}{text} also guards and serves paths such as {text}.php; set `ingress.keepGuardedPrefixes: false` to end that"
+            );
+            report.note_for(ingress, Finding::differs(message));
+        }
+        let was_open_ended = path.path_type == PathType::ImplementationSpecific
+            && !text.ends_with('/')
+            && !path.is_challenge();
+        let rules = [
+            (
+                Move::Prefix,
+                is_plain && was_open_ended && !kept.contains(text),
+            ),
+            (
+                Move::Canary,
+                path.service()
+                    .is_some_and(|it| all.canary(&ingress.owner.namespace, it).is_some()),
+            ),
+            (Move::AddedSlash, matches!(role, Role::AddsSlash)),
+            (
+                Move::Https,
+                options.redirects_http(has_tls)
+                    && !options.keeps_last_slash
+                    && options.redirect.is_none(),
+            ),
+            (
+                Move::Cookie,
+                options.rule.get("sessionPersistence").is_some_and(|it| {
+                    it["cookie"]["path"].is_null() && cookie_path(location) != "/"
+                }),
+            ),
+        ];
+        rules
+            .into_iter()
+            .filter(|(_, applies)| *applies)
+            .for_each(|(rule, _)| report.note_move(rule, ingress));
+    }
+    if !is_plain {
+        order(&found, report);
+    }
+    root(host, all, &ingresses, &written, report);
+    same_second(host, &ingresses, &written, report);
+    spellings(host, &written, report);
+}
+
+/// Notes the expressions of equal length that may match the same path.
+fn order(found: &[Location<'_>], report: &mut Report) {
+    let starts = found.iter().filter_map(|it| {
+        Some((
+            it.path.path.len(),
+            it.condition.literal_start()?,
+            it.ingress,
+        ))
+    });
+    let starts = starts.sorted_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
+    // In this order, a start is followed by all that it is a prefix of.
+    let mut widest: Option<(usize, String, &Ingress)> = None;
+    for (length, start, ingress) in starts {
+        match widest
+            .as_ref()
+            .filter(|it| it.0 == length && start.starts_with(&it.1))
+        {
+            Some((.., other)) => [ingress, other]
+                .into_iter()
+                .for_each(|it| report.note_move(Move::Order, it)),
+            None => widest = Some((length, start, ingress)),
+        }
+    }
+}
+
+/// Notes the Ingresses that gain or lose the paths that no rule lists.
+fn root(
+    host: &str,
+    all: &Ingresses,
+    ingresses: &[&Ingress],
+    written: &[Written<'_>],
+    report: &mut Report,
+) {
+    let Some((oldest, path)) = written
+        .iter()
+        .find(|(_, it)| it.key() == ("/", false))
+        .filter(|_| !host.is_empty())
+    else {
+        return;
+    };
+    let exact = written
+        .iter()
+        .find(|(_, it)| it.key() == ("/", true))
+        .filter(|_| locations::has_expressions(written));
+    let mut affected = Vec::from_iter(exact.map(|(it, _)| *it));
+    if path.is_default {
+        let options = &oldest.options;
+        let younger = ingresses.iter().filter(|it| it.root.backend.is_some());
+        let wider = wildcard_of(host)
+            .into_iter()
+            .chain([String::new()])
+            .filter(|it| it != host);
+        let losers = younger
+            .copied()
+            .chain(wider.flat_map(|it| all.of_host(&it)));
+        affected.extend(losers.filter(|_| path.backend.is_none()));
+        let has_effect = match path.backend {
+            Some(_) => options.rewrite_target.is_some(),
+            None => !options.is_plain(),
+        };
+        if has_effect || !affected.is_empty() {
+            affected.push(oldest);
+        }
+    }
+    affected
+        .into_iter()
+        .for_each(|it| report.note_move(Move::Root, it));
+}
+
+/// Notes the Ingresses whose conflict is decided by their names.
+fn same_second(host: &str, ingresses: &[&Ingress], written: &[Written<'_>], report: &mut Report) {
+    let winners = BTreeMap::from_iter(
+        written
+            .iter()
+            .map(|(ingress, path)| (path.key(), (*ingress, path.is_default))),
+    );
+    let defaults = ingresses
+        .iter()
+        .filter(|it| it.root.backend.is_some())
+        .map(|it| (*it, &it.root));
+    for (ingress, path) in locations::main_paths(host, ingresses).chain(defaults) {
+        let winner = winners
+            .get(&path.key())
+            .filter(|(_, is_default)| *is_default == path.is_default);
+        if let Some((winner, _)) = winner.filter(|(it, _)| {
+            it.owner != ingress.owner && it.owner.created_at == ingress.owner.created_at
+        }) {
+            [ingress, winner]
+                .into_iter()
+                .for_each(|it| report.note_move(Move::SameSecond, it));
+        }
+    }
+}
+
+/// Notes the guarded paths whose other spellings reach another Ingress in ingress-nginx.
+fn spellings(host: &str, written: &[Written<'_>], report: &mut Report) {
+    let served = written.iter().filter_map(|(ingress, path)| {
+        Some((
+            (&ingress.owner.namespace, &path.service()?.name),
+            ingress.label(),
+        ))
+    });
+    let users = served.unique().into_group_map();
+    for (ingress, path) in written.iter().filter(|(ingress, path)| {
+        ingress.options.may_guard() && path.path != "/" && !path.is_challenge()
+    }) {
+        let own = path
+            .service()
+            .map(|it| (&ingress.owner.namespace, &it.name));
+        let is_other = |label: &&String| **label != ingress.label();
+        if let Some(other) = own.and_then(|it| users.get(&it)?.iter().find(is_other)) {
+            let text = format!(
+                "other spellings of {host}{}, as with `//` or in upper case, get 400 instead of reaching the same Service through {other}",
+                path.path
+            );
+            report.note_for(ingress, Finding::differs(text));
+        }
+        if users
+            .iter()
+            .any(|(service, labels)| Some(*service) != own && labels.iter().any(|it| is_other(&it)))
+        {
+            report.note_move(Move::Spelling, ingress);
+        }
+    }
+}

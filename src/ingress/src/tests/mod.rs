@@ -1,0 +1,4 @@
+mod annotations;
+mod cases;
+mod reports;
+mod world;
