@@ -9,6 +9,7 @@ use crate::locations::{self, Location, Role, Written};
 use crate::model::Kind;
 use crate::model::managed::Budget;
 use crate::model::refusal::{Unserved, pattern_count, routes_of};
+use crate::object::PathType;
 use crate::planner::Planner;
 use crate::policies::Policies;
 use crate::server::Server;
@@ -52,9 +53,9 @@ impl<'a> Planner<'a, '_> {
     fn serve(&mut self, source: &str) {
         let ingresses = self.all.with_rules_for(source);
         let written = locations::written_paths(source, &ingresses);
-        self.note_conflicts(source, &ingresses, &written);
-        let mut guarded = locations::guarded_prefixes(source, &ingresses);
+        let mut guarded = locations::guarded_prefixes(source, &ingresses, &written);
         guarded.retain(|_| self.context.settings.keeps_guarded_prefixes);
+        self.note_conflicts(source, &ingresses, &written, &guarded);
         let mut locations = locations::locations(&written, &guarded);
         locations.retain(|it| {
             let Some(problem) = &it.problem else {
@@ -91,7 +92,13 @@ impl<'a> Planner<'a, '_> {
     }
 
     /// Reports the paths that an older Ingress has, and the canaries that get no requests.
-    fn note_conflicts(&mut self, host: &str, ingresses: &[&'a Ingress], written: &[Written<'a>]) {
+    fn note_conflicts(
+        &mut self,
+        host: &str,
+        ingresses: &[&'a Ingress],
+        written: &[Written<'a>],
+        guarded: &[Written<'a>],
+    ) {
         let owners =
             BTreeMap::from_iter(written.iter().map(|(ingress, path)| (path.key(), *ingress)));
         for (ingress, path) in locations::main_paths(host, ingresses) {
@@ -99,6 +106,17 @@ impl<'a> Planner<'a, '_> {
                 .get(&path.key())
                 .filter(|it| it.owner != ingress.owner)
             {
+                if path.path_type == PathType::Prefix
+                    && guarded.iter().any(|(_, it)| std::ptr::eq(*it, path))
+                {
+                    let text = format!(
+                        "{host}{} is served only because it is guarded; ingress-nginx prefers the older Ingress {}",
+                        path.path,
+                        older.label()
+                    );
+                    self.note(ingress, Finding::differs(text));
+                    continue;
+                }
                 let text = format!(
                     "{host}{} is not served, and its annotations do not apply, because the older Ingress {} has it; remove the path from one of them",
                     path.path,

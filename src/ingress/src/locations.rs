@@ -39,8 +39,8 @@ pub(crate) enum Role<'a> {
     AddsSlash,
     /// It redirects `/` to the `app-root`.
     AppRoot,
-    /// It serves `/admin.php` for the guarded path `/admin`. ingress-nginx sends such requests to the
-    /// enclosing path, so the guards of that Ingress apply too.
+    /// It serves more for a guarded path than ingress-nginx does, such as `/admin.php` for `/admin`. The
+    /// guards of the Ingress that would get these requests there apply too.
     Extends(Option<&'a Ingress>),
 }
 
@@ -116,16 +116,30 @@ pub(crate) fn has_expressions(written: &[Written<'_>]) -> bool {
         .any(|(ingress, path)| path.is_expression(ingress))
 }
 
-/// Returns the guarded paths that also cover the rest of their last element.
-pub(crate) fn guarded_prefixes<'a>(host: &str, ingresses: &[&'a Ingress]) -> Vec<Written<'a>> {
-    let is_open_ended = |it: &Path| {
-        it.path_type == PathType::ImplementationSpecific
-            && !it.path.ends_with('/')
-            && !it.is_challenge()
+/// Returns the guarded paths that version 0.3.0 gave more requests: those that covered the rest of their
+/// last element, and each `Prefix` that now loses to an equal `ImplementationSpecific` path.
+pub(crate) fn guarded_prefixes<'a>(
+    host: &str,
+    ingresses: &[&'a Ingress],
+    written: &[Written<'a>],
+) -> Vec<Written<'a>> {
+    let is_specific =
+        |it: &Path| it.path_type == PathType::ImplementationSpecific && !it.is_challenge();
+    let winners = written
+        .iter()
+        .filter(|(_, it)| is_specific(it) && it.path != "/");
+    let winners = BTreeMap::from_iter(winners.map(|(ingress, path)| (&path.path, *ingress)));
+    let had_more = |(ingress, path): &Written<'a>| match path.path_type {
+        PathType::Prefix => winners
+            .get(&path.path)
+            .is_some_and(|it| it.owner != ingress.owner),
+        _ => is_specific(path) && !path.path.ends_with('/'),
     };
-    let all = main_paths(host, ingresses).filter(|(_, it)| is_open_ended(it));
-    let distinct = all.unique_by(|(_, it)| &it.path);
-    distinct.filter(|(it, _)| it.options.may_guard()).collect()
+    let all = main_paths(host, ingresses).filter(had_more);
+    let distinct = all.unique_by(|(_, it)| (&it.path, is_specific(it)));
+    distinct
+        .filter(|(it, _)| it.options.may_guard() && !has_expressions(written))
+        .collect()
 }
 
 /// Returns the locations for `written`, and for the `guarded` prefixes. Of two expressions, the later wins.
@@ -212,7 +226,10 @@ fn extended<'a>(mut all: Vec<Location<'a>>, guarded: &[Written<'a>]) -> Vec<Loca
     let prefixes = BTreeMap::from_iter(
         prefixes.map(|(index, it)| (it.path.path.trim_end_matches('/'), index)),
     );
-    for written in guarded {
+    let (twins, open_ended): (Vec<&Written<'a>>, Vec<_>) = guarded
+        .iter()
+        .partition(|(_, it)| it.path_type == PathType::Prefix);
+    for written in open_ended {
         let text = written.1.path.as_str();
         let longer = prefixes
             .range(text..)
@@ -231,6 +248,15 @@ fn extended<'a>(mut all: Vec<Location<'a>>, guarded: &[Written<'a>]) -> Vec<Loca
             role,
             Match::starting(text, "[^/].*"),
         ));
+    }
+    for (ingress, path) in twins {
+        for location in all
+            .iter_mut()
+            .filter(|it| it.path.key() == path.key() && matches!(it.role, Role::Serves))
+        {
+            (location.role, location.ingress, location.path) =
+                (Role::Extends(Some(location.ingress)), ingress, path);
+        }
     }
     all
 }

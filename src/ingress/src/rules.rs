@@ -120,11 +120,10 @@ impl<'a> Planner<'a, '_> {
             path: location.path,
         };
         let mut rule = self.bare_rule(location);
-        let of_response = modifier(
-            Side::Response,
-            server.edits.iter().chain(&options.edits),
-            statics,
-        )?;
+        // In nginx, a location with `add_header` inherits no other from its server.
+        let adds = options.edits.iter().any(|it| it.is_added);
+        let inherited = server.edits.iter().filter(|it| !(adds && it.is_added));
+        let of_response = modifier(Side::Response, inherited.chain(&options.edits), statics)?;
         if let Some(target) = own_redirect(location)? {
             rule["filters"] = [self.redirect(&target)]
                 .into_iter()

@@ -23,6 +23,21 @@ pub(crate) struct Server<'a> {
     pub(crate) edits: &'a [HeaderEdit],
 }
 
+/// Returns the root to which `ssl-passthrough` applies. ingress-nginx reads it only from the oldest Ingress.
+pub(crate) fn passed_root<'l, 'a>(
+    ingresses: &[&Ingress],
+    locations: &'l [Location<'a>],
+) -> Option<&'l Location<'a>> {
+    let oldest = &ingresses
+        .iter()
+        .find(|it| it.options.canary.is_none())?
+        .options;
+    let root = locations.iter().find(|it| {
+        it.path.path == "/" && it.path.backend.is_some() && matches!(it.role, Role::Serves)
+    });
+    root.filter(|_| oldest.asks_for_passthrough && oldest.refusal == Refusal::None)
+}
+
 impl<'a> Planner<'a, '_> {
     pub(crate) fn listeners(&self) -> Vec<String> {
         let crate::Context {
@@ -115,21 +130,11 @@ impl<'a> Planner<'a, '_> {
             self.verify_clients(ingress, clients, &mut server)
                 .map_err(|it| format!("`auth-tls-secret` {it}"))?;
         }
-        let passed = locations.iter().find(|it| {
-            let options = &it.ingress.options;
-            options.asks_for_passthrough
-                && options.refusal == Refusal::None
-                && it.path.backend.is_some()
-                && matches!(it.role, Role::Serves)
-        });
+        let root = passed_root(ingresses, locations);
         // ingress-nginx uses TLS to this backend for all requests, even without its flag.
-        if let Some(root) = passed.filter(|it| it.path.path == "/") {
-            self.tls_backend = root
-                .path
-                .service()
-                .map(|it| (root.ingress.owner.namespace.as_str(), it));
-        }
-        if let Some(location) = passed.filter(|_| self.context.settings.allows_passthrough) {
+        self.tls_backend =
+            root.and_then(|it| Some((it.ingress.owner.namespace.as_str(), it.path.service()?)));
+        if let Some(location) = root.filter(|_| self.context.settings.allows_passthrough) {
             if ingresses.iter().any(|it| !it.options.is_plain()) {
                 return Err(
                     "`ssl-passthrough` would bypass the guards of another Ingress".to_owned(),

@@ -78,7 +78,8 @@ impl HeaderEdit {
     /// Returns true if the edit describes what the gateway does anyway, such as passing on `Upgrade`.
     pub(super) fn is_implied(&self) -> bool {
         let name = self.name.to_ascii_lowercase();
-        let is_same = self.value == format!("$http_{}", name.replace('-', "_"));
+        let is_same = self.value == format!("$http_{}", name.replace('-', "_"))
+            || (name == "host" && matches!(self.value.as_str(), "$host" | "$best_http_host"));
         let appends_address =
             name == "x-forwarded-for" && self.value == "$proxy_add_x_forwarded_for";
         self.side == Side::Request

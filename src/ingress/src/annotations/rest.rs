@@ -4,7 +4,7 @@ use super::{Reader, boolean};
 
 /// The annotations of ingress-nginx 1.15 that change requests or responses, and that are not translated.
 /// nginx ignores other names too, or they only tune it.
-const UNSUPPORTED: [&str; 31] = [
+const UNSUPPORTED: [&str; 32] = [
     "affinity-canary-behavior",
     "auth-cache-duration",
     "auth-cache-key",
@@ -36,6 +36,7 @@ const UNSUPPORTED: [&str; 31] = [
     "ssl-ciphers",
     "upstream-hash-by-subset",
     "upstream-hash-by-subset-size",
+    "use-port-in-redirects",
 ];
 
 /// The annotations that look like guards, although no request gets further without them.

@@ -74,7 +74,7 @@ fn parse(snippet: &str) -> Result<(Vec<HeaderEdit>, bool), String> {
         return Err(format!("is longer than {BYTES_MAX} bytes"));
     }
     let mut text = snippet.chars().peekable();
-    let mut edits = Vec::new();
+    let mut edits: Vec<HeaderEdit> = Vec::new();
     let mut skips_errors = false;
     loop {
         let words = directive(&mut text)?;
@@ -89,10 +89,19 @@ fn parse(snippet: &str) -> Result<(Vec<HeaderEdit>, bool), String> {
             }
             ["add_header", name, value] | ["add_header", name, value, "always"] => {
                 skips_errors |= words.len() == 3;
-                edits.push(HeaderEdit {
-                    is_added: true,
-                    ..HeaderEdit::set(Side::Response, name, value)
-                });
+                // A filter names each header once. Cookies cannot be joined, so a second one is refused.
+                let is_same = |it: &&mut HeaderEdit| {
+                    it.is_added
+                        && it.name.eq_ignore_ascii_case(name)
+                        && !name.eq_ignore_ascii_case("set-cookie")
+                };
+                match edits.iter_mut().find(is_same) {
+                    Some(earlier) => earlier.value += &format!(", {value}"),
+                    None => edits.push(HeaderEdit {
+                        is_added: true,
+                        ..HeaderEdit::set(Side::Response, name, value)
+                    }),
+                }
             }
             [
                 verb @ ("more_set_headers" | "more_clear_headers"),

@@ -68,7 +68,7 @@ pub(super) fn is_of_controller(object: &Value) -> bool {
         .filter_map(|it| it.as_str())
         .any(|it| it.contains("ingress") && it.contains("nginx"));
     (is_named && metadata["name"] != "kube-root-ca.crt")
-        || keys.any(|(key, _)| entry(key).is_some())
+        || keys.any(|(key, _)| key.contains('-') && entry(key).is_some())
 }
 
 /// Returns the finding for a key, and whether it can affect Ingresses.
@@ -110,20 +110,44 @@ pub(super) fn judge(entries: &BTreeMap<String, String>) -> Vec<Finding> {
         .collect()
 }
 
-/// Returns the finding for an Ingress with these annotations, if a key applies to it.
+/// Returns the findings for an Ingress with these annotations, if keys apply to it.
 pub(super) fn effect_on(
     entries: &BTreeMap<String, String>,
     annotations: &BTreeMap<String, String>,
-) -> Option<Finding> {
+) -> Vec<Finding> {
+    let set = annotations
+        .iter()
+        .filter(|(_, value)| !value.trim().is_empty());
+    let set = BTreeMap::from_iter(
+        set.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, value))),
+    );
     let applies = |(key, value): &(&String, &String)| {
-        let is_overridden = annotations.contains_key(&format!("{PREFIX}{key}"));
-        judge_key(key, value).1.is_some() && !is_overridden
+        judge_key(key, value).1.is_some() && !set.contains_key(key.as_str())
     };
     let keys = entries
         .iter()
         .filter(applies)
         .map(|(key, _)| format!("`{key}`"))
         .join(", ");
-    (!keys.is_empty())
-        .then(|| Finding::differs(format!("the ConfigMap's {keys} would no longer apply")))
+    let mut findings = Vec::from_iter(
+        (!keys.is_empty()).then(|| format!("the ConfigMap's {keys} would no longer apply")),
+    );
+    if set.keys().any(|it| it.ends_with("-snippet"))
+        && entries
+            .get("allow-snippet-annotations")
+            .is_some_and(|it| it != "true")
+    {
+        findings.push("its snippets would apply, although the ConfigMap's `allow-snippet-annotations` forbids them".to_owned());
+    }
+    let words = entries
+        .get("annotation-value-word-blocklist")
+        .into_iter()
+        .flat_map(|it| it.split(','));
+    if let Some(word) = words
+        .map(str::trim)
+        .find(|word| !word.is_empty() && set.values().any(|it| it.contains(word)))
+    {
+        findings.push(format!("it would be served, although the ConfigMap's `annotation-value-word-blocklist` has {word:?}"));
+    }
+    findings.into_iter().map(Finding::differs).collect()
 }

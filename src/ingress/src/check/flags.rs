@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::Options;
-use crate::Finding;
+use crate::annotations::PREFIX;
+use crate::{Finding, Ingress};
 
 pub(super) const PASSTHROUGH: &str = "enable-ssl-passthrough";
 
@@ -64,6 +65,37 @@ pub(super) fn judge<'f>(flags: &'f BTreeMap<&str, &str>) -> impl Iterator<Item =
     others.chain([setting])
 }
 
+/// Returns the finding for an Ingress that ingress-nginx reads differently because of a flag.
+pub(super) fn effect_on(
+    flags: &BTreeMap<&str, &str>,
+    ingress: &Ingress,
+    annotations: &BTreeMap<String, String>,
+) -> Option<Finding> {
+    let prefix = flags
+        .get("annotations-prefix")
+        .map(|it| format!("{it}/"))
+        .filter(|it| it != PREFIX);
+    let text = if prefix.is_some_and(|prefix| {
+        annotations
+            .keys()
+            .any(|it| it.starts_with(&prefix) || it.starts_with(PREFIX))
+    }) {
+        "ingress-nginx reads other annotations than raftgate, because of `--annotations-prefix`"
+    } else if flags
+        .get("watch-namespace")
+        .is_some_and(|it| *it != ingress.owner.namespace)
+    {
+        "it would be served, although `--watch-namespace` may exclude it"
+    } else if flags.contains_key("watch-namespace-selector") {
+        "it would be served, although `--watch-namespace-selector` may exclude it"
+    } else if flags.contains_key("disable-catch-all") && ingress.paths.contains_key("") {
+        "it would serve all hosts, although `--disable-catch-all` forbids that"
+    } else {
+        return None;
+    };
+    Some(Finding::differs(text))
+}
+
 /// Returns the finding for Ingresses with `ssl-passthrough`. `in_nginx` is the flag, if it is known.
 pub(super) fn judge_passthrough(in_nginx: Option<bool>, options: &Options<'_>) -> Option<Finding> {
     let advice = match in_nginx {
@@ -73,7 +105,7 @@ pub(super) fn judge_passthrough(in_nginx: Option<bool>, options: &Options<'_>) -
             "works in ingress-nginx only with `--{PASSTHROUGH}`; pass its Deployment to the check, or set `ingress.sslPassthrough` to match"
         ),
         Some(false) => format!(
-            "is ignored by ingress-nginx, which lacks `--{PASSTHROUGH}`; set `ingress.sslPassthrough: false`"
+            "is ignored by ingress-nginx, which lacks `--{PASSTHROUGH}`; set `ingress.sslPassthrough: false`, and check with `--ssl-passthrough false`"
         ),
         Some(true) => "applies in ingress-nginx; set `ingress.sslPassthrough: true`".to_owned(),
     };

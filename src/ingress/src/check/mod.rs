@@ -148,6 +148,21 @@ pub fn check(objects: &[Value], options: &Options<'_>) -> Result<Report, CheckEr
     let mut report = Report::default();
     let mut given = Given::new(objects, &mut report.skipped);
     let found = report.select(&given, options.class)?;
+    let has_other_class = |flags: &BTreeMap<&str, &str>| {
+        flags
+            .get("ingress-class")
+            .zip(options.class)
+            .is_some_and(|(own, wanted)| *own != wanted)
+    };
+    for (object, _) in given
+        .controllers
+        .extract_if(.., |(_, it)| has_other_class(it))
+    {
+        report.skipped.push((
+            key_of(object),
+            "its `--ingress-class` is another".to_owned(),
+        ));
+    }
     report.missing = given.missing();
     for object in &given.config_maps {
         report.note(&key_of(object), config_map::judge(&texts(&object["data"])));
@@ -165,7 +180,7 @@ pub fn check(objects: &[Value], options: &Options<'_>) -> Result<Report, CheckEr
     for (object, flags) in &given.controllers {
         report.note(&key_of(object), flags::judge(flags));
     }
-    let entries = BTreeMap::from_iter(given.config_maps.iter().flat_map(|it| texts(&it["data"])));
+    let config_maps = Vec::from_iter(given.config_maps.iter().map(|it| texts(&it["data"])));
     let mut classes: BTreeMap<_, Ingresses> = BTreeMap::new();
     for Found {
         key,
@@ -182,7 +197,19 @@ pub fn check(objects: &[Value], options: &Options<'_>) -> Result<Report, CheckEr
         };
         let ingress = Ingress::read(owner, annotations, &object["spec"], &settings);
         report.note(key, ingress.findings.iter().cloned());
-        report.note(key, config_map::effect_on(&entries, annotations));
+        report.note(
+            key,
+            config_maps
+                .iter()
+                .flat_map(|it| config_map::effect_on(it, annotations)),
+        );
+        report.note(
+            key,
+            given
+                .controllers
+                .iter()
+                .filter_map(|(_, it)| flags::effect_on(it, &ingress, annotations)),
+        );
         report.note(
             key,
             passthrough

@@ -2,19 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::IpNet;
 use itertools::Itertools as _;
 
 use super::Report;
-use crate::annotations::{PREFIX, Refusal};
+use crate::annotations::{AuthTarget, PREFIX, Refusal, Side};
 use crate::locations::{self, Location, Role, Written};
 use crate::model::hostname::wildcard_of;
 use crate::model::spec::IngressSettings;
 use crate::object::PathType;
 use crate::rules::cookie_path;
+use crate::server::passed_root;
 use crate::{Finding, Ingress, Ingresses};
 
 /// The defaults that differ for all Ingresses: the subject, ingress-nginx's behaviour, and ours.
-pub const DIFFERENCES: [[&str; 3]; 9] = [
+pub const DIFFERENCES: [[&str; 3]; 12] = [
     [
         "request bodies",
         "up to 1 MiB, and buffered",
@@ -42,6 +44,17 @@ pub const DIFFERENCES: [[&str; 3]; 9] = [
         "may reach another path",
         "400, if that has the same Service",
     ],
+    ["request headers with `_`", "dropped", "forwarded"],
+    [
+        "X-Forwarded-For behind a trusted proxy",
+        "the client's address",
+        "the whole list",
+    ],
+    [
+        "headers from snippets",
+        "also on nginx's own responses",
+        "not on errors and the redirect to HTTPS",
+    ],
     ["ExternalName Services", "resolved", "503"],
     [
         "the controller's ConfigMap and flags",
@@ -64,6 +77,7 @@ pub enum Move {
     Canary,
     Cookie,
     Timeout,
+    Passthrough,
     Spelling,
     Supported,
 }
@@ -82,6 +96,9 @@ impl Move {
             Move::Canary => "a canary covers all paths of its main Service, and needs pods",
             Move::Cookie => "an affinity cookie has the path of its rule",
             Move::Timeout => "`proxy-send-timeout` alone does not shorten reading",
+            Move::Passthrough => {
+                "`ssl-passthrough` applies only to the root, and only on the oldest Ingress"
+            }
             Move::Spelling => "another spelling of a guarded path may reach another Service",
             Move::Supported => "annotations and hashes that were refused or ignored now apply",
         }
@@ -99,9 +116,18 @@ pub(super) fn of_ingress(
     let has_snippet = ["auth", "configuration", "server"]
         .iter()
         .any(|it| value(&format!("{it}-snippet")).is_some_and(|it| !it.trim().is_empty()));
+    let lists = ["whitelist", "allowlist", "denylist"]
+        .into_iter()
+        .filter_map(|it| value(&format!("{it}-source-range")));
+    let mut networks = lists
+        .flat_map(|it| it.split(','))
+        .filter_map(|it| it.trim().parse::<IpNet>().ok());
+    let has_host_bits = networks.any(|it| it != it.trunc());
+    let target = options.guards.external.as_ref().map(|it| &it.target);
+    let has_short_name = matches!(target, Some(AuthTarget::Host(host, port)) if *port != 443 && host.matches('.').count() == 1);
     let is_supported = options.refusal == Refusal::None
         && options.canary.is_none()
-        && (has_snippet || options.redirects_www);
+        && (has_snippet || options.redirects_www || has_host_bits || has_short_name);
     let drops_query = options
         .redirect
         .as_ref()
@@ -125,6 +151,20 @@ pub(super) fn of_ingress(
             Finding::unchanged("the move assigns each client to a new pod once"),
         );
     }
+    if options.guards.exist()
+        && options
+            .edits
+            .iter()
+            .chain(&options.server_edits)
+            .any(|it| it.side == Side::Response)
+    {
+        report.note_for(ingress, Finding::differs("a snippet changes the backend's responses, but not the refusals of guards, such as 401"));
+    }
+    if options.guards.basic.is_some()
+        && value("configuration-snippet").is_some_and(|it| it.contains("$http_authorization"))
+    {
+        report.note_for(ingress, Finding::differs("the backend does not get `Authorization` with `auth-type`, although a snippet names it"));
+    }
     if ingress.has_rules && ingress.paths.contains_key("") && ingress.root.backend.is_some() {
         let text = "its `defaultBackend` serves unknown hosts, which ingress-nginx does only for an Ingress without rules";
         report.note_for(ingress, Finding::differs(text));
@@ -140,7 +180,7 @@ pub(super) fn of_host(
 ) {
     let ingresses = all.with_rules_for(host);
     let written = locations::written_paths(host, &ingresses);
-    let mut guarded = locations::guarded_prefixes(host, &ingresses);
+    let mut guarded = locations::guarded_prefixes(host, &ingresses, &written);
     guarded.retain(|_| settings.keeps_guarded_prefixes);
     let found = locations::locations(&written, &guarded);
     let is_plain = !locations::has_expressions(&written);
@@ -154,7 +194,7 @@ pub(super) fn of_host(
     } in &found
     {
         let (text, options) = (path.path.as_str(), &ingress.options);
-        if let Role::Extends(_) = role {
+        if matches!(role, Role::Extends(_)) && path.path_type != PathType::Prefix {
             let message = format!(
                 "{host}{text} also guards and serves paths such as {text}.php; set `ingress.keepGuardedPrefixes: false` to end that"
             );
@@ -194,6 +234,12 @@ pub(super) fn of_host(
     }
     if !is_plain {
         order(&found, report);
+    }
+    if settings.allows_passthrough && passed_root(&ingresses, &found).is_none() {
+        let marked = ingresses
+            .iter()
+            .filter(|it| it.options.asks_for_passthrough);
+        marked.for_each(|it| report.note_move(Move::Passthrough, it));
     }
     root(host, all, &ingresses, &written, report);
     same_second(host, &ingresses, &written, report);

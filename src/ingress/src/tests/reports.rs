@@ -240,3 +240,54 @@ fn each_rule_that_moves_requests_names_its_ingresses() {
         );
     }
 }
+
+#[test]
+fn an_ingress_that_ingress_nginx_restricts_or_skips_is_not_unchanged() {
+    let map = |name, data| json!({"kind": "ConfigMap", "metadata": {"name": name}, "data": data});
+    let list = |value| json!({"whitelist-source-range": value});
+    let snippet = json!({"configuration-snippet": "proxy_set_header X-Admin yes;"});
+    for (others, annotations, expected) in [
+        (
+            vec![map("one", list("10.0.0.0/8")), map("two", list(""))],
+            list(""),
+            "would no longer apply",
+        ),
+        (
+            vec![map("one", json!({"allow-snippet-annotations": "false"}))],
+            snippet.clone(),
+            "forbids them",
+        ),
+        (
+            vec![map(
+                "one",
+                json!({"annotation-value-word-blocklist": "lua, proxy_set"}),
+            )],
+            snippet,
+            "proxy_set",
+        ),
+        (
+            vec![controller(&["--annotations-prefix=a.test"])],
+            json!({"a.test/whitelist-source-range": "::1"}),
+            "other annotations",
+        ),
+        (
+            vec![controller(&["--watch-namespace=other"])],
+            json!({}),
+            "may exclude it",
+        ),
+        (
+            vec![controller(&["--disable-catch-all"])],
+            json!({"host": ""}),
+            "all hosts",
+        ),
+    ] {
+        let text = findings(
+            &report(&[others, vec![web(annotations)]].concat(), &json!({})),
+            "web",
+        );
+        assert!(
+            text.starts_with("Differs") && text.contains(expected),
+            "{text}"
+        );
+    }
+}

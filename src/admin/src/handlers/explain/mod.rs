@@ -131,8 +131,13 @@ pub(crate) async fn post(
         report.backends = backends(&shared, &snapshot, &matched);
         report.mirrors = mirrors(&shared, &snapshot, &matched);
         report.policies = policies(&shared, &snapshot, &matched, &question, &call.principal).await;
-        if matched.rule.is_not_found() {
-            let detail = "the rule has `notFound`, which applies after its policies".to_owned();
+        if matched.rule.is_not_found()
+            && report
+                .policies
+                .iter()
+                .all(|it| it.verdict.starts_with("passes"))
+        {
+            let detail = "the rule has `notFound`".to_owned();
             report.refused = Some(api::Refusal {
                 status: 404,
                 detail,

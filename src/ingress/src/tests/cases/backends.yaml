@@ -92,3 +92,17 @@
 - has => {name:Host,value:a.shop.svc:80}
 - has => add:[{name:module,value:a b},{name:from,template:{capture:2}}]
 - /side/x => a /x
+---
+# `ssl-passthrough` would expose all paths, so it needs the root, and counts only on the oldest Ingress.
+- Ingress public: {paths: [Prefix /public a], ssl-passthrough: true}
+- Ingress plain: {host: other.test, paths: [Prefix /x a]}
+- Ingress younger: {host: other.test, paths: [Prefix / b], ssl-passthrough: true}
+- lacks => Passthrough
+---
+# A location with `add_header` inherits none from its server.
+- Ingress app:
+    paths: [Prefix / a]
+    server-snippet: add_header X-A 1 always;
+    configuration-snippet: proxy_set_header Host $host; add_header Link a always; add_header link b always;
+- event app => none
+- has => responseHeaderModifier:{add:[{name:Link,value:a, b}]}

@@ -95,3 +95,11 @@
 - Ingress app: {paths: [Specific /a/(.*) a], rewrite-target: "/{1}/$1$2", x-forwarded-prefix: "/{header:cookie}"}
 - /a/b => a /%7B1%7D/b
 - has => {name:X-Forwarded-Prefix,value:/{header:cookie}}
+---
+# We differ on purpose: a guarded Prefix won against an equal ImplementationSpecific path in 0.3.0, and keeps its guard.
+- Ingress open: {paths: [Specific /admin a], limit-rps: 5}
+- Ingress admin: {paths: [Prefix /admin b], whitelist-source-range: 192.0.2.0/24}
+- /admin/x => [addresses limit-rps] b /admin/x
+- event admin => Differs shop.test/admin is served only because it is guarded
+- settings: {keepGuardedPrefixes: false}
+- /admin/x => [limit-rps] a /admin/x

@@ -48,7 +48,8 @@ fn has_later_placeholder(url: &Document<'_>) -> bool {
 }
 
 pub(super) fn style_field() -> Field {
-    let doc = "With `Nginx`, the service also gets `X-Original-URL`, `-URI`, `-Method` and `X-Auth-Request-Redirect`. \
+    let doc = "With `Nginx`, the service also gets `X-Original-URL`, `-URI`, `-Method` and `X-Auth-Request-Redirect`, \
+               and only the client's verified address in `X-Real-IP` and `X-Forwarded-For`. \
                Only 401 and 403 are passed on, without their body.";
     Field::new("style", Type::choice(&STYLES), doc)
         .harmless()

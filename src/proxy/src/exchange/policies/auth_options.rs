@@ -7,7 +7,7 @@ use http::header::{LOCATION, SET_COOKIE, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 use super::external_auth::AuthServices;
-use crate::model::client_info::{X_FORWARDED_PROTO, is_spelled_like};
+use crate::model::client_info::{X_FORWARDED_FOR, X_FORWARDED_PROTO, is_spelled_like};
 use crate::model::overrides::remove_where;
 use crate::model::request_text::RequestParts;
 use crate::model::spec::{AuthOptions, ExternalAuth};
@@ -82,8 +82,10 @@ impl AuthServices<'_> {
             ] {
                 headers.insert(name, self.fill(text, target)?);
             }
-            remove_where(headers, |name| is_spelled_like(name, &X_REAL_IP));
-            headers.extend(self.fill("{address}", target).map(|it| (X_REAL_IP, it)));
+            for own in [X_REAL_IP, X_FORWARDED_FOR] {
+                remove_where(headers, |name| is_spelled_like(name, &own));
+                headers.extend(self.fill("{address}", target).map(|it| (own, it)));
+            }
         }
         for (name, text) in &options.headers {
             remove_where(headers, |other| is_spelled_like(other, name));

@@ -203,7 +203,7 @@ pub(crate) fn is_of_application(entry: &Document<'_>) -> bool {
 /// lower-cased, because browsers send it in lower case.
 fn origin(text: &str) -> Result<OriginPattern, String> {
     let expected_format = "an origin must be http:// or https:// followed by a host, `*.` plus a host, or `*`, \
-         with an optional port and no path";
+         with an optional port and no path, or be like capacitor://localhost";
     let lower = text.to_ascii_lowercase();
     if has_own_scheme(&lower) {
         return Ok(OriginPattern {
