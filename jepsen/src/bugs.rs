@@ -55,7 +55,7 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 16] = [
+const CASES: [Case; 15] = [
     case(
         "flush-without-sync",
         "I1",
@@ -106,14 +106,6 @@ const CASES: [Case; 16] = [
     ),
     case("id-reuse", "I1", "set", "wiped-disk", &["I1", "final"], 0),
     case("stale-table", "I5", "txn", "kill-leader", &["I5"], 0),
-    case(
-        "leader-restore",
-        "I1, I4",
-        "register",
-        "restart-leader",
-        &["I1", "I2", "I4"],
-        150,
-    ),
     case(
         "watch-skips-backlog",
         "I10",

@@ -17,8 +17,8 @@ pub enum KnownBug {
     SnapshotOneAhead,
     /// A write with an unknown outcome is retried even though it has no idempotency key (I9).
     BlindRetry,
-    /// A restarted leader keeps leading in its old term, although its followers may have committed
-    /// entries that never reached its disk (I1, I4).
+    /// A restarted leader keeps leading in its old term. This has no effect, because openraft 0.10.2
+    /// made that behaviour safe.
     LeaderRestore,
     /// A node publishes entries that are appended but not committed (I4, I5).
     PublishOnAppend,

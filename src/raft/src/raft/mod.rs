@@ -45,7 +45,6 @@ mod supervision;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tiers;
-mod timers;
 
 pub use self::membership::MemberChange;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};

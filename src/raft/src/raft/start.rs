@@ -28,11 +28,10 @@ use super::supervision::{
     STOP_TIMEOUT, stop_core, stop_raft_on_removal, stop_raft_on_storage_failure, watch_core,
 };
 use super::tiers::Tiers;
-use super::{rate_limits, renewals, server, timers};
+use super::{rate_limits, renewals, server};
 use crate::controller::Role;
 use crate::controller::leases::Leases;
 use crate::model::NodeId;
-use crate::observe::KnownBug;
 use crate::store::{self, ClusterId, Incarnation, LogStore, SnapshotTrigger, StateMachine};
 
 /// The maximum number of entries in one append. The byte limit may reduce it further.
@@ -261,9 +260,8 @@ fn raft_config(name: &str, settings: RaftSettings) -> Result<Arc<Config>, StartE
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
         enable_pre_vote: Some(true),
-        // A leader that restarts within its lease must not resume leading, because its followers
-        // may have committed entries that it never flushed.
-        enable_leader_restore: Some(KnownBug::LeaderRestore.is_on()),
+        // A restarted leader must win an election, because its disk may be an older copy.
+        enable_leader_restore: Some(false),
         // A leader that loses its quorum stays silent for this interval, so that the other nodes
         // can elect a leader that can reach a quorum.
         quorum_loss_probe_interval: Some(millis(settings.election_timeout_max).saturating_mul(2)),
@@ -282,6 +280,7 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
         identity,
         peers,
         blocking: shared.blocking,
+        heartbeat_timeout: shared.settings.election_timeout_max,
         tiers: shared.tiers.clone(),
         snapshot_trigger: core.snapshot_trigger.clone(),
         transfers: Arc::new([(); 2].map(|()| Semaphore::new(LEARNER_SNAPSHOTS_MAX))),
@@ -296,9 +295,6 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
     .await
     .map_err(|error| StartError::Raft(error.to_string()))?;
     shared.raft.send_replace(Some(raft.clone()));
-    shared
-        .tasks
-        .spawn(timers::run(Arc::clone(shared), raft.clone()));
     shared.tasks.spawn(compaction::run(
         Arc::clone(shared),
         raft.clone(),

@@ -162,7 +162,10 @@ impl Shared {
         let others = self.other_members();
         let is_member = |id| others.binary_search(&id).is_ok();
         self.member_reports.follow(&others);
-        self.peers.retain(is_member);
+        // The bootstrap needs its connections before there is a membership.
+        if self.is_formed() {
+            self.peers.retain(is_member);
+        }
         self.divergence
             .retain(|id| is_member(id) || id == self.node_id());
         others

@@ -16,6 +16,7 @@
 //! directory must not return under its old ID.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,7 +31,8 @@ use crate::observe::KnownBug;
 use crate::pb::peer as pb;
 use crate::pb::peer::peer_client::PeerClient;
 use crate::raft::peers::identity::PROTOCOL;
-use crate::raft::peers::{CallError, call, wire};
+use crate::raft::peers::transport::RESOLVE_TIMEOUT;
+use crate::raft::peers::{CallError, Peer, call, wire};
 use crate::raft::server::VERSION;
 use crate::raft::shared::{Raft, Shared};
 use crate::store::{ClusterId, Incarnation, Member};
@@ -124,6 +126,23 @@ impl Shared {
             protocol: PROTOCOL,
         };
         call(limit, client.hello(request)).await
+    }
+
+    /// Opens new connections to `address`, and returns them with the identity of the node there. If
+    /// `node` is `None`, any node may respond.
+    pub(crate) async fn greet(
+        &self,
+        address: &str,
+        node: Option<NodeId>,
+    ) -> Result<(Peer, pb::HelloResponse), CallError> {
+        let peer = self.peers.at(address, node)?;
+        // A connection with TLS needs about four round trips, and an election needs one.
+        let mut limit = HELLO_TIMEOUT.max(self.settings.election_timeout_min * 2);
+        if address.parse::<SocketAddr>().is_err() {
+            limit += RESOLVE_TIMEOUT;
+        }
+        let hello = self.say_hello(peer.bulk(), 0, limit).await?;
+        Ok((peer, hello))
     }
 
     async fn request_hello(&self, id: NodeId, address: &str) -> Result<Hello, String> {

@@ -20,7 +20,6 @@ use bytes::Bytes;
 use openraft::ChangeMembers;
 use tokio::time::Instant;
 
-use super::bootstrap::HELLO_TIMEOUT;
 use super::{Proposed, describe};
 use crate::model::limits::SCALE_LEVEL;
 use crate::model::{EPHEMERAL_IDS, NodeId};
@@ -273,11 +272,8 @@ impl Shared {
     /// Checks that the candidate is reachable at its advertised address.
     async fn verify_address(&self, candidate: &Candidate) -> Result<(), MemberError> {
         let address = &candidate.member.peer_address;
-        let response = match self.peers.at(address, candidate.node_id) {
-            Ok(peer) => self.say_hello(peer.control(), 0, HELLO_TIMEOUT).await,
-            Err(error) => Err(error),
-        };
-        let hello = response.map_err(|error| {
+        let greeted = self.greet(address, candidate.node_id).await;
+        let (_, hello) = greeted.map_err(|error| {
             let reason = format!(
                 "no response from the joining node at {address}, which the leader must be able to \
                  reach (see `cluster.advertise`): {error}"

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::bootstrap::HELLO_TIMEOUT;
 use super::join::{Invitation, read_response, send_join};
 use crate::model::NodeId;
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -110,13 +109,11 @@ async fn request_join(
         feature_level_max: FEATURE_LEVEL_MAX,
         cluster_id: cluster.map_or_else(Bytes::new, |id| Bytes::copy_from_slice(&id.0)),
     };
-    let peer = shared
-        .peers
-        .at(address, None)
-        .map_err(|error| MemberError::Refused(error.to_string()))?;
+    let is_valid = shared.peers.at(address, None);
+    is_valid.map_err(|error| MemberError::Refused(error.to_string()))?;
     let sent = async {
         // An unresponsive member must not delay the attempt at the next address for long.
-        shared.say_hello(peer.bulk(), 0, HELLO_TIMEOUT).await?;
+        let (peer, _) = shared.greet(address, None).await?;
         send_join(&peer, request, shared.tiers.is_own_ephemeral, JOIN_TIMEOUT).await
     };
     match sent.await {

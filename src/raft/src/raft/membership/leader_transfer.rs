@@ -13,8 +13,6 @@ use tokio::time::Instant;
 use crate::model::NodeId;
 use crate::raft::shared::{Raft, Shared};
 
-/// The time within which a voter must respond to be chosen as the next leader.
-const SUCCESSOR_POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a leader searches for a successor. Other nodes wait just as long to see the new leader.
 pub(crate) const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -118,8 +116,10 @@ impl Shared {
                 .filter(may_lead)
                 .collect()
         };
+        // A slower voter could hardly win its election.
+        let limit = self.settings.election_timeout_min * 2 / 3;
         for id in candidates {
-            let response = self.poll(id, SUCCESSOR_POLL_TIMEOUT).await;
+            let response = self.poll(id, limit).await;
             if response.is_ok_and(|report| report.stands_aside.is_none())
                 && !self.divergence.is_outside(id)
             {

@@ -17,7 +17,7 @@ use tower::Service as _;
 
 use super::plaintext::connector;
 use super::rejected_peers::RejectedPeers;
-use super::transport::{CONNECT_TIMEOUT, Connection, Dialer};
+use super::transport::{CONNECT_TIMEOUT, Connection, Dialer, RESOLVE_TIMEOUT};
 use crate::observe::Metrics;
 use crate::tls::{HandshakeError, HandshakeLimit, PeerTls};
 
@@ -32,7 +32,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub(crate) fn dialer(identity: Arc<PeerTls>, metrics: &Metrics) -> Dialer {
     let rejected_peers = Arc::new(RejectedPeers::new("peer_out", metrics));
     let connector = connector();
-    Dialer::new(CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT, move |uri, node| {
+    let timeout = RESOLVE_TIMEOUT + CONNECT_TIMEOUT + HANDSHAKE_TIMEOUT;
+    Dialer::new(timeout, move |uri, node| {
         let mut connector = connector.clone();
         let rejected_peers = Arc::clone(&rejected_peers);
         let identity = Arc::clone(&identity);

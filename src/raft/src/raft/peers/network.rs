@@ -42,8 +42,6 @@ use crate::store::{
 const APPEND_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The timeout for an append that carries entries, covering the transfer, sync and response.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// The minimum timeout for an empty append.
-const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// The size of one snapshot chunk.
 const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 /// The maximum time that a snapshot transfer may stall.
@@ -69,6 +67,8 @@ pub(crate) struct NetworkFactory {
     pub(crate) identity: Arc<Identity>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) blocking: Blocking,
+    /// The timeout for an empty append. It is the leader's lease, which a late response still extends.
+    pub(crate) heartbeat_timeout: Duration,
     pub(crate) tiers: Tiers,
     pub(crate) snapshot_trigger: SnapshotTrigger,
     /// One permit per learner that is receiving a snapshot. Numbered and ephemeral nodes have
@@ -199,7 +199,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     async fn append_entries(
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let is_learner = self.is_learner();
         if is_learner && !self.is_for_heartbeats {
@@ -211,10 +211,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc.entries.truncate(count);
         let peer = self.peer()?;
         let (mut client, limit) = match count {
-            // A busy learner would otherwise miss a commit until its next heartbeat. openraft limits
-            // the time of heartbeats itself.
+            // A busy learner would otherwise miss a commit until its next heartbeat.
             0 if is_learner => (peer.control(), APPEND_TIMEOUT),
-            0 => (peer.control(), option.hard_ttl().max(HEARTBEAT_TIMEOUT_MIN)),
+            0 => (peer.control(), self.node.heartbeat_timeout),
             _ => (peer.bulk(), APPEND_TIMEOUT),
         };
         let previous = rpc.prev_log_id;

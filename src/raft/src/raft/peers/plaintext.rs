@@ -24,7 +24,7 @@ use tower::Service as _;
 use tower::util::MapResponse;
 
 use super::rejected_peers::RejectedPeers;
-use super::transport::{CONNECT_TIMEOUT, Connection, Dialer};
+use super::transport::{CONNECT_TIMEOUT, Connection, Dialer, RESOLVE_TIMEOUT};
 use crate::observe::Metrics;
 
 /// The possible first bytes of a TLS record (RFC 8446 §5.1).
@@ -59,7 +59,7 @@ pub(crate) fn connector() -> HttpConnector<Resolver> {
 pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
     let rejected_peers = Arc::new(RejectedPeers::new("peer_out", metrics));
     let connector = connector();
-    Dialer::new(CONNECT_TIMEOUT, move |uri, _| {
+    Dialer::new(RESOLVE_TIMEOUT + CONNECT_TIMEOUT, move |uri, _| {
         let mut connector = connector.clone();
         let rejected_peers = Arc::clone(&rejected_peers);
         async move {

@@ -26,8 +26,10 @@ use crate::model::NodeId;
 use crate::observe::Metrics;
 use crate::tls::PeerTls;
 
-/// The timeout for establishing a connection, excluding the TLS handshake.
+/// The timeout for establishing a connection, excluding name resolution and the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout for resolving a peer's name. The system tries its second name server after 5 s.
+pub(crate) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The transport for incoming and outgoing peer connections.
 pub enum Transport {
@@ -136,6 +138,15 @@ impl Dialer {
             connect: Arc::new(connect),
             timeout,
         }
+    }
+
+    /// Returns a dialer whose connections begin `delay` later, as with a slow name server.
+    #[cfg(test)]
+    pub(crate) fn delayed(self, delay: Duration) -> Dialer {
+        Dialer::new(self.timeout, move |uri, node| {
+            let connection = (self.connect)(uri, node);
+            tokio::time::sleep(delay).then(|()| connection).boxed()
+        })
     }
 
     /// Returns a channel to `node` that connects on first use, and a counter of its live

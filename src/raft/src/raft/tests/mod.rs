@@ -6,6 +6,7 @@ mod ephemeral;
 mod failures;
 mod leadership;
 mod learners;
+mod links;
 mod members;
 mod secured;
 mod snapshots;
@@ -73,6 +74,8 @@ pub(crate) struct Cluster {
     ephemeral: BTreeSet<u64>,
     /// The addresses that nodes advertise instead of their own.
     advertised: BTreeMap<u64, String>,
+    /// The time that the resolution of a peer's name takes.
+    resolution: Option<Duration>,
 }
 
 impl Cluster {
@@ -117,6 +120,7 @@ impl Cluster {
             settings: RaftSettings::default(),
             ephemeral: BTreeSet::new(),
             advertised: BTreeMap::new(),
+            resolution: None,
         }
     }
 
@@ -164,6 +168,13 @@ impl Cluster {
                 listener: peer_listener,
                 identity: Arc::clone(identity),
             },
+        };
+        let transport = match self.resolution {
+            Some(delay) => Transport::Custom {
+                dialer: transport.dialer(&metrics).delayed(delay),
+                incoming: transport.incoming(&metrics),
+            },
+            None => transport,
         };
         let (published, published_receiver) = watch::channel(Published::default());
         let options = NodeOptions {
