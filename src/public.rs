@@ -238,7 +238,7 @@ pub mod observe {
 /// gRPC messages: those generated from `proto/`, and the parts of third-party protocols
 /// that raftgate uses.
 pub mod pb {
-    pub use raftgate_base::pb::peer;
+    pub use raftgate_base::pb::released_peer as peer;
 
     /// The subset of the etcd v3 API that reads and watches keys (`rpc.proto`, `kv.proto`).
     pub mod etcd {

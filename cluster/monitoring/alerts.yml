@@ -41,6 +41,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has served an outdated revision for a minute"
           remedy: docs/troubleshooting.md#no-leader
+      - alert: RaftgateClockSkew
+        expr: raftgate_member_problems{kind="clock_skew"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member whose clock is wrong"
+          remedy: docs/operations.md#clocks
       - alert: RaftgateNodeCertificateExpiring
         expr: >-
           (raftgate_peer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400

@@ -2,17 +2,17 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use raftgate_admin::Cluster;
+use raftgate_base::clock::now;
 use raftgate_base::observe::{Metrics, Range};
-use raftgate_model::{Kind, Name, ResourceKey, State, Timestamp};
+use raftgate_model::{Kind, Name, ResourceKey, State};
 use raftgate_table::table::{Live, Snapshot};
 use tokio::{task, time};
 
 /// Runs until the task is dropped.
 pub(super) async fn maintain(cluster: impl Cluster, live: Arc<Live>, metrics: Metrics) {
-    let now = || Timestamp::of(SystemTime::now());
     let slot_millis = Range::FiveMinutes.step() * 1000;
     drop(metrics.sample_traffic(now()));
     loop {

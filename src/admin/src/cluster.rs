@@ -14,7 +14,7 @@ use crate::model::redirect::HttpsRedirect;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use crate::raft::{
     ClusterStatus, Inspector, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError,
-    RegistryStatus,
+    RegistryStatus, Trouble,
 };
 
 /// The serving state of this node's proxy, set by `server`.
@@ -123,6 +123,12 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> BoxFuture<'_, Vec<MemberLive>> {
         Box::pin(async { Vec::new() })
     }
+    /// Returns the problems of the members that [`Cluster::status`] does not show.
+    #[doc(hidden)]
+    fn troubles(&self) -> Vec<Trouble> {
+        Vec::new()
+    }
+
     /// Returns true if this node joins and leaves by itself.
     fn is_ephemeral(&self) -> bool {
         false
@@ -134,6 +140,10 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 impl Cluster for Node {
+    fn troubles(&self) -> Vec<Trouble> {
+        Node::troubles(self)
+    }
+
     fn wait_status_served(
         &self,
         version: u64,

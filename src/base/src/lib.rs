@@ -1,6 +1,7 @@
 //! The parts of a node that several crates need. Nothing belongs here that only one of them uses.
 
 pub mod backoff;
+pub mod clock;
 pub mod config;
 pub mod descriptors;
 pub mod limits;

@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -43,7 +43,7 @@ impl Controller for SlowStarts {
         loop {
             published.mark_unchanged();
             let table = self.live.load();
-            let now = Timestamp::of(SystemTime::now());
+            let now = raftgate_base::clock::now();
             let status = leader.states().borrow().status().clone();
             let mut changes = finished(&status, &table, now);
             changes.extend(added(&before, &table, now));
@@ -81,7 +81,7 @@ fn weighted(service: &Service) -> impl Iterator<Item = &str> {
     endpoints.map(|endpoint| endpoint.address.as_str())
 }
 
-/// Returns the removals of the records whose start is over.
+/// Returns the removals of the records whose start is over, or lies in the future.
 fn finished(status: &Status, table: &Snapshot, now: Timestamp) -> Changes {
     let duration = |name| {
         table
@@ -90,7 +90,7 @@ fn finished(status: &Status, table: &Snapshot, now: Timestamp) -> Changes {
             .slow_start()
     };
     let finished = slow_start::all(status).filter(|(service, _, at)| {
-        duration(service).is_none_or(|it| at.plus_millis(it.as_millis() as u64) < now)
+        slow_start::age(*at, now).is_none_or(|age| duration(service).is_none_or(|it| it < age))
     });
     finished
         .map(|(service, address, _)| slow_start::change(service, address, None))

@@ -95,6 +95,10 @@ impl IdempotencyMemory {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
     /// Returns true if there is room to record another request. This is checked before the request
     /// is applied.
     pub(super) fn has_room(&self) -> bool {

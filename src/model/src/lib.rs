@@ -14,6 +14,7 @@ pub mod access;
 pub mod acme;
 mod bulk;
 pub mod client_info;
+pub mod clock;
 mod command;
 mod digest;
 mod endpoints;

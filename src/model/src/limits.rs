@@ -38,11 +38,15 @@ use std::time::Duration;
 /// | 27 | a policy's `cache`, and purges |
 /// | 28 | a `Discovery`'s `ignoreFields`; logouts by username or unverified address |
 /// | 29 | a redirect's `url`; a rule's `notFound`; `setHeaders` and more placeholders in `externalAuth`; origins of applications; the `ingress` settings `sslPassthrough` and `keepGuardedPrefixes`; hashes other than bcrypt in Secrets |
+/// | 30 | only the leader's ticks advance the state's clock |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    30
+    31
 } else {
-    29
+    30
 };
+
+/// The feature level from which the state's clock ignores the times of commands.
+pub const CLOCK_LEVEL: u32 = 30;
 
 /// The feature level required for the fields with which Ingresses follow ingress-nginx in detail.
 pub const NGINX_LEVEL: u32 = 29;
@@ -193,9 +197,7 @@ pub const HISTORY_REVISIONS_MAX: usize = 10_000;
 /// The maximum size of the history. The newest revision is always kept.
 pub const HISTORY_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// The maximum amount by which one command can advance the state's clock once the clock has been
-/// set. This prevents a proposer whose clock has jumped forward from expiring entries that are
-/// still needed.
+/// The maximum amount by which one command can advance the state's clock below feature level 30.
 pub const CLOCK_STEP_MAX: Duration = Duration::from_secs(60);
 
 /// The maximum number of accounts.

@@ -2,6 +2,8 @@
 //!
 //! Backups omit them, so a restored cluster accepts no earlier session.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +19,10 @@ pub const SUBJECT_CLAIMS: [&str; 3] = ["sub", "email", "preferred_username"];
 
 /// The time for which a logout is kept: a day more than the longest `sessionLifetime`.
 const LOGOUT_KEPT_MILLIS: u64 = 31 * 24 * 3_600_000;
+/// The maximum number of outdated logouts that one logout removes.
+const REMOVALS_MAX: usize = 1_000;
+/// The part of an ID that stands for all users.
+const ALL: &str = "all";
 
 /// The secret from which the keys of login cookies are derived.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,11 +51,21 @@ impl Stored for Logout {
 /// Returns the start of the IDs of a user's logouts. `None` stands for all users.
 fn id_prefix(policy: &Name, user: Option<&str>) -> String {
     let user = user.map(|it| Digest::of_parts([it.to_lowercase().as_bytes()]).to_string());
-    format!("{policy}/{}/", user.as_deref().unwrap_or("all"))
+    format!("{policy}/{}/", user.as_deref().unwrap_or(ALL))
+}
+
+/// Splits a logout's ID into its policy, user and version.
+fn parts(id: &str) -> Option<(&str, &str, u64)> {
+    let (policy, rest) = id.split_once('/')?;
+    let (user, version) = rest.split_once('/')?;
+    Some((policy, user, version.parse().ok()?))
 }
 
 impl Logout {
     /// Returns the changes that end the user's sessions, and that remove some outdated logouts.
+    ///
+    /// Outdated logouts become one logout of all their policy's users, up to the newest one's version. It
+    /// affects only sessions that have expired, unless a clock was wrong. No session is ever revived.
     pub fn changes(
         status: &Status,
         policy: &Name,
@@ -57,13 +73,29 @@ impl Logout {
         now: Timestamp,
     ) -> Vec<(String, Option<Bytes>)> {
         let prefix = id_prefix(policy, user);
-        let outdated = Logout::all(status).filter(|(id, it)| {
-            id.starts_with(&prefix) || it.at.plus_millis(LOGOUT_KEPT_MILLIS) < now
-        });
-        let mut changes: Vec<_> = outdated
-            .take(1_000)
-            .map(|(id, _)| Logout::remove(id))
-            .collect();
+        let mut changes = Vec::new();
+        let mut floors = BTreeMap::<&str, u64>::new();
+        for (id, logout) in Logout::all(status) {
+            let Some((owner, user, version)) = parts(id) else {
+                continue;
+            };
+            let is_outdated = user != ALL && logout.at.plus_millis(LOGOUT_KEPT_MILLIS) < now;
+            if id.starts_with(&prefix) {
+                changes.push(Logout::remove(id));
+            } else if is_outdated && changes.len() < REMOVALS_MAX {
+                changes.push(Logout::remove(id));
+                let floor = floors.entry(owner).or_default();
+                *floor = version.max(*floor);
+            }
+        }
+        for (owner, mut floor) in floors {
+            let all = format!("{owner}/{ALL}/");
+            for (version, _) in status.under(&Logout::key(&all)) {
+                floor = floor.max(version.parse().unwrap_or(0));
+                changes.push(Logout::remove(&format!("{all}{version}")));
+            }
+            changes.push(Logout { at: now }.put(&format!("{all}{floor}")));
+        }
         changes.push(Logout { at: now }.put(&format!("{prefix}{}", status.version())));
         changes
     }

@@ -1,7 +1,10 @@
 //! The status documents that say when an endpoint of a service with `slowStart` was added.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
+use crate::clock::SKEW_MAX;
 use crate::{Name, Status, Timestamp};
 
 /// The start of the keys, which continue with `SERVICE ADDRESS`.
@@ -28,6 +31,12 @@ pub fn of_service(status: &Status, service: &Name) -> Vec<(String, Timestamp)> {
     records
         .filter_map(|(address, document)| Some((address.to_owned(), time(document)?)))
         .collect()
+}
+
+/// Returns the age of a record, or `None` if a wrong clock has put it into the future.
+pub fn age(added: Timestamp, now: Timestamp) -> Option<Duration> {
+    let age = Duration::from_millis(now.0.saturating_sub(added.0));
+    (added <= now.plus_millis(SKEW_MAX)).then_some(age)
 }
 
 fn time(document: &[u8]) -> Option<Timestamp> {

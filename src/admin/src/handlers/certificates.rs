@@ -166,7 +166,7 @@ async fn write(
 
 fn pauses(status: &Status) -> Vec<Pause> {
     let all = Pause::all(status).map(|(_, pause)| pause);
-    all.filter(|pause| pause.until > now()).collect()
+    all.filter(|pause| pause.is_active(now())).collect()
 }
 
 fn account(table: &Snapshot, issuer: &Issuer, keyring: &Keyring) -> api::AcmeAccount {
@@ -259,6 +259,7 @@ fn automatic(table: &Snapshot, wanted: &Wanted, limits: &Limits<'_>) -> Certific
     let mut delay = None;
     if let Ok((issuer, id)) = &wanted.source {
         let schedule = Schedule::read(table.status(), id).unwrap_or_default();
+        let schedule = schedule.plausible_at(now());
         let is_requested = RenewalRequest::read(table.status(), id).is_some();
         let mut due = schedule.due(issuer.revision.0, is_requested);
         let is_renewal = certificate.is_some_and(|it| it.is_valid_at(now().seconds()));

@@ -148,10 +148,7 @@ pub(crate) fn system_time(at: SystemTime) -> String {
     humantime::format_rfc3339_millis(at).to_string()
 }
 
-/// Returns this node's wall-clock time.
-pub(crate) fn now() -> Timestamp {
-    Timestamp::of(SystemTime::now())
-}
+pub(crate) use raftgate_base::clock::now;
 
 #[cfg(test)]
 mod tests {

@@ -279,6 +279,9 @@ families! {
     /// 1 if this node has isolated itself because its data differs from the majority. It serves no
     /// linearizable reads and does not become leader.
     raft_stands_aside: Gauge = "raftgate_raft_stands_aside";
+    /// Members with a problem that `raftgate status` describes. `kind` is clock_skew, not_receiving,
+    /// old_disk, further_writes, second_address or other_cluster.
+    member_problems: GaugeVec = "raftgate_member_problems" ["kind"];
     /// 1 if the routing table was found to differ from the configuration and was rebuilt.
     table_diverged: Gauge = "raftgate_table_diverged";
     /// Detected divergences. `kind` is state or revision (between nodes), or table (routing table

@@ -11,6 +11,13 @@ pub mod peer {
     tonic::include_proto!("raftgate.peer.v1");
 }
 
+/// The protocol between the nodes of a cluster, with the fields of version 0.3.0.
+#[expect(missing_docs, reason = "generated; documented in the proto file")]
+#[allow(clippy::all, reason = "generated")]
+pub mod released_peer {
+    include!(concat!(env!("OUT_DIR"), "/released/raftgate.peer.v1.rs"));
+}
+
 /// The standard gRPC health service (`grpc.health.v1`, "GRPC Health Checking Protocol").
 pub mod health {
     use prost::{DecodeError, Message};

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -16,6 +16,7 @@ use super::failure::{Failure, Limit, NoResponse};
 use super::now;
 use crate::config::AcmeConfig;
 use crate::model::Timestamp;
+use crate::model::acme::RETRY_AFTER_MAX;
 use crate::model::spec::{RegistryServers, ServerAddress, ServiceTls};
 use crate::table::acme::Issuer;
 use crate::table::{Live, ServiceId};
@@ -24,8 +25,6 @@ use crate::upstream::{Connector, HttpClient};
 /// The time for one response. A CA may validate before it responds, and a webhook may be slow.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
-/// The longest `Retry-After`, in seconds. Let's Encrypt's longest limit lasts a week.
-const RETRY_AFTER_MAX: u64 = 7 * 86_400;
 /// The seconds between queries for a renewal window if the CA names none (RFC 9773 §4.3.3).
 const POLL_INTERVAL: u64 = 6 * 3600;
 
@@ -208,7 +207,7 @@ fn delay(headers: &HeaderMap) -> Option<u64> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     let seconds = text.parse().ok().or_else(|| {
         let end = httpdate::parse_http_date(text).ok()?;
-        Some(end.duration_since(SystemTime::now()).ok()?.as_secs() + 1)
+        Some(Timestamp::of(end).0.checked_sub(now().0)? / 1000 + 1)
     })?;
-    Some(RETRY_AFTER_MAX.min(seconds))
+    Some((RETRY_AFTER_MAX / 1000).min(seconds))
 }

@@ -116,7 +116,7 @@ impl Job {
         let account = account.ok_or_else(|| lost("the account of the order has been replaced"))?;
         let remote = with_fresh_nonce(async || Ok(account.order(stored.url.clone()).await?)).await;
         let finalized_at = stored.progress.finalized_at;
-        let is_recent = finalized_at.is_some_and(|at| at.plus_millis(REPLICATION_MAX) > now());
+        let is_recent = finalized_at.is_some_and(|at| at.0.abs_diff(now().0) < REPLICATION_MAX);
         match remote {
             Ok(remote) => Ok(OpenOrder::new(remote, stored, key)),
             Err(failure) if failure.effect != Effect::Refusal => Err(failure),
@@ -135,8 +135,9 @@ impl Job {
             .map_err(Failure::interrupted)?
             .map_err(Failure::interrupted)?;
         self.turn = self.context.turn(&self.work.issuer.account_id).await;
-        let pauses = Vec::from_iter(Pause::all(&self.context.status()).map(|(_, it)| it));
-        if let Some(pause) = self.work.pause(&pauses).filter(|it| it.until > now()) {
+        let mut pauses = Vec::from_iter(Pause::all(&self.context.status()).map(|(_, it)| it));
+        pauses.retain(|pause| pause.is_active(now()));
+        if let Some(pause) = self.work.pause(&pauses) {
             return Err(Failure::interrupted(&pause.message).with(Effect::Wait(now())));
         }
         let mut account = account::open_or_create(self).await?;

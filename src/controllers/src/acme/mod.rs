@@ -43,8 +43,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
+use raftgate_base::clock::now;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use zeroize::Zeroizing;
 
@@ -56,7 +57,7 @@ use crate::config::AcmeConfig;
 use crate::controller::{Controller, ControllerThread, Leadership, WriteError};
 use crate::model::acme::SealedCopies;
 use crate::model::spec::{Secret, ServiceTls};
-use crate::model::{Kind, Status, Timestamp};
+use crate::model::{Kind, Status};
 use crate::observe::Metrics;
 use crate::raft::Node;
 use crate::secrets::SecretLocation;
@@ -166,8 +167,4 @@ impl Context {
         let plain = plain.map_err(|error| Failure::interrupted(format!("/{field}: {error}")))?;
         Ok(String::from_utf8_lossy(&plain).trim().to_owned().into())
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp::of(SystemTime::now())
 }

@@ -97,7 +97,7 @@ impl OpenOrder {
                 now()
             }
         };
-        let age = now().0.saturating_sub(since.0);
+        let age = now().0.abs_diff(since.0);
         let asked = job.sender.last().delay;
         let delay = timing::poll_delay(age, asked);
         if age + delay <= WAIT_MAX {

@@ -3,11 +3,12 @@
 //! This module has no clock and no I/O, so a test can simulate weeks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem::replace;
 
 use super::timing;
 use super::work::{Changes, Task, Work};
 use crate::model::acme::{
-    Budget, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, Stored as _,
+    Budget, HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, Stored as _,
 };
 use crate::model::{Status, Timestamp};
 use crate::table::Snapshot;
@@ -29,9 +30,15 @@ pub(super) struct Plan {
     pub(super) wake_at: Timestamp,
 }
 
-/// The time at which this leader first saw each wanted certificate, by ID.
+/// The times that a leader remembers between passes.
 #[derive(Default)]
-pub(super) struct Arrivals(BTreeMap<String, Timestamp>);
+pub(super) struct Arrivals {
+    /// The time at which this leader first saw each wanted certificate, by ID.
+    wanted: BTreeMap<String, Timestamp>,
+    last_pass: Timestamp,
+    /// The time of the first pass since the clock last jumped.
+    steady_since: Timestamp,
+}
 
 /// The input of one pass.
 pub(super) struct Pass<'a> {
@@ -51,24 +58,32 @@ impl<'a> Pass<'a> {
         now: Timestamp,
     ) -> Pass<'a> {
         let pauses = Pause::all(status).map(|(_, pause)| pause);
+        let schedules = Schedule::all(status).map(|(id, stored)| (id, stored.plausible_at(now)));
         Pass {
             table,
             status,
             running,
             now,
-            schedules: Schedule::all(status).collect(),
-            pauses: pauses.filter(|pause| pause.until > now).collect(),
+            schedules: schedules.collect(),
+            pauses: pauses.filter(|pause| pause.is_active(now)).collect(),
         }
     }
 
     pub(super) fn plan(&self, arrivals: &mut Arrivals) -> Plan {
         let candidates = self.candidates();
         let arrival = |(_, work): &(Timestamp, Work)| {
-            let known = arrivals.0.get(&work.id).copied();
+            let known = arrivals.wanted.get(&work.id).copied();
             (work.id.clone(), known.unwrap_or(self.now))
         };
-        arrivals.0 = candidates.iter().map(arrival).collect();
-        let mut changes = self.obsolete(|id| arrivals.0.contains_key(id));
+        arrivals.wanted = candidates.iter().map(arrival).collect();
+        if replace(&mut arrivals.last_pass, self.now)
+            .0
+            .abs_diff(self.now.0)
+            > HOUR
+        {
+            arrivals.steady_since = self.now;
+        }
+        let mut changes = self.obsolete(arrivals);
         let mut busy = self.busy_hosts(&candidates);
         let (mut due, later): (Vec<_>, Vec<_>) =
             candidates.into_iter().partition(|(at, _)| *at <= self.now);
@@ -96,7 +111,7 @@ impl<'a> Pass<'a> {
                     .entry(spec.server.clone())
                     .or_insert_with(|| Budget::of(&spec.server, self.schedules.values(), self.now));
                 let is_failing = work.schedule.is_failing();
-                let since = arrivals.0.get(&work.id).copied().unwrap_or(self.now);
+                let since = arrivals.wanted.get(&work.id).copied().unwrap_or(self.now);
                 if work.names().any(|name| busy.contains(name))
                     || !budget.allows(spec.orders_per_hour_max, work.is_renewal, is_failing, since)
                 {
@@ -192,7 +207,7 @@ impl<'a> Pass<'a> {
     fn busy_hosts(&self, candidates: &[(Timestamp, Work)]) -> BTreeSet<String> {
         let awaits_validation = |work: &&Work| {
             Order::read(self.status, &work.id).is_some_and(|Order { progress, .. }| {
-                let is_recent = |at: Timestamp| at.plus_millis(VALIDATION_MAX) > self.now;
+                let is_recent = |at: Timestamp| at.0.abs_diff(self.now.0) < VALIDATION_MAX;
                 progress.finalized_at.is_none() && progress.answered_at.is_some_and(is_recent)
             })
         };
@@ -211,20 +226,26 @@ impl<'a> Pass<'a> {
 
     /// Returns the changes that remove the documents that are no longer needed. A certificate stays
     /// until it expires, because its resource may come back.
-    fn obsolete(&self, is_wanted: impl Fn(&str) -> bool) -> Changes {
-        let is_unwanted = |id: &str| !is_wanted(id) && !self.is_running(id);
+    fn obsolete(&self, arrivals: &Arrivals) -> Changes {
+        let is_unwanted = |id: &str| !arrivals.wanted.contains_key(id) && !self.is_running(id);
+        // A certificate that seems to have expired long ago may only show that the clock has jumped.
+        let is_steady = arrivals.steady_since.plus_millis(HOUR) < self.now;
+        let is_doubtful = |(_, end): (_, Timestamp)| !is_steady && end.plus_millis(HOUR) < self.now;
         let mut changes = Changes::new();
         for prefix in [Order::PREFIX, RenewalRequest::PREFIX] {
             let unwanted = self.status.under(prefix).filter(|(id, _)| is_unwanted(id));
             changes.extend(unwanted.map(|(id, _)| (format!("{prefix}{id}"), None)));
         }
         for (id, schedule) in &self.schedules {
-            if is_unwanted(id) && timing::needed_until(schedule) < self.now {
+            if is_unwanted(id)
+                && timing::needed_until(schedule) < self.now
+                && !schedule.validity.is_some_and(is_doubtful)
+            {
                 changes.extend([Schedule::remove(id), Issued::remove(id)]);
             }
         }
         // A running job may be about to write the same pause again.
-        let ended = Pause::all(self.status).filter(|(_, it)| it.until <= self.now);
+        let ended = Pause::all(self.status).filter(|(_, it)| !it.is_active(self.now));
         let ended = ended.filter(|_| self.running.is_empty());
         changes.extend(ended.map(|(id, _)| Pause::remove(id)));
         for (name, _) in self.status.under(LastChallenge::PREFIX) {

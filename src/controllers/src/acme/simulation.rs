@@ -1,5 +1,5 @@
 //! Runs the planner against two simulated CAs for a simulated week, with random resources, outages,
-//! limits and leader changes. The state, the table and the records of results are the real ones.
+//! limits, leader changes and wrong clocks. The state, the table and the records of results are the real ones.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -141,7 +141,7 @@ impl World {
         let host = format!("h{}.{zone}", self.rng.u8(..3));
         let wildcard = format!("*.{zone}");
         let ca = ["first", "second"][self.rng.usize(..2)];
-        match self.rng.u8(..12) {
+        match self.rng.u8(..13) {
             0..4 => {
                 self.set(Kind::Route, &host, Some(json!({"hostnames": [host]})));
                 self.hosts
@@ -192,8 +192,28 @@ impl World {
             9 if self.cas[ca].limit.0 < self.now => {
                 self.cas.get_mut(ca).unwrap().limit = (self.within(HOUR), false);
             }
+            10 => self.fail_in_the_future(),
             _ => self.arrivals = Arrivals::default(),
         }
+    }
+
+    /// Runs one pass on a leader whose clock is a year ahead, and whose attempts all fail.
+    fn fail_in_the_future(&mut self) {
+        let now = self.now.plus_millis(365 * 24 * HOUR);
+        let plan =
+            Pass::new(&self.table, self.state.status(), &[], now).plan(&mut Arrivals::default());
+        self.write(plan.changes);
+        for mut work in plan.work {
+            let failure = Failure {
+                limit: Some(Limit::Ca),
+                retry_after: now.plus_millis(MINUTE),
+                ..Failure::interrupted("too many orders")
+            };
+            let changes = work.fail(failure, self.state.status(), now);
+            self.write(changes);
+        }
+        // That leader has removed the pauses as ended, so a CA must announce its limit again.
+        self.cas.values_mut().for_each(|ca| ca.limit.1 = false);
     }
 
     /// Replaces a `Certificate`. Hosts that lose their only certificate this way count as new.
@@ -213,7 +233,7 @@ impl World {
     fn attempt(&mut self, work: &mut Work) -> Option<Result<Obtained, Failure>> {
         let (now, delay) = (self.now, self.rng.u64(..20 * MINUTE));
         let pauses = Pause::all(self.state.status());
-        let pauses = Vec::from_iter(pauses.map(|(_, it)| it).filter(|it| it.until > now));
+        let pauses = Vec::from_iter(pauses.map(|(_, it)| it).filter(|it| it.is_active(now)));
         let ca = self.cas.get_mut(work.issuer.name.as_str()).unwrap();
         if work.task.is_order() && work.pause(&pauses).is_some() {
             return Some(Err(Failure::interrupted("").with(Effect::Wait(now))));

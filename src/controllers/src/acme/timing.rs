@@ -5,14 +5,14 @@ use std::time::Duration;
 use super::failure::{Effect, Failure};
 use crate::backoff::Backoff;
 use crate::model::Timestamp;
-use crate::model::acme::{HOUR, Schedule};
+use crate::model::acme::{BACKOFF_MAX, HOUR, Schedule};
 
 const MINUTE: u64 = 60_000;
 const DAY: u64 = 24 * HOUR;
 
 const AFTER_INTERRUPTION: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(600));
 /// The minutes to wait after each refusal. Let's Encrypt allows five failed validations an hour.
-const REFUSAL_MINUTES: [u64; 7] = [2, 10, 30, 60, 120, 240, 360];
+const REFUSAL_MINUTES: [u64; 7] = [2, 10, 30, 60, 120, 240, BACKOFF_MAX / MINUTE];
 
 /// Records the start of an attempt as if it had been interrupted, so that the back-off also
 /// applies if the leader dies during the attempt.

@@ -186,7 +186,8 @@ impl Work {
 
     /// Returns true if a new order is more promising than further waiting.
     fn is_stale(&self, Order { progress, .. }: &Order, now: Timestamp) -> bool {
-        let is_old = |at: Timestamp| at.plus_millis(HOUR) < now;
+        // A time in the future comes from a wrong clock.
+        let is_old = |at: Timestamp| at.0.abs_diff(now.0) > HOUR;
         let Some(finalized_at) = progress.finalized_at else {
             return progress.answered_at.is_some_and(is_old);
         };
@@ -194,9 +195,11 @@ impl Work {
             .schedule
             .validity
             .is_some_and(|(start, end)| now.plus_millis(end.0.saturating_sub(start.0) / 12) > end);
-        let expires_at = progress.expires_at;
-        expires_at.unwrap_or(finalized_at.plus_millis(ORDER_LIFETIME)) < now
-            || (is_old(finalized_at) && (is_urgent || self.is_requested))
+        let is_expired = match progress.expires_at {
+            Some(expires_at) => expires_at < now,
+            None => finalized_at.0.abs_diff(now.0) > ORDER_LIFETIME,
+        };
+        is_expired || (is_old(finalized_at) && (is_urgent || self.is_requested))
     }
 
     /// Returns true if the failure ends the order. A finalized order survives interruptions,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{HOUR, Schedule, Stored};
+use super::{HOUR, RETRY_AFTER_MAX, Schedule, Stored, is_beyond};
 use crate::{Digest, Timestamp};
 
 /// The orders that one CA has received in the last hour.
@@ -89,6 +89,12 @@ impl Stored for Pause {
 }
 
 impl Pause {
+    /// Returns true if the pause has not ended, and its end does not come from a wrong clock.
+    #[doc(hidden)]
+    pub fn is_active(&self, now: Timestamp) -> bool {
+        self.until > now && !is_beyond(self.until, RETRY_AFTER_MAX, now)
+    }
+
     /// Returns the ID under which the pause is stored.
     pub fn id(&self) -> String {
         let optional = [&self.issuer, &self.domain].map(|it| it.as_deref().unwrap_or_default());

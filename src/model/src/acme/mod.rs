@@ -176,7 +176,7 @@ impl Stored for RenewalRequest {
 }
 
 /// The times at which the leader acts on a certificate. They are wall-clock times, because the
-/// state's clock stands still in an idle cluster.
+/// state's clock stands still while nothing expires.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Schedule {
@@ -214,8 +214,41 @@ impl Stored for Schedule {
 
 /// The milliseconds for which an order counts toward `maxOrdersPerHour`.
 pub const HOUR: u64 = 3_600_000;
+/// The milliseconds of the longest `Retry-After`. Let's Encrypt's longest limit lasts a week.
+pub const RETRY_AFTER_MAX: u64 = 7 * 24 * HOUR;
+/// The milliseconds of the longest back-off.
+pub const BACKOFF_MAX: u64 = 6 * HOUR;
+
+/// Returns true if `time` lies more than `delay` and a few minutes in the future.
+fn is_beyond(time: Timestamp, delay: u64, now: Timestamp) -> bool {
+    time > now.plus_millis(delay + HOUR / 6)
+}
 
 impl Schedule {
+    /// Returns the schedule without the times that only a wrong clock can have written.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn plausible_at(mut self, now: Timestamp) -> Schedule {
+        let reset = |time: &mut Timestamp, delay| {
+            if is_beyond(*time, delay, now) {
+                *time = Timestamp::default();
+            }
+        };
+        reset(&mut self.next_attempt, BACKOFF_MAX);
+        reset(&mut self.retry_after, RETRY_AFTER_MAX);
+        self.check_at
+            .iter_mut()
+            .for_each(|time| reset(time, 24 * HOUR));
+        self.orders.retain(|time| !is_beyond(*time, 0, now));
+        if self
+            .validity
+            .is_some_and(|(start, _)| is_beyond(start, 24 * HOUR, now))
+        {
+            self.renew_at = Timestamp::default();
+        }
+        self
+    }
+
     /// The number of interrupted attempts after which a failure no longer counts as brief.
     pub const INTERRUPTIONS_MAX: u32 = 5;
 

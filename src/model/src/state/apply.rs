@@ -5,13 +5,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use super::{Effect, State, digest_of_resource};
+use crate::clock::Tick;
 use crate::command::{Command, CommandBody, IdempotencyKey, Operation, Precondition, Transaction};
 use crate::digest::SetHash;
 use crate::history::{Change, ChangeCounts, HistoryEntry, Version};
 use crate::idempotency::Lookup;
 use crate::ids::{Revision, Timestamp};
 use crate::limits::{
-    CLOCK_STEP_MAX, DOCUMENT_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TRANSACTION_BYTES_MAX,
+    CLOCK_LEVEL, DOCUMENT_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, TRANSACTION_BYTES_MAX,
     TRANSACTION_OPERATIONS_MAX,
 };
 use crate::outcome::{Outcome, Refusal, ResultItem};
@@ -22,9 +23,14 @@ impl State {
     /// Applies one command (Raft 5.3). This is deterministic: the outcome and the new state depend
     /// only on the old state and the command.
     pub fn apply(&mut self, command: &Command) -> Outcome {
-        self.advance_clock(command.proposed_at);
-        self.idempotency.expire(self.clock);
-        self.staging.expire(self.clock);
+        if self.feature_level < CLOCK_LEVEL {
+            self.follow_proposer(command.proposed_at);
+        } else if let CommandBody::ChangeStatus(changes) = &command.body
+            && let Some(tick) = Tick::read(changes)
+        {
+            self.tick(tick);
+            return self.unchanged(Vec::new());
+        }
         // The node must be able to discard the upload of a client whose token was just revoked.
         let is_cleanup = matches!(command.body.action(), CommandBody::Discard(_));
         if !is_cleanup && let Err(refusal) = self.access.check(command.credential()) {
@@ -97,19 +103,6 @@ impl State {
         let mut state = self.clone();
         let outcome = state.apply(command);
         (outcome, state)
-    }
-
-    /// Advances the clock, which is used only for expiry. The first command sets the clock. Later
-    /// commands advance it by at most [`CLOCK_STEP_MAX`], so that a node whose wall clock has
-    /// jumped forward cannot expire entries that are still needed.
-    fn advance_clock(&mut self, proposed_at: Timestamp) {
-        let bound = self.clock.plus_millis(CLOCK_STEP_MAX.as_millis() as u64);
-        let proposed = if self.clock == Timestamp::default() {
-            proposed_at
-        } else {
-            proposed_at.min(bound)
-        };
-        self.clock = self.clock.max(proposed);
     }
 
     /// Runs `work`, unless a request with this idempotency key already has an outcome.

@@ -1,6 +1,7 @@
 //! The replicated state, and the queries on it. Commands are applied in [`apply`].
 
 mod apply;
+mod expiry;
 mod retention;
 
 use std::ops::Bound;
@@ -255,9 +256,11 @@ impl State {
     /// Returns true if `key` is already remembered, or if the account `team` has room for it.
     #[doc(hidden)]
     pub fn has_room_for_key(&self, team: &str, key: &IdempotencyKey, now: Timestamp) -> bool {
-        // Keys expire only when a command is applied, and a refused write proposes none.
         let mut memory = self.idempotency.clone();
-        memory.expire(self.clock.max(now));
+        if self.feature_level < crate::limits::CLOCK_LEVEL {
+            // Keys expire only when a command is applied, and a refused write proposes none.
+            memory.expire(self.clock.max(now));
+        }
         !matches!(memory.look_up(key), Lookup::New) || memory.has_room_for_team(team)
     }
 

@@ -8,6 +8,7 @@ use proptest::prelude::*;
 use super::limits::*;
 use super::*;
 
+mod clock;
 mod feature_level;
 mod history;
 mod idempotency;

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -12,7 +12,7 @@ use super::{ProposalFailure, Replica};
 use crate::model::access::Credential;
 use crate::model::{
     Attributed, Command, CommandBody, EndpointChange, EndpointChanges, State, StatusChanges,
-    Timestamp, Transaction,
+    Transaction,
 };
 
 /// The actor that is recorded for the writes of controllers.
@@ -144,7 +144,7 @@ impl Leadership {
             return Err(WriteError::TermEnded(self.term));
         }
         let command = Command {
-            proposed_at: Timestamp::of(SystemTime::now()),
+            proposed_at: crate::clock::now(),
             actor,
             body,
         };

@@ -50,6 +50,7 @@ pub use self::membership::MemberChange;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};
 pub use ephemeral::{Ephemeral, Replacement, ReplacementError};
 pub use error::{MemberError, NotAppliedKind, ProposeError, ReadError, StartError};
+pub use health::troubles::{Trouble, TroubleKind};
 pub use inspection::Inspector;
 pub use node::Node;
 pub use options::{NodeOptions, RaftSettings};

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::controllers;
 use super::ephemeral::Ephemeral;
 use super::error::{MemberError, ProposeError, ReadError, StartError};
+use super::health::troubles::Trouble;
 use super::membership::MemberChange;
 use super::membership::cluster_keys::KeySharing;
 use super::options::NodeOptions;
@@ -260,6 +261,12 @@ impl Node {
     /// Returns this node's view of the cluster.
     pub fn status(&self) -> ClusterStatus {
         self.shared().status()
+    }
+
+    /// Returns the problems of the members that [`Node::status`] does not show.
+    #[doc(hidden)]
+    pub fn troubles(&self) -> Vec<Trouble> {
+        self.shared().troubles()
     }
 
     /// Subscribes to storage errors. After a storage error, this process no longer participates in

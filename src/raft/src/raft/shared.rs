@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::ephemeral::roster::Roster;
+use super::health::clocks::WallClock;
 use super::health::divergence::Divergence;
 use super::health::member_reports::MemberReports;
 use super::inspection::Inspector;
@@ -78,6 +79,7 @@ pub(super) struct Shared {
     pub(super) follower_rounds: Rounds,
     pub(super) member_reports: MemberReports,
     pub(super) divergence: Divergence,
+    pub(super) wall_clock: WallClock,
     /// The digests of the state at recent log IDs.
     pub(super) samples: Samples,
     /// The storage error, if one has occurred.

@@ -12,7 +12,7 @@ use tokio_util::task::TaskTracker;
 use super::ephemeral::roster::{self, Roster};
 use super::error::StartError;
 use super::health::member_reports::MemberReports;
-use super::health::{compaction, divergence, member_status};
+use super::health::{clocks, compaction, divergence, member_status};
 use super::membership::bootstrap::{find_cluster, form, members_hash};
 use super::membership::join::Invitation;
 use super::membership::{self, cluster_keys, joining};
@@ -114,6 +114,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         follower_rounds,
         member_reports: MemberReports::default(),
         divergence: divergence::Divergence::default(),
+        wall_clock: clocks::WallClock::default(),
         samples: opened.samples,
         storage_failed: opened.failed,
         failure,
@@ -178,6 +179,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
             .tasks
             .spawn(roster::run(Arc::clone(&shared), roster_waiting));
         shared.tasks.spawn(cluster_keys::run(Arc::clone(&shared)));
+        shared.tasks.spawn(clocks::run(Arc::clone(&shared)));
         shared.tasks.spawn(renewals::run(Arc::clone(&shared)));
     } else {
         let own = Arc::clone(&shared);

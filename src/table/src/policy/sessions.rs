@@ -2,10 +2,10 @@
 //! login writes nothing.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use http::header::{COOKIE, ORIGIN, SEC_WEBSOCKET_VERSION};
 use http::{HeaderMap, HeaderValue};
+use raftgate_base::clock;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use thiserror::Error;
@@ -162,9 +162,10 @@ impl Sessions<'_> {
         if let Some(Value::Array(groups)) = groups.filter(|_| !login.groups.is_empty()) {
             groups.retain(|group| login.groups.iter().any(|kept| *group == **kept));
         }
+        let start = clock::now();
         let session = Session {
-            start: Timestamp::of(SystemTime::now()),
-            end: Timestamp::of(SystemTime::now() + login.session_lifetime),
+            start,
+            end: start.plus_millis(login.session_lifetime.as_secs() * 1000),
             version: self.table.status().version(),
             claims,
             names,
@@ -209,7 +210,7 @@ impl Sessions<'_> {
             .into_iter()
             .filter_map(|name| claims[name].as_str());
         let names = kept.chain(names.iter().map(String::as_str));
-        let is_valid = Timestamp::of(SystemTime::now()) < end
+        let is_valid = clock::now() < end
             && !Logout::has_ended(self.table.status(), self.policy, names, version);
         is_valid.then(|| Claims(Arc::new(claims)))
     }

@@ -8,7 +8,7 @@ use crate::api::Alert;
 use crate::handlers::accounts::lasting_tokens;
 use crate::model::State;
 use crate::protocol::render::{now, system_time, time};
-use crate::raft::{ClusterStatus, MemberStatus, Role};
+use crate::raft::{ClusterStatus, MemberStatus, Role, Trouble, TroubleKind};
 
 /// The time for which a member may serve an outdated revision.
 const LAG_MILLIS_MAX: u64 = 60_000;
@@ -42,7 +42,19 @@ pub(super) fn of_members(shared: &Shared, status: &ClusterStatus, state: &State)
             ..alert
         }));
     }
+    problems.extend(shared.admin.cluster.troubles().into_iter().map(of_trouble));
     problems
+}
+
+fn of_trouble(trouble: Trouble) -> Alert {
+    let (rule, is_critical) = match trouble.kind {
+        TroubleKind::ClockSkew => (Rule::ClockSkew, false),
+    };
+    let alert = Alert {
+        nodes: vec![trouble.node],
+        ..rule.warning(trouble.summary(), trouble.detail)
+    };
+    alert.critical_if(is_critical || trouble.is_blocking)
 }
 
 fn unreachable(shared: &Shared, status: &ClusterStatus, member: &MemberStatus) -> Alert {

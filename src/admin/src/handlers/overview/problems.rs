@@ -19,6 +19,7 @@ pub(super) enum Rule {
     StorageFailed,
     Diverged,
     RevisionOutdated,
+    ClockSkew,
     NodeCertificateExpiring,
     RouteFailing,
     EndpointExcluded,

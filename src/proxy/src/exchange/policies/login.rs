@@ -3,12 +3,13 @@
 //! Each attempt has its own encrypted cookie, so tabs do not collide and any node can finish it.
 
 use std::sync::{Arc, LazyLock};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, ORIGIN, SET_COOKIE};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, request};
 use percent_encoding::percent_decode_str;
+use raftgate_base::clock;
 use serde::{Deserialize, Serialize};
 
 use crate::connection::ClientConnection;
@@ -116,7 +117,7 @@ pub(super) async fn begin(
         .unwrap_or("/");
     let attempt = Attempt {
         policy: policy.to_string(),
-        end: Timestamp::of(SystemTime::now() + ATTEMPT_LIFETIME),
+        end: clock::now().plus_millis(ATTEMPT_LIFETIME.as_secs() * 1000),
         origin,
         target: target.to_owned(),
         verifier,
@@ -174,11 +175,7 @@ pub(crate) async fn respond(
                 .open(format!("{name} {host}").as_bytes(), value)?;
             let attempt: Attempt = serde_json::from_slice(&plain).ok()?;
             let policy = Name::new(&attempt.policy).ok()?;
-            (Timestamp::of(SystemTime::now()) < attempt.end).then_some((
-                table.login(&policy)?,
-                policy,
-                attempt,
-            ))
+            (clock::now() < attempt.end).then_some((table.login(&policy)?, policy, attempt))
         });
     let (login, policy, attempt) = attempt.ok_or_else(|| {
         ProxyError::of_login(StatusCode::BAD_REQUEST, "this login has ended or expired, or the browser blocks cookies; open the application's address again")

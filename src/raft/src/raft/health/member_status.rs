@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::exchange::Uplink;
 use super::report::Report;
+use super::troubles::Trouble;
+use crate::clock;
 use crate::controller::Role;
 use crate::model::NodeId;
 use crate::observe::LogThrottle;
@@ -36,6 +38,7 @@ struct Observed {
     term: Option<u64>,
     /// The most recent term with a leader, and that leader.
     leader: Option<(u64, NodeId)>,
+    troubles: Vec<Trouble>,
 }
 
 /// Collects reports until the node stops.
@@ -231,6 +234,10 @@ impl Shared {
     /// Updates the role and the Prometheus metrics from the Raft state.
     fn observe(&self, raft: &Raft, observed: &mut Observed) {
         self.publish_role();
+        if let Some(time) = self.agreed_time() {
+            clock::agree(time);
+        }
+        self.publish_troubles(&mut observed.troubles);
         let (term, last, applied, leader) = {
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();

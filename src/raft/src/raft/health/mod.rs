@@ -1,8 +1,10 @@
 //! Background monitoring of member status, divergence and log size.
 
+pub(super) mod clocks;
 pub(super) mod compaction;
 pub(super) mod divergence;
 pub(super) mod exchange;
 pub(super) mod member_reports;
 pub(super) mod member_status;
 pub(super) mod report;
+pub(super) mod troubles;

@@ -7,7 +7,7 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
 use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::{Digest, NodeId, Revision};
+use crate::model::{Digest, NodeId, Revision, Timestamp};
 use crate::pb::peer as pb;
 use crate::raft::membership::cluster_keys::{KeyReport, KeySharing};
 use crate::raft::peers::wire::{self, WireError};
@@ -18,7 +18,7 @@ use crate::store::{LogId, Sample};
 
 /// The maximum number of samples read from one response.
 const SAMPLES_MAX: usize = 64;
-/// The maximum stored length of a peer's isolation reason, in characters.
+/// The maximum stored length of a peer's isolation reason or problem, in characters.
 const REASON_CHARS_MAX: usize = 500;
 
 /// The latest status that a member reported.
@@ -97,6 +97,18 @@ impl Report {
         self.answered_at.elapsed() <= self.fresh_for
     }
 
+    /// Returns what the member's wall clock shows now, unless the report is old or lacks it.
+    pub(super) fn clock(&self) -> Option<Timestamp> {
+        let time = Timestamp(self.message.wall_ms).plus_millis(millis_since(self.answered_at));
+        (self.message.wall_ms != 0 && self.is_fresh()).then_some(time)
+    }
+
+    /// Returns the details of the member's own problem of this kind.
+    pub(super) fn trouble(&self, kind: &str) -> Option<String> {
+        let detail = self.message.troubles.get(kind)?;
+        Some(detail.chars().take(REASON_CHARS_MAX).collect())
+    }
+
     /// Returns the message that passes this report on. Only voters' samples decide a divergence, so
     /// those of a learner are omitted.
     pub(super) fn relayed(&self, node_id: NodeId, is_voter: bool) -> pb::RelayedStatus {
@@ -160,6 +172,8 @@ impl Shared {
             shared_keys: keys.shared_keys,
             registries: registries.collect(),
             learners: Vec::new(),
+            wall_ms: self.wall_clock.read().0,
+            troubles: self.told_troubles(),
         }
     }
 }

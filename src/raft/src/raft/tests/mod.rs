@@ -1,6 +1,7 @@
 //! Tests with several nodes in one process, using loopback connections and real disks.
 
 mod bootstrap;
+mod clocks;
 mod divergence;
 mod ephemeral;
 mod failures;
@@ -219,6 +220,23 @@ impl Cluster {
 
     pub(crate) fn node(&self, id: NodeId) -> Node {
         self.running[&id].node.clone()
+    }
+
+    /// Waits until the node `at` reports this problem of `node`, and returns it.
+    async fn trouble(&self, at: u64, kind: TroubleKind, node: NodeId) -> Trouble {
+        let find = || async {
+            let mut troubles = self.node(at).troubles().into_iter();
+            troubles.find(|trouble| (trouble.kind, trouble.node) == (kind, node))
+        };
+        eventually(&format!("node {at} reports {kind:?} of node {node}"), find).await
+    }
+
+    async fn no_troubles(&self) {
+        let is_fine = |running: &Running| running.node.troubles().is_empty();
+        until("no node reports a problem", || {
+            self.running.values().all(is_fine)
+        })
+        .await;
     }
 
     /// Waits until a running node is the leader with a quorum, and returns its ID.

@@ -82,7 +82,7 @@ impl Snapshot {
             return Coverage::Valid;
         }
         let schedule = Schedule::read(self.status(), &certificate_id(&issuer.spec.server, hosts));
-        let schedule = schedule.unwrap_or_default();
+        let schedule = schedule.unwrap_or_default().plausible_at(now);
         // A CA's limit on the wildcard may last a week.
         let is_delayed = schedule.message.is_some() && schedule.retry_after > now;
         match own.is_empty()

@@ -3,10 +3,10 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::Instant;
 
 use super::Upstreams;
-use crate::model::{Timestamp, slow_start};
+use crate::model::slow_start;
 use crate::table::{Service, Snapshot};
 
 /// The starting endpoints of one service.
@@ -33,10 +33,10 @@ impl Upstreams {
             if runtime.starts.version == version {
                 return;
             }
-            let now = Timestamp::of(SystemTime::now());
+            let now = raftgate_base::clock::now();
             let starts = slow_start::of_service(table.status(), &service.id.name).into_iter();
             let added = starts.filter_map(|(address, at)| {
-                let age = Duration::from_millis(now.0.saturating_sub(at.0));
+                let age = slow_start::age(at, now)?;
                 Some((address, Instant::now().checked_sub(age)?))
             });
             let added = added.collect();

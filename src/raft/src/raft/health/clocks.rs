@@ -1,0 +1,120 @@
+//! Compares the members' wall clocks, and advances the state's clock ([`crate::model::clock`]).
+
+use std::sync::Arc;
+#[cfg(test)]
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, SystemTime};
+
+use tokio::time::Instant;
+
+use super::troubles::{Trouble, TroubleKind};
+use crate::clock;
+use crate::model::clock::{SKEW_MAX, Stopwatch, agreed_time};
+use crate::model::{Command, CommandBody, NodeId, Timestamp};
+use crate::raft::shared::Shared;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const TICK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The system's wall clock, without corrections.
+#[derive(Debug, Default)]
+pub(crate) struct WallClock {
+    #[cfg(test)]
+    pub(crate) error_millis: AtomicI64,
+}
+
+impl WallClock {
+    pub(super) fn read(&self) -> Timestamp {
+        let time = Timestamp::of(SystemTime::now());
+        #[cfg(test)]
+        let time =
+            Timestamp((time.0).saturating_add_signed(self.error_millis.load(Ordering::Relaxed)));
+        time
+    }
+}
+
+/// Proposes the ticks that are due while this node is the leader, until the node stops.
+pub(crate) async fn run(shared: Arc<Shared>) {
+    let ticking = async {
+        let started = Instant::now();
+        let mut stopwatch = Stopwatch::default();
+        let mut poll = || {
+            let state = shared.states.borrow().clone();
+            stopwatch.poll(&state, started.elapsed(), shared.agreed_time())
+        };
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Some(tick) = poll().filter(|_| shared.leads_with_quorum()) else {
+                continue;
+            };
+            let command = Command {
+                proposed_at: clock::now(),
+                actor: "raftgate".to_owned(),
+                body: CommandBody::ChangeStatus(tick.changes()),
+            };
+            if let Err(error) = shared.propose(command, Instant::now() + TICK_TIMEOUT).await {
+                tracing::debug!(%error, "failed to advance the state's clock");
+            }
+            // This starts the next measurement.
+            poll();
+        }
+    };
+    shared.stopping.run_until_cancelled(ticking).await;
+}
+
+impl Shared {
+    /// Returns what a member's clock shows now, if the member has reported it recently.
+    fn clock_of(&self, id: NodeId) -> Option<Timestamp> {
+        match id == self.node_id() {
+            true => Some(self.wall_clock.read()),
+            false => self.member_reports.report(id)?.clock(),
+        }
+    }
+
+    /// Returns the time that a majority of the voters shows.
+    pub(super) fn agreed_time(&self) -> Option<Timestamp> {
+        let voters = self.tiers.voters();
+        let readings = voters.iter().filter_map(|id| self.clock_of(*id));
+        agreed_time(readings.collect(), voters.len())
+    }
+
+    /// Returns a trouble for each member whose clock differs from the agreed time. Without an
+    /// agreement, the clocks are compared with the leader's.
+    pub(super) fn clock_troubles(&self) -> Vec<Trouble> {
+        let agreed = self.agreed_time();
+        let leader = self.leader().unwrap_or(self.node_id());
+        let Some(reference) = agreed.or_else(|| self.clock_of(leader)) else {
+            return Vec::new();
+        };
+        let skewed = |id| {
+            let time = self.clock_of(id)?;
+            let skew = Some(time.0.abs_diff(reference.0)).filter(|skew| *skew > SKEW_MAX)?;
+            let direction = if time > reference {
+                "ahead of"
+            } else {
+                "behind"
+            };
+            let other = match agreed {
+                Some(_) => "the majority's".to_owned(),
+                None => format!("node {leader}'s, and no majority shows which is right"),
+            };
+            let detail = format!(
+                "It is {} {direction} {other}. Synchronise the clocks, for example with NTP.",
+                rounded(skew)
+            );
+            Some(Trouble::new(TroubleKind::ClockSkew, id, detail))
+        };
+        let members = self.other_members().into_iter().chain([self.node_id()]);
+        members.filter_map(skewed).collect()
+    }
+}
+
+fn rounded(millis: u64) -> String {
+    let in_units_of = |unit: u64| millis.saturating_add(unit / 2) / unit;
+    match millis / 1000 {
+        ..120 => format!("{} seconds", in_units_of(1_000)),
+        120..7_200 => format!("{} minutes", in_units_of(60_000)),
+        7_200..172_800 => format!("{} hours", in_units_of(3_600_000)),
+        _ => format!("{} days", in_units_of(86_400_000)),
+    }
+}
