@@ -41,6 +41,38 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has served an outdated revision for a minute"
           remedy: docs/troubleshooting.md#no-leader
+      - alert: RaftgateFurtherWrites
+        expr: raftgate_member_problems{kind="further_writes"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member with changes that the cluster has lost"
+          remedy: docs/operations.md#disk-snapshots
+      - alert: RaftgateOldDisk
+        expr: raftgate_member_problems{kind="old_disk"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member that started from an older copy of its disk"
+          remedy: docs/operations.md#disk-snapshots
+      - alert: RaftgateOtherCluster
+        expr: raftgate_member_problems{kind="other_cluster"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member whose settings name another cluster"
+          remedy: docs/operations.md#separate-clusters
+      - alert: RaftgateNotReceiving
+        expr: raftgate_member_problems{kind="not_receiving"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member that receives no changes"
+          remedy: docs/operations.md#change-an-address
+      - alert: RaftgateSecondAddress
+        expr: raftgate_member_problems{kind="second_address"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member, or its clone, at another address"
+          remedy: docs/operations.md#clones
       - alert: RaftgateClockSkew
         expr: raftgate_member_problems{kind="clock_skew"} > 0
         for: 1m

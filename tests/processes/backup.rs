@@ -14,7 +14,7 @@ use crate::harness::{
 use crate::writer::{Writer, admin_bases};
 
 /// Runs `raftgate restore` with a node's configuration.
-fn restore(config: &Path, backup: &Path) -> (Option<i32>, String) {
+pub(crate) fn restore(config: &Path, backup: &Path) -> (Option<i32>, String) {
     let output = bare(env!("CARGO_BIN_EXE_raftgate"))
         .arg("restore")
         .arg(backup)

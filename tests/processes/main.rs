@@ -51,6 +51,7 @@ mod recovery;
 mod registration;
 mod registries;
 mod responses;
+mod restores;
 mod schemas;
 mod script_views;
 mod secret_sources;

@@ -15,7 +15,7 @@ use crate::harness::{Load, Node, Traffic, bare, eventually, expect_body, route};
 use crate::writer::{Writer, admin_bases, check_nothing_lost, wait_for_traffic, with_backend};
 
 /// Runs `raftgate recover` on a node's files, with `typed` as stdin.
-fn recover(node: &Node, arguments: &[&str], typed: &str) -> (Option<i32>, String) {
+pub(crate) fn recover(node: &Node, arguments: &[&str], typed: &str) -> (Option<i32>, String) {
     let mut command = bare(env!("CARGO_BIN_EXE_raftgate"));
     command
         .args(["recover", "--config"])

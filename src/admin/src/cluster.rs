@@ -129,6 +129,27 @@ pub trait Cluster: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns the reasons why the control plane is not ready, beyond [`Cluster::status`].
+    #[doc(hidden)]
+    fn obstacles(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Changes a member's peer address.
+    #[doc(hidden)]
+    fn move_member(
+        &self,
+        _id: NodeId,
+        _peer_address: String,
+        _deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
+        Box::pin(async {
+            Err(MemberError::Refused(
+                "this node cannot move members".to_owned(),
+            ))
+        })
+    }
+
     /// Returns true if this node joins and leaves by itself.
     fn is_ephemeral(&self) -> bool {
         false
@@ -140,6 +161,19 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 impl Cluster for Node {
+    fn obstacles(&self) -> Vec<String> {
+        Node::obstacles(self)
+    }
+
+    fn move_member(
+        &self,
+        id: NodeId,
+        peer_address: String,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
+        Box::pin(Node::move_member(self, id, peer_address, deadline))
+    }
+
     fn troubles(&self) -> Vec<Trouble> {
         Node::troubles(self)
     }

@@ -57,6 +57,9 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             MiddlewareCommand::Cache(command) => super::invalidations::purge(client, command).await,
             MiddlewareCommand::Script(command) => super::script::run(command),
         },
+        CertificateCommand::MoveMember(arguments) => {
+            super::cluster::move_member(client, arguments).await
+        }
         CertificateCommand::CheckStatus(output) => {
             super::overview::status::run(client, *output, true).await
         }

@@ -3,13 +3,13 @@
 use itertools::Itertools as _;
 use reqwest::Method;
 
-use super::arguments::{ClusterCommand, Output};
+use super::arguments::{ClusterCommand, MoveArguments, Output};
 use super::client::Client;
 use super::print::{BAD, GOOD, WARN, or_dash, out, print_or_parse, styled, table};
 use super::prompt::{confirm_warnings, is_redirected};
 use crate::api::{
     AddMember, ChangeMember, ClusterStatus, FeatureLevel, Member, MemberRole, Membership,
-    RaiseFeatureLevel, TransferLeadership,
+    MoveMember, RaiseFeatureLevel, TransferLeadership,
 };
 use crate::model::NodeId;
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -65,6 +65,22 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
             print_members(&response.members, response.leader);
         }
     }
+    Ok(())
+}
+
+/// Runs `cluster move`.
+pub(super) async fn move_member(client: &Client, arguments: &MoveArguments) -> anyhow::Result<()> {
+    let MoveArguments { id, peer_address } = arguments;
+    let request = MoveMember {
+        peer_address: peer_address.clone(),
+    };
+    let path = format!("/v1/cluster/members/{id}/address");
+    let response: Membership = client.change(Method::PUT, &path, &request).await?;
+    out(format!(
+        "node {id} {} to {peer_address}",
+        styled(GOOD, "has moved")
+    ));
+    print_members(&response.members, response.leader);
     Ok(())
 }
 

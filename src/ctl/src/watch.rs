@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use super::arguments::Output;
-use super::client::Client;
+use super::client::{Client, OtherCluster};
 use super::history::row;
 use super::print::{columns, is_broken_pipe, note, write, write_event};
 use crate::api::{RevisionSummary, WatchGone};
@@ -51,6 +51,7 @@ pub(super) async fn run(
                 retries = RETRIES_MAX;
             }
             Err(error) if is_broken_pipe(&error) => return Ok(()),
+            Err(error) if error.is::<OtherCluster>() => return Err(error),
             Err(error) if watch.last_revision != before => {
                 let last = watch.last_revision.unwrap_or_default();
                 note(format!("{error:#}: resuming after revision {last}"));

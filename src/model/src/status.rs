@@ -108,6 +108,11 @@ impl Status {
         backup
     }
 
+    /// Raises the version above any that the cluster which has left this state can have reached.
+    pub(super) fn skip_versions(&mut self) {
+        self.version = self.version.saturating_add(1 << 32);
+    }
+
     pub(super) fn is_untouched(&self) -> bool {
         self.version == 0 && self.term == 0
     }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "only for tests")]
 
 pub mod cluster;
+pub mod files;
 pub mod headers;
 pub mod ports;
 pub mod wait;

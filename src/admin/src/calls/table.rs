@@ -344,6 +344,19 @@ fn cluster() -> Vec<Entry> {
         group
             .needing(Right::Administer)
             .call(
+                Method::PUT,
+                "/v1/cluster/members/{id}/address",
+                members::put_address,
+                "moveMember",
+                "Change the peer address of a member",
+            )
+            .accepts(&[MEMBER_ID])
+            .body::<api::MoveMember>()
+            .returns::<api::Membership>(200, "The member has the address.")
+            .fails(&[404, 504]),
+        group
+            .needing(Right::Administer)
+            .call(
                 Method::DELETE,
                 member,
                 members::remove,

@@ -51,7 +51,10 @@ pub(crate) async fn get(
         ));
     };
     call.confirm(&shared).await?;
-    let state = state_for(&shared, &call).await?;
+    let mut state = state_for(&shared, &call).await?;
+    if let Some(cluster) = shared.admin.cluster.cluster_id() {
+        state = state.succeeding(&cluster);
+    }
     let revision = state.revision();
     let (pieces, receiver) = mpsc::channel(PIECES_MAX);
     let mut writer = PieceWriter {

@@ -56,10 +56,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> R
             .filter(|_| !shared.admin.cluster.is_ephemeral())
             .map(|reason| format!("removed: {reason}")),
     );
-    let mut warnings = visible(
-        control_reasons(&status, shared.admin.live.divergence()),
-        may_read,
-    );
+    let mut warnings = visible(all_control_reasons(&shared, &status), may_read);
     let mut add = |summary: &str, details: Vec<String>| match may_read {
         true => warnings.extend(details),
         false => warnings.extend((!details.is_empty()).then(|| summary.to_owned())),
@@ -137,10 +134,7 @@ fn visible(mut reasons: Vec<String>, may_read: bool) -> Vec<String> {
 
 /// `GET /readyz/control`
 pub(crate) async fn readyz_control(State(shared): State<Arc<Shared>>, parts: Parts) -> Response {
-    let mut reasons = control_reasons(
-        &shared.admin.cluster.status(),
-        shared.admin.live.divergence(),
-    );
+    let mut reasons = all_control_reasons(&shared, &shared.admin.cluster.status());
     match *shared.admin.phase.borrow() {
         Phase::Serving => {}
         // Only a leader can report the commit index, so a node that has just started may wrongly
@@ -241,6 +235,12 @@ fn excluded(
 }
 
 /// Returns the control-plane problems that this node is aware of.
+fn all_control_reasons(shared: &Shared, status: &ClusterStatus) -> Vec<String> {
+    let mut reasons = control_reasons(status, shared.admin.live.divergence());
+    reasons.extend(shared.admin.cluster.obstacles());
+    reasons
+}
+
 fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<String> {
     let mut reasons = Vec::new();
     if let Some(reason) = &status.storage_failed {

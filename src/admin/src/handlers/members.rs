@@ -34,18 +34,7 @@ pub(crate) async fn add(
     let body = body(&shared, &call, request).await?;
     let fields =
         Fields::read(&body, "", field_names::<api::AddMember>()).map_err(Problem::invalid)?;
-    let address = fields.string("peerAddress").map_err(invalid)?;
-    if address
-        .parse::<http::uri::Authority>()
-        .ok()
-        .and_then(|authority| authority.port_u16())
-        .is_none()
-    {
-        return Err(Problem::invalid_at(
-            "/peerAddress",
-            format!("{address:?} is not host:port"),
-        ));
-    }
+    let address = peer_address(&fields)?;
     let id = fields
         .get("id")
         .map(|id| node_id(id, "/id"))
@@ -55,10 +44,40 @@ pub(crate) async fn add(
     let added = shared
         .admin
         .cluster
-        .add_member(address.to_owned(), id, call.deadline)
+        .add_member(address, id, call.deadline)
         .await
         .map_err(not_changed)?;
     Ok(members_response(&shared, StatusCode::CREATED, Some(added)))
+}
+
+/// `PUT /v1/cluster/members/{id}/address`: `{"peerAddress"}`
+pub(crate) async fn put_address(
+    State(shared): State<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+    Segments(id): Segments<String>,
+    request: Request,
+) -> Result<Response, Problem> {
+    let id = id_of_path(&id)?;
+    let body = body(&shared, &call, request).await?;
+    let fields =
+        Fields::read(&body, "", field_names::<api::MoveMember>()).map_err(Problem::invalid)?;
+    let address = peer_address(&fields)?;
+    call.confirm(&shared).await?;
+    let moved = shared.admin.cluster.move_member(id, address, call.deadline);
+    moved.await.map_err(not_changed)?;
+    Ok(members_response(&shared, StatusCode::OK, Some(id)))
+}
+
+fn peer_address(fields: &Fields<'_>) -> Result<String, Problem> {
+    let address = fields.string("peerAddress").map_err(invalid)?;
+    let authority = address.parse::<http::uri::Authority>().ok();
+    match authority.and_then(|authority| authority.port_u16()) {
+        Some(_) => Ok(address.to_owned()),
+        None => Err(Problem::invalid_at(
+            "/peerAddress",
+            format!("{address:?} is not host:port"),
+        )),
+    }
 }
 
 /// `PATCH /v1/cluster/members/{id}`: `{"role": "voter" | "learner"}`

@@ -3,7 +3,8 @@
 //! Revisions are read from the history, so a reconnecting client can resume with `fromRevision`, or
 //! with the `Last-Event-ID` header that browsers send (HTML, "Server-sent events"). A client that
 //! falls behind the history is notified and must read all resources again. The stream ends if the
-//! client's credential is revoked or its rights change.
+//! client's credential is revoked or its rights change. A restored or recovered cluster reuses
+//! revision numbers, so a revision from the future is refused.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -47,6 +48,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// reached.
 const PIECE_BYTES: usize = 64 * 1024;
 
+const START_AGAIN: &str = "read all resources again and watch from that revision";
+
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// `GET /v1/watch?fromRevision=&kind=`
@@ -69,6 +72,9 @@ pub(crate) async fn get(
     if is_gone(&state, seen, &call.principal) {
         return Err(no_longer_kept(&state).at(state.revision()));
     }
+    if let Some(latest) = latest_before(&shared, seen).await {
+        return Err(Problem::gone(from_the_future(seen, latest)).at(latest));
+    }
     let Some(place) = shared.watches.take(&call.principal) else {
         return Err(Problem::unavailable(
             "too many clients are watching this node; retry later",
@@ -77,6 +83,7 @@ pub(crate) async fn get(
     let form = Form::of(request.headers());
     let phase = shared.admin.phase.clone();
     let watch = Watch {
+        cluster: shared.admin.cluster.cluster_id(),
         shared,
         published,
         phase,
@@ -119,6 +126,24 @@ fn is_gone(state: &State, seen: Revision, client: &Principal) -> bool {
         && client.history_start(state) > seen
 }
 
+/// Returns the cluster's latest revision if it is known to be before `seen`. This node may only be
+/// lagging, so that needs a quorum.
+async fn latest_before(shared: &Shared, seen: Revision) -> Option<Revision> {
+    let cluster = &shared.admin.cluster;
+    if seen <= cluster.state().revision() {
+        return None;
+    }
+    let state = cluster.read(Instant::now() + RECHECK_INTERVAL).await.ok()?;
+    Some(state.revision()).filter(|latest| *latest < seen)
+}
+
+fn from_the_future(seen: Revision, latest: Revision) -> String {
+    format!(
+        "revision {seen} is in the future, because the latest is {latest}; if the cluster was restored \
+         or recovered, {START_AGAIN}"
+    )
+}
+
 /// The wire format of a watch stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
@@ -155,14 +180,9 @@ impl Form {
         }
     }
 
-    /// Returns the final message for a client that has fallen behind the history.
-    fn gone(self) -> String {
-        let detail = "the next revision is no longer in the history: read all resources again \
-                      and watch from that revision";
-        let text = text(&WatchEvent::Gone(WatchGone {
-            gone: true,
-            detail: detail.to_owned(),
-        }));
+    /// Returns the final message for a client that must start again.
+    fn gone(self, detail: String) -> String {
+        let text = text(&WatchEvent::Gone(WatchGone { gone: true, detail }));
         match self {
             Form::Events => format!("event: gone\ndata: {text}\n\n"),
             Form::Lines => format!("{text}\n"),
@@ -180,6 +200,8 @@ impl Form {
 /// The state of one client's watch.
 struct Watch {
     shared: Arc<Shared>,
+    /// The cluster whose revisions the client follows. An ephemeral node may change to another.
+    cluster: Option<Arc<str>>,
     published: watch::Receiver<Published>,
     phase: watch::Receiver<Phase>,
     /// The last revision that was sent to the client or filtered out.
@@ -199,11 +221,23 @@ impl Watch {
             if !is_current(&watch.shared, &watch.client) {
                 return None;
             }
+            if let Some(latest) = latest_before(&watch.shared, watch.seen).await {
+                return Some((
+                    Ok(watch.form.gone(from_the_future(watch.seen, latest))),
+                    None,
+                ));
+            }
             let published = watch.published.borrow_and_update().revision;
+            if watch.cluster.is_some() && watch.cluster != watch.shared.admin.cluster.cluster_id() {
+                let detail = format!("the cluster was restored or recovered: {START_AGAIN}");
+                return Some((Ok(watch.form.gone(detail)), None));
+            }
             if watch.seen < published {
                 let state = watch.shared.admin.cluster.state();
                 if is_gone(&state, watch.seen, &watch.client) {
-                    return Some((Ok(watch.form.gone()), None));
+                    let detail =
+                        format!("the next revision is no longer in the history: {START_AGAIN}");
+                    return Some((Ok(watch.form.gone(detail)), None));
                 }
                 let before = watch.seen;
                 let piece = watch.piece(&state, published);

@@ -123,6 +123,14 @@ pub struct AddMember {
     pub id: Option<NodeId>,
 }
 
+/// A request to change a member's address.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct MoveMember {
+    /// The new peer address, as `host:port`.
+    pub peer_address: String,
+}
+
 /// A request to promote or demote a member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

@@ -5,11 +5,10 @@ use std::sync::{OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use super::Metrics;
-use crate::model::NodeId;
 
 #[derive(Debug)]
 pub(super) struct Period {
-    id: NodeId,
+    id: u64,
     since: Instant,
     until: Instant,
 }
@@ -19,9 +18,9 @@ pub(super) type Membership = OnceLock<RwLock<Period>>;
 
 impl Metrics {
     /// Records that the cluster has confirmed this ephemeral node in response to a call at `sent`, and
-    /// will keep it for `timeout`.
+    /// will keep it for `timeout`. `id` changes when the node joins again.
     #[doc(hidden)]
-    pub fn renew_membership(&self, id: NodeId, sent: Instant, timeout: Duration) {
+    pub fn renew_membership(&self, id: u64, sent: Instant, timeout: Duration) {
         let new = |since| Period {
             id,
             since,

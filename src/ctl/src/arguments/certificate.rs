@@ -33,6 +33,9 @@ pub enum CertificateCommand {
     /// Further top-level commands, for the same reason.
     #[command(skip)]
     Middleware(super::MiddlewareCommand),
+    /// The command `cluster move`, for the same reason.
+    #[command(skip)]
+    MoveMember(super::MoveArguments),
     /// The command `status --check`, for the same reason.
     #[command(skip)]
     CheckStatus(super::Output),

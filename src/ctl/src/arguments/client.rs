@@ -284,6 +284,16 @@ pub enum ClusterCommand {
     },
 }
 
+/// Change a member's peer address, after you have stopped it and started it at the new one
+#[derive(Debug, Args)]
+pub struct MoveArguments {
+    /// Node ID
+    pub id: u64,
+    /// New address at which other nodes reach it
+    #[arg(value_name = "HOST:PORT")]
+    pub peer_address: String,
+}
+
 /// The clap IDs of the options in [`Connection`].
 pub(super) const CONNECTION_OPTIONS: [&str; 7] =
     ["server", "token", "timeout", "ca", "cert", "key", "message"];

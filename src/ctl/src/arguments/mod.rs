@@ -30,8 +30,8 @@ pub(super) use self::certs::{
 };
 use self::client::CONNECTION_OPTIONS;
 pub(super) use self::client::{
-    ApplyArguments, ClusterCommand, DeleteArguments, DiffArguments, Kinds, Output, RouteArguments,
-    RouteCommand, kind,
+    ApplyArguments, ClusterCommand, DeleteArguments, DiffArguments, Kinds, MoveArguments, Output,
+    RouteArguments, RouteCommand, kind,
 };
 pub use self::client::{ClientCommand, Connection};
 pub use self::entries::{ConsumerCommand, EndpointCommand};
@@ -98,6 +98,9 @@ impl Arguments {
             });
         command.mut_subcommands(|command| match command.get_name() {
             "certificate" => command.args(renamed.clone()),
+            "cluster" => {
+                command.subcommand(MoveArguments::augment_args(clap::Command::new("move")))
+            }
             "status" => {
                 let check = Arg::new("check")
                     .long("check")
@@ -118,10 +121,14 @@ impl Arguments {
     fn of(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
         let group = matches
             .subcommand_matches("certs")
-            .or(matches.subcommand_matches("ingress"));
+            .or(matches.subcommand_matches("ingress"))
+            .or(matches.subcommand_matches("cluster"));
         let command = match group.and_then(clap::ArgMatches::subcommand) {
             Some(("check", it)) => {
                 CertificateCommand::CheckIngresses(IngressArguments::from_arg_matches(it)?)
+            }
+            Some(("move", it)) => {
+                CertificateCommand::MoveMember(MoveArguments::from_arg_matches(it)?)
             }
             Some(("renew", it)) => {
                 CertificateCommand::RenewFiles(RenewArguments::from_arg_matches(it)?)

@@ -12,6 +12,16 @@ use super::{Attempt, Client, receive, root_cause};
 /// The maximum time to wait for more data from the server.
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// The failure of a download because the server belongs to another cluster than an earlier one.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{server} now belongs to another cluster, as after `restore` or `recover`, whose revisions do not \
+     continue the earlier ones: run the command again"
+)]
+pub(crate) struct OtherCluster {
+    server: String,
+}
+
 impl Client {
     /// Like [`download`](Client::download), but passes each non-empty line of JSON to `on_line`.
     pub(crate) async fn download_lines(
@@ -55,6 +65,12 @@ impl Client {
             .await
             .map_err(|_| truncated("no data was received for a minute".to_owned()))?;
         let mut response = sent.map_err(|error| truncated(root_cause(&error)))?;
+        if let Some(cluster) = response.headers().get("raftgate-cluster")
+            && self.downloaded_from.get_or_init(|| cluster.clone()) != cluster
+        {
+            let server = server.to_string();
+            return Err(OtherCluster { server }.into());
+        }
         if !response.status().is_success() {
             let (status, bytes) = receive(response)
                 .await

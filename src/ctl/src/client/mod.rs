@@ -13,10 +13,11 @@ mod problem;
 mod tests;
 mod upload;
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::header::{CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH};
+use reqwest::header::{CONTENT_TYPE, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -27,6 +28,7 @@ use uuid::Uuid;
 use super::arguments::Connection;
 use crate::api::{AccessResult, Problem, WriteResult};
 use crate::tls::{ClientFiles, advice, client_config};
+pub(super) use download::OtherCluster;
 pub(super) use upload::RESPONSE_TIME_MAX;
 
 /// The maximum size of a buffered response.
@@ -100,6 +102,8 @@ pub(super) struct Client {
     /// The reason that is sent with each write.
     message: Option<String>,
     timeout: Duration,
+    /// The cluster of the first download, which a resumed one must also come from.
+    downloaded_from: OnceLock<HeaderValue>,
 }
 
 /// A request that is sent to each server in turn until one responds.
@@ -163,6 +167,7 @@ impl Client {
             .collect();
         let account = std::env::var("RAFTGATE_ACCOUNT").ok();
         Ok(Client {
+            downloaded_from: OnceLock::new(),
             http,
             servers,
             // A secret from a file or a CI system often ends with a line break.

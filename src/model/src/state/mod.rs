@@ -2,6 +2,7 @@
 
 mod apply;
 mod expiry;
+mod origins;
 mod retention;
 
 use std::ops::Bound;

@@ -13,9 +13,9 @@
 //! | folder | purpose |
 //! |---|---|
 //! | `proposals` | batching of commands to the leader; linearizable reads; `wait=live` |
-//! | `membership` | bootstrap, joining, promotion and removal; leader transfer; feature level |
+//! | `membership` | bootstrap, joining, promotion, moves and removal; old disks; leader transfer; feature level |
 //! | `ephemeral` | nodes that come and go: their admission and removal, and joining again |
-//! | `health` | member status, digest comparison, snapshots and log compaction |
+//! | `health` | member status and troubles, clocks, digest comparison, snapshots and log compaction |
 //! | `peers` | TLS, plaintext or simulated connections; identity checks; messages (`wire`) |
 //!
 //! Features that only the leader runs belong in a controller ([`crate::controller`]), not here.

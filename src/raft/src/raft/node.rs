@@ -10,8 +10,8 @@ use super::controllers;
 use super::ephemeral::Ephemeral;
 use super::error::{MemberError, ProposeError, ReadError, StartError};
 use super::health::troubles::Trouble;
-use super::membership::MemberChange;
 use super::membership::cluster_keys::KeySharing;
+use super::membership::{MemberChange, readmission};
 use super::options::NodeOptions;
 use super::proposals::reads;
 use super::proposals::wait_live::Awaited;
@@ -51,6 +51,7 @@ impl Node {
         let shared = Box::pin(start(options, Kind::Numbered)).await?;
         let node = Node::of(&shared, None);
         shared.tasks.spawn(controllers::run_leases(node.clone()));
+        shared.tasks.spawn(readmission::run(node.clone()));
         Ok(node)
     }
 
@@ -226,7 +227,7 @@ impl Node {
         }
         if let Some(ephemeral) = &self.ephemeral {
             // `Node::state` must not lag behind a read.
-            ephemeral.offer(&shared.applied.borrow());
+            ephemeral.offer_from(&shared);
         }
         state.ok_or_else(|| "this node is stopping".to_owned())
     }
@@ -267,6 +268,12 @@ impl Node {
     #[doc(hidden)]
     pub fn troubles(&self) -> Vec<Trouble> {
         self.shared().troubles()
+    }
+
+    /// Returns the reasons why this node's control plane is not ready, beyond [`Node::status`].
+    #[doc(hidden)]
+    pub fn obstacles(&self) -> Vec<String> {
+        self.shared().obstacles()
     }
 
     /// Subscribes to storage errors. After a storage error, this process no longer participates in
@@ -351,6 +358,21 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), MemberError> {
         self.shared().change_member(change, deadline).await
+    }
+
+    /// Changes a member's peer address, once only the new address responds.
+    ///
+    /// # Errors
+    ///
+    /// The [`MemberError`] says whether the change may have been applied.
+    #[doc(hidden)]
+    pub async fn move_member(
+        &self,
+        id: NodeId,
+        peer_address: String,
+        deadline: Instant,
+    ) -> Result<(), MemberError> {
+        self.shared().move_member(id, peer_address, deadline).await
     }
 
     /// Raises the feature level to `level` if every member supports it.

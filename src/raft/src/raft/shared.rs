@@ -18,10 +18,13 @@ use super::ephemeral::roster::Roster;
 use super::health::clocks::WallClock;
 use super::health::divergence::Divergence;
 use super::health::member_reports::MemberReports;
+use super::health::reception::Reception;
+use super::health::troubles::Trouble;
 use super::inspection::Inspector;
 use super::membership::cluster_keys::KeySharing;
 use super::membership::join::Invitation;
 use super::options::RaftSettings;
+use super::peers::exclusions::Exclusions;
 use super::peers::identity::Identity;
 use super::peers::{CallError, Peer, Peers, call, wire};
 use super::proposals::Admission;
@@ -107,8 +110,14 @@ pub(super) struct Shared {
     pub(super) roster: Roster,
     /// The only cluster that this node may join, if it has been a member before.
     pub(super) former_cluster: Option<ClusterId>,
-    /// The arrival time of the last append from a current leader.
-    pub(super) leader_heard_at: watch::Sender<Option<Instant>>,
+    /// A random ID that tells a node from its clone, and an ephemeral node's memberships apart.
+    pub(super) process: u64,
+    pub(super) reception: Arc<Reception>,
+    pub(super) exclusions: Arc<Exclusions>,
+    /// The finding that this node has committed entries which the leader lacks.
+    pub(super) further_writes: OnceLock<Trouble>,
+    /// The finding that this node's settings name a node of another cluster.
+    pub(super) other_cluster: watch::Sender<Option<Trouble>>,
     /// The encryption keys for secrets, if this node shares them with other members.
     pub(super) key_sharing: Arc<OnceLock<KeySharing>>,
     /// The rate limit counts, if this node serves requests.

@@ -1,6 +1,6 @@
 //! Starts a node's Raft core and tasks, and stops them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
@@ -12,12 +12,13 @@ use tokio_util::task::TaskTracker;
 use super::ephemeral::roster::{self, Roster};
 use super::error::StartError;
 use super::health::member_reports::MemberReports;
-use super::health::{clocks, compaction, divergence, member_status};
+use super::health::{clocks, compaction, divergence, member_status, reception};
 use super::membership::bootstrap::{find_cluster, form, members_hash};
 use super::membership::join::Invitation;
-use super::membership::{self, cluster_keys, joining};
+use super::membership::{self, cluster_keys, joining, other_cluster};
 use super::options::{NodeOptions, RaftSettings};
 use super::peers::Peers;
+use super::peers::exclusions::Exclusions;
 use super::peers::identity::Identity;
 use super::peers::network::{LEARNER_SNAPSHOTS_MAX, NetworkFactory};
 use super::proposals::Admission;
@@ -88,12 +89,14 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         Kind::Rejoining(former) => Some(former),
         Kind::Numbered | Kind::Ephemeral => None,
     };
+    let tiers = Tiers {
+        raft: raft.subscribe(),
+        states: opened.states.clone(),
+        is_own_ephemeral: !matches!(kind, Kind::Numbered),
+    };
     let shared = Arc::new(Shared {
-        tiers: Tiers {
-            raft: raft.subscribe(),
-            states: opened.states.clone(),
-            is_own_ephemeral: !matches!(kind, Kind::Numbered),
-        },
+        exclusions: Arc::new(Exclusions::new(tiers.clone())),
+        tiers,
         identity,
         peers: Arc::new(Peers::new(options.transport.dialer(&options.metrics))),
         members_hash: members_hash(&options.cluster_name, &options.initial_members),
@@ -127,7 +130,10 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         membership_queue: Arc::default(),
         roster,
         former_cluster: former.and_then(|it| it.identity.cluster_id()),
-        leader_heard_at: watch::Sender::new(None),
+        process: fastrand::u64(1..),
+        reception: Arc::default(),
+        further_writes: OnceLock::new(),
+        other_cluster: watch::Sender::new(None),
         key_sharing: former.map_or_else(Arc::default, |it| Arc::clone(&it.key_sharing)),
         count_sharing: former.map_or_else(Arc::default, |it| Arc::clone(&it.count_sharing)),
         inspector: former.map_or_else(Arc::default, |it| Arc::clone(&it.inspector)),
@@ -162,6 +168,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         Some(known) => {
             let raft = start_raft(&shared, core).await?;
             spawn_form(&shared, raft, known.cluster_id);
+            shared.tasks.spawn(other_cluster::run(Arc::clone(&shared)));
         }
         None => {
             shared
@@ -179,6 +186,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
             .tasks
             .spawn(roster::run(Arc::clone(&shared), roster_waiting));
         shared.tasks.spawn(cluster_keys::run(Arc::clone(&shared)));
+        shared.tasks.spawn(reception::run(Arc::clone(&shared)));
         shared.tasks.spawn(clocks::run(Arc::clone(&shared)));
         shared.tasks.spawn(renewals::run(Arc::clone(&shared)));
     } else {
@@ -262,6 +270,8 @@ fn raft_config(name: &str, settings: RaftSettings) -> Result<Arc<Config>, StartE
         max_in_snapshot_log_to_keep: u64::MAX,
         replication_lag_threshold: u64::MAX,
         enable_pre_vote: Some(true),
+        // `peers::exclusions` makes this safe.
+        allow_log_reversion: Some(true),
         // A restarted leader must win an election, because its disk may be an older copy.
         enable_leader_restore: Some(false),
         // A leader that loses its quorum stays silent for this interval, so that the other nodes
@@ -284,6 +294,8 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
         blocking: shared.blocking,
         heartbeat_timeout: shared.settings.election_timeout_max,
         tiers: shared.tiers.clone(),
+        exclusions: Arc::clone(&shared.exclusions),
+        reception: Arc::clone(&shared.reception),
         snapshot_trigger: core.snapshot_trigger.clone(),
         transfers: Arc::new([(); 2].map(|()| Semaphore::new(LEARNER_SNAPSHOTS_MAX))),
     };

@@ -54,6 +54,13 @@ impl Tiers {
         *metrics.borrow_watched().replication.as_ref()?.get(&id)?
     }
 
+    pub(super) fn last_log_index(&self) -> u64 {
+        let metrics = self.raft.borrow().as_ref().map(Raft::metrics);
+        metrics
+            .and_then(|it| it.borrow_watched().last_log_index)
+            .unwrap_or(0)
+    }
+
     pub(super) fn learner_count(&self) -> usize {
         self.membership().membership().non_write_voter_ids().count()
     }

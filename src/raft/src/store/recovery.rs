@@ -327,8 +327,10 @@ impl Survivor {
             },
             last_index + 1,
         );
+        let origin = self.report.identity.cluster_id.to_string();
+        let state = self.applied.state.clone().succeeding(&origin);
         let begun = replacement::begin(&self.dir, |new| {
-            create_cluster(new, identity, member, &self.applied.state, log_id)
+            create_cluster(new, identity, member, &state, log_id)
         });
         begun.map_err(PathError::of("writing into the data directory", &self.dir))?;
         Ok(cluster_id)

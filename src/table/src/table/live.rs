@@ -163,6 +163,13 @@ impl Live {
             .publications
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+        // An ephemeral node's revision goes back when it follows a restored cluster.
+        if publications
+            .back()
+            .is_some_and(|last| last.revision > revision)
+        {
+            publications.clear();
+        }
         if publications.len() == PUBLICATIONS_MAX {
             publications.pop_front();
         }

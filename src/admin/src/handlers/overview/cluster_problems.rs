@@ -26,7 +26,14 @@ pub(super) fn of_members(shared: &Shared, status: &ClusterStatus, state: &State)
             ..Rule::NoQuorum.critical(text, cause.unwrap_or_else(|| effect.to_owned()))
         });
     }
-    for member in &status.members {
+    let troubles = shared.admin.cluster.troubles();
+    let has_further_writes =
+        |id| (troubles.iter()).any(|it| (it.kind, it.node) == (TroubleKind::FurtherWrites, id));
+    for member in status
+        .members
+        .iter()
+        .filter(|it| !has_further_writes(it.id))
+    {
         let diverged = member.diverged.as_ref().map(|difference| {
             let text = format!("Node {} has different data", member.id);
             Rule::Diverged.critical(text, difference)
@@ -42,19 +49,25 @@ pub(super) fn of_members(shared: &Shared, status: &ClusterStatus, state: &State)
             ..alert
         }));
     }
-    problems.extend(shared.admin.cluster.troubles().into_iter().map(of_trouble));
+    problems.extend(troubles.into_iter().map(of_trouble));
     problems
 }
 
 fn of_trouble(trouble: Trouble) -> Alert {
     let (rule, is_critical) = match trouble.kind {
+        TroubleKind::FurtherWrites => (Rule::FurtherWrites, true),
+        TroubleKind::OldDisk => (Rule::OldDisk, false),
+        TroubleKind::OtherCluster => (Rule::OtherCluster, true),
+        TroubleKind::NotReceiving => (Rule::NotReceiving, true),
+        TroubleKind::SecondAddress => (Rule::SecondAddress, false),
         TroubleKind::ClockSkew => (Rule::ClockSkew, false),
     };
     let alert = Alert {
         nodes: vec![trouble.node],
+        recovering: trouble.is_over,
         ..rule.warning(trouble.summary(), trouble.detail)
     };
-    alert.critical_if(is_critical || trouble.is_blocking)
+    alert.critical_if(is_critical)
 }
 
 fn unreachable(shared: &Shared, status: &ClusterStatus, member: &MemberStatus) -> Alert {

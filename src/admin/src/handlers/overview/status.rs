@@ -92,6 +92,15 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
     let selection = client.visible(Selection::default());
     let oldest_revision = client.history_start(&state);
     let next = state.history().find(|it| it.revision > oldest_revision);
+    // A node that receives no changes must not present its own revision as the cluster's.
+    let is_cut_off = !shared.admin.cluster.obstacles().is_empty();
+    let reported = cluster
+        .members
+        .iter()
+        .filter(|member| is_cut_off && member.reachable);
+    let revision = reported
+        .filter_map(|member| member.revision)
+        .fold(state.revision(), Ord::max);
     api::Status {
         oldest_revision,
         history_since: next.map(|entry| time(entry.at)),
@@ -103,7 +112,7 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
         cluster_name: cluster.cluster_name.to_string(),
         node_id: cluster.node_id,
         leader: cluster.leader,
-        revision: state.revision(),
+        revision,
         counts: shared.counts.counts(&state, &selection),
         nodes: cluster.members.into_iter().map(node).collect(),
         problems,

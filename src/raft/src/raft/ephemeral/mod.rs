@@ -3,7 +3,7 @@
 //! Their IDs come from a counter in the state. The leader admits them, and removes those that leave
 //! or fall silent ([`roster`]). A removed node that is still running replaces its whole Raft node
 //! and store, and joins again. The rest of the process does not notice, because it sees the state
-//! through [`Ephemeral`], which never goes back (invariant I3).
+//! through [`Ephemeral`], which never goes back within one cluster (invariant I3).
 
 pub(super) mod roster;
 
@@ -25,7 +25,7 @@ use super::shared::Shared;
 use super::start::{Kind, start};
 use crate::model::State;
 use crate::pb::peer as pb;
-use crate::store::{AppliedState, LogId, Opened};
+use crate::store::{AppliedState, ClusterId, LogId, Opened};
 
 /// The maximum time that a stopping node tries to leave. After that, its silence removes it.
 pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,8 +52,8 @@ pub struct Ephemeral {
     replace: Box<dyn Fn() -> BoxFuture<'static, Replacement> + Send + Sync>,
     /// The newest state of any membership.
     states: watch::Sender<State>,
-    /// The last entry in that state.
-    log_id: watch::Sender<Option<LogId>>,
+    /// The cluster and the last entry of that state.
+    position: watch::Sender<Option<(ClusterId, LogId)>>,
     pub(super) storage_failed: watch::Sender<Option<String>>,
     stopping: CancellationToken,
     task: TaskTracker,
@@ -73,7 +73,7 @@ impl Ephemeral {
         Ephemeral {
             replace: Box::new(replace),
             states: watch::Sender::default(),
-            log_id: watch::Sender::default(),
+            position: watch::Sender::default(),
             storage_failed: watch::Sender::default(),
             stopping: CancellationToken::new(),
             task: TaskTracker::new(),
@@ -85,11 +85,23 @@ impl Ephemeral {
         self.states.subscribe()
     }
 
-    /// Publishes a state, unless an earlier membership has got further.
-    pub(super) fn offer(&self, applied: &AppliedState) {
-        self.log_id.send_if_modified(|newest| {
-            if applied.log_id > *newest {
-                *newest = applied.log_id;
+    /// Publishes the state of `shared`, unless that membership has ended.
+    pub(super) fn offer_from(&self, shared: &Shared) {
+        if let Some(cluster) = shared
+            .identity
+            .cluster_id()
+            .filter(|_| shared.removed.borrow().is_none())
+        {
+            self.offer(cluster, &shared.applied.borrow());
+        }
+    }
+
+    /// Publishes a state, unless an earlier membership in that cluster has got further.
+    pub(super) fn offer(&self, cluster: ClusterId, applied: &AppliedState) {
+        let Some(log_id) = applied.log_id else { return };
+        self.position.send_if_modified(|newest| {
+            if newest.is_none_or(|known| known.0 != cluster || known.1 < log_id) {
+                *newest = Some((cluster, log_id));
                 self.states.send_replace(applied.state.clone());
             }
             false
@@ -141,7 +153,8 @@ impl Ephemeral {
         let mut removed = shared.removed.subscribe();
         let mut not_joined = shared.bootstrap_failed.subscribe();
         while removed.borrow_and_update().is_none() {
-            self.offer(&applied.borrow_and_update());
+            applied.mark_unchanged();
+            self.offer_from(shared);
             if let Some(reason) = failed.borrow_and_update().clone() {
                 return Err(reason);
             }

@@ -40,7 +40,13 @@ pub(crate) async fn run(shared: Arc<Shared>) {
         let mut stopwatch = Stopwatch::default();
         let mut poll = || {
             let state = shared.states.borrow().clone();
-            stopwatch.poll(&state, started.elapsed(), shared.agreed_time())
+            // Just after a suspension, the others' reports still show the earlier time.
+            let is_own = |time: &Timestamp| time.0.abs_diff(shared.wall_clock.read().0) <= SKEW_MAX;
+            stopwatch.poll(
+                &state,
+                started.elapsed(),
+                shared.agreed_time().filter(is_own),
+            )
         };
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -55,7 +55,7 @@ impl Uplink {
                 let timeout = shared.roster.timeout.borrow().saturating_sub(INTERVAL);
                 shared
                     .metrics
-                    .renew_membership(shared.node_id(), sent.into_std(), timeout);
+                    .renew_membership(shared.process, sent.into_std(), timeout);
             }
             // Report the first table soon, so that a new node does not look outdated.
             if shared.published.borrow().revision.0 == 0 && shared.states.borrow().revision().0 > 0
@@ -98,6 +98,7 @@ impl Shared {
             header: Some(self.identity.header(voter)),
             status: self.storage_failure().is_none().then_some(status),
             wants_learners,
+            stray_address: self.stray_address(),
         };
         let mut client = self.member(voter)?.control();
         let response = call(INTERVAL, client.exchange_status(request)).await;
@@ -124,7 +125,9 @@ impl Shared {
             return Err(format!("node {learner} is not a member"));
         }
         self.member_reports.note_exchange(learner);
-        if let Some(mut status) = request.status {
+        self.note_stray(learner, &request.stray_address);
+        // A clone's status is not the member's.
+        if let Some(mut status) = request.status.filter(|_| request.stray_address.is_empty()) {
             // Nested messages could exceed the receiver's depth limit when they are passed on.
             status.learners.clear();
             let report = self.store_status(learner, status, Duration::ZERO);

@@ -178,6 +178,7 @@ impl Shared {
     pub(crate) async fn poll(&self, id: NodeId, limit: Duration) -> Result<Arc<Report>, CallError> {
         let request = pb::StatusRequest {
             header: Some(self.identity.header(id)),
+            stray_address: self.stray_address(),
         };
         let mut client = self.member(id)?.control();
         let response = call(limit, client.status(request)).await;
@@ -237,6 +238,8 @@ impl Shared {
         if let Some(time) = self.agreed_time() {
             clock::agree(time);
         }
+        self.forget_exclusions();
+        self.observe_reception();
         self.publish_troubles(&mut observed.troubles);
         let (term, last, applied, leader) = {
             let metrics = raft.metrics();

@@ -1,5 +1,6 @@
 //! The status that a member reports about itself.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -109,6 +110,10 @@ impl Report {
         Some(detail.chars().take(REASON_CHARS_MAX).collect())
     }
 
+    pub(super) fn strays(&self) -> &HashMap<NodeId, String> {
+        &self.message.strays
+    }
+
     /// Returns the message that passes this report on. Only voters' samples decide a divergence, so
     /// those of a learner are omitted.
     pub(super) fn relayed(&self, node_id: NodeId, is_voter: bool) -> pb::RelayedStatus {
@@ -174,6 +179,7 @@ impl Shared {
             learners: Vec::new(),
             wall_ms: self.wall_clock.read().0,
             troubles: self.told_troubles(),
+            strays: self.strays(),
         }
     }
 }

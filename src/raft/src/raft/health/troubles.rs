@@ -11,16 +11,38 @@ use crate::raft::shared::Shared;
 /// A kind of problem.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TroubleKind {
+    /// The member has committed entries that the leader lacks.
+    FurtherWrites,
+    /// The member has started from an older copy of its disk.
+    OldDisk,
+    /// The member's `--join` or `initial_members` names a node of another cluster.
+    OtherCluster,
+    /// The member receives no changes, although the cluster has a leader.
+    NotReceiving,
+    /// The member, or a clone of it, runs at another address than the cluster has for it.
+    SecondAddress,
     /// The member's wall clock differs from the majority's.
     ClockSkew,
 }
 
 impl TroubleKind {
-    const ALL: [TroubleKind; 1] = [TroubleKind::ClockSkew];
+    const ALL: [TroubleKind; 6] = [
+        TroubleKind::FurtherWrites,
+        TroubleKind::OldDisk,
+        TroubleKind::OtherCluster,
+        TroubleKind::NotReceiving,
+        TroubleKind::SecondAddress,
+        TroubleKind::ClockSkew,
+    ];
 
     /// Returns the name in metrics and peer messages.
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
+            TroubleKind::FurtherWrites => "further_writes",
+            TroubleKind::OldDisk => "old_disk",
+            TroubleKind::OtherCluster => "other_cluster",
+            TroubleKind::NotReceiving => "not_receiving",
+            TroubleKind::SecondAddress => "second_address",
             TroubleKind::ClockSkew => "clock_skew",
         }
     }
@@ -35,8 +57,8 @@ pub struct Trouble {
     pub node: NodeId,
     /// The cause and the fix, in whole sentences.
     pub detail: String,
-    /// Whether this node's control plane is not ready because of it.
-    pub is_blocking: bool,
+    /// Whether the problem has ended, and is only reported so that an operator learns of it.
+    pub is_over: bool,
 }
 
 impl Trouble {
@@ -45,7 +67,7 @@ impl Trouble {
             kind,
             node,
             detail: detail.into(),
-            is_blocking: false,
+            is_over: false,
         }
     }
 
@@ -53,6 +75,17 @@ impl Trouble {
     pub fn summary(&self) -> String {
         let node = self.node;
         match self.kind {
+            TroubleKind::FurtherWrites => {
+                format!("Node {node} has further writes, which the cluster has lost")
+            }
+            TroubleKind::OldDisk => {
+                format!("Node {node} has started from an older copy of its disk")
+            }
+            TroubleKind::OtherCluster => {
+                format!("Node {node} belongs to another cluster than its settings name")
+            }
+            TroubleKind::NotReceiving => format!("Node {node} receives no changes"),
+            TroubleKind::SecondAddress => format!("Node {node} runs at another address"),
             TroubleKind::ClockSkew => format!("The clock of node {node} is wrong"),
         }
     }
@@ -61,7 +94,39 @@ impl Trouble {
 impl Shared {
     /// Returns the problems that only this node can find about itself.
     fn own_troubles(&self) -> Vec<Trouble> {
-        Vec::new()
+        if let Some(cause) = self.further_writes.get() {
+            return vec![cause.clone()];
+        }
+        let is_excluded = self.exclusions.is_own_excluded();
+        let old_disk = is_excluded.then(|| Shared::excluded_trouble(self.node_id()));
+        let other_cluster = self.other_cluster.borrow().clone();
+        let troubles = [old_disk, other_cluster, self.reception_trouble()];
+        troubles.into_iter().flatten().collect()
+    }
+
+    /// Returns the reasons why this node's control plane is not ready, beyond its status.
+    pub(crate) fn obstacles(&self) -> Vec<String> {
+        // A cluster that others have joined is wanted, whatever its outdated settings say.
+        let is_blocking = |trouble: &Trouble| {
+            trouble.kind != TroubleKind::OtherCluster
+                || self.tiers.is_own_ephemeral
+                || self.other_members().is_empty()
+        };
+        let reason = |trouble: Trouble| {
+            format!(
+                "{}: {}. {}",
+                trouble.kind.name().replace('_', " "),
+                trouble.summary(),
+                trouble.detail
+            )
+        };
+        let blocking = self.own_troubles().into_iter().filter(is_blocking);
+        let mut reasons: Vec<_> = blocking.map(reason).collect();
+        self.observe_reception();
+        if reasons.is_empty() && self.reception.awaits_first_append() {
+            reasons.push("not receiving: the leader has not reached this node yet".to_owned());
+        }
+        reasons
     }
 
     /// Returns this node's own problems for its status.
@@ -81,6 +146,8 @@ impl Shared {
                 |kind: TroubleKind| Some(Trouble::new(kind, id, report.trouble(kind.name())?));
             troubles.extend(TroubleKind::ALL.into_iter().filter_map(told));
         }
+        troubles.extend(self.old_disk_troubles());
+        troubles.extend(self.stray_troubles());
         troubles.extend(self.clock_troubles());
         troubles.sort_by_key(|trouble| (trouble.kind, trouble.node));
         troubles.dedup_by_key(|trouble| (trouble.kind, trouble.node));
@@ -102,7 +169,8 @@ impl Shared {
             gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
         }
         let lacks = |list: &[Trouble], wanted: &Trouble| {
-            !(list.iter()).any(|other| (other.kind, other.node) == (wanted.kind, wanted.node))
+            let is_same = |other: &Trouble| (other.kind, other.node) == (wanted.kind, wanted.node);
+            !wanted.is_over && !list.iter().any(|other| is_same(other) && !other.is_over)
         };
         for begun in troubles.iter().filter(|trouble| lacks(before, trouble)) {
             tracing::warn!(detail = begun.detail, "{}", begun.summary());

@@ -99,6 +99,7 @@ impl Shared {
             version: VERSION.to_owned(),
             admin_address: self.admin_address.clone(),
             protocol: PROTOCOL,
+            process: self.process,
         }
     }
 

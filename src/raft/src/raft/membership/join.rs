@@ -21,7 +21,7 @@ use openraft::ChangeMembers;
 use tokio::time::Instant;
 
 use super::{Proposed, describe};
-use crate::model::limits::SCALE_LEVEL;
+use crate::model::limits::{CLOCK_LEVEL, SCALE_LEVEL};
 use crate::model::{EPHEMERAL_IDS, NodeId};
 use crate::pb::peer as pb;
 use crate::raft::ephemeral::roster::Change;
@@ -171,9 +171,17 @@ impl Shared {
         if self.tiers.is_own_ephemeral {
             return Err(later("this node is ephemeral: join through a voter"));
         }
-        if !request.cluster_id.is_empty() && request.cluster_id[..] != cluster.0 {
-            let reason = format!("the joining node was a member of another cluster than {cluster}");
-            return Err(MemberError::Refused(reason));
+        let former = wire::read_cluster_id(&request.cluster_id);
+        let former = former.map_err(|error| MemberError::Refused(error.to_string()))?;
+        if let Some(former) = former.filter(|former| *former != cluster) {
+            // An older version would keep its table if this cluster's log is shorter.
+            let can_follow = is_ephemeral && request.feature_level_max >= CLOCK_LEVEL;
+            if !can_follow || !self.states.borrow().succeeds(&former.to_string()) {
+                return Err(MemberError::Refused(format!(
+                    "the joining node was a member of another cluster than {cluster}, which is empty \
+                     or was not recovered or restored from that one; restart the node to join anyway"
+                )));
+            }
         }
         self.raft_to_propose()?;
         let level = self.states.borrow().feature_level();

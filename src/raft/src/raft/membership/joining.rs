@@ -11,6 +11,7 @@ use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::pb::peer as pb;
 use crate::raft::NOT_A_PEER_ADDRESS;
 use crate::raft::error::MemberError;
+use crate::raft::health::troubles::{Trouble, TroubleKind};
 use crate::raft::peers::CallError;
 use crate::raft::peers::identity::PROTOCOL;
 use crate::raft::shared::Shared;
@@ -68,26 +69,44 @@ pub(crate) async fn join(shared: &Arc<Shared>) -> Result<(ClusterId, NodeId), St
 
 /// Runs until the node stops, and detects a removal that no voter can report.
 ///
-/// An ephemeral node may be removed before it has received a membership, or may know only voters
-/// that have been replaced. It then repeats its join request, which returns another ID if it was
-/// removed.
+/// An ephemeral node may be removed before it has received a membership, may know only voters that
+/// have been replaced, or may outlive its cluster. It then repeats its join request, which returns
+/// another ID if it was removed, and another cluster if that succeeds its own.
 pub(crate) async fn confirm_membership(shared: &Shared) {
     let invitation = shared.invitation.borrow().clone();
     let addresses = invitation.iter().flat_map(|it| it.address.split(','));
-    for address in addresses.map(str::trim).cycle() {
+    let addresses: Vec<_> = addresses.map(str::trim).collect();
+    loop {
         tokio::time::sleep(CONFIRM_INTERVAL).await;
         let own = shared.node_id();
-        if own != 0
-            && shared.member_reports.voter().is_none()
-            && request_join(shared, address, None)
-                .await
-                .is_ok_and(|(_, id)| id != own)
-        {
-            shared.note_refusal(&CallError::Removed(format!(
-                "node {own} was removed from the cluster"
-            )));
+        let mut refusal = None;
+        for address in &addresses {
+            if own == 0 || shared.member_reports.voter().is_some() {
+                break;
+            }
+            let reason = match request_join(shared, address, None).await {
+                Ok((cluster, _)) if Some(cluster) != shared.identity.cluster_id() => {
+                    tracing::warn!(%cluster, "this node's cluster has been recovered or restored");
+                    format!("cluster {cluster} has succeeded this node's cluster")
+                }
+                Ok((_, id)) if id != own => format!("node {own} was removed from the cluster"),
+                Ok(_) => break,
+                Err(MemberError::Refused(reason)) => {
+                    refusal = Some(refusal_trouble(own, address, &reason));
+                    continue;
+                }
+                Err(_) => continue,
+            };
+            return shared.note_refusal(&CallError::Removed(reason));
         }
+        shared.other_cluster.send_replace(refusal);
     }
+}
+
+fn refusal_trouble(own: NodeId, address: &str, reason: &str) -> Trouble {
+    let detail =
+        format!("It keeps serving its last configuration. The node at {address} says: {reason}.");
+    Trouble::new(TroubleKind::OtherCluster, own, detail)
 }
 
 async fn request_join(

@@ -16,6 +16,10 @@ pub(super) mod feature_level;
 pub(super) mod join;
 pub(super) mod joining;
 pub(super) mod leader_transfer;
+mod moving;
+pub(super) mod other_cluster;
+pub(super) mod readmission;
+mod requests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,12 +33,10 @@ use openraft::raft::Precondition;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
-use self::leader_transfer::HAND_OVER_TIMEOUT;
 use super::error::{MemberError, NotAppliedKind};
-use super::peers::{CallError, call, wire_outcome};
+use super::peers::CallError;
 use super::shared::{Raft, Shared};
 use crate::model::{EPHEMERAL_IDS, NodeId};
-use crate::pb::peer as pb;
 use crate::store::{LogId, Member, StoredMembership, TypeConfig};
 
 /// The maximum lag, in entries, at which a learner counts as caught up. A lag this small may just
@@ -58,31 +60,6 @@ pub enum MemberChange {
     Lead(NodeId),
 }
 
-impl MemberChange {
-    fn message(self) -> (pb::change_member_request::Change, NodeId) {
-        use pb::change_member_request::Change;
-        match self {
-            MemberChange::Promote(id) => (Change::Promote, id),
-            MemberChange::Demote(id) => (Change::Demote, id),
-            MemberChange::Remove(id) => (Change::Remove, id),
-            MemberChange::Lead(id) => (Change::Lead, id),
-        }
-    }
-
-    /// Parses the change in a request. Returns `None` if this version does not support it.
-    pub(super) fn read(request: &pb::ChangeMemberRequest) -> Option<MemberChange> {
-        use pb::change_member_request::Change;
-        let id = request.node_id;
-        match request.change() {
-            Change::Promote => Some(MemberChange::Promote(id)),
-            Change::Demote => Some(MemberChange::Demote(id)),
-            Change::Remove => Some(MemberChange::Remove(id)),
-            Change::Lead => Some(MemberChange::Lead(id)),
-            Change::Unspecified => None,
-        }
-    }
-}
-
 /// A membership change that was planned against the membership at log ID `seen`.
 pub(super) struct Proposed {
     pub(super) changes: ChangeMembers<NodeId, Member>,
@@ -104,68 +81,6 @@ enum Plan {
 pub(super) type Turn = Vec<OwnedMutexGuard<()>>;
 
 impl Shared {
-    /// Makes a change from any node, and waits until this node's status reflects it.
-    pub(super) async fn change_member(
-        self: &Arc<Self>,
-        change: MemberChange,
-        deadline: Instant,
-    ) -> Result<(), MemberError> {
-        loop {
-            let error = match self.change_member_once(change, deadline).await {
-                Ok(index) => {
-                    self.wait_visible(change, index, deadline).await;
-                    return Ok(());
-                }
-                Err(error) => error,
-            };
-            if !error.is_retryable() || !self.pause(deadline).await {
-                return Err(error);
-            }
-        }
-    }
-
-    async fn change_member_once(
-        self: &Arc<Self>,
-        change: MemberChange,
-        deadline: Instant,
-    ) -> Result<u64, MemberError> {
-        self.raft_to_propose()?;
-        let leader = self
-            .leader()
-            .ok_or_else(|| MemberError::not_applied(NotAppliedKind::NoLeader, "no leader"))?;
-        if leader == self.node_id() {
-            return self.change_here(change, deadline).await;
-        }
-        let connected = self
-            .connected(leader, deadline.saturating_duration_since(Instant::now()))
-            .await;
-        let wait = deadline.saturating_duration_since(Instant::now());
-        let (kind, node_id) = change.message();
-        let request = pb::ChangeMemberRequest {
-            header: Some(self.identity.header(leader)),
-            change: kind.into(),
-            node_id,
-            wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
-        };
-        let called = match connected {
-            Ok(peer) => {
-                let mut client = peer.bulk();
-                call(wait, client.change_member(request)).await
-            }
-            Err(error) => Err(error),
-        };
-        match called {
-            Ok(response) => wire_outcome::read_change_response(response),
-            Err(
-                error @ (CallError::NotSent(_) | CallError::Refused(_) | CallError::Removed(_)),
-            ) => Err(MemberError::not_applied(
-                NotAppliedKind::NoLeader,
-                format!("leader {leader}: {error}"),
-            )),
-            Err(error) => Err(MemberError::Unknown(format!("leader {leader}: {error}"))),
-        }
-    }
-
     /// Makes a change as the leader. Returns the log index of the resulting membership.
     pub(super) async fn change_here(
         self: &Arc<Self>,
@@ -420,49 +335,6 @@ impl Shared {
         .await?;
         tracing::info!(index, before = %describe(joint), %after, "completed a membership change started by a previous leader");
         Ok(())
-    }
-
-    /// Waits until this node has applied the membership at `index` and its status reflects
-    /// `change`. Reaching the deadline is not an error, because the change is already committed.
-    async fn wait_visible(&self, change: MemberChange, index: u64, deadline: Instant) {
-        let mut applied = self.applied.clone();
-        let reached =
-            applied.wait_for(|applied| applied.log_id.is_some_and(|id| id.index >= index));
-        let _ = tokio::time::timeout_at(deadline, reached).await;
-        // The new leader may lose leadership again before this node sees it as the leader.
-        let give_up = if matches!(change, MemberChange::Lead(_)) {
-            deadline.min(Instant::now() + HAND_OVER_TIMEOUT)
-        } else {
-            deadline
-        };
-        loop {
-            if let MemberChange::Lead(id) = change
-                && id != self.node_id()
-            {
-                // A transfer takes less time than the regular poll's interval.
-                let _ = self.poll(id, MEMBER_POLL_TIMEOUT).await;
-            }
-            if self.is_visible(change, index) || !self.pause(give_up).await {
-                return;
-            }
-        }
-    }
-
-    fn is_visible(&self, change: MemberChange, index: u64) -> bool {
-        // No further updates will arrive.
-        if self.removed.borrow().is_some() || self.stopping.is_cancelled() {
-            return true;
-        }
-        let Some(raft) = self.raft() else { return true };
-        // The core updates its metrics slightly later than the state machine.
-        let known = raft
-            .metrics()
-            .borrow_watched()
-            .membership_config
-            .log_id()
-            .map_or(0, |id| id.index);
-        let leads = |id| self.leader_with_quorum() == Some(id);
-        known >= index && !matches!(change, MemberChange::Lead(id) if !leads(id))
     }
 
     /// Checks whether a peer's refusal says that the cluster has removed this node, which then stops

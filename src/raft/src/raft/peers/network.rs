@@ -25,6 +25,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::exclusions::{Exclusions, Standing};
 use super::identity::{Identity, PROTOCOL};
 use super::learner_link::LearnerLink;
 use super::wire::{self, WireError};
@@ -33,6 +34,7 @@ use crate::backoff::Backoff;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::snapshot_request::Part;
+use crate::raft::health::reception::Reception;
 use crate::raft::tiers::Tiers;
 use crate::store::{
     Blocking, Entry, Member, Snapshot, SnapshotFile, SnapshotTrigger, TypeConfig, Vote,
@@ -70,6 +72,8 @@ pub(crate) struct NetworkFactory {
     /// The timeout for an empty append. It is the leader's lease, which a late response still extends.
     pub(crate) heartbeat_timeout: Duration,
     pub(crate) tiers: Tiers,
+    pub(crate) exclusions: Arc<Exclusions>,
+    pub(crate) reception: Arc<Reception>,
     pub(crate) snapshot_trigger: SnapshotTrigger,
     /// One permit per learner that is receiving a snapshot. Numbered and ephemeral nodes have
     /// separate permits, so that a crowd of proxies cannot delay the replacement of a voter.
@@ -113,7 +117,12 @@ impl Network {
     }
 
     fn peer(&self) -> Result<Arc<Peer>, RPCError<TypeConfig>> {
-        let address = &self.member.peer_address;
+        // openraft keeps a client when its member moves.
+        let membership = self.node.tiers.membership();
+        let address = &membership
+            .get_node(&self.target)
+            .unwrap_or(&self.member)
+            .peer_address;
         let peer = self.node.peers.get(self.target, address, self.is_learner());
         peer.map_err(|error| RPCError::Unreachable(Unreachable::new(&error)))
     }
@@ -132,6 +141,22 @@ impl Network {
                 "the learner is too far behind, and gets a snapshot",
             )),
             false => Ok(()),
+        }
+    }
+
+    /// Returns the connections for an election, unless this node must stay out of it.
+    fn elector(&self) -> Result<Arc<Peer>, RPCError<TypeConfig>> {
+        if self.node.exclusions.is_own_excluded() || self.node.reception.is_clone() {
+            return Err(withheld("this node may not campaign"));
+        }
+        self.peer()
+    }
+
+    /// Fails if the target's responses must not count.
+    fn check_standing(&self) -> Result<(), RPCError<TypeConfig>> {
+        match self.node.exclusions.standing(self.target) {
+            Standing::Ignored => Err(withheld("the voter has lost entries")),
+            _ => Ok(()),
         }
     }
 
@@ -206,7 +231,12 @@ impl RaftNetworkV2<TypeConfig> for Network {
             self.check_lag(&rpc)?;
             self.link.pace(self.node.tiers.learner_count()).await;
         }
-        let count = count_fitting(&rpc.entries);
+        let standing = self.node.exclusions.standing(self.target);
+        let count = match standing {
+            // The same entries would be sent repeatedly.
+            Standing::Ignored => 0,
+            _ => count_fitting(&rpc.entries),
+        };
         // openraft sends the other entries again.
         rpc.entries.truncate(count);
         let peer = self.peer()?;
@@ -221,11 +251,33 @@ impl RaftNetworkV2<TypeConfig> for Network {
         if self.is_for_heartbeats {
             self.link.note_matched(previous);
         }
-        let request = wire::append_request(self.header(), rpc);
+        let is_numbered = !self.node.tiers.is_ephemeral(self.target);
+        let was_matched = is_numbered
+            && (self.is_for_heartbeats || previous <= self.node.tiers.matched(self.target));
+        let request = pb::AppendRequest {
+            was_matched,
+            is_excluded: standing.order(),
+            ..wire::append_request(self.header(), rpc)
+        };
         let response = call(limit, client.append(request))
             .await
             .map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
+        let is_excluded = is_numbered && response.is_excluded;
         let response = wire::read_append_response(response, previous, last).map_err(malformed)?;
+        let is_conflict = matches!(response, Err(AppendError::Conflict { .. }));
+        // An older version does not exclude itself.
+        if is_excluded || (is_conflict && was_matched) {
+            self.node.exclusions.exclude(self.target);
+        } else if standing == Standing::CaughtUp && response.is_ok() {
+            self.node.exclusions.clear(self.target);
+        }
+        if standing == Standing::Ignored && response.is_ok() {
+            return Err(withheld("the voter has lost entries"));
+        }
+        // A conflict of entries makes openraft forget the member's acknowledgements.
+        if response.is_ok() || (is_conflict && self.is_for_heartbeats) {
+            self.check_standing()?;
+        }
         if is_learner && matches!(response, Err(AppendError::Conflict { .. })) {
             // Snapshots are acknowledged on another stream.
             self.link.note_matched(self.node.tiers.matched(self.target));
@@ -247,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.peer()?.control();
+        let mut client = self.elector()?.control();
         let request = wire::vote_request(self.header(), &rpc);
         let response = call(option.hard_ttl(), client.vote(request))
             .await
@@ -260,7 +312,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.peer()?.control();
+        let mut client = self.elector()?.control();
         let request = wire::vote_request(self.header(), &rpc);
         let response = call(option.hard_ttl(), client.pre_vote(request))
             .await
@@ -318,6 +370,7 @@ impl Network {
         vote: Vote,
         snapshot: Snapshot,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        self.check_standing()?;
         let mut client = self.peer()?.bulk();
         let permit = match self.is_learner() {
             true => {
@@ -370,6 +423,7 @@ impl Network {
         if theirs != vote && self.node.tiers.is_ephemeral(self.target) {
             return Err(withheld("ignoring the vote of an ephemeral node").into());
         }
+        self.check_standing()?;
         Ok(SnapshotResponse::new(theirs))
     }
 

@@ -203,6 +203,8 @@ pub(crate) fn append_request(
         previous: request.prev_log_id.map(log_id),
         entries: request.entries.into_iter().map(entry).collect(),
         committed: request.leader_commit.map(log_id),
+        was_matched: false,
+        is_excluded: None,
     }
 }
 
@@ -221,7 +223,10 @@ pub(crate) fn read_append_request(
     })
 }
 
-pub(crate) fn append_response(result: AppendResult<TypeConfig>) -> pb::AppendResponse {
+pub(crate) fn append_response(
+    result: AppendResult<TypeConfig>,
+    is_excluded: bool,
+) -> pb::AppendResponse {
     use pb::append_response::Result;
     // A member accepts all entries of a request, or none.
     let result = match result {
@@ -231,6 +236,7 @@ pub(crate) fn append_response(result: AppendResult<TypeConfig>) -> pb::AppendRes
     };
     pb::AppendResponse {
         result: Some(result),
+        is_excluded,
     }
 }
 

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 use self::snapshots::{install_durably, next_part};
 use super::ephemeral::LEAVE_TIMEOUT;
 use super::ephemeral::roster::Change;
-use super::membership::{MemberChange, join};
+use super::membership::join;
 use super::peers::transport::{Connection, Proved, Transport};
 use super::peers::wire::{self, WireError};
 use super::peers::{MESSAGE_BYTES_MAX, wire_outcome};
@@ -53,6 +53,7 @@ const STATUS_BYTES_MAX: usize = 8 * 1024;
 /// The time that a stopping node waits for its peers to close their connections. A frozen peer
 /// never does.
 const STOP_GRACE: Duration = Duration::from_secs(1);
+const FURTHER_WRITES: &str = "this node has committed entries that the leader lacks";
 /// The version that this node reports.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
@@ -176,6 +177,9 @@ impl PeerService {
     ) -> Result<(Raft, VoteRequest<TypeConfig>), Status> {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
+        if self.shared.exclusions.is_own_excluded() || self.shared.further_writes.get().is_some() {
+            return Err(refused("this node's log forbids it to vote"));
+        }
         let own = raft.metrics().borrow_watched().vote;
         let request = wire::read_vote_request(&request, own).map_err(malformed)?;
         Ok((raft, request))
@@ -190,15 +194,30 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::AppendResponse>, Status> {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
+        let (was_matched, order) = (request.was_matched, request.is_excluded);
         let request = wire::read_append_request(request).map_err(malformed)?;
-        let arrived_at = Some(Instant::now());
-        let response = raft.append_entries(request).await.map_err(core_failed)?;
-        if !matches!(response, Err(AppendError::HigherVote(_))) {
-            self.shared
-                .leader_heard_at
-                .send_modify(|at| *at = arrived_at.max(*at));
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        let known = entries
+            .chain(request.prev_log_id)
+            .chain(request.leader_commit);
+        if self
+            .shared
+            .has_further_writes(&raft, request.vote, known)
+            .await
+        {
+            return Err(refused(FURTHER_WRITES));
         }
-        Ok(Response::new(wire::append_response(response)))
+        let response = raft.append_entries(request).await.map_err(core_failed)?;
+        let exclusions = &self.shared.exclusions;
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
+            self.shared.reception.note_append();
+            let has_lost_entries = was_matched && response.is_err();
+            if let Some(is_excluded) = has_lost_entries.then_some(true).or(order) {
+                exclusions.set_own_excluded(is_excluded);
+            }
+        }
+        let response = wire::append_response(response, exclusions.is_own_excluded());
+        Ok(Response::new(response))
     }
 
     async fn vote(
@@ -232,6 +251,13 @@ impl Peer for PeerService {
         let raft = self.admit_voter(head.header.as_ref(), head.vote.as_ref(), sender)?;
         let vote = wire::read_vote(head.vote.as_ref()).map_err(malformed)?;
         let meta = wire::read_snapshot_meta(&head).map_err(malformed)?;
+        if self
+            .shared
+            .has_further_writes(&raft, vote, meta.last_log_id)
+            .await
+        {
+            return Err(refused(FURTHER_WRITES));
+        }
         let _permit = self
             .shared
             .receiving
@@ -424,12 +450,9 @@ impl Peer for PeerService {
         self.shared
             .identity
             .admit(request.header.as_ref(), sender)?;
-        let change = MemberChange::read(&request).ok_or_else(|| {
-            refused("this version does not support the requested membership change")
-        })?;
         let changed = self
             .shared
-            .change_here(change, deadline_of(request.wait_ms))
+            .change_as_requested(&request, deadline_of(request.wait_ms))
             .await;
         Ok(Response::new(wire_outcome::change_response(changed)))
     }
@@ -440,6 +463,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let (request, sender) = split_request(request);
         let raft = self.admit(request.header.as_ref(), sender)?;
+        (self.shared).note_stray(sender_of(request.header.as_ref()), &request.stray_address);
         Ok(Response::new(pb::StatusResponse {
             learners: self.shared.relay(&self.shared.member_reports.attached()),
             ..self.shared.own_status(&raft)

@@ -15,7 +15,10 @@ async fn a_node_without_a_cluster_says_that_it_is_starting() {
         ..pb::Header::default()
     });
     let refused = client
-        .status(pb::StatusRequest { header })
+        .status(pb::StatusRequest {
+            stray_address: String::new(),
+            header,
+        })
         .await
         .unwrap_err();
     assert_eq!(

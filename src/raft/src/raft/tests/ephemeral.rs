@@ -146,6 +146,7 @@ async fn a_voter_passes_on_neither_nested_statuses_nor_those_of_strangers() {
         ..learner.own_status(&learner.raft().unwrap())
     };
     let request = |header| pb::ExchangeStatusRequest {
+        stray_address: String::new(),
         header: Some(header),
         status: Some(status.clone()),
         wants_learners: true,
@@ -244,9 +245,11 @@ async fn a_removed_node_keeps_its_state_and_does_not_join_another_cluster() {
     successor.shutdown().await;
 
     let served = Ephemeral::new(|| Box::pin(std::future::pending()));
-    served.offer(&removed.applied().borrow());
-    served.offer(&store::AppliedState::default());
+    served.offer(store::ClusterId([1; 16]), &removed.applied().borrow());
+    served.offer(store::ClusterId([1; 16]), &store::AppliedState::default());
     assert_eq!(served.states().borrow().revision(), revision);
+    served.offer(store::ClusterId([2; 16]), &other.node(1).applied().borrow());
+    assert_eq!(served.states().borrow().revision(), Revision(0));
     for mut cluster in [cluster, other] {
         cluster.stop_node(10).await;
         cluster.stop().await;

@@ -182,6 +182,7 @@ async fn a_node_joins_votes_and_is_removed_permanently() {
         .unwrap();
     let refused = client
         .status(pb::StatusRequest {
+            stray_address: String::new(),
             header: Some(cluster.strange_header(4)),
         })
         .await

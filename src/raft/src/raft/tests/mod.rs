@@ -1,5 +1,6 @@
 //! Tests with several nodes in one process, using loopback connections and real disks.
 
+mod addresses;
 mod bootstrap;
 mod clocks;
 mod divergence;
@@ -9,6 +10,7 @@ mod leadership;
 mod learners;
 mod links;
 mod members;
+mod old_disks;
 mod secured;
 mod snapshots;
 mod strangers;
@@ -96,6 +98,32 @@ impl Cluster {
     /// Starts `size` nodes, each on its own port, and waits for a leader.
     pub(crate) async fn start(size: u64) -> Cluster {
         Cluster::start_with(size, RaftSettings::default()).await
+    }
+
+    /// Starts three nodes whose leader survives a busy machine. Returns the leader and its followers.
+    async fn start_calm() -> (Cluster, [NodeId; 3]) {
+        let settings = RaftSettings {
+            heartbeat: Duration::from_millis(50),
+            election_timeout_min: Duration::from_millis(1000),
+            election_timeout_max: Duration::from_millis(1500),
+        };
+        let cluster = Cluster::start_with(3, settings).await;
+        let leader = cluster.leader().await;
+        let node = cluster.node(leader);
+        until("the level is raised", || node.state().feature_level() > 0).await;
+        cluster.all_at(put_at(&node, "orders", "old").await).await;
+        (cluster, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
+    }
+
+    /// Restarts a node, and copies its data directory to that of `label` in the meantime.
+    async fn copy_disk(&mut self, id: NodeId, label: u64) {
+        self.stop_node(id).await;
+        raftgate_testing::files::copy_directory(&self.data_dir(id), &self.data_dir(label));
+        self.start_node(id).await;
+    }
+
+    fn voters_at(&self, label: u64) -> Vec<NodeId> {
+        self.node(label).shared().tiers.voters()
     }
 
     async fn start_with(size: u64, settings: RaftSettings) -> Cluster {
@@ -232,7 +260,7 @@ impl Cluster {
     }
 
     async fn no_troubles(&self) {
-        let is_fine = |running: &Running| running.node.troubles().is_empty();
+        let is_fine = |running: &Running| running.node.troubles().iter().all(|it| it.is_over);
         until("no node reports a problem", || {
             self.running.values().all(is_fine)
         })

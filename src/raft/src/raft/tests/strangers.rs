@@ -72,7 +72,10 @@ async fn invalid_peers_are_refused_and_counted() {
         };
         let before = count();
         let refused = client
-            .status(pb::StatusRequest { header })
+            .status(pb::StatusRequest {
+                stray_address: String::new(),
+                header,
+            })
             .await
             .unwrap_err();
         assert_eq!(
@@ -83,6 +86,7 @@ async fn invalid_peers_are_refused_and_counted() {
     }
     client
         .status(pb::StatusRequest {
+            stray_address: String::new(),
             header: Some(good.clone()),
         })
         .await

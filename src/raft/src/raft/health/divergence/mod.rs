@@ -250,6 +250,15 @@ impl Divergence {
         self.isolation_reason.borrow().clone()
     }
 
+    /// Isolates this node, unless it is isolated already.
+    pub(super) fn isolate(&self, reason: String) {
+        self.isolation_reason.send_if_modified(|present| {
+            let is_first = present.is_none();
+            present.get_or_insert(reason);
+            is_first
+        });
+    }
+
     /// Forgets the samples of former members, and the findings about them.
     pub(crate) fn retain(&self, is_member: impl Fn(NodeId) -> bool) {
         let mut inner = self.inner();
@@ -359,7 +368,7 @@ impl Shared {
                     tracing::error!(
                         member,
                         why = reason,
-                        "a member's data differs from the majority's: remove the member and add \
+                        "a member's data differs from the majority's: back it up, remove it, and add \
                          a node with a new ID"
                     );
                 }
@@ -368,13 +377,7 @@ impl Shared {
         let isolation_reason = inner.outside.get(&own).cloned();
         drop(inner);
         if let Some(reason) = isolation_reason {
-            self.divergence
-                .isolation_reason
-                .send_if_modified(|present| {
-                    let is_first = present.is_none();
-                    present.get_or_insert(reason);
-                    is_first
-                });
+            self.divergence.isolate(reason);
         }
     }
 }

@@ -1,0 +1,184 @@
+//! Demotes a member that has lost entries ([`crate::raft::peers::exclusions`]), and promotes it once it
+//! has caught up.
+//!
+//! The leader first writes a status document, so that a later leader continues the work. The document
+//! stays for an hour afterwards, so that `status` can say what happened.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::MemberChange;
+use crate::clock;
+use crate::controller::{self, Controller, Leadership, WriteError};
+use crate::model::NodeId;
+use crate::model::acme::Stored as _;
+use crate::model::limits::ACME_LEVEL;
+use crate::raft::error::MemberError;
+use crate::raft::health::troubles::{Trouble, TroubleKind};
+use crate::raft::node::Node;
+use crate::raft::peers::exclusions::{Excluded, Reversion, Standing};
+use crate::raft::shared::Shared;
+
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(60);
+/// The milliseconds for which a healed member is reported.
+const REPORTED_FOR: u64 = 3_600_000;
+
+/// The reason why a step must be repeated.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Write(#[from] WriteError),
+    #[error(transparent)]
+    Member(#[from] MemberError),
+}
+
+/// Readmits members while `node` is the leader, until it stops.
+pub(crate) async fn run(node: Node) {
+    let shared = node.shared();
+    let readmission = Readmission(Arc::clone(&shared));
+    let runner = controller::run(node, &readmission);
+    shared.stopping.run_until_cancelled(runner).await;
+}
+
+struct Readmission(Arc<Shared>);
+
+impl Controller for Readmission {
+    const NAME: &'static str = "readmission";
+
+    async fn run(&self, leader: Leadership) {
+        let mut members = self.0.exclusions.members.subscribe();
+        loop {
+            // This node has restarted since, and its election shows that it has caught up.
+            if self.0.exclusions.is_recorded(self.0.node_id()) {
+                let healed = Reversion::Healed { at: clock::now() };
+                let _ = self.record(&leader, self.0.node_id(), healed).await;
+            }
+            let excluded = members.borrow_and_update().clone();
+            for (&id, &member) in &excluded {
+                if let Err(error) = self.step(&leader, id, member).await {
+                    tracing::debug!(id, %error, "could not readmit a member yet");
+                }
+            }
+            let pause = match excluded.is_empty() {
+                true => CLEANUP_INTERVAL,
+                false => RETRY_INTERVAL,
+            };
+            let _ = tokio::time::timeout(pause, members.changed()).await;
+            if let Err(error) = self.remove_old_documents(&leader).await {
+                tracing::debug!(%error, "could not remove the records of old disks");
+            }
+        }
+    }
+}
+
+impl Readmission {
+    async fn step(
+        &self,
+        leader: &Leadership,
+        id: NodeId,
+        member: Excluded,
+    ) -> Result<(), StepError> {
+        let shared = &self.0;
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        let is_member = shared.tiers.membership().get_node(&id).is_some();
+        if is_member && !member.is_cleared {
+            let was_voter = member.was_voter;
+            self.record(leader, id, Reversion::Found { was_voter })
+                .await?;
+            if shared.exclusions.standing(id) == Standing::Ignored {
+                shared
+                    .change_here(MemberChange::Demote(id), deadline)
+                    .await?;
+            }
+            return Ok(());
+        }
+        if is_member && member.was_voter {
+            shared
+                .change_here(MemberChange::Promote(id), deadline)
+                .await?;
+        }
+        self.record(leader, id, Reversion::Healed { at: clock::now() })
+            .await?;
+        shared.exclusions.members.send_modify(|members| {
+            // The member may have lost entries again in the meantime.
+            members.retain(|other, member| *other != id || (is_member && !member.is_cleared));
+        });
+        Ok(())
+    }
+
+    async fn record(
+        &self,
+        leader: &Leadership,
+        id: NodeId,
+        reversion: Reversion,
+    ) -> Result<(), WriteError> {
+        let level = self.0.states.borrow().feature_level();
+        if level < ACME_LEVEL || self.0.exclusions.reversion(id) == Some(reversion) {
+            return Ok(());
+        }
+        leader
+            .write_status(vec![reversion.put(&id.to_string())], STEP_TIMEOUT)
+            .await
+    }
+
+    async fn remove_old_documents(&self, leader: &Leadership) -> Result<(), WriteError> {
+        let status = self.0.states.borrow().status().clone();
+        let membership = self.0.tiers.membership();
+        let is_old = |(id, reversion): &(&str, Reversion)| match reversion {
+            Reversion::Found { .. } => id
+                .parse()
+                .is_ok_and(|id| membership.get_node(&id).is_none()),
+            Reversion::Healed { at } => at.0.abs_diff(clock::now().0) > REPORTED_FOR,
+        };
+        let old = Reversion::all(&status).filter(is_old);
+        let removals: Vec<_> = old.map(|(id, _)| Reversion::remove(id)).collect();
+        match removals.is_empty() {
+            true => Ok(()),
+            false => leader.write_status(removals, STEP_TIMEOUT).await,
+        }
+    }
+}
+
+impl Shared {
+    /// Forgets this node's findings once another node leads. That leader makes its own.
+    pub(crate) fn forget_exclusions(&self) {
+        if self.leader().is_some_and(|leader| leader != self.node_id()) {
+            let members = &self.exclusions.members;
+            members.send_if_modified(|members| !std::mem::take(members).is_empty());
+        }
+    }
+
+    /// Returns the trouble of a member that is excluded.
+    pub(crate) fn excluded_trouble(id: NodeId) -> Trouble {
+        let detail = "It lacks changes that it had acknowledged, as after the snapshot of a virtual \
+                      machine. It does not vote until it has caught up. That happens by itself, once \
+                      a majority is available without it.";
+        Trouble::new(TroubleKind::OldDisk, id, detail)
+    }
+
+    /// Returns the members that have started from an old disk, now or in the last hour.
+    pub(crate) fn old_disk_troubles(&self) -> Vec<Trouble> {
+        let excluded = Vec::from_iter(self.exclusions.members.borrow().keys().copied());
+        let mut troubles = Vec::from_iter(excluded.into_iter().map(Shared::excluded_trouble));
+        let status = self.states.borrow().status().clone();
+        for (id, reversion) in Reversion::all(&status) {
+            let Ok(id) = id.parse() else { continue };
+            let detail = "It has caught up, and has its role again. Do not roll back the disks of \
+                          members, because two old disks can lose changes.";
+            troubles.push(match reversion {
+                Reversion::Found { .. } => Shared::excluded_trouble(id),
+                Reversion::Healed { .. } => Trouble {
+                    is_over: true,
+                    ..Trouble::new(TroubleKind::OldDisk, id, detail)
+                },
+            });
+        }
+        let membership = self.tiers.membership();
+        troubles.retain(|trouble| membership.get_node(&trouble.node).is_some());
+        troubles
+    }
+}
