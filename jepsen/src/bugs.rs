@@ -55,7 +55,15 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 15] = [
+const CASES: [Case; 16] = [
+    case(
+        "reception-unnoticed",
+        "I13",
+        "register",
+        "clone",
+        &["I13"],
+        0,
+    ),
     case(
         "flush-without-sync",
         "I1",

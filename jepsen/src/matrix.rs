@@ -308,7 +308,7 @@ fn workload_for(fault: Fault) -> &'static str {
         Fault::FlappingBackends | Fault::RollingUpgrade | Fault::HugeChange | Fault::DiskError => {
             "traffic"
         }
-        Fault::PowerCutOne | Fault::TornFile | Fault::WipedDisk => "set",
+        Fault::PowerCutOne | Fault::TornFile | Fault::WipedDisk | Fault::OldDisk => "set",
         Fault::PowerCutMajority | Fault::PartitionBridge | Fault::KillMajority => "txn",
         Fault::StuckDisk | Fault::DiskFull => "watch",
         _ => "register",

@@ -160,7 +160,7 @@ pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow
     if !request
         .nemesis
         .iter()
-        .any(|name| name == Fault::ClockJump.name())
+        .any(|name| Fault::by_name(name).is_some_and(Fault::acts_on_clocks))
     {
         settings.faketime = None;
     }

@@ -35,11 +35,13 @@ pub(crate) enum Class {
 }
 
 /// Keywords in fault names, with their classes. The first match wins.
-const CLASSES: [(&str, Class); 26] = [
+const CLASSES: [(&str, Class); 28] = [
     // This fault is a kill -9 followed by an immediate start.
     ("restart-leader", Class::Down),
     ("backend", Class::Backend),
     ("wipe", Class::Data),
+    ("old-disk", Class::Data),
+    ("clone", Class::Down),
     ("torn", Class::Data),
     ("truncat", Class::Data),
     ("flip", Class::Data),

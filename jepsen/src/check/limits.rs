@@ -129,7 +129,8 @@ pub(crate) fn check(samples: &[Sample], history: &[Event], nodes: u32) -> Verdic
     let (operations, _) = pair(history);
     let mut windows = Faults::gather(&operations).windows;
     windows.retain(|window| {
-        window.class != Class::Backend && !matches!(window.name, "leader-transfer" | "clock-jump")
+        window.class != Class::Backend
+            && !matches!(window.name, "leader-transfer" | "clock-jump" | "idle-hours")
     });
     judge(samples, &windows, nodes)
 }

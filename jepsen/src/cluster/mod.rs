@@ -259,7 +259,25 @@ impl Cluster {
 
     /// Sends a GET to a node's admin API, and returns the JSON body if it succeeds.
     pub(crate) async fn get(&self, id: u32, path: &str) -> Option<Value> {
-        let url = format!("http://{}{path}", self.node(id).admin);
+        self.get_at(self.node(id), path).await
+    }
+
+    /// Returns `Some` if the status of node `at` has the problem `alert` about `member`.
+    pub(crate) async fn names(&self, at: u32, member: u32, alert: &str) -> Option<()> {
+        self.names_at(self.node(at), member, alert).await
+    }
+
+    /// Like [`Cluster::names`], for a node that need not be one of the cluster's.
+    pub(crate) async fn names_at(&self, node: &Node, member: u32, alert: &str) -> Option<()> {
+        let status = self.get_at(node, "/v1/status").await?;
+        let mut problems = status["problems"].as_array()?.iter();
+        problems
+            .any(|problem| problem["name"] == alert && problem["nodes"][0] == member)
+            .then_some(())
+    }
+
+    async fn get_at(&self, node: &Node, path: &str) -> Option<Value> {
+        let url = format!("http://{}{path}", node.admin);
         let response = self.http.get(url).send().await.ok()?;
         if !response.status().is_success() {
             return None;

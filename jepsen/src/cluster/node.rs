@@ -88,6 +88,29 @@ impl Node {
         })
     }
 
+    /// Configures a node with this one's ID and host, but with the next ports and the directory `data`.
+    pub(crate) fn copy_with(&self, data: &Path) -> anyhow::Result<Node> {
+        let directory = self.directory.join("clone");
+        let mut copy = Node::new(NodeLocation {
+            id: self.id,
+            host: self.peer.ip().to_string(),
+            disk: Disk::plain(directory.join("disk"))?,
+            directory,
+            log: self.log.with_extension("clone.log"),
+            wrapper: self.wrapper.clone(),
+            environment: self.environment.clone(),
+        })?;
+        let mut text = std::fs::read_to_string(self.config())?;
+        text = text.replace(&format!("{:?}", self.data()), &format!("{data:?}"));
+        for address in [&mut copy.peer, &mut copy.admin, &mut copy.proxy] {
+            let old = format!("address = \"{address}\"");
+            address.set_port(address.port() + 1);
+            text = text.replace(&old, &format!("address = \"{address}\""));
+        }
+        std::fs::write(copy.config(), text)?;
+        Ok(copy)
+    }
+
     /// Returns the number of the node's current or most recent *life*, which is the number of times
     /// that the node has been started.
     pub(crate) fn life(&self) -> u32 {

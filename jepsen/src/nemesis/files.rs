@@ -111,13 +111,13 @@ fn copy_of(data: &Path) -> PathBuf {
     data.with_extension("kept")
 }
 
-async fn keep(data: &Path) -> anyhow::Result<PathBuf> {
+pub(super) async fn keep(data: &Path) -> anyhow::Result<PathBuf> {
     let kept = copy_of(data);
     run("cp", &[Path::new("-a"), data, &kept]).await?;
     Ok(kept)
 }
 
-async fn restore(kept: &Path, data: &Path) -> anyhow::Result<()> {
+pub(super) async fn restore(kept: &Path, data: &Path) -> anyhow::Result<()> {
     if data.exists() {
         fs::remove_dir_all(data)?;
     }

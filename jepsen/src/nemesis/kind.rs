@@ -83,8 +83,14 @@ faults! {
     StuckDisk = "stuck-disk", 1500..=5000;
     /// Limits a disk to a few writes per second.
     SlowDisk = "slow-disk", 3000..=6000;
-    /// Shifts a node's wall clock by up to an hour, and later restores it.
+    /// Shifts a node's wall clock by minutes, weeks or a year, and later restores it.
     ClockJump = "clock-jump", 2000..=5000;
+    /// Moves all wall clocks hours ahead, as if the cluster had been idle.
+    IdleHours = "idle-hours", 2000..=4000;
+    /// Restarts a follower from an older copy of its data.
+    OldDisk = "old-disk", 1000..=3000;
+    /// Starts a copy of a follower at another address, next to the original or instead of it.
+    Clone = "clone", 1000..=3000;
     /// Truncates or corrupts a file between a kill and a restart.
     TornFile = "torn-file", 200..=1000;
     /// Restarts a node with its old ID but without its data.
@@ -151,6 +157,11 @@ impl Fault {
             self,
             Fault::Delay | Fault::SlowLink | Fault::CutMidFrame | Fault::HalfOpen
         )
+    }
+
+    /// Returns true if the fault needs libfaketime.
+    pub(crate) fn acts_on_clocks(self) -> bool {
+        matches!(self, Fault::ClockJump | Fault::IdleHours)
     }
 
     /// Returns true if the fault restarts the nodes one at a time, while writes must continue.

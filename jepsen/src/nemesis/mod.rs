@@ -8,6 +8,7 @@ mod act;
 mod backends;
 mod clock;
 mod context;
+mod copies;
 mod crash;
 mod disk_error;
 mod disks;
@@ -57,7 +58,7 @@ pub(crate) fn refusal(fault: Fault, settings: &Settings, workload: Workload) -> 
         | Fault::StuckDisk
         | Fault::DiskError => images(),
         Fault::SlowDisk => images().or_else(crate::cluster::Throttle::refusal),
-        Fault::ClockJump => {
+        fault if fault.acts_on_clocks() => {
             settings.faketime.is_none().then(|| "libfaketime is not installed (Debian: apt-get install faketime)".to_owned())
         }
         Fault::CrashPoint => crash::refusal(&settings.binary),
@@ -66,6 +67,8 @@ pub(crate) fn refusal(fault: Fault, settings: &Settings, workload: Workload) -> 
                  --isolation loopback".to_owned()),
         Fault::WrongPeer => (!namespaces)
             .then(|| "addresses can be swapped only in namespaces: run as root, with --isolation namespaces".to_owned()),
+        Fault::Clone => (!namespaces)
+            .then(|| "a clone needs the network of its original: run as root, with --isolation namespaces".to_owned()),
         Fault::RollingUpgrade => settings.other_binary.is_none().then(|| "needs another build: --other-binary PATH".to_owned()),
         Fault::SwapStorm => {
             (workload == Workload::Set).then(|| "the set workload writes each route only once: choose another --workload".to_owned())
@@ -128,6 +131,9 @@ async fn play_one(context: &FaultContext, planned: Planned) -> anyhow::Result<()
         Fault::StuckDisk => disks::freeze(act).await,
         Fault::SlowDisk => disks::slow(act).await,
         Fault::ClockJump => clock::jump(act).await,
+        Fault::IdleHours => clock::skip_hours(act).await,
+        Fault::OldDisk => copies::revert(act).await,
+        Fault::Clone => copies::clone(act).await,
         Fault::TornFile => files::tear(act).await,
         Fault::WipedDisk => files::wipe(act).await,
         Fault::LeaderTransfer => leadership::transfer(act).await,

@@ -23,7 +23,7 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn victims(act: &mut Act<'_>) -> Result<Vec<u32>, FaultError> {
     Ok(match act.planned.fault {
         Fault::KillLeader | Fault::RestartLeader | Fault::PauseLeader => vec![act.leader().await?],
-        Fault::KillFollower | Fault::PauseFollower => {
+        Fault::KillFollower | Fault::PauseFollower | Fault::OldDisk | Fault::Clone => {
             let leader = act.leader().await?;
             act.shuffled(Some(leader)).into_iter().take(1).collect()
         }

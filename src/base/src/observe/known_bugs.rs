@@ -78,6 +78,12 @@ impl KnownBug {
         selected() == "purge-misses-fetches"
     }
 
+    /// Returns true if a node does not report that it receives no changes (I13).
+    #[doc(hidden)]
+    pub fn reception_unnoticed() -> bool {
+        selected() == "reception-unnoticed"
+    }
+
     /// Returns false, because this build has no deliberate bugs.
     #[cfg(not(feature = "known-bugs"))]
     pub const fn is_on(self) -> bool {

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use crate::model::NodeId;
+use crate::observe::KnownBug;
 use crate::raft::shared::Shared;
 
 /// A kind of problem.
@@ -100,7 +101,10 @@ impl Shared {
         let is_excluded = self.exclusions.is_own_excluded();
         let old_disk = is_excluded.then(|| Shared::excluded_trouble(self.node_id()));
         let other_cluster = self.other_cluster.borrow().clone();
-        let troubles = [old_disk, other_cluster, self.reception_trouble()];
+        let reception = self
+            .reception_trouble()
+            .filter(|_| !KnownBug::reception_unnoticed());
+        let troubles = [old_disk, other_cluster, reception];
         troubles.into_iter().flatten().collect()
     }
 
