@@ -260,7 +260,14 @@ fn control_reasons(status: &ClusterStatus, table: Option<Arc<str>>) -> Vec<Strin
     if let Some(reason) = &status.removed {
         reasons.push(format!("removed: {reason}"));
     }
-    if let Some(reason) = &status.diverged {
+    // The majority stays ready, because the diverged member is removed through it.
+    let own = status
+        .members
+        .iter()
+        .find(|member| member.id == status.node_id);
+    if let Some(reason) = &status.diverged
+        && own.is_none_or(|own| own.diverged.is_some())
+    {
         reasons.push(format!("diverged: {reason}"));
     }
     if let Some(what) = table {
@@ -300,6 +307,34 @@ mod tests {
         Command, CommandBody, Operation, ResourceKey, State as Resources, Timestamp, Transaction,
     };
     use crate::secrets::{Keyring, SecretLocation};
+
+    #[test]
+    fn only_a_member_that_may_be_wrong_is_unready_after_a_divergence() {
+        let is_named = |own: Option<&str>| {
+            let member = crate::raft::MemberStatus {
+                id: 1,
+                role: crate::raft::Role::Voter,
+                peer_address: String::new(),
+                admin_address: String::new(),
+                version: String::new(),
+                revision: None,
+                digest: None,
+                published: None,
+                lag_entries: 0,
+                reachable: true,
+                diverged: own.map(str::to_owned),
+            };
+            let status = ClusterStatus {
+                node_id: 1,
+                diverged: Some("node 2 differs".to_owned()),
+                members: vec![member],
+                ..ClusterStatus::default()
+            };
+            control_reasons(&status, None).contains(&"diverged: node 2 differs".to_owned())
+        };
+        assert!(is_named(Some("no majority is known")));
+        assert!(!is_named(None));
+    }
 
     /// Builds a table with a certificate for `host`.
     fn table_for(host: &str) -> Snapshot {

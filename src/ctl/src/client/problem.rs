@@ -44,7 +44,7 @@ impl fmt::Display for Shown<'_> {
         if !problem.detail.is_empty() && !is_repeated {
             let detail = problem
                 .detail
-                .replace("?consistency=local", "`get --local`");
+                .replace("?consistency=local", "`--local` to `get` or `backup`");
             write!(f, ": {detail}")?;
         }
         for FieldError { path, message } in &problem.errors {

@@ -30,7 +30,8 @@ pub(crate) async fn run(client: &Client, output: Output, checks: bool) -> anyhow
 
 fn print(status: &Status) {
     let is_live = |node: &&NodeStatus| {
-        node.member.reachable && node.member.published >= Some(status.revision)
+        let member = &node.member;
+        member.reachable && member.diverged.is_none() && member.published >= Some(status.revision)
     };
     out(format!(
         "{}: revision {} is live on {} of {} nodes",

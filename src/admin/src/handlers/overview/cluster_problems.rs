@@ -18,7 +18,10 @@ const TOKEN_WARNING_DAYS: u64 = 7;
 pub(super) fn of_members(shared: &Shared, status: &ClusterStatus, state: &State) -> Vec<Alert> {
     let mut problems = Vec::new();
     if !status.quorum {
-        let text = format!("Node {} has no quorum", status.node_id);
+        let text = match status.node_id {
+            0 => "This node has not joined a cluster yet".to_owned(),
+            id => format!("Node {id} has no quorum"),
+        };
         let cause = status.removed.clone().or(status.bootstrap_failed.clone());
         let effect = "It keeps proxying, but cannot accept changes.";
         problems.push(Alert {

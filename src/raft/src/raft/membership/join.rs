@@ -178,8 +178,8 @@ impl Shared {
             let can_follow = is_ephemeral && request.feature_level_max >= CLOCK_LEVEL;
             if !can_follow || !self.states.borrow().succeeds(&former.to_string()) {
                 return Err(MemberError::Refused(format!(
-                    "the joining node was a member of another cluster than {cluster}, which is empty \
-                     or was not recovered or restored from that one; restart the node to join anyway"
+                    "the joining node serves the configuration of cluster {former}, and cluster \
+                     {cluster} was not recovered or restored from it; restart the node to join anyway"
                 )));
             }
         }

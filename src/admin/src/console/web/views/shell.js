@@ -107,7 +107,7 @@ function searchField() {
 
 /** @param {Api['Status']} status */
 function liveRevision({ nodes, revision, clusterName, nodeId }) {
-  const tones = nodes.map((node) => (!node.reachable ? 'bad' : Number(node.published) >= revision ? 'good' : 'warning'));
+  const tones = nodes.map((node) => (!node.reachable || node.diverged ? 'bad' : Number(node.published) >= revision ? 'good' : 'warning'));
   const live = tones.filter((tone) => tone === 'good').length;
   const bars = h('span.bars', tones.slice(0, NODE_BARS_MAX).map((tone) => h('span', { class: tone })));
   return [

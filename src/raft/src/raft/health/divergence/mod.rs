@@ -84,6 +84,11 @@ struct History<'a> {
 }
 
 impl History<'_> {
+    /// Returns true if this node had the state of `sample` at the same log ID.
+    fn has(&self, sample: &Sample) -> bool {
+        self.digest_at(ComparePoint::LogId(sample.log_id)) == Some(sample.state_digest)
+    }
+
     fn digest_at(&self, point: ComparePoint) -> Option<Digest> {
         match point {
             ComparePoint::LogId(log_id) => {
@@ -170,7 +175,14 @@ impl Inner {
                         .iter()
                         .rev()
                         .find_map(|sample| point.digest_in(sample));
-                    digests.extend(reported.map(|digest| (id, digest)));
+                    // A member that has no sample at the point agrees if it has the same later state.
+                    let agrees_later = || {
+                        let mut later = samples
+                            .iter()
+                            .filter(|other| other.revision > sample.revision);
+                        later.any(|other| history.has(other)).then_some(digest)
+                    };
+                    digests.extend(reported.or_else(agrees_later).map(|digest| (id, digest)));
                 }
                 if let Some(verdict) = find_majority(&digests, membership) {
                     for id in verdict.outside {

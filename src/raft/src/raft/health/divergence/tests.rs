@@ -191,3 +191,50 @@ fn the_report_names_members_and_omits_removed_ones() {
             .is_some_and(|text| text.contains("isolated itself"))
     );
 }
+
+#[test]
+fn a_voter_with_the_same_later_state_belongs_to_the_majority() {
+    use crate::model::{
+        Command, CommandBody, Kind, Name, Operation, ResourceKey, Timestamp, Transaction,
+    };
+
+    let (samples, mut applied) = (Samples::default(), crate::store::AppliedState::default());
+    for index in 1..=3 {
+        let put = Operation::Put {
+            key: ResourceKey::new(Kind::Service, Name::new(&format!("s{index}")).unwrap()),
+            spec: "{}".into(),
+        };
+        let transaction = Transaction {
+            operations: vec![put],
+            ..Transaction::default()
+        };
+        applied.state.apply(&Command {
+            proposed_at: Timestamp(index),
+            actor: String::new(),
+            body: CommandBody::Transaction(transaction),
+        });
+        applied.log_id = Some(sample(index, 0).log_id);
+        samples.after_batch(&applied);
+    }
+    let history = History {
+        samples: &samples,
+        state: &applied.state,
+    };
+    let latest = Sample::of(&applied).unwrap();
+    // Node 3 has stopped at another revision 2, which node 2 has never reported.
+    let lost = Sample {
+        revision: Revision(2),
+        ..sample(9, 7)
+    };
+    let other = Sample {
+        state_digest: digest(8),
+        ..latest
+    };
+    for (of_second, outside) in [(latest, &[3][..]), (other, &[])] {
+        let mut inner = Inner::default();
+        inner.record_samples(2, &[of_second]);
+        inner.record_samples(3, &[lost]);
+        inner.settle(1, 3, &history, &membership(&[&[1, 2, 3]], &[]));
+        assert_eq!(Vec::from_iter(inner.outside.into_keys()), outside);
+    }
+}
