@@ -6,18 +6,14 @@
 //! cause.
 
 use std::io;
-use std::io::IoSlice;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::vec;
 
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt as _};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::{GaiAddrs, GaiResolver};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::TcpIncoming;
 use tower::Service as _;
@@ -69,11 +65,7 @@ pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
                 .await
                 .map_err(io::Error::other)?
                 .into_inner();
-            Ok(Connection::new(ClearText::new(
-                stream,
-                address,
-                rejected_peers,
-            )))
+            Ok(checked(stream, address, rejected_peers))
         }
         .boxed()
     })
@@ -90,79 +82,20 @@ pub(crate) fn incoming(
         let address = stream
             .peer_addr()
             .map_or_else(|_| "gone".to_owned(), |address| address.to_string());
-        Connection::new(ClearText::new(stream, address, Arc::clone(&rejected_peers)))
+        checked(stream, address, Arc::clone(&rejected_peers))
     };
     accepted.map(move |stream| stream.map(&connection)).boxed()
 }
 
-/// A stream that fails if its first incoming byte indicates TLS.
-struct ClearText {
-    stream: TcpStream,
-    /// The peer's address and the recorder to notify if the peer is rejected. This is `None` once
-    /// the first byte has arrived.
-    unchecked: Option<(String, Arc<RejectedPeers>)>,
-}
-
-impl ClearText {
-    fn new(stream: TcpStream, address: String, rejected_peers: Arc<RejectedPeers>) -> ClearText {
-        ClearText {
-            stream,
-            unchecked: Some((address, rejected_peers)),
-        }
-    }
-}
-
-impl AsyncRead for ClearText {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if self.unchecked.is_some()
-            && let Some(first) = buffer.filled().get(before).copied()
-            && let Some((address, rejected_peers)) = self.unchecked.take()
-            && TLS_RECORDS.contains(&first)
-        {
-            const TLS_MISMATCH: &str = "the peer uses TLS, but this node does not: set cluster.tls on all nodes, or on \
-                 none";
+/// Wraps a stream, so that it fails if its first incoming byte indicates TLS.
+fn checked(stream: TcpStream, address: String, rejected_peers: Arc<RejectedPeers>) -> Connection {
+    const TLS_MISMATCH: &str =
+        "the peer uses TLS, but this node does not: set cluster.tls on all nodes, or on none";
+    Connection::new(stream).checking_first_byte(move |first| {
+        if TLS_RECORDS.contains(&first) {
             rejected_peers.record(&address, "tls", &TLS_MISMATCH);
-            return Poll::Ready(Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                TLS_MISMATCH,
-            )));
+            return Err(io::Error::new(io::ErrorKind::InvalidData, TLS_MISMATCH));
         }
-        read
-    }
-}
-
-impl AsyncWrite for ClearText {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
+        Ok(())
+    })
 }

@@ -225,6 +225,8 @@ pub struct Connection {
     proved: Proved,
     /// The guard that counts this connection as live. Only outgoing connections have one.
     live_guard: Option<LiveGuard>,
+    /// The check of the first incoming byte, until that has arrived.
+    check: Option<Box<dyn FnOnce(u8) -> io::Result<()> + Send>>,
 }
 
 /// The authenticated node at the other end of a connection, or `None` if the transport does not
@@ -239,7 +241,17 @@ impl Connection {
             stream: Box::new(stream),
             proved: Proved::default(),
             live_guard: None,
+            check: None,
         }
+    }
+
+    /// Makes the first read fail if `check` refuses the first byte.
+    pub(super) fn checking_first_byte(
+        mut self,
+        check: impl FnOnce(u8) -> io::Result<()> + Send + 'static,
+    ) -> Connection {
+        self.check = Some(Box::new(check));
+        self
     }
 
     /// Wraps a stream whose peer has authenticated as `node`.
@@ -248,9 +260,8 @@ impl Connection {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) -> Connection {
         Connection {
-            stream: Box::new(stream),
             proved: Proved(Some(node)),
-            live_guard: None,
+            ..Connection::new(stream)
         }
     }
 }
@@ -271,10 +282,11 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if let Some(live_guard) = &mut self.live_guard
-            && buffer.filled().len() > before
-        {
-            live_guard.begin();
+        if let Some(&first) = buffer.filled().get(before) {
+            self.check.take().map_or(Ok(()), |check| check(first))?;
+            if let Some(live_guard) = &mut self.live_guard {
+                live_guard.begin();
+            }
         }
         read
     }
