@@ -51,13 +51,21 @@
 //!
 //! `CONTRIBUTING.md` lists where to start for each kind of change.
 //!
+//! # Stability
+//!
+//! Every item of a released version keeps its path and signature, and no released type gains a
+//! field or variant. Items that have always been `#[doc(hidden)]` are not part of this promise.
+//!
 //! # Tests
 //!
 //! Unit tests sit next to each module. `tests/processes` starts real nodes. `tests/simulation` runs
 //! nodes with a simulated network, clock and disk, through [`raft::Transport`], [`store::LogFile`]
 //! and [`store::Blocking`]. `jepsen/` injects faults into real clusters.
 
+#[doc(hidden)]
+pub mod program;
 mod public;
+mod released;
 pub mod server;
 #[cfg(test)]
 mod tests;

@@ -1,33 +1,16 @@
 //! The library's public paths. Each item is listed, so that an item that a crate makes public for
 //! another crate does not become part of the released API.
 
+pub use crate::released::{config, ctl};
+
 /// The admin API: REST and JSON, built on axum.
 pub mod admin {
     pub use raftgate_admin::{
-        AdminState, BLOCKING_THREADS_MAX, Callers, Cluster, Listener, OidcError, Phase,
-        RouterOptions, Secured, check_resources, router, router_with, serve,
+        BLOCKING_THREADS_MAX, Callers, Cluster, Listener, OidcError, Phase, Secured,
+        check_resources, serve,
     };
-}
 
-/// The configuration of a single node.
-pub mod config {
-    pub use raftgate_base::config::{
-        AccessLogConfig, AdminConfig, AdminTlsConfig, AdminToken, AuditLogConfig, ClientAuth,
-        ClusterConfig, ConfigError, EscapedSlashes, ListenerConfig, ListenerTlsConfig, NodeConfig,
-        OidcConfig, OnStorageFailure, Overrides, PeerTlsConfig, SecretsConfig, TlsVersion,
-        TracingConfig,
-    };
-}
-
-/// The command line: argument definitions, and the commands that connect to a running node.
-pub mod ctl {
-    pub use raftgate_ctl::{
-        Arguments, CertsCommand, CheckArguments, ClientCommand, Command, Connection,
-        ConsumerCommand, DemoArguments, DescribeArguments, EndpointCommand, RecoverArguments,
-        RestoreArguments, SecretsCommand, ServeArguments, announce_standalone, check_resources,
-        complete, confirm, describe, fail, fail_within_patience, init, make_certificates,
-        print_completions, print_schema, report_warnings, run, run_demo, run_secrets, say,
-    };
+    pub use crate::released::parts::{AdminState, RouterOptions, router, router_with};
 }
 
 /// The process's limit on open file descriptors.
@@ -37,7 +20,7 @@ pub mod descriptors {
 
 /// Turns the instances listed in service registries into service endpoints.
 pub mod discovery {
-    pub use raftgate_controllers::discovery::{Discovery, Options};
+    pub use crate::released::parts::{Discovery, Options};
 }
 
 /// Runs a background task that fetches the keys used to verify callers' tokens.
@@ -272,9 +255,11 @@ pub mod policy {
 /// The data plane, which serves client requests using only the live routing table.
 pub mod proxy {
     pub use raftgate_proxy::{
-        BindError, BoundListener, Flaw, Follower, ListenerOptions, Proxy, ProxyHandle,
-        ProxyOptions, Publisher, Refusal, StartError, Tls, TlsError, bind, bind_ipv6_only,
+        BindError, BoundListener, Flaw, Follower, ListenerOptions, ProxyHandle, Publisher, Refusal,
+        StartError, Tls, TlsError, bind, bind_ipv6_only,
     };
+
+    pub use crate::released::parts::{Proxy, ProxyOptions};
 }
 
 /// The Raft node: proposals, linearizable reads, membership, and the protocol between

@@ -9,8 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
-use raftgate_base::config::{ListenerConfig, NodeConfig};
-use raftgate_model::spec::ListenerRole;
+use raftgate_base::config::{EscapedSlashes, ListenerConfig, NodeConfig};
 use raftgate_proxy::{self as proxy, BindError, BoundListener, ListenerOptions, ProxyHandle, Tls};
 use raftgate_table::table::OpenListener;
 use serde::Serialize;
@@ -30,15 +29,12 @@ pub(super) struct Bound {
 
 impl Bound {
     /// Binds all addresses. An error names the configuration key of the address that failed.
-    pub(super) async fn take(
-        config: &NodeConfig,
-        roles: &[ListenerRole],
-    ) -> Result<Bound, ServerError> {
+    pub(super) async fn take(config: &NodeConfig) -> Result<Bound, ServerError> {
         let peer = listen("cluster.peer_address", config.cluster.peer_address).await?;
         let admin = listen("admin.address", config.admin.address).await?;
         let mut sites = Vec::new();
         let mut listeners = Vec::new();
-        for group in Group::all(&config.listeners, roles) {
+        for group in Group::all(&config.listeners) {
             let (site, bound) = group.bind(config.workers)?;
             sites.push(site);
             listeners.push(bound);
@@ -72,22 +68,21 @@ pub(super) struct Group {
     is_ipv6_only: bool,
     /// The listeners. Those for HTTP come first, because the first one's options apply to connections.
     pub(super) listeners: Vec<ListenerConfig>,
-    pub(super) roles: Vec<OpenListener>,
 }
 
 /// Describes a listener for the proxy and the admin API.
-pub(super) fn described(listener: &ListenerConfig, role: ListenerRole) -> OpenListener {
+fn described(listener: &ListenerConfig) -> OpenListener {
     OpenListener::new(
         &listener.name,
         listener.address,
         listener.hostname.clone(),
-        role,
+        listener.role.clone(),
     )
 }
 
 impl Group {
     /// Groups listeners by address. Each listener with port 0 forms its own group.
-    pub(super) fn all(listeners: &[ListenerConfig], roles: &[ListenerRole]) -> Vec<Group> {
+    pub(super) fn all(listeners: &[ListenerConfig]) -> Vec<Group> {
         let mut groups: Vec<Group> = Vec::new();
         let has_ipv4 = |port| {
             listeners
@@ -101,34 +96,33 @@ impl Group {
             let is_shared = |group: &&mut Group| {
                 listener.address.port() != 0 && group.address() == listener.address
             };
-            let role = roles.get(index).cloned().unwrap_or_default();
             match groups.iter_mut().find(is_shared) {
-                Some(group) => group.add(index, listener.clone(), role),
+                Some(group) => group.add(index, listener.clone()),
                 None => groups.push(Group {
                     is_ipv6_only: is_ipv6_only(listener.address),
-                    ..Group::of(index, listener.clone(), role)
+                    ..Group::of(index, listener.clone())
                 }),
             }
         }
         groups
     }
 
-    pub(super) fn of(index: usize, listener: ListenerConfig, role: ListenerRole) -> Group {
+    pub(super) fn of(index: usize, listener: ListenerConfig) -> Group {
         Group {
             indexes: vec![index],
             is_ipv6_only: false,
-            roles: vec![described(&listener, role)],
             listeners: vec![listener],
         }
     }
 
-    pub(super) fn add(&mut self, index: usize, listener: ListenerConfig, role: ListenerRole) {
-        let at = match role.stream {
-            Some(_) => self.roles.len(),
-            None => self.roles.partition_point(|it| it.role.stream.is_none()),
+    pub(super) fn add(&mut self, index: usize, listener: ListenerConfig) {
+        let at = match listener.role.stream {
+            Some(_) => self.listeners.len(),
+            None => self
+                .listeners
+                .partition_point(|other| other.role.stream.is_none()),
         };
         self.indexes.insert(at, index);
-        self.roles.insert(at, described(&listener, role));
         self.listeners.insert(at, listener);
     }
 
@@ -151,7 +145,7 @@ impl Group {
     ///
     /// Fails if a listener's TLS settings are invalid.
     pub(super) fn options(&self) -> Result<(ListenerOptions, Vec<ListenerOptions>), ServerError> {
-        let of = |at: usize| options(self.indexes[at], &self.listeners[at], &self.roles[at].role);
+        let of = |at: usize| options(self.indexes[at], &self.listeners[at]);
         let sharing = (1..self.listeners.len()).map(of);
         Ok((of(0)?, sharing.collect::<Result<_, _>>()?))
     }
@@ -171,8 +165,8 @@ impl Group {
         }
         Ok(Site {
             address: old.address,
+            roles: self.listeners.iter().map(described).collect(),
             listeners: self.listeners,
-            roles: self.roles.into(),
             options: (first, sharing),
         })
     }
@@ -206,7 +200,7 @@ impl Group {
             .1
             .iter()
             .for_each(|options| bound.share(options.clone()));
-        let roles: Arc<[OpenListener]> = self.roles.into();
+        let roles: Arc<[OpenListener]> = self.listeners.iter().map(described).collect();
         bound.set_roles(Arc::clone(&roles));
         Ok((
             Site {
@@ -292,15 +286,11 @@ pub(super) fn trusted_proxies(config: &ListenerConfig) -> Vec<(IpAddr, u8)> {
         .collect()
 }
 
-fn options(
-    index: usize,
-    config: &ListenerConfig,
-    role: &ListenerRole,
-) -> Result<ListenerOptions, ServerError> {
+fn options(index: usize, config: &ListenerConfig) -> Result<ListenerOptions, ServerError> {
     let tls = config
         .tls
         .as_ref()
-        .map(|tls| Tls::with_role(tls, config.http2, role))
+        .map(|tls| Tls::with_role(tls, config.http2, &config.role))
         .transpose();
     let tls = tls.map_err(|source| ServerError::Tls {
         key: format!("listener[{index}].tls.{}", source.key()),
@@ -318,7 +308,7 @@ fn options(
         min_revision: config.min_revision,
         trusted_proxies: trusted_proxies(config),
         drain_timeout: config.drain_timeout,
-        escaped_slashes: config.escaped_slashes,
+        escaped_slashes: config.escaped_slashes.unwrap_or(EscapedSlashes::Refuse),
         header_bytes_max: config.header_bytes_max,
         header_read_timeout: config.header_read_timeout,
         body_bytes_max: config.body_bytes_max,

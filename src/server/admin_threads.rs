@@ -53,7 +53,7 @@ impl AdminThreads {
             admin::serve(
                 listener,
                 secured,
-                admin::router_of_node(state, options),
+                admin::router(state, options),
                 dismissed,
                 stopped.cancelled_owned(),
             )

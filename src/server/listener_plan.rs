@@ -7,7 +7,7 @@ use std::collections::btree_map::Entry;
 use raftgate_base::config::{ListenerConfig, ListenerResources as Section, disagreement};
 use raftgate_model::Name;
 use raftgate_model::redirect::HttpsRedirect;
-use raftgate_model::spec::{ListenerRole, ListenerSpec};
+use raftgate_model::spec::ListenerSpec;
 use raftgate_table::table::{ListenerFailure, ListenerResources};
 
 use super::addresses::Group;
@@ -46,7 +46,7 @@ impl Plan {
             let spec = &resource.spec;
             let added = limits
                 .check(name, spec)
-                .and_then(|()| plan.add(limits.section.listener(name.as_str(), spec), &spec.role));
+                .and_then(|()| plan.add(limits.section.listener(name.as_str(), spec)));
             match added {
                 Ok(()) if spec.tls.is_some() && spec.role.stream.is_none() => {
                     plan.https_port = plan.https_port.or(spec.role.port)
@@ -58,21 +58,17 @@ impl Plan {
         plan
     }
 
-    fn add(
-        &mut self,
-        listener: ListenerConfig,
-        role: &ListenerRole,
-    ) -> Result<(), ListenerFailure> {
+    fn add(&mut self, listener: ListenerConfig) -> Result<(), ListenerFailure> {
         let port = listener.address.port();
         let group = match self.groups.entry(port) {
             Entry::Vacant(entry) => {
-                entry.insert(Group::of(0, listener, role.clone()));
+                entry.insert(Group::of(0, listener));
                 return Ok(());
             }
             Entry::Occupied(entry) => entry.into_mut(),
         };
-        for (other, of_other) in group.listeners.iter().zip(&group.roles) {
-            let cause = match disagreement((&listener, role), (other, &of_other.role)) {
+        for other in &group.listeners {
+            let cause = match disagreement(&listener, other) {
                 None => continue,
                 Some("hostname") => "the same `hostname`".to_owned(),
                 Some("protocol" | "tls") => "a protocol that cannot share it".to_owned(),
@@ -84,7 +80,7 @@ impl Plan {
             );
             return Err(failure("Conflicted", reason));
         }
-        group.add(0, listener, role.clone());
+        group.add(0, listener);
         Ok(())
     }
 }

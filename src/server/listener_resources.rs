@@ -71,7 +71,7 @@ impl Resources {
             other => other.to_string(),
         };
         let site = match self.sites.get(&address.port()) {
-            Some(old) if old.listeners == group.listeners && *old.roles == *group.roles => {
+            Some(old) if old.listeners == group.listeners => {
                 return Ok(());
             }
             Some(old) => group
@@ -116,12 +116,10 @@ impl Server {
     /// Points the redirects of `listeners` at the first HTTPS listener of `file`, or else at that of
     /// the resources.
     pub(super) fn aim_redirects(&self, listeners: &mut [ListenerConfig], file: &[Group]) {
-        let all = file
-            .iter()
-            .flat_map(|group| group.listeners.iter().zip(&group.roles));
-        let secured = all.filter(|(it, open)| it.tls.is_some() && open.role.stream.is_none());
-        let own = secured
-            .map(|(it, _)| it.address.port())
+        let all = file.iter().flat_map(|group| &group.listeners);
+        let own = all
+            .filter(|listener| listener.is_https())
+            .map(|listener| listener.address.port())
             .find(|port| *port != 0);
         let target = own
             .map(HttpsRedirect::Matching)
@@ -130,7 +128,7 @@ impl Server {
     }
 
     fn plan(&self) -> Plan {
-        let Some(section) = &self.applied.listener_resources else {
+        let Some(section) = &self.config.listener_resources else {
             return Plan::default();
         };
         let own = self
@@ -164,7 +162,7 @@ impl Server {
             https_port,
         } = self.plan();
         self.resources.https_port = https_port;
-        let file = Group::all(&self.config.listeners, &self.applied.roles);
+        let file = Group::all(&self.config.listeners);
         self.aim_file(&mut proxy, &file);
         let is_gone = |port: &u16, site: &mut Site| {
             groups
@@ -234,27 +232,20 @@ impl Server {
         failures: BTreeMap<Name, ListenerFailure>,
     ) {
         let sites = || self.sites.iter().chain(self.resources.sites.values());
-        let mut local = self.applied.local.clone();
-        let defaults = self.resources.followed.iter().filter(|(name, it)| {
-            it.spec.escaped_slashes.is_none() && !failures.contains_key(*name)
-        });
-        let is_enabled = self.applied.listener_resources.is_some();
-        local.checks_slashes.extend(
-            defaults
-                .filter(|_| is_enabled)
-                .map(|(name, _)| name.to_string()),
-        );
-        super::reload::apply_local(&local, &self.live, &self.endpoints);
-        let all = sites().flat_map(|site| site.listeners.iter().zip(&*site.roles));
-        let http = all.filter(|(_, open)| open.role.stream.is_none());
+        let mut local = self.config.local.clone();
+        let listeners = || sites().flat_map(|site| &site.listeners);
+        let defaults = listeners().filter(|listener| listener.escaped_slashes.is_none());
+        local.checks_slashes = defaults.map(|listener| listener.name.clone()).collect();
+        super::reload::apply_local(local, &self.settings, &self.endpoints);
+        let http = listeners().filter(|listener| listener.role.stream.is_none());
         self.admin_listeners
-            .send_replace(http.map(|(it, _)| explain(it)).collect());
+            .send_replace(http.map(explain).collect());
         let addresses = by_name(sites());
         let report = NodeListeners {
             open: sites()
                 .flat_map(|site| site.roles.iter().cloned())
                 .collect(),
-            opens_resources: is_enabled,
+            opens_resources: self.config.listener_resources.is_some(),
             failures,
         };
         if addresses != self.addresses.listeners {

@@ -29,13 +29,13 @@ mod admin_threads;
 mod advertised;
 mod certificates;
 mod cold_start;
-mod control_threads;
+pub(crate) mod control_threads;
 mod error;
 mod huge_pages;
 mod listener_plan;
 mod listener_resources;
-mod preflight;
-mod recovery;
+pub(crate) mod preflight;
+pub(crate) mod recovery;
 mod reload;
 mod series;
 mod signals;
@@ -50,7 +50,8 @@ use raftgate_admin::{
     self as admin, AdminState, AuditFile, Callers, Phase, Secured, ServingOptions,
 };
 use raftgate_base::config::{
-    AcmeConfig, ConfigError, LaterSections, ListenerConfig, NodeConfig, OnStorageFailure,
+    AcmeConfig, ConfigError, EscapedSlashes, ListenerConfig, LocalSettings, NodeConfig,
+    OnStorageFailure,
 };
 use raftgate_base::descriptors;
 use raftgate_base::limits::Limits;
@@ -75,58 +76,28 @@ use self::addresses::{Bound, Site};
 use self::admin_threads::AdminThreads;
 use self::advertised::Advertised;
 use self::certificates::Certificates;
-pub use self::control_threads::{runtime, runtime_for};
+pub use self::control_threads::runtime;
 pub use self::error::ServerError;
 use self::error::system;
 pub use self::huge_pages::disable_huge_pages;
-pub use self::preflight::{check_data_dir, check_files};
-pub use self::recovery::{Recovery, RestoreError, Restored, recover, restore};
+pub use self::recovery::{Recovery, RestoreError, Restored};
 pub use self::signals::{stdin_closed, terminated};
 use self::sinks::Sinks;
 use self::storage::Storage;
+pub use crate::released::server::*;
 
 /// The maximum time that shutdown waits for a new leader.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
 
 /// A function that reloads the configuration.
-pub type Reread = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>;
+type ReadConfig = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>;
 
 /// Runs a node until `shutdown` completes, then stops it gracefully. On SIGHUP, updates the
-/// listeners and tokens from the configuration that `reread` returns.
-///
-/// # Errors
-///
-/// Fails if the node cannot start or can never join its cluster. Also fails on a disk failure if
-/// the node is configured to exit in that case.
-pub async fn run(
+/// listeners and tokens from the configuration that `reread` returns. Calls `announce` once the proxy
+/// is serving.
+pub(crate) async fn run_node(
     config: NodeConfig,
-    reread: Reread,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), ServerError> {
-    run_announced(config, reread, shutdown, |_| {}).await
-}
-
-/// Like [`run`], but calls `announce` once the proxy is serving.
-///
-/// # Errors
-///
-/// See [`run`].
-pub async fn run_announced(
-    config: NodeConfig,
-    reread: Reread,
-    shutdown: impl Future<Output = ()>,
-    announce: impl FnOnce(&NodeConfig),
-) -> Result<(), ServerError> {
-    let (_, later) = watch::channel(LaterSections::default());
-    run_program(config, later, reread, shutdown, announce).await
-}
-
-/// Like [`run_announced`], with the sections that `reread` has last read, but cannot return.
-#[doc(hidden)]
-pub async fn run_program(
-    config: NodeConfig,
-    later: watch::Receiver<LaterSections>,
-    reread: Reread,
+    reread: ReadConfig,
     shutdown: impl Future<Output = ()>,
     announce: impl FnOnce(&NodeConfig),
 ) -> Result<(), ServerError> {
@@ -134,7 +105,7 @@ pub async fn run_program(
     let mut hangups = signals::hangups()?;
     let rotations = signals::Rotations::new()?;
     let mut shutdown = pin!(shutdown);
-    let Some(mut server) = Server::start(config, later, &mut shutdown).await? else {
+    let Some(mut server) = Server::start(config, &mut shutdown).await? else {
         return Ok(());
     };
     server.sinks.reopen_on(rotations);
@@ -170,10 +141,7 @@ fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
 /// A node whose admin API and Raft are running. Its proxy starts once there is a table.
 struct Server {
     config: NodeConfig,
-    /// The later sections as last read, which a refused reload does not apply.
-    later: watch::Receiver<LaterSections>,
-    /// The later sections that are in effect.
-    applied: LaterSections,
+    settings: LocalSettings,
     resources: listener_resources::Resources,
     acme: watch::Sender<AcmeConfig>,
     node: Node,
@@ -208,7 +176,6 @@ impl Server {
     /// Returns `None` if `shutdown` completes while the node is waiting for its address.
     async fn start(
         config: NodeConfig,
-        later: watch::Receiver<LaterSections>,
         shutdown: impl Future<Output = ()>,
     ) -> Result<Option<Server>, ServerError> {
         let metrics = Metrics::new();
@@ -216,8 +183,7 @@ impl Server {
         logging::count_dropped(&metrics.log_dropped);
         let certificates = Certificates::load(&config, &metrics).await?;
         let node_id = certificates.node_id(&config)?;
-        let applied = later.borrow().clone();
-        let bound = Bound::take(&config, &applied.roles).await?;
+        let bound = Bound::take(&config).await?;
         let addresses = bound.addresses()?;
         let keyring = keyring(&config)?;
         let callers = Callers::of(&config.admin)?;
@@ -280,15 +246,17 @@ impl Server {
         node.set_ephemeral_timeout(config.cluster.ephemeral_timeout);
         node.share_keys(cluster_keys, certificates.peer.is_some());
         let endpoints = Arc::new(EndpointRegistry::new());
-        reload::apply_local(&applied.local, &live, &endpoints);
+        let settings = LocalSettings::default();
+        reload::apply_local(config.local.clone(), &settings, &endpoints);
         let options = discovery::Options {
             node: node.clone(),
             live: Arc::clone(&live),
             metrics: metrics.clone(),
+            settings: settings.clone(),
         };
-        let discovery = Discovery::start_with(options, Some(raftgate_kubernetes::EXTENSION))
+        let discovery = Discovery::start(options, Some(raftgate_kubernetes::EXTENSION))
             .map_err(system("the registry watcher thread"))?;
-        let acme = watch::Sender::new(applied.acme.clone());
+        let acme = watch::Sender::new(config.acme.clone());
         let controllers = start_controllers(&node, &live, &metrics, acme.subscribe())?;
         tasks.spawn(series::maintain(
             node.clone(),
@@ -316,6 +284,7 @@ impl Server {
             endpoints: Arc::clone(&endpoints),
             issuer_keys: Arc::clone(&issuer_keys),
             limits: Arc::clone(&limits),
+            settings: settings.clone(),
             callers: callers.clone(),
             listeners: admin_listeners.subscribe(),
             phase: phase.subscribe(),
@@ -340,8 +309,7 @@ impl Server {
         let proxy = None;
         Ok(Some(Server {
             config,
-            later,
-            applied,
+            settings,
             resources: listener_resources::Resources::default(),
             acme,
             node,
@@ -373,7 +341,7 @@ impl Server {
     /// Publishes the first table, starts the proxy, and runs until a fatal error occurs.
     async fn serve(
         &mut self,
-        reread: &Reread,
+        reread: &ReadConfig,
         hangups: &mut Signal,
         announce: impl FnOnce(&NodeConfig),
     ) -> Result<(), ServerError> {
@@ -437,6 +405,8 @@ impl Server {
             endpoints: Arc::clone(&self.endpoints),
             issuer_keys: Arc::clone(&self.issuer_keys),
             limits: Arc::clone(&self.limits),
+            settings: self.settings.clone(),
+            membership: self.node.membership_lease(),
             workers: self.config.workers,
         };
         self.proxy = Some(Proxy::start(options)?);
@@ -569,6 +539,6 @@ fn explain(listener: &ListenerConfig) -> admin::Listener {
         tls: listener.tls.is_some(),
         redirect_to_https: listener.redirect_to_https,
         trusted_proxies: addresses::trusted_proxies(listener),
-        escaped_slashes: listener.escaped_slashes,
+        escaped_slashes: listener.escaped_slashes.unwrap_or(EscapedSlashes::Refuse),
     }
 }

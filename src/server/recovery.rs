@@ -65,7 +65,7 @@ impl fmt::Display for Recovery {
 ///
 /// Fails if the data directory is in use, damaged or unusable, or if `agree` fails. No data is ever
 /// deleted, and calling this function again resumes the recovery.
-pub fn recover<E>(
+pub(crate) fn recover<E>(
     config: &NodeConfig,
     agree: impl FnOnce(&str) -> Result<bool, E>,
 ) -> Result<Recovery, E>
@@ -179,7 +179,7 @@ const NEXT_STEP: &str = "start this node with `raftgate serve`, then start each 
 ///
 /// Fails if the backup is damaged or from a newer version, the data directory is not empty, or the
 /// configuration lacks `node_id` or uses peer port 0.
-pub fn restore(
+pub(crate) fn restore(
     config: &NodeConfig,
     backup: &Path,
     key_files: &[PathBuf],

@@ -12,17 +12,16 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use raftgate_base::config::{ConfigError, LocalConfig};
+use raftgate_base::config::{ConfigError, LocalConfig, LocalSettings};
 use raftgate_model::Timestamp;
 use raftgate_proxy::BoundListener;
-use raftgate_table::table::Live;
 use raftgate_upstream::upstream::EndpointRegistry;
 use thiserror::Error;
 use tokio::task;
 use tracing::{error, info, warn};
 
 use super::addresses::{Group, Site};
-use super::{Reread, Server, ServerError, listen};
+use super::{ReadConfig, Server, ServerError, listen};
 
 /// The reason that a reloaded configuration is rejected.
 #[derive(Debug, Error)]
@@ -45,15 +44,19 @@ enum ReloadError {
 }
 
 /// Passes the node's directories and sockets to the proxy.
-pub(super) fn apply_local(local: &LocalConfig, live: &Live, endpoints: &EndpointRegistry) {
+pub(super) fn apply_local(
+    local: LocalConfig,
+    settings: &LocalSettings,
+    endpoints: &EndpointRegistry,
+) {
     endpoints.allow_sockets(local.sockets.clone());
-    live.set_local_config(local.clone());
+    settings.set(local);
 }
 
 impl Server {
     /// Applies the settings that can change at run time. If an error occurs, it is logged and the
     /// settings stay unchanged. The node's own certificates are reloaded in either case.
-    pub(super) async fn reload(&mut self, reread: &Reread) {
+    pub(super) async fn reload(&mut self, reread: &ReadConfig) {
         let certificates = self.certificates.clone();
         if let Err(error) = task::spawn_blocking(move || certificates.renew()).await {
             error!(%error, "cannot check the certificates for changes");
@@ -75,7 +78,7 @@ impl Server {
             .inc();
     }
 
-    async fn apply_config(&mut self, reread: &Reread) -> Result<(), ReloadError> {
+    async fn apply_config(&mut self, reread: &ReadConfig) -> Result<(), ReloadError> {
         let read = Arc::clone(reread);
         let config = task::spawn_blocking(move || read()).await??;
         config
@@ -86,8 +89,7 @@ impl Server {
         if self.callers.would_lose_all(&config.admin.tokens) && !self.has_admin_account() {
             return Err(ReloadError::NoCredential);
         }
-        let later = self.later.borrow().clone();
-        let file = Group::all(&config.listeners, &later.roles);
+        let file = Group::all(&config.listeners);
         let mut groups = file.clone();
         for group in &mut groups {
             self.aim_redirects(&mut group.listeners, &file);
@@ -134,8 +136,7 @@ impl Server {
                 self.listeners.extend(added);
             }
         }
-        self.acme.send_replace(later.acme.clone());
-        self.applied = later;
+        self.acme.send_replace(config.acme.clone());
         self.sites = sites;
         if self.config.admin.tokens != config.admin.tokens {
             self.callers.set_tokens(&config.admin.tokens);
@@ -152,6 +153,9 @@ impl Server {
             );
         }
         self.config.listeners = config.listeners;
+        self.config.acme = config.acme;
+        self.config.local = config.local;
+        self.config.listener_resources = config.listener_resources;
         let (added, changed, gone) = counts;
         info!(added, changed, gone, "listeners read again");
         Ok(())

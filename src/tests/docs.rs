@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::CommandFactory as _;
-use raftgate_ctl::Arguments;
+use raftgate_ctl::arguments::Arguments;
 use raftgate_model::Kind;
 use raftgate_model::schema::respell::respelled;
 use raftgate_model::schema::walk::secrets;

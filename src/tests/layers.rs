@@ -54,7 +54,7 @@ const OWNED: [(&str, &[&str]); 21] = [
     ("sled", &["raft"]),
     ("bincode", &["raft"]),
     ("axum", &["admin"]),
-    ("arc-swap", &["table"]),
+    ("arc-swap", &["base", "table"]),
     ("imbl", &["model", "table"]),
     ("aws-lc-rs", &["base", "table", "script"]),
     ("mlua", &["script"]),

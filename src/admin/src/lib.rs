@@ -59,7 +59,7 @@ use raftgate_upstream::upstream;
 use crate::api::openapi::Right;
 use crate::limits::Limits;
 use crate::model::Kind;
-use crate::observe::{AuditLog, Metrics};
+use crate::observe::Metrics;
 use crate::policy::{Checks, IssuerKeys};
 use crate::table::Live;
 use crate::upstream::EndpointRegistry;
@@ -97,6 +97,8 @@ pub struct AdminState {
     pub issuer_keys: Arc<IssuerKeys>,
     /// The rate limit counters.
     pub limits: Arc<Limits>,
+    /// The node's directories, sockets and login settings.
+    pub settings: config::LocalSettings,
     /// The clients that may call the API.
     pub callers: Callers,
     /// This node's listeners. They are used by `/v1/explain`, and to warn about routes bound to
@@ -144,24 +146,6 @@ struct Shared {
     warnings: Vec<String>,
 }
 
-/// The optional parts of the admin API.
-#[derive(Debug)]
-pub struct RouterOptions {
-    /// The file for the audit lines, or `None` for the program's log.
-    pub audit_log: Option<AuditLog>,
-    /// Whether the console is served.
-    pub has_console: bool,
-}
-
-/// Builds the router of the admin API, with the console. Its audit lines go to the program's log.
-pub fn router(admin: AdminState) -> Router {
-    let options = RouterOptions {
-        audit_log: None,
-        has_console: true,
-    };
-    router_with(admin, options)
-}
-
 /// The options with which a node serves the admin API.
 #[derive(Debug, Default)]
 pub struct ServingOptions {
@@ -181,17 +165,7 @@ pub struct ServingOptions {
 
 /// Builds the router of the admin API. The current runtime also handles the queries of other
 /// members.
-pub fn router_with(admin: AdminState, options: RouterOptions) -> Router {
-    let options = ServingOptions {
-        audit_file: options.audit_log.map(AuditFile::Entries),
-        has_console: options.has_console,
-        ..ServingOptions::default()
-    };
-    router_of_node(admin, options)
-}
-
-/// Works like [`router_with`], but with all options.
-pub fn router_of_node(admin: AdminState, options: ServingOptions) -> Router {
+pub fn router(admin: AdminState, options: ServingOptions) -> Router {
     let refusals = admin.metrics.admin_refusals.clone();
     let audit = Audit::new(options.audit_file, refusals, options.has_restarted);
     let bodies = Arc::new(Semaphore::new(protocol::body::BODIES_BYTES_MAX));

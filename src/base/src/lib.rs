@@ -5,6 +5,7 @@ pub mod clock;
 pub mod config;
 pub mod descriptors;
 pub mod limits;
+pub mod membership;
 pub mod observe;
 pub mod pb;
 pub mod secrets;

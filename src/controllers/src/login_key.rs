@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::controller::{Controller, ControllerThread, Leadership};
 use crate::model::Status;
-use crate::model::acme::Stored as _;
+use crate::model::Stored as _;
 use crate::model::login::{KEY_ID, LoginKey};
 use crate::raft::Node;
 use crate::secrets::random_bytes;

@@ -9,7 +9,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use super::apply::print_written;
-use super::arguments::{AutoArguments, CertificateCommand, MiddlewareCommand};
+use super::arguments::{AutoArguments, CertificateCommand};
 use super::client::Client;
 use super::node_warning::in_flags;
 use super::print::{out, warning};
@@ -48,32 +48,13 @@ pub(super) async fn run(client: &Client, command: &CertificateCommand) -> anyhow
             ));
             Ok(())
         }
-        CertificateCommand::RenewFiles(arguments) => super::certs::renew(arguments),
-        CertificateCommand::CheckIngresses(arguments) => super::ingress::check(arguments).map(drop),
-        CertificateCommand::Middleware(command) => match command {
-            MiddlewareCommand::Logout(arguments) => {
-                super::invalidations::log_out(client, arguments).await
-            }
-            MiddlewareCommand::Cache(command) => super::invalidations::purge(client, command).await,
-            MiddlewareCommand::Script(command) => super::script::run(command),
-        },
-        CertificateCommand::MoveMember(arguments) => {
-            super::cluster::move_member(client, arguments).await
-        }
-        CertificateCommand::CheckStatus(output) => {
-            super::overview::status::run(client, *output, true).await
-        }
-        CertificateCommand::DescribeResource(kind, name) => {
-            super::overview::describe::run(client, kind, name).await
-        }
-        CertificateCommand::KeepSecrets(arguments) => super::chart_secrets::keep(arguments).await,
         CertificateCommand::Set {
             name,
             chain,
             private_key,
             default,
             wait,
-        } => set(client, name, [chain, private_key], *default, *wait).await,
+        } => set(client, name, chain, private_key, *default, *wait).await,
     }
 }
 
@@ -129,7 +110,8 @@ async fn auto(client: &Client, arguments: &AutoArguments) -> anyhow::Result<()> 
 async fn set(
     client: &Client,
     name: &str,
-    [chain, private_key]: [&Path; 2],
+    chain: &Path,
+    private_key: &Path,
     default: Option<bool>,
     wait: bool,
 ) -> anyhow::Result<()> {

@@ -17,6 +17,7 @@ use anyhow::{Context as _, bail, ensure};
 
 use super::arguments::{CertsArguments, CertsCommand, RenewArguments};
 use super::print::{STRONG, out, styled, warning};
+use super::{chart_secrets, on_runtime};
 use crate::model::Timestamp;
 use crate::tls::{Authority, AuthorityError, Issued, Subject};
 
@@ -71,8 +72,16 @@ impl Pair {
     }
 }
 
-pub(super) fn run(command: &CertsCommand) -> anyhow::Result<()> {
+/// Runs a `certs` subcommand. This blocks.
+///
+/// # Errors
+///
+/// Returns an error if a file already exists or cannot be written, or if a name is not valid in a
+/// certificate.
+pub fn run(command: &CertsCommand) -> anyhow::Result<()> {
     match command {
+        CertsCommand::Renew(arguments) => renew(arguments),
+        CertsCommand::Kubernetes(arguments) => on_runtime(chart_secrets::keep(arguments))?,
         CertsCommand::Ca { common, days } => make_authority(common, *days),
         CertsCommand::Node {
             id,
@@ -159,7 +168,7 @@ fn load_authority(dir: &Path) -> anyhow::Result<Authority> {
 }
 
 /// Renews the certificates in a directory. Nothing is written if one of them cannot be read.
-pub(super) fn renew(RenewArguments { dir, days }: &RenewArguments) -> anyhow::Result<()> {
+fn renew(RenewArguments { dir, days }: &RenewArguments) -> anyhow::Result<()> {
     let authority = load_authority(dir)?;
     let validity = authority.validity();
     let now = Timestamp::of(SystemTime::now()).seconds();

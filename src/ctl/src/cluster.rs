@@ -3,7 +3,7 @@
 use itertools::Itertools as _;
 use reqwest::Method;
 
-use super::arguments::{ClusterCommand, MoveArguments, Output};
+use super::arguments::{ClusterCommand, Output};
 use super::client::Client;
 use super::print::{BAD, GOOD, WARN, or_dash, out, print_or_parse, styled, table};
 use super::prompt::{confirm_warnings, is_redirected};
@@ -56,6 +56,19 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
                 .await?;
             out(format!("the cluster is at feature level {feature_level}"));
         }
+        ClusterCommand::Move {
+            id,
+            ref peer_address,
+        } => {
+            let request = MoveMember {
+                peer_address: peer_address.clone(),
+            };
+            let path = format!("/v1/cluster/members/{id}/address");
+            let response: Membership = client.change(Method::PUT, &path, &request).await?;
+            let moved = styled(GOOD, "has moved");
+            out(format!("node {id} {moved} to {peer_address}"));
+            print_members(&response.members, response.leader);
+        }
         ClusterCommand::Transfer { id } => {
             let request = TransferLeadership { id };
             let response: Membership = client
@@ -65,22 +78,6 @@ pub(super) async fn run(client: &Client, command: &ClusterCommand) -> anyhow::Re
             print_members(&response.members, response.leader);
         }
     }
-    Ok(())
-}
-
-/// Runs `cluster move`.
-pub(super) async fn move_member(client: &Client, arguments: &MoveArguments) -> anyhow::Result<()> {
-    let MoveArguments { id, peer_address } = arguments;
-    let request = MoveMember {
-        peer_address: peer_address.clone(),
-    };
-    let path = format!("/v1/cluster/members/{id}/address");
-    let response: Membership = client.change(Method::PUT, &path, &request).await?;
-    out(format!(
-        "node {id} {} to {peer_address}",
-        styled(GOOD, "has moved")
-    ));
-    print_members(&response.members, response.leader);
     Ok(())
 }
 

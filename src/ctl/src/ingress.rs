@@ -14,7 +14,7 @@ use raftgate_ingress::check::{self, DIFFERENCES, Options, Report};
 use raftgate_ingress::{Finding, Verdict};
 use serde_json::{Map, Value, json};
 
-use super::arguments::IngressArguments;
+use super::arguments::{IngressArguments, IngressCommand};
 use super::documents::LIMITS;
 use super::formats::{files_in, sniff};
 use super::print::{out, print_or_parse, table};
@@ -137,7 +137,12 @@ fn print(report: &Report) {
     }
 }
 
-pub(super) fn check(arguments: &IngressArguments) -> anyhow::Result<ExitCode> {
+/// Runs `ingress check`, and returns the exit status.
+///
+/// # Errors
+///
+/// Fails if the files cannot be read.
+pub fn run(IngressCommand::Check(arguments): &IngressCommand) -> anyhow::Result<ExitCode> {
     let objects = read(&arguments.files)?;
     let options = Options {
         discovery: &Name::new("k8s")?,

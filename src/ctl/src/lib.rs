@@ -1,7 +1,7 @@
 //! The command line: argument definitions, and the commands that connect to a running node.
 //!
 //! Commands use only the admin API, so they have the same capabilities as any other client. `serve`
-//! is only declared here; `main` dispatches it to `raftgate::server`. [`run`] returns the exit
+//! is only declared here; `raftgate::program` dispatches it. [`run`] returns the exit
 //! status, which is 0 on success or 1 on failure. Errors are printed to stderr. clap exits with
 //! status 2 on a usage error.
 //!
@@ -12,7 +12,7 @@
 
 mod access;
 mod apply;
-mod arguments;
+pub mod arguments;
 mod backup;
 mod certificate;
 mod certificate_states;
@@ -60,18 +60,16 @@ use raftgate_api::api;
 use raftgate_base::{config, observe, tls};
 use raftgate_model as model;
 
-pub use arguments::{
-    Arguments, CertsCommand, CheckArguments, ClientCommand, Command, Connection, ConsumerCommand,
-    DemoArguments, DescribeArguments, EndpointCommand, RecoverArguments, RestoreArguments,
-    SecretsCommand, ServeArguments,
-};
-use arguments::{DeleteArguments, HistoryFilter, Kinds, RollbackOptions, RouteCommand};
+use arguments::{ClientCommand, Connection, DeleteArguments, DemoArguments, Kinds, RouteCommand};
+pub use certs::run as run_certs;
 pub use check::{check_resources, report_warnings};
 use client::Client;
 pub use completions::{complete, print_completions};
 pub use describe::{describe, print_schema};
+pub use ingress::run as run_ingress;
 pub use init::{announce_standalone, init};
 pub use prompt::{confirm, say};
+pub use script::run as run_script;
 pub use secrets::run_secrets;
 
 use crate::api::ExplainRequest;
@@ -87,16 +85,30 @@ const DIFFERS: u8 = 3;
 /// Runs a command against the nodes listed in `connection`, and returns the exit status.
 pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
     let secrets = possible_secrets(&connection, &command);
-    dispatch(&connection, command)
-        .await
-        .unwrap_or_else(|error| {
-            print::error(
-                &secrets
-                    .iter()
-                    .fold(chain(&error), |text, secret| text.replace(secret, HIDDEN)),
-            );
-            ExitCode::FAILURE
-        })
+    exit_status(dispatch(&connection, command).await, &secrets)
+}
+
+/// Shows the traffic, endpoints and errors of a route or service, and returns the exit status.
+pub async fn describe_resource(connection: Connection, kind: &str, name: &str) -> ExitCode {
+    let shown = async {
+        overview::describe::run(&Client::new(&connection)?, kind, name).await?;
+        Ok(ExitCode::SUCCESS)
+    };
+    exit_status(shown.await, &Vec::from_iter(secret_token(&connection)))
+}
+
+/// Prints an error without the `secrets`.
+fn exit_status(result: anyhow::Result<ExitCode>, secrets: &[String]) -> ExitCode {
+    result.unwrap_or_else(|error| {
+        let hide = |text: String, secret| text.replace(secret, HIDDEN);
+        print::error(&secrets.iter().fold(chain(&error), hide));
+        ExitCode::FAILURE
+    })
+}
+
+/// Returns the token, unless it is so short that hiding it would garble ordinary words.
+fn secret_token(connection: &Connection) -> Option<String> {
+    connection.token.clone().filter(|token| token.len() >= 12)
 }
 
 /// Returns the arguments that must not appear in an error message: the token, and any consumer
@@ -109,36 +121,27 @@ fn possible_secrets(connection: &Connection, command: &ClientCommand) -> Vec<Str
             name,
             ..
         } if has_credentials(kind) => name.as_slice(),
-        ClientCommand::DeleteResources(DeleteArguments {
+        ClientCommand::Delete(DeleteArguments {
             kind: Some(kind),
             names,
             ..
-        })
-        | ClientCommand::Delete { kind, names, .. }
-            if has_credentials(kind) =>
-        {
-            names.as_slice()
-        }
+        }) if has_credentials(kind) => names.as_slice(),
         _ => &[],
     };
-    // Replacing a very short token would garble ordinary words.
-    let token = connection.token.iter().filter(|token| token.len() >= 12);
-    names
-        .iter()
-        .filter(|name| name.len() >= 20)
-        .chain(token)
-        .cloned()
-        .collect()
+    let long_names = names.iter().filter(|name| name.len() >= 20).cloned();
+    long_names.chain(secret_token(connection)).collect()
 }
 
-/// Runs a `certs` subcommand.
+/// Runs a command on a single-threaded runtime, which is enough for a client.
 ///
 /// # Errors
 ///
-/// Returns an error if a file already exists or cannot be written, or if a name is not valid in a
-/// certificate.
-pub fn make_certificates(command: &CertsCommand) -> anyhow::Result<()> {
-    certs::run(command)
+/// Fails if the runtime cannot be created.
+pub fn on_runtime<T>(command: impl Future<Output = T>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    Ok(runtime.block_on(command))
 }
 
 /// Runs the demo with three nodes and a backend, and returns the exit status.
@@ -175,21 +178,6 @@ fn chain(error: &anyhow::Error) -> String {
 }
 
 async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Result<ExitCode> {
-    // These commands need no connection, so an unusable RAFTGATE_CERT must not stop them.
-    if let ClientCommand::Certificate(arguments::CertificateCommand::RenewFiles(renew)) = &command {
-        return certs::renew(renew).map(|()| ExitCode::SUCCESS);
-    }
-    if let ClientCommand::Certificate(arguments::CertificateCommand::CheckIngresses(check)) =
-        &command
-    {
-        return ingress::check(check);
-    }
-    if let ClientCommand::Certificate(arguments::CertificateCommand::Middleware(
-        arguments::MiddlewareCommand::Script(command),
-    )) = &command
-    {
-        return script::run(command).map(|()| ExitCode::SUCCESS);
-    }
     let client = Client::new(connection)?;
     let result = match command {
         ClientCommand::Diff(arguments) => {
@@ -200,7 +188,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
             });
         }
         ClientCommand::Certificate(command) => certificate::run(&client, &command).await,
-        ClientCommand::Apply { mut apply } => {
+        ClientCommand::Apply(mut apply) => {
             apply.wait &= !apply.dry_run;
             apply::run(&client, &apply).await
         }
@@ -221,17 +209,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         } => show::get(&client, kind, name.as_deref(), local, output).await,
         ClientCommand::Consumer(command) => consumer::run(&client, &command).await,
         ClientCommand::Endpoint(command) => endpoint::run(&client, &command).await,
-        ClientCommand::DeleteResources(arguments) => delete::run(&client, &arguments).await,
-        ClientCommand::Delete { kind, names, yes } => {
-            let arguments = DeleteArguments {
-                kind: Some(kind),
-                names,
-                files: Vec::new(),
-                gateways: Vec::new(),
-                yes,
-            };
-            delete::run(&client, &arguments).await
-        }
+        ClientCommand::Delete(arguments) => delete::run(&client, &arguments).await,
         ClientCommand::Route(RouteCommand::Set { route }) => route::set(&client, &route).await,
         ClientCommand::Explain {
             url,
@@ -259,31 +237,10 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::History {
             asked,
             limit,
-            output,
-        } => {
-            let filter = HistoryFilter::default();
-            history::run(&client, asked.as_deref(), limit, &filter, output).await
-        }
-        ClientCommand::FilteredHistory {
-            asked,
-            limit,
             filter,
             output,
         } => history::run(&client, asked.as_deref(), limit, &filter, output).await,
         ClientCommand::Rollback {
-            revision,
-            dry_run,
-            wait,
-        } => {
-            let options = RollbackOptions {
-                dry_run,
-                wait,
-                strict: false,
-                yes: true,
-            };
-            rollback::roll_back(&client, revision, &[], &options).await
-        }
-        ClientCommand::RollbackResources {
             revision,
             resources,
             options,
@@ -294,7 +251,9 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
         }
-        ClientCommand::Status { output } => overview::status::run(&client, output, false).await,
+        ClientCommand::Status { output, check } => {
+            overview::status::run(&client, output, check).await
+        }
         ClientCommand::Top(arguments) => overview::top::run(&client, arguments).await,
         ClientCommand::Tail(arguments) => overview::tail::run(&client, arguments).await,
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,
@@ -302,6 +261,8 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::Access(command) => access::run(&client, &command).await,
         ClientCommand::Account(command) => access::account::run(&client, &command).await,
         ClientCommand::Token(command) => access::token::run(&client, &command).await,
+        ClientCommand::Cache(command) => invalidations::purge(&client, &command).await,
+        ClientCommand::Logout(arguments) => invalidations::log_out(&client, &arguments).await,
         ClientCommand::Whoami { output } => access::whoami(&client, output).await,
     };
     result.map(|()| ExitCode::SUCCESS)

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{anyhow, ensure};
+use anyhow::ensure;
 use itertools::Itertools as _;
 use serde_json::{Map, Value};
 
@@ -13,10 +13,13 @@ use crate::model::schema::respell::respelled;
 use crate::model::spec::parse_policy_settings;
 use crate::model::{Kind, Name};
 
-pub(super) fn run(ScriptCommand::Test { files }: &ScriptCommand) -> anyhow::Result<()> {
-    // Reading blocks, which a thread of the runtime must not do.
-    let policies = std::thread::scope(|scope| scope.spawn(|| policies(files)).join());
-    let policies = policies.map_err(|_| anyhow!("the files were not read completely"))??;
+/// Runs the examples of the scripts in resource files. This blocks.
+///
+/// # Errors
+///
+/// Fails if a file is not valid, or an example has another result than it expects.
+pub fn run(ScriptCommand::Test { files }: &ScriptCommand) -> anyhow::Result<()> {
+    let policies = policies(files)?;
     let names = files.iter().map(|path| path.display()).join(", ");
     ensure!(!policies.is_empty(), "{names}: no Policy has a `script`");
     let (mut total, mut failed) = (0, 0);

@@ -10,7 +10,7 @@ use raftgate_base::secrets::{ClusterKeys, create_key_file};
 
 use super::arguments::{NodeArguments, SecretsCommand};
 use super::print::{note, out};
-use crate::config::Configuration;
+use crate::config::NodeConfig;
 
 /// Runs a command under `secrets`.
 ///
@@ -34,7 +34,7 @@ pub fn run_secrets(command: &SecretsCommand) -> anyhow::Result<ExitCode> {
 }
 
 fn export(node: &NodeArguments, file: &Path) -> anyhow::Result<()> {
-    let config = Configuration::load(node.config.as_deref(), node.overrides())?.node;
+    let config = NodeConfig::load_or_standalone(node.config.as_deref(), node.overrides())?;
     ensure!(
         config.data_dir.is_dir(),
         "{}: there is no such data directory; select the node with --config or --data-dir",

@@ -42,7 +42,7 @@ async fn run(following: Following, spec: KubernetesSpec) {
     let client = Rc::new(Client::new(
         &following.resource,
         &spec.access,
-        following.options.live.clone(),
+        &following.options,
     ));
     let controller = Controller::start(&following, &spec, Rc::clone(&client)).await;
     let scopes = scopes(

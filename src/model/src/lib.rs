@@ -73,4 +73,4 @@ pub use resource::{Name, NameError, Resource, ResourceKey};
 pub use selection::{Selection, check_prefix};
 pub use staging::{Activation, Chunk, StagedChunk, UploadId};
 pub use state::State;
-pub use status::{Status, StatusChanges, TRANSIENT};
+pub use status::{Status, StatusChanges, Stored, TRANSIENT};

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::acme::{SealedCopies, Stored};
+use super::Stored;
+use super::acme::SealedCopies;
 use super::{Digest, Name, Status, Timestamp};
 
 /// The ID of the only [`LoginKey`].

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::acme::Stored;
+use super::Stored;
 use super::{Digest, Status};
 
 /// The number of purges that are kept for one route, and for all routes.

@@ -8,6 +8,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::digest::{Digest, SetHash};
@@ -23,6 +24,39 @@ pub struct StatusChanges {
     pub term: Option<u64>,
     /// Each key with its new document, or `None` to remove it.
     pub documents: Vec<(String, Option<Bytes>)>,
+}
+
+/// A kind of status document, stored as JSON under its prefix and an ID.
+pub trait Stored: Serialize + DeserializeOwned {
+    /// The start of the keys of these documents.
+    const PREFIX: &'static str;
+
+    /// Returns the key of the document with this ID.
+    fn key(id: &str) -> String {
+        format!("{}{id}", Self::PREFIX)
+    }
+
+    /// Returns the document, or `None` if it is absent or this version cannot read it.
+    fn read(status: &Status, id: &str) -> Option<Self> {
+        serde_json::from_slice(status.get(&Self::key(id))?).ok()
+    }
+
+    /// Returns all readable documents with their IDs.
+    fn all(status: &Status) -> impl Iterator<Item = (&str, Self)> {
+        let documents = status.under(Self::PREFIX);
+        documents.filter_map(|(id, document)| Some((id, serde_json::from_slice(document).ok()?)))
+    }
+
+    /// Returns the change that stores the document.
+    fn put(&self, id: &str) -> (String, Option<Bytes>) {
+        let document = serde_json::to_vec(self).unwrap_or_default();
+        (Self::key(id), Some(document.into()))
+    }
+
+    /// Returns the change that removes the document.
+    fn remove(id: &str) -> (String, Option<Bytes>) {
+        (Self::key(id), None)
+    }
 }
 
 /// The status documents by key. Cloning takes O(1) time.

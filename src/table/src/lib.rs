@@ -4,5 +4,5 @@ pub mod policy;
 pub mod table;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{config, limits, observe, secrets};
+use raftgate_base::{limits, observe, secrets};
 use raftgate_model as model;

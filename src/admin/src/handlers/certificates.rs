@@ -12,9 +12,8 @@ use http::StatusCode;
 use super::reads::state_for;
 use crate::Shared;
 use crate::api::{self, CertificateState, field_names};
-use crate::model::acme::{
-    Account, Budget, Order, Pause, RenewalRequest, Schedule, Stored as _, ordered_hosts,
-};
+use crate::model::Stored as _;
+use crate::model::acme::{Account, Budget, Order, Pause, RenewalRequest, Schedule, ordered_hosts};
 use crate::model::kinds::columns::joined;
 use crate::model::{
     CommandBody, Kind, ResourceKey, State, Status, StatusChanges, Timestamp, hostname,

@@ -278,6 +278,15 @@ pub(crate) struct Upload {
     counts: [u64; 2],
 }
 
+/// The state against which one attempt has computed its changes.
+#[derive(Clone, Copy)]
+pub(crate) struct Basis<'a> {
+    /// The revision that the client requires.
+    pub(super) expected: Option<Revision>,
+    pub(super) present: &'a State,
+    pub(super) attempt: u64,
+}
+
 impl Upload {
     pub(crate) fn new(shared: &Arc<Shared>, call: &Call) -> Upload {
         let id = UploadId(Uuid::new_v4().into_bytes());
@@ -333,11 +342,15 @@ impl Upload {
     async fn propose(
         &mut self,
         pending: &mut Batch,
-        (expected, present): (Option<Revision>, &State),
+        basis: Basis<'_>,
         idempotency: Option<IdempotencyKey>,
-        attempt: u64,
         pace: &mut StepDeadlines,
     ) -> Result<Outcome, Problem> {
+        let Basis {
+            expected,
+            present,
+            attempt,
+        } = basis;
         let revision = expected.unwrap_or(present.revision());
         let precondition = Precondition::State { revision };
         if self.chunk_count == 0 {
@@ -409,18 +422,18 @@ impl Upload {
     pub(crate) async fn conclude(
         &mut self,
         pending: &mut Batch,
-        (expected, present): (Option<Revision>, &State),
+        basis: Basis<'_>,
         options: &WriteOptions,
-        attempt: u64,
         pace: &mut StepDeadlines,
     ) -> Result<Option<WriteResult>, Problem> {
+        let Basis {
+            expected, attempt, ..
+        } = basis;
         let idempotency = options
             .idempotency
             .as_ref()
             .map(|key| attempt_key(key, attempt));
-        let outcome = self
-            .propose(pending, (expected, present), idempotency, attempt, pace)
-            .await?;
+        let outcome = self.propose(pending, basis, idempotency, pace).await?;
         if matches!(
             outcome,
             Outcome::Refused {
@@ -516,9 +529,12 @@ async fn apply_config(
         if let Some(result) = upload
             .conclude(
                 &mut desired.pending,
-                (expected, &present),
+                Basis {
+                    expected,
+                    present: &present,
+                    attempt,
+                },
                 options,
-                attempt,
                 pace,
             )
             .await?

@@ -14,7 +14,7 @@ use http::StatusCode;
 use tokio::time::Instant;
 
 use super::config_reader::Batch;
-use super::config_upload::{StepDeadlines, Upload};
+use super::config_upload::{Basis, StepDeadlines, Upload};
 use super::rollback_plan::{Plan, Target};
 use crate::Shared;
 use crate::model::{Operation, Precondition, ResourceKey, Revision, State, Transaction};
@@ -90,9 +90,12 @@ async fn roll_back(
         if let Some(result) = upload
             .conclude(
                 &mut pending,
-                (expected, &state),
+                Basis {
+                    expected,
+                    present: &state,
+                    attempt,
+                },
                 options,
-                attempt,
                 &mut pace,
             )
             .await?

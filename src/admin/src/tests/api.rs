@@ -32,7 +32,7 @@ use crate::raft::{
 };
 use crate::secrets::Keyring;
 use crate::table::Live;
-use crate::{AdminState, Callers, Cluster, Listener, Phase, RouterOptions, router_with};
+use crate::{AdminState, AuditFile, Callers, Cluster, Listener, Phase, ServingOptions, router};
 
 /// The simulated failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -321,6 +321,7 @@ impl Api {
             endpoints: Arc::default(),
             issuer_keys: Arc::default(),
             limits: Arc::default(),
+            settings: Default::default(),
             callers,
             listeners: watch::channel(
                 [
@@ -332,11 +333,12 @@ impl Api {
             .1,
             phase: phase_receiver,
         };
-        let options = RouterOptions {
-            audit_log: Some(audit_log.expect("a log").0),
+        let options = ServingOptions {
+            audit_file: Some(AuditFile::Entries(audit_log.expect("a log").0)),
             has_console: true,
+            ..ServingOptions::default()
         };
-        let router = router_with(state, options);
+        let router = router(state, options);
         let seen = Seen::default();
         let router = router.layer(from_fn_with_state(Arc::clone(&seen), conformance::check));
         Api {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::{ConfigError, ListenerConfig, NodeConfig};
-use crate::model::spec::{ListenerRole, StreamMode};
+use crate::model::spec::StreamMode;
 
 /// Rejects unencrypted peer traffic and an unencrypted or unauthenticated admin API. The check
 /// applies only to non-loopback addresses and is skipped if `insecure` is set.
@@ -41,10 +41,7 @@ pub(super) fn check_exposure(config: &NodeConfig) -> Result<(), ConfigError> {
 }
 
 /// Rejects addresses that are used more than once, except by listeners that can share a socket.
-pub(super) fn check_address_conflicts(
-    config: &NodeConfig,
-    roles: &[ListenerRole],
-) -> Result<(), ConfigError> {
+pub(super) fn check_address_conflicts(config: &NodeConfig) -> Result<(), ConfigError> {
     let mut seen: BTreeMap<SocketAddr, &str> = BTreeMap::new();
     let fixed = [
         ("cluster.peer_address", config.cluster.peer_address),
@@ -71,12 +68,7 @@ pub(super) fn check_address_conflicts(
             .enumerate()
             .filter(|(_, other)| shares_socket(listener, other));
         earlier.try_for_each(|(other_index, other)| {
-            check_shared_address(
-                index,
-                (listener, &roles[index]),
-                other_index,
-                (other, &roles[other_index]),
-            )
+            check_shared_address(index, listener, other_index, other)
         })?;
     }
     Ok(())
@@ -87,17 +79,15 @@ fn shares_socket(listener: &ListenerConfig, other: &ListenerConfig) -> bool {
     listener.address == other.address && listener.address.port() != 0
 }
 
-type WithRole<'a> = (&'a ListenerConfig, &'a ListenerRole);
-
 fn check_shared_address(
     index: usize,
-    listener: WithRole<'_>,
+    listener: &ListenerConfig,
     other_index: usize,
-    other: WithRole<'_>,
+    other: &ListenerConfig,
 ) -> Result<(), ConfigError> {
     let used = format!(
         "{} is already used by `listener[{other_index}].address`",
-        listener.0.address
+        listener.address
     );
     let (key, message) = match disagreement(listener, other) {
         None => return Ok(()),
@@ -121,16 +111,13 @@ fn check_shared_address(
 
 /// Returns the key because of which two listeners cannot share a socket. They must differ in
 /// `hostname` or protocol, and agree on every setting that applies before the host is known.
-pub fn disagreement(
-    (one, role): WithRole<'_>,
-    (other, other_role): WithRole<'_>,
-) -> Option<&'static str> {
-    let streams = [role.stream, other_role.stream];
+pub fn disagreement(one: &ListenerConfig, other: &ListenerConfig) -> Option<&'static str> {
+    let streams = [one.role.stream, other.role.stream];
     let of_connections = [
         ("protocol", !streams.contains(&Some(StreamMode::Tcp))),
         (
             "hostname",
-            one.hostname != other.hostname || role.stream.is_some() != other_role.stream.is_some(),
+            one.hostname != other.hostname || streams[0].is_some() != streams[1].is_some(),
         ),
         ("tls", one.tls.is_some() == other.tls.is_some()),
         ("proxy_protocol", one.proxy_protocol == other.proxy_protocol),

@@ -4,7 +4,7 @@
 
 use super::{AccessLogConfig, AdminConfig, ClusterConfig, NodeConfig, SecretsConfig};
 
-/// Returns the keys whose values differ between `old` and `new`, ignoring listeners.
+/// Returns the keys whose values differ between `old` and `new`, among those that need a restart.
 pub(super) fn of(old: &NodeConfig, new: &NodeConfig) -> Vec<&'static str> {
     let NodeConfig {
         node_id,
@@ -25,6 +25,9 @@ pub(super) fn of(old: &NodeConfig, new: &NodeConfig) -> Vec<&'static str> {
         },
         on_storage_failure,
         log,
+        acme: _,
+        local: _,
+        listener_resources: _,
     } = old;
     let own = [
         ("node_id", *node_id == new.node_id),

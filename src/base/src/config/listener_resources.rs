@@ -5,9 +5,7 @@ use std::ops::RangeInclusive;
 
 use super::file::ListenerResourcesFile;
 use super::validate::Checked;
-use super::{
-    ClientAuth, ConfigError, EscapedSlashes, ListenerConfig, ListenerTlsConfig, TlsVersion,
-};
+use super::{ClientAuth, ConfigError, ListenerConfig, ListenerTlsConfig, TlsVersion};
 use crate::model::spec::{self, ListenerSpec};
 
 /// The addresses that `Listener` resources may use on this node.
@@ -31,7 +29,7 @@ impl ListenerResources {
             allowed_ports: Vec::new(),
         };
         let [first, second] = [one, other].map(|it| section.listener("", it));
-        super::disagreement((&first, &one.role), (&second, &other.role))
+        super::disagreement(&first, &second)
     }
 
     /// Returns the settings that a `[[listener]]` with the keys of `spec` would have.
@@ -64,7 +62,8 @@ impl ListenerResources {
             min_revision: spec.min_revision,
             trusted_proxies: spec.trusted_proxies.clone(),
             drain_timeout: spec.drain_timeout,
-            escaped_slashes: spec.escaped_slashes.unwrap_or(EscapedSlashes::Refuse),
+            escaped_slashes: spec.escaped_slashes,
+            role: spec.role.clone(),
             header_bytes_max: size(spec.header_bytes_max),
             header_read_timeout: spec.header_read_timeout,
             idle_timeout: spec.idle_timeout,

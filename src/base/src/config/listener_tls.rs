@@ -10,7 +10,6 @@ use serde::{Deserialize, Deserializer};
 
 use super::{ClientAuth, ConfigError, ListenerConfig, ListenerTlsConfig, TlsVersion};
 use crate::model::redirect::HttpsRedirect;
-use crate::model::spec::ListenerRole;
 
 /// Resolves a listener's `redirect_to_https`. The port for `true` is set by [`aim_redirects`].
 pub(super) fn redirect(
@@ -33,11 +32,10 @@ pub(super) fn redirect(
 }
 
 /// Points the redirects without a port to the first HTTPS listener, if there is one.
-pub(super) fn aim_redirects(listeners: &mut [ListenerConfig], roles: &[ListenerRole]) {
-    let all = listeners.iter().zip(roles);
-    let secured = all.filter(|(listener, role)| listener.tls.is_some() && role.stream.is_none());
+pub(super) fn aim_redirects(listeners: &mut [ListenerConfig]) {
+    let secured = listeners.iter().filter(|listener| listener.is_https());
     let Some(https) = secured
-        .map(|(it, _)| it.address.port())
+        .map(|listener| listener.address.port())
         .find(|port| *port != 0)
     else {
         return;

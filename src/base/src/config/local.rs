@@ -2,16 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
-use super::file::{FilesFile, ListenerFile};
+use super::file::FilesFile;
 use super::validate::Checked;
-use super::{AcmeConfig, ConfigError, KubernetesConnection, NodeConfig};
+use super::{ConfigError, KubernetesConnection, NodeConfig};
 use crate::model::Name;
 
-/// The settings of the proxy that the released configuration types lack.
+/// A handle to the current [`LocalConfig`], which a reload replaces. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct LocalSettings(Arc<ArcSwap<LocalConfig>>);
+
+impl LocalSettings {
+    /// Returns the current settings.
+    pub fn get(&self) -> Arc<LocalConfig> {
+        self.0.load_full()
+    }
+
+    /// Replaces the settings.
+    pub fn set(&self, config: LocalConfig) {
+        self.0.store(Arc::new(config));
+    }
+}
+
+/// The settings that the proxy, the admin API and the controllers read while they run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalConfig {
     /// The directories from which services may serve files, by name.
@@ -20,7 +38,8 @@ pub struct LocalConfig {
     pub private_paths: Vec<(&'static str, PathBuf)>,
     /// The paths of the Unix sockets that may be endpoints.
     pub sockets: BTreeSet<String>,
-    /// The listeners without `escaped_slashes`, which forward `%2F` if that is safe.
+    /// The listeners without `escaped_slashes`, which forward `%2F` if that is safe. The server
+    /// updates it when it opens listeners.
     pub checks_slashes: BTreeSet<String>,
     /// The API servers of Kubernetes, by name.
     pub kubernetes: BTreeMap<String, KubernetesConnection>,
@@ -90,40 +109,20 @@ impl ConsoleLogin {
     }
 }
 
-/// Returns for each listener whether it lacks `escaped_slashes`.
-pub(super) fn default_slashes(listeners: &[ListenerFile]) -> Vec<bool> {
-    listeners
-        .iter()
-        .map(|it| it.escaped_slashes.is_none())
-        .collect()
-}
-
-/// Validates the section. `own_file` is the configuration file, which may contain tokens.
-pub(super) fn resolve(
+/// Validates the `files` section and adds it. `own_file` is the configuration file, which may contain
+/// tokens.
+pub(super) fn add_files(
+    node: &mut NodeConfig,
     file: FilesFile,
-    default_slashes: &[bool],
-    (node, acme): (&NodeConfig, &AcmeConfig),
-    (kubernetes, console_login): (BTreeMap<String, KubernetesConnection>, Option<ConsoleLogin>),
     own_file: Option<&Path>,
-) -> Checked<LocalConfig> {
-    let client_secret = console_login
-        .as_ref()
-        .and_then(|it| it.client_secret_file.as_deref());
-    let credentials = kubernetes.values().map(|it| {
-        it.kubeconfig
-            .as_deref()
-            .unwrap_or(Path::new("/var/run/secrets/kubernetes.io"))
-    });
-    let private = private_paths(node, acme, own_file)
-        .chain(credentials.map(|it| ("the credentials in `kubernetes`", it)))
-        .chain(client_secret.map(|it| ("`admin.oidc.console.client_secret_file`", it)));
-    let private = private.filter(|_| !file.roots.is_empty());
-    let mut config = LocalConfig {
-        private_paths: private
+) -> Checked<()> {
+    if !file.roots.is_empty() {
+        let private = private_paths(node, own_file);
+        node.local.private_paths = private
             .map(|(description, path)| (description, path.to_owned()))
-            .collect(),
-        ..LocalConfig::default()
-    };
+            .collect();
+    }
+    let config = &mut node.local;
     for (name, path) in file.roots {
         let fail = |problem: String| ConfigError::key(format!("files.roots.{name}"), problem);
         if let Some(description) = config.overlap(&path) {
@@ -149,26 +148,17 @@ pub(super) fn resolve(
             )),
         }
     };
-    let listeners = node.listeners.iter().enumerate();
-    let listeners = listeners.filter(|(index, _)| default_slashes.get(*index).is_none_or(|it| *it));
-    Ok(LocalConfig {
-        kubernetes,
-        sockets: file
-            .sockets
-            .into_iter()
-            .map(socket)
-            .collect::<Checked<_>>()?,
-        console_login,
-        cache_memory: None,
-        checks_slashes: listeners.map(|(_, it)| it.name.clone()).collect(),
-        ..config
-    })
+    config.sockets = file
+        .sockets
+        .into_iter()
+        .map(socket)
+        .collect::<Checked<_>>()?;
+    Ok(())
 }
 
 /// Returns the node's data and secrets, each with its description.
 fn private_paths<'a>(
     node: &'a NodeConfig,
-    acme: &'a AcmeConfig,
     own_file: Option<&'a Path>,
 ) -> impl Iterator<Item = (&'static str, &'a Path)> {
     let secrets = node
@@ -176,7 +166,17 @@ fn private_paths<'a>(
         .key_file
         .iter()
         .chain(&node.secrets.previous_key_files);
-    let credentials = acme.cloudflare.values().chain(acme.route53.values());
+    let credentials = node
+        .acme
+        .cloudflare
+        .values()
+        .chain(node.acme.route53.values());
+    let in_cluster = Path::new("/var/run/secrets/kubernetes.io");
+    let connections = node.local.kubernetes.values();
+    let kubeconfigs =
+        connections.map(move |connection| connection.kubeconfig.as_deref().unwrap_or(in_cluster));
+    let login = node.local.console_login.as_ref();
+    let client_secret = login.and_then(|login| login.client_secret_file.as_deref());
     [
         ("`data_dir`", Some(node.data_dir.as_path())),
         (
@@ -194,6 +194,8 @@ fn private_paths<'a>(
     .filter_map(|(description, path)| Some((description, path?)))
     .chain(secrets.map(|path| ("a key file in `secrets`", path.as_path())))
     .chain(credentials.map(|it| ("a file in `acme`", it.file.as_path())))
+    .chain(kubeconfigs.map(|path| ("the credentials in `kubernetes`", path)))
+    .chain(client_secret.map(|path| ("`admin.oidc.console.client_secret_file`", path)))
 }
 
 /// Returns an absolute path without links. Its last parts need not exist yet.

@@ -44,7 +44,7 @@ pub use addresses::disagreement;
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
 pub use kubernetes::KubernetesConnection;
 pub use listener_resources::ListenerResources;
-pub use local::{ConsoleLogin, LocalConfig};
+pub use local::{ConsoleLogin, LocalConfig, LocalSettings};
 pub use source::{Overrides, gives_key};
 
 pub use crate::model::path::EscapedSlashes;
@@ -90,95 +90,12 @@ pub struct NodeConfig {
     /// The log filter, in `tracing-subscriber` syntax. Default `info,openraft=warn`. Each warning
     /// from the Raft library is logged at most once a minute.
     pub log: String,
-}
-
-/// The whole configuration. [`NodeConfig`] is a released type, so later sections are next to it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Configuration {
-    /// The keys that the library's [`NodeConfig`] has.
-    pub node: NodeConfig,
-    /// The other keys.
-    pub later: LaterSections,
-}
-
-/// The sections that [`NodeConfig`] lacks. A reload replaces all of them.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LaterSections {
     /// The `acme` section.
     pub acme: AcmeConfig,
-    /// The `files` section.
+    /// The settings that the running parts of a node read through [`LocalSettings`].
     pub local: LocalConfig,
     /// The `listener_resources` section.
     pub listener_resources: Option<ListenerResources>,
-    /// The role of each `[[listener]]`, in the same order. A missing entry is the default.
-    pub roles: Vec<ListenerRole>,
-}
-
-impl Configuration {
-    /// Works like [`NodeConfig::load_or_standalone`].
-    ///
-    /// # Errors
-    ///
-    /// Fails in the same cases as [`NodeConfig::load`].
-    pub fn load(path: Option<&Path>, overrides: Overrides) -> Result<Configuration, ConfigError> {
-        if NodeConfig::is_absent(path, &overrides) {
-            source::standalone(overrides)
-        } else {
-            Configuration::load_given(path, overrides)
-        }
-    }
-
-    /// Works like [`NodeConfig::load`], but accepts all keys.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file cannot be read, or at the first key that is not valid.
-    pub fn load_given(
-        path: Option<&Path>,
-        overrides: Overrides,
-    ) -> Result<Configuration, ConfigError> {
-        source::load_all(path, source::environment(), overrides)
-    }
-
-    /// Returns the library's part, unless that would lose a setting.
-    fn into_node(self) -> Result<NodeConfig, ConfigError> {
-        let LaterSections {
-            acme,
-            local,
-            listener_resources,
-            roles,
-        } = &self.later;
-        let of_listeners = roles.iter().enumerate().map(|(index, role)| {
-            let key = if role.stream.is_some() {
-                "protocol"
-            } else {
-                "routes"
-            };
-            (
-                format!("listener[{index}].{key}"),
-                *role != ListenerRole::default(),
-            )
-        });
-        let others = [
-            ("acme", *acme != AcmeConfig::default()),
-            (
-                "files",
-                !local.roots.is_empty() || !local.sockets.is_empty(),
-            ),
-            ("listener_resources", listener_resources.is_some()),
-            ("kubernetes", !local.kubernetes.is_empty()),
-            ("admin.oidc.console", local.console_login.is_some()),
-            ("cache.memory", local.cache_memory.is_some()),
-        ];
-        let mut all = of_listeners.chain(others.map(|(key, is_set)| (key.to_owned(), is_set)));
-        match all.find(|(_, is_set)| *is_set) {
-            Some((key, _)) => Err(ConfigError::key(
-                key,
-                "the library cannot apply it; remove it, or run the program `raftgate`",
-            )),
-            None => Ok(self.node),
-        }
-    }
 }
 
 impl NodeConfig {
@@ -186,8 +103,8 @@ impl NodeConfig {
     ///
     /// # Errors
     ///
-    /// Fails if the file cannot be read, or at the first key that is unknown, has the wrong type,
-    /// is out of range, or is supported only by the program, such as `files` and `acme`.
+    /// Fails if the file cannot be read, or at the first key that is unknown, has the wrong type
+    /// or is out of range.
     pub fn load(path: Option<&Path>, overrides: Overrides) -> Result<NodeConfig, ConfigError> {
         source::load(path, source::environment(), overrides)
     }
@@ -210,7 +127,6 @@ impl NodeConfig {
     }
 
     /// Returns a warning if the audit lines are written nowhere.
-    #[doc(hidden)]
     pub fn audit_warning(&self) -> Option<String> {
         let is_dropped =
             self.audit_log.path.is_none() && crate::observe::logging::drops_audit_lines(&self.log);
@@ -236,7 +152,7 @@ impl NodeConfig {
     ///
     /// Fails in the same cases as [`NodeConfig::load`].
     pub fn standalone(overrides: Overrides) -> Result<NodeConfig, ConfigError> {
-        Ok(source::standalone(overrides)?.node)
+        source::standalone(overrides)
     }
 
     /// Calls [`NodeConfig::load`], or [`NodeConfig::standalone`] if there is no configuration.
@@ -248,7 +164,11 @@ impl NodeConfig {
         path: Option<&Path>,
         overrides: Overrides,
     ) -> Result<NodeConfig, ConfigError> {
-        Configuration::load(path, overrides)?.into_node()
+        if NodeConfig::is_absent(path, &overrides) {
+            NodeConfig::standalone(overrides)
+        } else {
+            NodeConfig::load(path, overrides)
+        }
     }
 
     /// Returns true if a file looks like a node configuration, meaning that it has the `.toml`
@@ -257,7 +177,7 @@ impl NodeConfig {
         source::is_configuration(path)
     }
 
-    /// Returns the keys whose values differ in `other`, ignoring listeners.
+    /// Returns the keys whose values differ in `other`, among those that need a restart.
     pub fn differences(&self, other: &NodeConfig) -> Vec<&'static str> {
         differences::of(self, other)
     }
@@ -353,9 +273,8 @@ pub struct ListenerConfig {
     pub trusted_proxies: Vec<IpNet>,
     /// The grace period for in-flight requests at shutdown. Default 30 s.
     pub drain_timeout: Duration,
-    /// The handling of `%2F` and `%5C` in paths. Without the key it is `Refuse`, but the program
-    /// then forwards a `%2F` that is safe.
-    pub escaped_slashes: EscapedSlashes,
+    /// The handling of `%2F` and `%5C` in paths. Default: only a `%2F` that is safe is forwarded.
+    pub escaped_slashes: Option<EscapedSlashes>,
     /// The maximum size of a request's headers, from 4 KiB to 1 MiB. Default 64 KiB.
     pub header_bytes_max: usize,
     /// The time allowed for a client to send a request's headers. Default 10 s.
@@ -386,6 +305,15 @@ pub struct ListenerConfig {
     /// The maximum number of open connections from one IPv4 address or one IPv6 /64. Default: no
     /// separate limit.
     pub connections_per_address_max: Option<usize>,
+    /// The protocol, and the routes that the listener accepts.
+    pub role: ListenerRole,
+}
+
+impl ListenerConfig {
+    /// Returns true if the listener serves HTTP over TLS.
+    pub fn is_https(&self) -> bool {
+        self.tls.is_some() && self.role.stream.is_none()
+    }
 }
 
 /// A listener's TLS settings. The certificate is not configured here, because it is chosen from the

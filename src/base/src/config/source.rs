@@ -11,10 +11,7 @@ use toml::{Table, Value};
 
 use super::file::NodeFile;
 use super::mistakes::{self, SECTIONS};
-use super::{
-    ConfigError, Configuration, LaterSections, NodeConfig, acme, local, service_links, validate,
-};
-use super::{listener_resources, listener_roles};
+use super::{ConfigError, NodeConfig, service_links, validate};
 
 /// The prefix of all configuration variables.
 const PREFIX: &str = "RAFTGATE_";
@@ -81,21 +78,12 @@ pub fn gives_key(name: &str, value: &str) -> bool {
         && !service_links::is_service_link(name, value)
 }
 
-/// Works like [`load_all`], but refuses the keys that [`NodeConfig`] cannot represent.
+/// Merges the three sources and validates the result.
 pub(super) fn load(
     path: Option<&Path>,
     environment: BTreeMap<String, String>,
     overrides: Overrides,
 ) -> Result<NodeConfig, ConfigError> {
-    load_all(path, environment, overrides)?.into_node()
-}
-
-/// Merges the three sources and validates the result.
-pub(super) fn load_all(
-    path: Option<&Path>,
-    environment: BTreeMap<String, String>,
-    overrides: Overrides,
-) -> Result<Configuration, ConfigError> {
     merge(
         path.map_or_else(|| Ok(Table::new()), read)?,
         path,
@@ -106,7 +94,7 @@ pub(super) fn load_all(
 
 /// Returns the single-node configuration. It uses the addresses that `raftgate init` assigns to
 /// node 1, so that the generated file can replace this configuration later.
-pub(super) fn standalone(overrides: Overrides) -> Result<Configuration, ConfigError> {
+pub(super) fn standalone(overrides: Overrides) -> Result<NodeConfig, ConfigError> {
     let root = toml::toml! {
         node_id = 1
         cluster = { peer_address = "127.0.0.1:7081", initial_members = { "1" = "127.0.0.1:7081" } }
@@ -133,7 +121,7 @@ fn merge(
     path: Option<&Path>,
     environment: BTreeMap<String, String>,
     overrides: Overrides,
-) -> Result<Configuration, ConfigError> {
+) -> Result<NodeConfig, ConfigError> {
     if let Some((key, message)) = mistakes::wrong_brackets(&root) {
         return Err(ConfigError::key(key, message));
     }
@@ -409,53 +397,22 @@ fn set_listener(root: &mut Table, path: &[String], value: Value) -> Result<Strin
     Ok(format!("listener[{index}].{}", key.join(".")))
 }
 
-fn resolve(root: Table, own_file: Option<&Path>) -> Result<Configuration, ConfigError> {
-    let mut file: NodeFile =
-        serde_path_to_error::deserialize(Value::Table(root)).map_err(|error| {
-            let path = error.path().to_string();
-            let message = mistakes::explain_key(&path, error.inner().message());
-            // The error for a missing key has the path of its section, so append the key's name.
-            let key = match (
-                message
-                    .strip_prefix("missing field `")
-                    .and_then(|rest| rest.strip_suffix('`')),
-                path.as_str(),
-            ) {
-                (Some(missing), ".") => missing.to_owned(),
-                (Some(missing), section) => format!("{section}.{missing}"),
-                (None, _) => path,
-            };
-            ConfigError::key(key, message)
-        })?;
-    let acme = acme::resolve(std::mem::take(&mut file.acme))?;
-    let files = std::mem::take(&mut file.files);
-    let kubernetes = super::kubernetes::resolve(std::mem::take(&mut file.kubernetes))?;
-    let default_slashes = local::default_slashes(&file.listener);
-    let listener_resources = file.listener_resources.as_ref();
-    let listener_resources = listener_resources
-        .map(listener_resources::resolve)
-        .transpose()?;
-    let listeners = file.listener.iter_mut().enumerate();
-    let roles = listeners.map(|(index, it)| listener_roles::resolve(index, it));
-    let roles = roles.collect::<Result<Vec<_>, _>>()?;
-    let console_login = file.admin.oidc.as_mut().and_then(|it| it.console.take());
-    let cache_memory = local::cache_memory(&file.cache)?;
-    let node = validate::resolve(file, &roles)?;
-    let mut local = local::resolve(
-        files,
-        &default_slashes,
-        (&node, &acme),
-        (kubernetes, console_login.map(local::ConsoleLogin::of)),
-        own_file,
-    )?;
-    local.cache_memory = cache_memory;
-    Ok(Configuration {
-        node,
-        later: LaterSections {
-            acme,
-            local,
-            listener_resources,
-            roles,
-        },
-    })
+fn resolve(root: Table, own_file: Option<&Path>) -> Result<NodeConfig, ConfigError> {
+    let file: NodeFile = serde_path_to_error::deserialize(Value::Table(root)).map_err(|error| {
+        let path = error.path().to_string();
+        let message = mistakes::explain_key(&path, error.inner().message());
+        // The error for a missing key has the path of its section, so append the key's name.
+        let key = match (
+            message
+                .strip_prefix("missing field `")
+                .and_then(|rest| rest.strip_suffix('`')),
+            path.as_str(),
+        ) {
+            (Some(missing), ".") => missing.to_owned(),
+            (Some(missing), section) => format!("{section}.{missing}"),
+            (None, _) => path,
+        };
+        ConfigError::key(key, message)
+    })?;
+    validate::resolve(file, own_file)
 }

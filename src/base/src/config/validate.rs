@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
@@ -13,14 +14,15 @@ use super::file::{
     ClusterFile, EscapedSlashesChoice, ListenerFile, NodeFile, PeerTlsFile, SecretsFile,
     StorageFailureChoice, TracingFile,
 };
-use super::listener_tls;
+use super::local::{self, ConsoleLogin, LocalConfig};
 use super::{
     AccessLogConfig, AuditLogConfig, ClusterConfig, ConfigError, EscapedSlashes, ListenerConfig,
     NodeConfig, OnStorageFailure, PeerTlsConfig, SecretsConfig, TracingConfig,
 };
+use super::{acme, kubernetes, listener_resources, listener_roles, listener_tls};
 use crate::model::hostname::to_ascii;
 use crate::model::limits::EPHEMERAL_TIMEOUT;
-use crate::model::spec::{ListenerRole, canonical_network, hostname_or_wildcard};
+use crate::model::spec::{canonical_network, hostname_or_wildcard};
 
 /// The maximum duration that any key accepts.
 const SPAN_MAX: Duration = Duration::from_secs(86_400);
@@ -30,8 +32,8 @@ const PREVIOUS_KEYS_MAX: usize = 16;
 
 pub(super) type Checked<T> = Result<T, ConfigError>;
 
-/// Runs every check that does not need other nodes.
-pub(super) fn resolve(file: NodeFile, roles: &[ListenerRole]) -> Checked<NodeConfig> {
+/// Runs every check that does not need other nodes. `own_file` is the configuration file.
+pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<NodeConfig> {
     if file.node_id == Some(0) {
         return Err(ConfigError::key("node_id", "must be at least 1"));
     }
@@ -47,12 +49,26 @@ pub(super) fn resolve(file: NodeFile, roles: &[ListenerRole]) -> Checked<NodeCon
         Duration::from_secs(1),
         Duration::ZERO,
     )?;
-    let config = NodeConfig {
+    let resources = file.listener_resources.as_ref();
+    let console_login = file
+        .admin
+        .oidc
+        .as_mut()
+        .and_then(|oidc| oidc.console.take());
+    let mut config = NodeConfig {
+        acme: acme::resolve(file.acme)?,
+        local: LocalConfig {
+            kubernetes: kubernetes::resolve(file.kubernetes)?,
+            console_login: console_login.map(ConsoleLogin::of),
+            cache_memory: local::cache_memory(&file.cache)?,
+            ..LocalConfig::default()
+        },
+        listener_resources: resources.map(listener_resources::resolve).transpose()?,
         node_id: file.node_id,
         data_dir: file.data_dir,
         cluster: cluster(file.cluster, file.node_id)?,
         admin: super::admin::resolve(file.admin)?,
-        listeners: listeners(file.listener, roles, file.listener_resources.is_some())?,
+        listeners: listeners(file.listener, resources.is_some())?,
         insecure: file.insecure,
         workers,
         cold_start_wait,
@@ -77,7 +93,8 @@ pub(super) fn resolve(file: NodeFile, roles: &[ListenerRole]) -> Checked<NodeCon
         log: file.log.unwrap_or_else(|| "info,openraft=warn".to_owned()),
     };
     check_exposure(&config)?;
-    check_address_conflicts(&config, roles)?;
+    check_address_conflicts(&config)?;
+    local::add_files(&mut config, file.files, own_file)?;
     Ok(config)
 }
 
@@ -180,7 +197,7 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
     }
     if file.advertise.is_some() && !initial_members.is_empty() {
         let message = "applies only to a joining node, but this node's address is already in \
-             `cluster.initial_members`";
+             `cluster.initial_members`; if the cluster has been formed, remove that key";
         return Err(ConfigError::key("cluster.advertise", message));
     }
     let short = Duration::from_millis(5);
@@ -313,11 +330,7 @@ fn members(file: BTreeMap<String, String>, node_id: Option<u64>) -> Checked<BTre
     Ok(members)
 }
 
-fn listeners(
-    file: Vec<ListenerFile>,
-    roles: &[ListenerRole],
-    has_resources: bool,
-) -> Checked<Vec<ListenerConfig>> {
+fn listeners(file: Vec<ListenerFile>, has_resources: bool) -> Checked<Vec<ListenerConfig>> {
     if file.is_empty() && !has_resources {
         return Err(ConfigError::key(
             "listener",
@@ -329,7 +342,7 @@ fn listeners(
         .enumerate()
         .map(|(index, file)| listener(index, file))
         .collect::<Checked<_>>()?;
-    listener_tls::aim_redirects(&mut listeners, roles);
+    listener_tls::aim_redirects(&mut listeners);
     let mut names = BTreeSet::new();
     for (index, listener) in listeners.iter().enumerate() {
         if !names.insert(&listener.name) {
@@ -340,7 +353,8 @@ fn listeners(
     Ok(listeners)
 }
 
-fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
+fn listener(index: usize, mut file: ListenerFile) -> Checked<ListenerConfig> {
+    let role = listener_roles::resolve(index, &mut file)?;
     let key = |key: &str| format!("listener[{index}].{key}");
     let name = file.name.unwrap_or_else(|| "default".to_owned());
     if name.is_empty()
@@ -388,6 +402,7 @@ fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
     };
     let tls = listener_tls::resolve(&key("tls"), file.tls)?;
     Ok(ListenerConfig {
+        role,
         redirect_to_https: listener_tls::redirect(
             key("redirect_to_https"),
             file.redirect_to_https,
@@ -408,10 +423,10 @@ fn listener(index: usize, file: ListenerFile) -> Checked<ListenerConfig> {
             Duration::from_secs(30),
             Duration::ZERO,
         )?,
-        escaped_slashes: match file.escaped_slashes {
-            Some(EscapedSlashesChoice::Keep) => EscapedSlashes::Keep,
-            Some(EscapedSlashesChoice::Refuse) | None => EscapedSlashes::Refuse,
-        },
+        escaped_slashes: file.escaped_slashes.map(|choice| match choice {
+            EscapedSlashesChoice::Keep => EscapedSlashes::Keep,
+            EscapedSlashesChoice::Refuse => EscapedSlashes::Refuse,
+        }),
         header_bytes_max,
         header_read_timeout: timeout(
             "header_read_timeout",

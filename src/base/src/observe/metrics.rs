@@ -63,7 +63,6 @@ macro_rules! families {
             /// The clients that follow this node's requests.
             pub tails: Arc<Tails>,
             pub(super) failing_scripts: Arc<FailingScripts>,
-            pub(super) membership: Arc<super::membership::Membership>,
             pub(super) recent_errors: Arc<super::recent_errors::RecentErrors>,
             pub(super) consumer_uses: Arc<super::consumer_use::ConsumerUses>,
             sampling: Arc<Mutex<()>>,
@@ -76,7 +75,7 @@ macro_rules! families {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
-                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), failing_scripts: Arc::default(), membership: Arc::default(), recent_errors: Arc::default(), consumer_uses: Arc::default(), sampling: Arc::default(), $($field),+ }
+                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), failing_scripts: Arc::default(), recent_errors: Arc::default(), consumer_uses: Arc::default(), sampling: Arc::default(), $($field),+ }
             }
         }
     };

@@ -14,7 +14,6 @@ mod log_targets;
 mod log_throttle;
 pub mod logging;
 mod machine;
-mod membership;
 mod metrics;
 mod recent_errors;
 mod request_metrics;

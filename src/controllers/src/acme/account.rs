@@ -7,7 +7,8 @@ use zeroize::Zeroizing;
 
 use super::failure::{Failure, with_fresh_nonce};
 use super::job::Job;
-use crate::model::acme::{Account, Stored as _};
+use crate::model::Stored as _;
+use crate::model::acme::Account;
 use crate::model::spec::AccountBinding;
 
 const KEY_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,9 +10,8 @@ use super::http::Sender;
 use super::order::OpenOrder;
 use super::work::{Obtained, Task, Work};
 use super::{Context, account, dns, now, timing};
-use crate::model::acme::{
-    HOUR, Issued, Order, Pause, Progress, Schedule, Stored as _, ordered_hosts,
-};
+use crate::model::Stored as _;
+use crate::model::acme::{HOUR, Issued, Order, Pause, Progress, Schedule, ordered_hosts};
 use crate::model::spec::Chain;
 use crate::model::{Timestamp, pem};
 use crate::tls::acme::new_key;

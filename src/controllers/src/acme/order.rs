@@ -14,7 +14,8 @@ use zeroize::Zeroizing;
 use super::failure::{Effect, Failure, with_fresh_nonce};
 use super::job::Job;
 use super::{dns, now, timing};
-use crate::model::acme::{Challenge, Order, Stored as _, ordered_hosts};
+use crate::model::Stored as _;
+use crate::model::acme::{Challenge, Order, ordered_hosts};
 use crate::model::spec::ChallengeKind;
 use crate::tls::acme::signing_request;
 

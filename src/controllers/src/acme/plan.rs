@@ -7,8 +7,9 @@ use std::mem::replace;
 
 use super::timing;
 use super::work::{Changes, Task, Work};
+use crate::model::Stored as _;
 use crate::model::acme::{
-    Budget, HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, Stored as _,
+    Budget, HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule,
 };
 use crate::model::{Status, Timestamp};
 use crate::table::Snapshot;

@@ -11,7 +11,8 @@ use super::plan::{Arrivals, Pass};
 use super::work::{Changes, Work};
 use super::{Context, now};
 use crate::controller::WriteError;
-use crate::model::acme::{Account, Issued, Order, SealedCopies, Stored};
+use crate::model::Stored;
+use crate::model::acme::{Account, Issued, Order, SealedCopies};
 use crate::model::{Published, Revision, Status};
 use crate::table::acme::secret_location;
 

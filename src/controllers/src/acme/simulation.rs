@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use super::failure::{Effect, Failure, Limit};
 use super::plan::{Arrivals, Pass};
 use super::work::{Changes, Obtained, Task, Work};
-use crate::model::acme::{HOUR, Issued, Order, Pause, Progress, Stored as _};
+use crate::model::Stored as _;
+use crate::model::acme::{HOUR, Issued, Order, Pause, Progress};
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::spec::canonical;
 use crate::model::{

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::failure::{Effect, Failure};
 use super::{limit, timing};
+use crate::model::Stored as _;
 use crate::model::acme::{
-    HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, Stored as _,
-    predecessor_id,
+    HOUR, Issued, LastChallenge, Order, Pause, RenewalRequest, Schedule, predecessor_id,
 };
 use crate::model::spec::Chain;
 use crate::model::{Status, Timestamp};

@@ -43,6 +43,8 @@ pub struct Options {
     pub live: Arc<Live>,
     /// This node's metrics.
     pub metrics: Metrics,
+    /// The node's connections to Kubernetes.
+    pub settings: raftgate_base::config::LocalSettings,
 }
 
 /// A handle to service discovery, which follows the registries while this node is the leader.
@@ -55,18 +57,12 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    /// Starts the discovery thread.
+    /// Starts the discovery thread. `extension` adds a type of registry.
     ///
     /// # Errors
     ///
     /// Returns an error if the thread or its runtime cannot be created.
-    pub fn start(options: Options) -> io::Result<Discovery> {
-        Discovery::start_with(options, None)
-    }
-
-    /// Works like [`Discovery::start`], with a further type of registry.
-    #[doc(hidden)]
-    pub fn start_with(options: Options, extension: Option<Extension>) -> io::Result<Discovery> {
+    pub fn start(options: Options, extension: Option<Extension>) -> io::Result<Discovery> {
         let node = options.node.clone();
         let _thread =
             ControllerThread::start(node, move || DiscoveryController::new(options, extension))?;

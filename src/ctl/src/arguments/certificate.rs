@@ -4,8 +4,6 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::certs::{RenewArguments, SecretsArguments};
-
 /// Commands under `certificate`.
 #[derive(Debug, Subcommand)]
 pub enum CertificateCommand {
@@ -21,27 +19,6 @@ pub enum CertificateCommand {
         /// The name of the ACMEIssuer
         issuer: String,
     },
-    /// The command `certs renew`. It is here because `CertsCommand` is a released type.
-    #[command(skip)]
-    RenewFiles(RenewArguments),
-    /// The command `certs kubernetes`, for the same reason.
-    #[command(skip)]
-    KeepSecrets(SecretsArguments),
-    /// The command `ingress check`, because `Command` is a released type.
-    #[command(skip)]
-    CheckIngresses(super::IngressArguments),
-    /// Further top-level commands, for the same reason.
-    #[command(skip)]
-    Middleware(super::MiddlewareCommand),
-    /// The command `cluster move`, for the same reason.
-    #[command(skip)]
-    MoveMember(super::MoveArguments),
-    /// The command `status --check`, for the same reason.
-    #[command(skip)]
-    CheckStatus(super::Output),
-    /// The command `describe KIND NAME`, for the same reason.
-    #[command(skip)]
-    DescribeResource(String, String),
     /// Create or replace a Certificate resource from PEM files
     Set {
         /// The resource's name

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 /// The default validity period of a CA, in days.
-pub(crate) const CA_DAYS: u32 = 3650;
+pub const CA_DAYS: u32 = 3650;
 /// The default validity period of a node or client certificate, in days.
-pub(crate) const CERTIFICATE_DAYS: u32 = 365;
+pub const CERTIFICATE_DAYS: u32 = 365;
 
 /// Commands under `certs`.
 #[derive(Debug, Subcommand)]
@@ -64,9 +64,13 @@ pub enum CertsCommand {
         #[arg(long, value_name = "DAYS", default_value_t = CERTIFICATE_DAYS, value_parser = days())]
         days: u32,
     },
+    /// Renew all node, proxy and client certificates in the directory, with the same identities
+    Renew(RenewArguments),
+    /// Create or renew the Secrets of the Helm chart; runs in a pod
+    Kubernetes(SecretsArguments),
 }
 
-/// Renew all node, proxy and client certificates in the directory, with the same identities
+/// Flags of `certs renew`.
 #[derive(Debug, Args)]
 pub struct RenewArguments {
     /// Directory of the CA and the certificates it has signed
@@ -77,7 +81,7 @@ pub struct RenewArguments {
     pub days: u32,
 }
 
-/// Create or renew the Secrets of the Helm chart; runs in a pod
+/// Flags of `certs kubernetes`.
 #[derive(Debug, Args)]
 pub struct SecretsArguments {
     /// Name of the StatefulSet, with which the Secrets' names start
@@ -95,7 +99,7 @@ pub struct SecretsArguments {
 }
 
 /// Flags shared by all `certs` commands.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct CertsArguments {
     /// Directory for the CA and the certificates it signs
     #[arg(long, value_name = "DIR", default_value = "certs")]
@@ -105,6 +109,7 @@ pub struct CertsArguments {
     pub force: bool,
 }
 
-fn days() -> clap::builder::RangedI64ValueParser<u32> {
+/// Returns the parser for a validity period.
+pub fn days() -> clap::builder::RangedI64ValueParser<u32> {
     clap::value_parser!(u32).range(1..=36_500)
 }

@@ -10,6 +10,7 @@ use super::access::{AccessCommand, AccountCommand, TokenCommand};
 use super::certificate::CertificateCommand;
 use super::entries::{ConsumerCommand, EndpointCommand};
 use super::gateway::{GatewayArgument, gateway};
+use super::middleware::{CacheCommand, LogoutArguments};
 use super::overview::{TailArguments, TopArguments};
 use super::reach::{HistoryFilter, RollbackOptions, SelectionArguments, message, resource};
 use crate::model::spec::{format_duration, parse_duration};
@@ -20,11 +21,7 @@ use crate::model::{Kind, ResourceKey, units};
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
     /// Create or update resources from files in a single revision
-    Apply {
-        /// The files
-        #[command(flatten)]
-        apply: ApplyArguments,
-    },
+    Apply(ApplyArguments),
     /// Show the changes that `apply` would make; exit with status 3 if there are any
     Diff(DiffArguments),
     /// Show resources
@@ -48,8 +45,7 @@ pub enum ClientCommand {
     #[command(subcommand)]
     Endpoint(EndpointCommand),
     /// Remove resources in a single revision
-    #[command(name = "delete")]
-    DeleteResources(DeleteArguments),
+    Delete(DeleteArguments),
     /// Create or change a route without a file
     #[command(subcommand)]
     Route(RouteCommand),
@@ -86,14 +82,16 @@ pub enum ClientCommand {
         /// Output format
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
+        /// Exit with a failure if there are problems
+        #[arg(long)]
+        check: bool,
     },
     /// Show the busiest routes of all nodes, until Ctrl-C
     Top(TopArguments),
     /// Print the requests that all nodes handle, for up to 10 minutes
     Tail(TailArguments),
     /// Show the history of changes
-    #[command(name = "history")]
-    FilteredHistory {
+    History {
         /// Revision to show, or two revisions to compare [default: the latest revisions]
         #[arg(value_name = "REVISION|FROM..TO", value_parser = revisions)]
         asked: Option<String>,
@@ -108,8 +106,7 @@ pub enum ClientCommand {
         output: Output,
     },
     /// Restore resources to an earlier revision, creating a single new revision
-    #[command(name = "rollback")]
-    RollbackResources {
+    Rollback {
         /// Revision to restore
         revision: u64,
         /// Resources to restore [default: all resources]
@@ -165,37 +162,12 @@ pub enum ClientCommand {
         #[arg(long, short, value_enum, default_value_t = Output::Table)]
         output: Output,
     },
-    /// A short form of [`ClientCommand::DeleteResources`] for programs.
-    #[command(skip)]
-    Delete {
-        /// The kind of the resources.
-        kind: Kind,
-        /// The names of the resources.
-        names: Vec<String>,
-        /// Whether to skip the confirmation.
-        yes: bool,
-    },
-    /// A short form of [`ClientCommand::FilteredHistory`] for programs.
-    #[command(skip)]
-    History {
-        /// A revision or a range, or `None` for the latest revisions.
-        asked: Option<String>,
-        /// The maximum number of revisions.
-        limit: u16,
-        /// The output format.
-        output: Output,
-    },
-    /// A short form of [`ClientCommand::RollbackResources`] for programs. It restores all resources
-    /// without a prompt.
-    #[command(skip)]
-    Rollback {
-        /// The revision to restore.
-        revision: u64,
-        /// Whether to only show the changes.
-        dry_run: bool,
-        /// Whether to wait until all nodes serve the change.
-        wait: bool,
-    },
+    /// Manage the response cache
+    #[command(subcommand, display_order = 101)]
+    Cache(CacheCommand),
+    /// End the sessions of a user who has logged in through a policy
+    #[command(display_order = 102)]
+    Logout(LogoutArguments),
 }
 
 impl ClientCommand {
@@ -206,12 +178,8 @@ impl ClientCommand {
             ClientCommand::Diff(_)
                 | ClientCommand::Get { .. }
                 | ClientCommand::Explain { .. }
-                | ClientCommand::FilteredHistory { .. }
                 | ClientCommand::History { .. }
                 | ClientCommand::Status { .. }
-                | ClientCommand::Certificate(
-                    CertificateCommand::CheckStatus(_) | CertificateCommand::DescribeResource(..)
-                )
                 | ClientCommand::Top(_)
                 | ClientCommand::Tail(_)
                 | ClientCommand::Watch { .. }
@@ -282,16 +250,14 @@ pub enum ClusterCommand {
         /// Node ID of the new leader
         id: u64,
     },
-}
-
-/// Change a member's peer address, after you have stopped it and started it at the new one
-#[derive(Debug, Args)]
-pub struct MoveArguments {
-    /// Node ID
-    pub id: u64,
-    /// New address at which other nodes reach it
-    #[arg(value_name = "HOST:PORT")]
-    pub peer_address: String,
+    /// Change a member's peer address, after you have stopped it and started it at the new one
+    Move {
+        /// Node ID
+        id: u64,
+        /// New address at which other nodes reach it
+        #[arg(value_name = "HOST:PORT")]
+        peer_address: String,
+    },
 }
 
 /// The clap IDs of the options in [`Connection`].
@@ -387,7 +353,7 @@ pub struct DiffArguments {
 }
 
 /// Arguments of `delete`.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct DeleteArguments {
     /// The kind of the named resources
     #[arg(value_parser = kind, help = kind_names(), required_unless_present = "files", requires = "names")]
@@ -451,7 +417,8 @@ pub enum Kinds {
     One(Kind),
 }
 
-fn kinds(text: &str) -> Result<Kinds, String> {
+/// Parses a kind, or `all`.
+pub fn kinds(text: &str) -> Result<Kinds, String> {
     if text.eq_ignore_ascii_case("all") {
         Ok(Kinds::All)
     } else {
@@ -462,7 +429,7 @@ fn kinds(text: &str) -> Result<Kinds, String> {
 }
 
 /// Parses the name, plural or short name of a kind, ignoring case: `Service`, `services`, `svc`.
-pub(crate) fn kind(text: &str) -> Result<Kind, String> {
+pub fn kind(text: &str) -> Result<Kind, String> {
     Kind::from_typed(text).ok_or_else(|| {
         let names = Kind::ALL.map(Kind::as_str);
         let plurals = Kind::ALL.map(Kind::plural);
@@ -471,12 +438,13 @@ pub(crate) fn kind(text: &str) -> Result<Kind, String> {
     })
 }
 
-fn kind_names() -> String {
+/// Returns the names of all kinds, for a help text.
+pub fn kind_names() -> String {
     Kind::ALL.map(Kind::as_str).join(", ")
 }
 
 /// Validates a revision (`7`) or a range of revisions (`3..7`).
-fn revisions(text: &str) -> Result<String, String> {
+pub fn revisions(text: &str) -> Result<String, String> {
     let is_number = |text: &str| text.parse::<u64>().is_ok();
     let is_valid = text.split_once("..").map_or_else(
         || is_number(text),
@@ -489,7 +457,8 @@ fn revisions(text: &str) -> Result<String, String> {
     }
 }
 
-fn header(text: &str) -> Result<(String, String), String> {
+/// Parses `Name: value`.
+pub fn header(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once(':').ok_or("expected `Name: value`")?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))
 }
@@ -498,7 +467,7 @@ const DURATION_EXPECTED: &str =
     "expected a number with the unit ms, s, m, h or d, such as 30s or 1h30m";
 
 /// Converts a duration to a spelling that nodes of every version accept.
-pub(super) fn stored_duration(text: &str) -> Result<String, String> {
+pub fn stored_duration(text: &str) -> Result<String, String> {
     if parse_duration(text).is_ok() {
         return Ok(text.to_owned());
     }
@@ -511,7 +480,8 @@ pub(super) fn stored_duration(text: &str) -> Result<String, String> {
     }
 }
 
-fn timeout(text: &str) -> Result<Duration, String> {
+/// Parses the value of `--timeout`.
+pub fn timeout(text: &str) -> Result<Duration, String> {
     // This flag has always accepted a few more unit names, such as `nanos`.
     let timeout = units::duration(text)
         .or_else(|| humantime::parse_duration(text).ok())

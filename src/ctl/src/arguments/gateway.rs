@@ -33,7 +33,7 @@ impl fmt::Display for GatewayArgument {
 }
 
 /// Parses the value of `--gateway`.
-pub(super) fn gateway(text: &str) -> Result<GatewayArgument, String> {
+pub fn gateway(text: &str) -> Result<GatewayArgument, String> {
     let (gateway, listeners) = text
         .split_once('=')
         .map_or((text, None), |(gateway, listeners)| {

@@ -2,11 +2,18 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 
 use super::Output;
 
-/// Check how Ingresses that ingress-nginx serves would work here; needs no cluster
+/// Commands under `ingress`.
+#[derive(Debug, Subcommand)]
+pub enum IngressCommand {
+    /// Check how Ingresses that ingress-nginx serves would work here; needs no cluster
+    Check(IngressArguments),
+}
+
+/// Flags of `ingress check`.
 #[derive(Debug, Args)]
 pub struct IngressArguments {
     /// Output of `kubectl get ingress,ingressclass,service -A -o yaml`, other objects, a directory, or - for stdin; may be repeated
@@ -33,13 +40,4 @@ pub struct IngressArguments {
     /// Output format
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     pub output: Output,
-}
-
-pub(super) fn command() -> clap::Command {
-    let check = IngressArguments::augment_args(clap::Command::new("check"));
-    let group = clap::Command::new("ingress").about("Prepare the move from ingress-nginx");
-    group
-        .subcommand(check)
-        .subcommand_required(true)
-        .arg_required_else_help(true)
 }

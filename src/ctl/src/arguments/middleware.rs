@@ -4,19 +4,6 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand};
 
-/// The commands that the released `Command` lacks.
-#[derive(Debug, Subcommand)]
-pub enum MiddlewareCommand {
-    /// Manage the response cache
-    #[command(subcommand)]
-    Cache(CacheCommand),
-    /// End the sessions of a user who has logged in through a policy
-    Logout(LogoutArguments),
-    /// Test the scripts of policies
-    #[command(subcommand)]
-    Script(ScriptCommand),
-}
-
 /// Commands under `cache`.
 #[derive(Debug, Subcommand)]
 pub enum CacheCommand {

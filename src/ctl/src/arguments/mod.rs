@@ -18,30 +18,18 @@ use std::path::PathBuf;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{Arg, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use clap_complete::Shell;
+pub use clap_complete::Shell;
 
-pub(super) use self::access::{
-    AccessCommand, AccountArguments, AccountCommand, TokenCommand, TokenSettings,
-};
-pub(super) use self::certificate::{AutoArguments, CertificateCommand};
-pub use self::certs::CertsCommand;
-pub(super) use self::certs::{
-    CA_DAYS, CERTIFICATE_DAYS, CertsArguments, RenewArguments, SecretsArguments,
-};
-use self::client::CONNECTION_OPTIONS;
-pub(super) use self::client::{
-    ApplyArguments, ClusterCommand, DeleteArguments, DiffArguments, Kinds, MoveArguments, Output,
-    RouteArguments, RouteCommand, kind,
-};
-pub use self::client::{ClientCommand, Connection};
-pub use self::entries::{ConsumerCommand, EndpointCommand};
-pub(super) use self::gateway::GatewayArgument;
-pub(super) use self::ingress::IngressArguments;
-pub(super) use self::middleware::{
-    CacheCommand, LogoutArguments, MiddlewareCommand, ScriptCommand,
-};
-pub(super) use self::overview::{TailArguments, TopArguments};
-pub(super) use self::reach::{HistoryFilter, RollbackOptions};
+pub use self::access::*;
+pub use self::certificate::*;
+pub use self::certs::*;
+pub use self::client::*;
+pub use self::entries::*;
+pub use self::gateway::*;
+pub use self::ingress::*;
+pub use self::middleware::*;
+pub use self::overview::*;
+pub use self::reach::*;
 use crate::config::Overrides;
 use crate::model::secret_text::HIDDEN;
 
@@ -64,16 +52,22 @@ pub struct Arguments {
 
 impl Arguments {
     /// Parses the arguments of this process. Exits on a usage error, `--help` or `--version`.
-    pub fn of_process() -> Arguments {
-        Arguments::of_process_with_version(env!("CARGO_PKG_VERSION"))
-    }
-
-    /// Works like [`Arguments::of_process`], with the text for `--version`. Only the program knows
-    /// its commit, so that a commit does not cause this code to be compiled again.
-    #[doc(hidden)]
-    pub fn of_process_with_version(version: &'static str) -> Arguments {
+    ///
+    /// The caller supplies `version`, so that a commit does not cause this crate to be compiled.
+    pub fn of_process(version: &'static str) -> Arguments {
         let command = Arguments::definition().version(version);
         Arguments::read(command, std::env::args_os()).unwrap_or_else(|error| error.exit())
+    }
+
+    /// Parses a command line, which starts with the program's name.
+    ///
+    /// # Errors
+    ///
+    /// Returns a usage error, or the text of `--help` or `--version`.
+    pub fn of_words<'a>(
+        words: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Arguments, clap::Error> {
+        Arguments::read(Arguments::definition(), words)
     }
 
     /// Builds the clap definition of all commands and options.
@@ -81,9 +75,7 @@ impl Arguments {
     /// If a command defines an option with the same ID as a global option, clap uses the command's
     /// definition and propagates the value to the global option.
     pub(super) fn definition() -> clap::Command {
-        let command = Arguments::command().subcommand(ingress::command());
-        let about = command.get_about().cloned().unwrap_or_default();
-        let command = MiddlewareCommand::augment_subcommands(command).about(about);
+        let command = Arguments::command();
         let options: Vec<Arg> = command.get_arguments().cloned().collect();
         // Local commands accept these as hidden options, but only in order to reject them with a
         // clear error.
@@ -98,71 +90,8 @@ impl Arguments {
             });
         command.mut_subcommands(|command| match command.get_name() {
             "certificate" => command.args(renamed.clone()),
-            "cluster" => {
-                command.subcommand(MoveArguments::augment_args(clap::Command::new("move")))
-            }
-            "status" => {
-                let check = Arg::new("check")
-                    .long("check")
-                    .action(clap::ArgAction::SetTrue);
-                command.arg(check.help("Exit with a failure if there are problems"))
-            }
-            "certs" => command
-                .subcommand(RenewArguments::augment_args(clap::Command::new("renew")))
-                .subcommand(SecretsArguments::augment_args(clap::Command::new(
-                    "kubernetes",
-                )))
-                .args(hidden()),
-            name if connects(name) => command,
+            name if ClientCommand::has_subcommand(name) => command,
             _ => command.args(hidden()),
-        })
-    }
-
-    fn of(matches: &clap::ArgMatches) -> Result<Arguments, clap::Error> {
-        let group = matches
-            .subcommand_matches("certs")
-            .or(matches.subcommand_matches("ingress"))
-            .or(matches.subcommand_matches("cluster"));
-        let command = match group.and_then(clap::ArgMatches::subcommand) {
-            Some(("check", it)) => {
-                CertificateCommand::CheckIngresses(IngressArguments::from_arg_matches(it)?)
-            }
-            Some(("move", it)) => {
-                CertificateCommand::MoveMember(MoveArguments::from_arg_matches(it)?)
-            }
-            Some(("renew", it)) => {
-                CertificateCommand::RenewFiles(RenewArguments::from_arg_matches(it)?)
-            }
-            Some(("kubernetes", it)) => {
-                CertificateCommand::KeepSecrets(SecretsArguments::from_arg_matches(it)?)
-            }
-            _ if matches
-                .subcommand_name()
-                .is_some_and(MiddlewareCommand::has_subcommand) =>
-            {
-                CertificateCommand::Middleware(MiddlewareCommand::from_arg_matches(matches)?)
-            }
-            _ => {
-                let arguments = Arguments::from_arg_matches(matches)?;
-                let checks = matches
-                    .subcommand_matches("status")
-                    .is_some_and(|it| it.get_flag("check"));
-                match arguments.command {
-                    Command::Client(ClientCommand::Status { output }) if checks => {
-                        CertificateCommand::CheckStatus(output)
-                    }
-                    Command::Describe(DescribeArguments {
-                        path: Some(kind),
-                        name: Some(name),
-                        ..
-                    }) => CertificateCommand::DescribeResource(kind, name),
-                    _ => return Ok(arguments),
-                }
-            }
-        };
-        Ok(Arguments {
-            command: Command::Client(ClientCommand::Certificate(command)),
-            connection: Connection::from_arg_matches(matches)?,
         })
     }
 
@@ -173,16 +102,13 @@ impl Arguments {
         let matches = command
             .try_get_matches_from_mut(words)
             .map_err(without_secrets)?;
-        let arguments = Arguments::of(&matches).map_err(|error| error.format(&mut command))?;
-        let describes_resource = matches!(
-            arguments.command,
-            Command::Client(ClientCommand::Certificate(
-                CertificateCommand::DescribeResource(..)
-            ))
-        );
+        let arguments =
+            Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+        let describes_resource =
+            matches!(&arguments.command, Command::Describe(describe) if describe.name.is_some());
         if let Some(name) = matches
             .subcommand_name()
-            .filter(|name| !connects(name) && !describes_resource)
+            .filter(|name| !ClientCommand::has_subcommand(name) && !describes_resource)
             && let Some(option) = CONNECTION_OPTIONS
                 .iter()
                 .find(|id| matches.value_source(id) == Some(ValueSource::CommandLine))
@@ -193,21 +119,13 @@ impl Arguments {
             );
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
-        if let Command::Client(client) = &arguments.command
-            && arguments.connection.message.is_some()
-            && !client.writes()
-        {
+        let writes = matches!(&arguments.command, Command::Client(client) if client.writes());
+        if arguments.connection.message.is_some() && !writes {
             let message = "--message cannot be used with a command that changes nothing";
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
         Ok(arguments)
     }
-}
-
-/// Returns true if the top-level command with this name connects to a node.
-fn connects(name: &str) -> bool {
-    ClientCommand::has_subcommand(name)
-        || (MiddlewareCommand::has_subcommand(name) && name != "script")
 }
 
 /// Hides the offending argument in a usage error if it could be a key or token.
@@ -262,6 +180,12 @@ pub enum Command {
         /// Shell to print the script for
         shell: Shell,
     },
+    /// Prepare the move from ingress-nginx
+    #[command(subcommand, display_order = 100)]
+    Ingress(IngressCommand),
+    /// Test the scripts of policies
+    #[command(subcommand, display_order = 103)]
+    Script(ScriptCommand),
 }
 
 /// Flags of `init`.
@@ -297,7 +221,7 @@ pub struct CheckArguments {
     )]
     pub flagged: Vec<PathBuf>,
     /// Kubernetes Gateway whose routes are imported, as for `apply`
-    #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway::gateway)]
+    #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway)]
     pub gateways: Vec<GatewayArgument>,
     /// Fail if there are warnings
     #[arg(long)]
@@ -450,7 +374,7 @@ mod tests {
 
     fn read(line: &str) -> Result<Arguments, String> {
         let words = std::iter::once("raftgate").chain(line.split_whitespace());
-        Arguments::read(Arguments::definition(), words).map_err(|error| error.to_string())
+        Arguments::of_words(words).map_err(|error| error.to_string())
     }
 
     #[test]

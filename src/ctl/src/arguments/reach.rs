@@ -32,7 +32,7 @@ impl SelectionArguments {
 }
 
 /// The flags that `rollback` and `undo` share.
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub struct RollbackOptions {
     /// Dry run: validate and show the changes
     #[arg(long)]
@@ -71,7 +71,7 @@ fn kind_or_resource(text: &str) -> Result<(Kind, Option<Name>), String> {
 }
 
 /// Parses `KIND/NAME`.
-pub(super) fn resource(text: &str) -> Result<ResourceKey, String> {
+pub fn resource(text: &str) -> Result<ResourceKey, String> {
     let parts = text.split_once('/');
     let (kind_text, name) = parts.ok_or("expected KIND/NAME, such as route/orders")?;
     let name = Name::new(name).map_err(|error| error.to_string())?;
@@ -79,7 +79,7 @@ pub(super) fn resource(text: &str) -> Result<ResourceKey, String> {
 }
 
 /// Joins the lines of a reason, such as a commit's message, and checks its length.
-pub(super) fn message(text: &str) -> Result<String, String> {
+pub fn message(text: &str) -> Result<String, String> {
     let line = text.split_whitespace().join(" ");
     match line.len() {
         _ if line.contains(char::is_control) => Err("must not contain control characters".into()),

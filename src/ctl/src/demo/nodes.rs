@@ -353,7 +353,7 @@ fn addresses() -> io::Result<[Vec<SocketAddr>; 4]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Configuration, Overrides};
+    use crate::config::{NodeConfig, Overrides};
 
     #[tokio::test]
     async fn configurations_are_valid_use_distinct_addresses_and_are_removed() {
@@ -366,9 +366,7 @@ mod tests {
         addresses.dedup();
         assert_eq!(addresses.len(), 9);
         for node in nodes.iter() {
-            let config = Configuration::load(Some(&node.config), Overrides::default())
-                .unwrap()
-                .node;
+            let config = NodeConfig::load(Some(&node.config), Overrides::default()).unwrap();
             assert_eq!(
                 (config.node_id, config.admin.address),
                 (Some(node.id), node.admin)

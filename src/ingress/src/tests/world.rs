@@ -178,14 +178,17 @@ impl World {
             Default::default(),
         );
         let view = RequestView {
-            listener: listener.in_requests(),
+            listener: listener.name(),
             host,
             path: uri.path(),
             query: uri.query(),
             method: &http::Method::GET,
             headers: &headers,
         };
-        match self.table.find(&view) {
+        match Arc::clone(&self.table)
+            .answer_among(listener.routes(), &view)
+            .ok()
+        {
             None => "no route".to_owned(),
             Some(matched) if matched.rule.unservable().is_some() => "500".to_owned(),
             Some(matched) if matched.bypass(&view).is_some() => "400".to_owned(),

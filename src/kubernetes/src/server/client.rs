@@ -17,6 +17,9 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
+use raftgate_base::config::LocalSettings;
+use raftgate_controllers::discovery::Options;
+
 use crate::config::KubernetesConnection;
 use crate::model::spec::{ApiAccess, Secret};
 use crate::model::{Kind, Resource};
@@ -106,6 +109,7 @@ impl Call {
 pub(crate) struct Client {
     id: ServiceId,
     live: Arc<Live>,
+    settings: LocalSettings,
     transport: Transport,
 }
 
@@ -131,7 +135,8 @@ struct Loaded {
 }
 
 impl Client {
-    pub(crate) fn new(discovery: &Resource, access: &ApiAccess, live: Arc<Live>) -> Client {
+    pub(crate) fn new(discovery: &Resource, access: &ApiAccess, options: &Options) -> Client {
+        let live = Arc::clone(&options.live);
         let id = ServiceId {
             name: discovery.key.name.clone(),
             created_revision: discovery.created_revision,
@@ -151,6 +156,7 @@ impl Client {
         Client {
             id,
             live,
+            settings: options.settings.clone(),
             transport,
         }
     }
@@ -211,7 +217,7 @@ impl Client {
                 loaded,
                 is_suspect,
             } => {
-                let config = self.live.local_config();
+                let config = self.settings.get();
                 let from = config
                     .kubernetes
                     .get(name)

@@ -6,8 +6,6 @@
 mod budget;
 mod names;
 
-use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use self::budget::{Budget, Pause};
@@ -15,7 +13,7 @@ pub use self::names::{ordered_hosts, unissuable};
 pub use super::kinds::acme_issuer::providers::api_url;
 pub use super::kinds::acme_issuer::settings::*;
 use super::spec::{ChallengeKind, SealedSecret};
-use super::{Digest, Status, Timestamp};
+use super::{Digest, Stored, Timestamp};
 
 /// The path below which a CA fetches the responses to HTTP-01 challenges (RFC 8555 §8.3).
 pub const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -25,39 +23,6 @@ pub fn is_of_acme(key: &str) -> bool {
     key.strip_prefix(crate::TRANSIENT)
         .unwrap_or(key)
         .starts_with("acme/")
-}
-
-/// A kind of status document, stored as JSON under its prefix and an ID.
-pub trait Stored: Serialize + DeserializeOwned {
-    /// The start of the keys of these documents.
-    const PREFIX: &'static str;
-
-    /// Returns the key of the document with this ID.
-    fn key(id: &str) -> String {
-        format!("{}{id}", Self::PREFIX)
-    }
-
-    /// Returns the document, or `None` if it is absent or this version cannot read it.
-    fn read(status: &Status, id: &str) -> Option<Self> {
-        serde_json::from_slice(status.get(&Self::key(id))?).ok()
-    }
-
-    /// Returns all readable documents with their IDs.
-    fn all(status: &Status) -> impl Iterator<Item = (&str, Self)> {
-        let documents = status.under(Self::PREFIX);
-        documents.filter_map(|(id, document)| Some((id, serde_json::from_slice(document).ok()?)))
-    }
-
-    /// Returns the change that stores the document.
-    fn put(&self, id: &str) -> (String, Option<Bytes>) {
-        let document = serde_json::to_vec(self).unwrap_or_default();
-        (Self::key(id), Some(document.into()))
-    }
-
-    /// Returns the change that removes the document.
-    fn remove(id: &str) -> (String, Option<Bytes>) {
-        (Self::key(id), None)
-    }
 }
 
 /// Returns the ID of the documents about a certificate. `hosts` must be sorted.

@@ -26,16 +26,16 @@ pub(super) fn find_rule(
     admitted: &Admitted<'_>,
     record: &mut ExchangeRecord,
 ) -> Result<Matched, ProxyError> {
-    let listener = admitted.listener();
     let request = RequestView {
-        listener,
+        listener: &admitted.options.name,
         host: admitted.authority.host(),
         path: admitted.path.of(&head.uri),
         query: head.uri.query(),
         method: &head.method,
         headers: &head.headers,
     };
-    let matched = match connection.worker().live.load().answer(&request) {
+    let table = connection.worker().live.load();
+    let matched = match table.answer_among(admitted.routes(), &request) {
         Ok(matched) => matched,
         Err(snapshot) => {
             record.note_rule(snapshot.revision, None);

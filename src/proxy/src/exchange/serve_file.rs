@@ -33,7 +33,7 @@ fn lookup(
     files: &Files,
     path: &str,
 ) -> Result<Lookup, ProxyError> {
-    let config = routed.connection.worker().live.local_config();
+    let config = routed.connection.worker().settings.get();
     let name = &backend.service.id.name;
     let confinement = routed.matched.snapshot.confinement(name, files);
     let lacks_root = || {
@@ -155,7 +155,7 @@ fn check_index(
         _ => return Ok(()),
     };
     let alias = RequestView {
-        listener: routed.admitted.listener(),
+        listener: &routed.admitted.options.name,
         host,
         path: &alias,
         query: request.uri().query(),

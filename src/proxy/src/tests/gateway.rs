@@ -145,6 +145,8 @@ impl Gateway {
             endpoints: Arc::clone(&endpoints),
             issuer_keys: Arc::default(),
             limits: Arc::default(),
+            settings: Default::default(),
+            membership: Default::default(),
             workers,
         };
         let handle = Some(Proxy::start(options).unwrap());

@@ -24,6 +24,8 @@ use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
 use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
 use crate::cache::store::{SharedStore, Store};
+use crate::config::LocalSettings;
+use crate::membership::MembershipLease;
 use crate::model::Name;
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::Checks;
@@ -60,6 +62,8 @@ pub(super) struct Setup {
     pub(super) live: Arc<Live>,
     pub(super) metrics: Metrics,
     pub(super) sinks: RequestSinks,
+    pub(super) settings: LocalSettings,
+    pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
     pub(super) cache: Arc<SharedStore>,
     pub(super) draining: watch::Receiver<bool>,
@@ -129,6 +133,8 @@ pub(super) struct Worker {
     pub(super) metrics: Metrics,
     pub(super) counters: Counters,
     pub(super) sinks: RequestSinks,
+    pub(super) settings: LocalSettings,
+    pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) mirrors: Mirrors,
@@ -152,29 +158,25 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    fn new(
-        live: Arc<Live>,
-        clients: Arc<TlsClients>,
-        endpoints: Arc<EndpointRegistry>,
-        metrics: Metrics,
-        sinks: RequestSinks,
-        (checks, shared_cache): (Arc<Checks>, Arc<SharedStore>),
-        workers: Arc<[mpsc::UnboundedSender<Command>]>,
-    ) -> Worker {
+    fn new(setup: &Setup) -> Worker {
+        let Setup { live, metrics, .. } = setup;
+        let (clients, endpoints) = (Arc::clone(&setup.clients), Arc::clone(&setup.endpoints));
         Worker {
-            counters: Counters::new(&metrics),
-            revision_waiters: RevisionWaiters::new(&live),
+            counters: Counters::new(metrics),
+            revision_waiters: RevisionWaiters::new(live),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
-            shared_cache,
+            shared_cache: Arc::clone(&setup.cache),
             cache: RefCell::default(),
             script_bytes: RefCell::default(),
             consumer_uses: RefCell::default(),
-            live,
+            live: Arc::clone(live),
             upstreams: Upstreams::new(clients, endpoints, metrics.upstream_connects.clone()),
-            metrics,
-            sinks,
-            checks,
+            metrics: metrics.clone(),
+            sinks: setup.sinks.clone(),
+            settings: setup.settings.clone(),
+            membership: setup.membership.clone(),
+            checks: Arc::clone(&setup.checks),
             points: RefCell::new(Points::new(fastrand::u64(..))),
             random: RefCell::new(fastrand::Rng::new()),
             now: Cell::new(Instant::now()),
@@ -182,7 +184,7 @@ impl Worker {
             resting: Cell::new(None),
             connections: RefCell::default(),
             next_id: Cell::new(0),
-            workers,
+            workers: Arc::clone(&setup.workers),
         }
     }
 
@@ -218,10 +220,7 @@ impl Worker {
 
     /// Returns the store of the response cache.
     pub(super) fn cache(&self) -> Arc<Store> {
-        let current = || {
-            self.shared_cache
-                .get(self.live.local_config().cache_bytes())
-        };
+        let current = || self.shared_cache.get(self.settings.get().cache_bytes());
         Arc::clone(self.cache.borrow_mut().get_or_insert_with(current))
     }
 
@@ -335,32 +334,13 @@ impl Worker {
 }
 
 async fn run_worker(setup: Setup) {
+    let worker = Rc::new(Worker::new(&setup));
     let Setup {
         index,
         draining,
         mut commands,
         ..
     } = setup;
-    let Setup {
-        live,
-        clients,
-        endpoints,
-        metrics,
-        sinks,
-        checks,
-        cache,
-        workers,
-        ..
-    } = setup;
-    let worker = Rc::new(Worker::new(
-        live,
-        clients,
-        endpoints,
-        metrics,
-        sinks,
-        (checks, cache),
-        workers,
-    ));
     let mut slots = ListenerSlots {
         worker: Rc::clone(&worker),
         draining,

@@ -9,8 +9,10 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{Command, DRAIN_GRACE, Setup, TICK, start_worker};
+use crate::config::LocalSettings;
 use crate::limits::Limits;
 use crate::listener::{BindError, BoundListener, ListenerOptions};
+use crate::membership::MembershipLease;
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::{Checks, IssuerKeys};
 use crate::table::{Live, OpenListener};
@@ -33,6 +35,10 @@ pub struct ProxyOptions {
     pub issuer_keys: Arc<IssuerKeys>,
     /// The rate limit buckets.
     pub limits: Arc<Limits>,
+    /// The node's directories, and the size of its cache.
+    pub settings: LocalSettings,
+    /// The node's knowledge that it is a member, without which it does not use its cache.
+    pub membership: MembershipLease,
     /// The number of worker threads. It must equal the number passed to
     /// [`bind`](crate::bind).
     pub workers: usize,
@@ -99,6 +105,8 @@ impl Proxy {
                 live: Arc::clone(&options.live),
                 metrics: options.metrics.clone(),
                 sinks: options.sinks.clone(),
+                settings: options.settings.clone(),
+                membership: options.membership.clone(),
                 checks: Arc::clone(&checks),
                 cache: Arc::clone(&cache),
                 draining: draining.subscribe(),

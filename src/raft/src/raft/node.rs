@@ -89,6 +89,12 @@ impl Node {
         self.ephemeral.is_some()
     }
 
+    /// Returns this node's knowledge that it is still a member.
+    #[doc(hidden)]
+    pub fn membership_lease(&self) -> raftgate_base::membership::MembershipLease {
+        self.shared().membership_lease.clone()
+    }
+
     /// Sets the silence after which this node removes an ephemeral node, if it is the leader.
     pub fn set_ephemeral_timeout(&self, timeout: Duration) {
         self.shared().roster.timeout.send_replace(timeout);

@@ -14,6 +14,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use raftgate_base::membership::MembershipLease;
+
 use super::ephemeral::roster::Roster;
 use super::health::clocks::WallClock;
 use super::health::divergence::Divergence;
@@ -128,6 +130,7 @@ pub(super) struct Shared {
     pub(super) leases: Leases,
     /// The reports of the controllers that run on this node.
     pub(super) reports: Arc<Reports>,
+    pub(super) membership_lease: MembershipLease,
     /// This node's role for controllers. It is polled, because silence causes no event.
     pub(super) role: watch::Sender<Role>,
     pub(super) metrics: Metrics,

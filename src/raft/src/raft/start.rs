@@ -139,6 +139,9 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         inspector: former.map_or_else(Arc::default, |it| Arc::clone(&it.inspector)),
         closer: opened.closer,
         leases: Leases::default(),
+        membership_lease: former
+            .map(|former| former.membership_lease.clone())
+            .unwrap_or_default(),
         reports: former.map_or_else(Arc::default, |it| Arc::clone(&it.reports)),
         role: former.map_or_else(
             || watch::Sender::new(Role::Leaderless),

@@ -81,7 +81,8 @@ pub(super) fn query_credentials(methods: &Authentication) -> impl Iterator<Item 
 
 /// Tries all authentication methods of one policy.
 pub(super) async fn authenticate(
-    (methods, access): (&Authentication, &[AccessRule]),
+    methods: &Authentication,
+    access: &[AccessRule],
     sessions: Option<Sessions<'_>>,
     question: &Question<'_>,
     checks: &Checks,

@@ -430,7 +430,8 @@ impl<S: AuthService> Evaluation<'_, S> {
             host,
         });
         authenticate(
-            (methods, access),
+            methods,
+            access,
             sessions,
             self.question,
             self.checks,

@@ -133,7 +133,7 @@ impl Matched {
             own_path: None,
         };
         let direct = search.bypassed(
-            self.snapshot.winner(request)?,
+            self.snapshot.winner(self.routes, request)?,
             &format!("GET {}", request.path),
         );
         direct.or_else(|| self.bypass(request))
@@ -143,16 +143,18 @@ impl Matched {
     /// that this rule lacks.
     #[doc(hidden)]
     pub fn has_guarded_alias(&self, alias: &RequestView<'_>, service: &Name) -> bool {
-        self.snapshot.winner(alias).is_some_and(|other| {
-            other.pattern().0 == PathMatchType::Exact
-                && other
-                    .rule
-                    .rule
-                    .backend_refs
-                    .iter()
-                    .any(|it| it.name == *service)
-                && self.lacking_guard(&other.rule, alias.listener).is_some()
-        })
+        self.snapshot
+            .winner(self.routes, alias)
+            .is_some_and(|other| {
+                other.pattern().0 == PathMatchType::Exact
+                    && other
+                        .rule
+                        .rule
+                        .backend_refs
+                        .iter()
+                        .any(|it| it.name == *service)
+                    && self.lacking_guard(&other.rule, alias.listener).is_some()
+            })
     }
 
     /// Returns a guard that applies to at least one request for `other`, but not to every request
@@ -259,10 +261,13 @@ impl Search<'_> {
         if path == self.request.path {
             return None;
         }
-        let winner = self.matched.snapshot.winner(&RequestView {
-            path,
-            ..*self.request
-        })?;
+        let winner = self.matched.snapshot.winner(
+            self.matched.routes,
+            &RequestView {
+                path,
+                ..*self.request
+            },
+        )?;
         self.bypassed(winner, path)
     }
 
@@ -273,7 +278,10 @@ impl Search<'_> {
             .guards
             .folded_rules
             .walk(self.request.host, path, &mut |candidate| {
-                if snapshot.failure(candidate, self.request).is_some() {
+                if snapshot
+                    .failure(candidate, self.matched.routes, self.request)
+                    .is_some()
+                {
                     return ControlFlow::Continue(());
                 }
                 self.bypassed(candidate, path)

@@ -28,8 +28,8 @@ use crate::model::kinds::SettingsReader;
 use crate::model::managed::ManagedBy;
 use crate::model::refusal::is_refusal;
 use crate::model::spec::{
-    Document, FieldError, Filter, HeaderModifier, Parsed, PolicyModifiers, PolicyRef,
-    RouteSettings, Rule, ServiceOptions, parse_consumer, parse_issuer_settings, parse_listener,
+    Document, FieldError, Filter, HeaderModifier, Parsed, PolicyOptions, PolicyRef, RouteSettings,
+    Rule, ServiceOptions, parse_consumer, parse_issuer_settings, parse_listener,
     parse_policy_settings, parse_service_settings, parse_stream_route,
 };
 use crate::model::{Kind, Name, Resource, Revision, managed};
@@ -45,7 +45,7 @@ pub(super) enum Compiled {
     AcmeIssuer(Arc<Issuer>),
     /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
-    Policy(Arc<Policy>, Option<Arc<PolicyModifiers>>),
+    Policy(Arc<Policy>, Option<Arc<PolicyOptions>>),
     /// A consumer, and whether it is from Kubernetes.
     Consumer(Arc<Consumer>, bool),
     /// A listener, and the name by which routes can use it.
@@ -285,7 +285,7 @@ pub(super) fn compile_route(resource: &Resource, settings: RouteSettings) -> Com
                 .map_or(index.to_string(), ToString::to_string);
             session.name_cookie(&resource.key.name, &name);
         }
-        compiled_rule((resource, age), index, rule, &scope)
+        compiled_rule(resource, age, index, rule, &scope)
     });
     CompiledRoute {
         key: resource.key.clone(),
@@ -332,7 +332,8 @@ pub(super) fn scope(
 }
 
 pub(super) fn compiled_rule(
-    (resource, age): (&Resource, Revision),
+    resource: &Resource,
+    age: Revision,
     rule_index: u32,
     rule: Rule,
     scope: &Arc<Scope>,

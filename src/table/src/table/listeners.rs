@@ -13,14 +13,14 @@ use crate::model::hostname::wildcard_of;
 use crate::model::spec::{ListenerRole, ListenerSpec};
 use crate::model::{Name, Revision};
 
-/// The first character of a [`RequestView::listener`](super::RequestView::listener) that accepts
-/// only the routes that name it. The listener itself passes this on, so that the limit still
-/// applies to its connections after it has left the table.
-pub(super) const NAMED_MARK: char = '=';
-
-/// Returns the name of a listener without its mark.
-pub(super) fn unmarked(listener: &str) -> &str {
-    listener.strip_prefix(NAMED_MARK).unwrap_or(listener)
+/// The routes that a listener accepts. The listener passes this to each lookup, so that the limit
+/// still applies to its connections after it has left the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AcceptedRoutes {
+    /// The routes that name the listener, and those that name none.
+    All,
+    /// Only the routes that name the listener.
+    Named,
 }
 
 /// A `Listener` resource.
@@ -38,7 +38,7 @@ pub type ListenerResources = OrdMap<Name, Arc<ListenerResource>>;
 /// A listener of this node, from its file or from a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenListener {
-    marked: String,
+    name: String,
     /// The configured address.
     pub address: SocketAddr,
     /// The host or wildcard that it accepts.
@@ -55,13 +55,8 @@ impl OpenListener {
         hostname: Option<String>,
         role: ListenerRole,
     ) -> OpenListener {
-        let marked = role
-            .is_named
-            .then_some(NAMED_MARK)
-            .into_iter()
-            .chain(name.chars());
         OpenListener {
-            marked: marked.collect(),
+            name: name.to_owned(),
             address,
             hostname,
             role,
@@ -70,12 +65,15 @@ impl OpenListener {
 
     /// Returns the name.
     pub fn name(&self) -> &str {
-        unmarked(&self.marked)
+        &self.name
     }
 
-    /// Returns the listener of a [`RequestView`](super::RequestView).
-    pub fn in_requests(&self) -> &str {
-        &self.marked
+    /// Returns the routes that it accepts.
+    pub fn routes(&self) -> AcceptedRoutes {
+        match self.role.is_named {
+            true => AcceptedRoutes::Named,
+            false => AcceptedRoutes::All,
+        }
     }
 
     /// Returns the port that clients see.

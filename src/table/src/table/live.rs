@@ -9,7 +9,6 @@ use tokio::sync::watch;
 
 use super::listeners::NodeListeners;
 use super::snapshot::Snapshot;
-use crate::config::LocalConfig;
 use crate::model::{Endpoints, Published, Revision, State};
 use crate::secrets::Keyring;
 
@@ -41,7 +40,6 @@ pub struct Live {
     diverged: Mutex<Option<Arc<str>>>,
     /// The endpoints that this node discovered itself. If set, they replace the replicated ones.
     local_endpoints: watch::Sender<Option<Endpoints>>,
-    local_config: ArcSwap<LocalConfig>,
     listeners: watch::Sender<(Option<Revision>, Arc<NodeListeners>)>,
 }
 
@@ -63,7 +61,6 @@ impl Live {
             publications: Mutex::default(),
             diverged: Mutex::default(),
             local_endpoints: watch::Sender::new(None),
-            local_config: ArcSwap::default(),
             listeners: watch::Sender::default(),
         }
     }
@@ -71,18 +68,6 @@ impl Live {
     /// Returns the current snapshot.
     pub fn load(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
-    }
-
-    /// Returns the directories, sockets and other settings that only this node has.
-    #[doc(hidden)]
-    pub fn local_config(&self) -> Arc<LocalConfig> {
-        self.local_config.load_full()
-    }
-
-    /// Replaces the settings of [`Live::local_config`].
-    #[doc(hidden)]
-    pub fn set_local_config(&self, config: LocalConfig) {
-        self.local_config.store(Arc::new(config));
     }
 
     /// Returns the channel for this node's listeners, and the revision that they follow. That is

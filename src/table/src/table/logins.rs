@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::acme::open_copies;
 use super::snapshot::Snapshot;
-use crate::model::acme::Stored as _;
+use crate::model::Stored as _;
 use crate::model::login::{KEY_ID, LoginKey};
 use crate::model::spec::Login;
 use crate::model::{Name, Status};

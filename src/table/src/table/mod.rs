@@ -97,7 +97,8 @@ pub use consumers::{Consumer, Consumers, Credential, credentials};
 pub use endpoints::{has_instances, instances_of, missing_instances, registrations_of};
 pub use explain::{CANDIDATES_MAX, CLOSEST_MAX, CandidateReport, Explanation, PassedOver};
 pub use listeners::{
-    ListenerFailure, ListenerResource, ListenerResources, NodeListeners, OpenListener,
+    AcceptedRoutes, ListenerFailure, ListenerResource, ListenerResources, NodeListeners,
+    OpenListener,
 };
 pub use live::{Live, PUBLICATIONS_MAX, Publication};
 pub use monitored::MonitoredServices;

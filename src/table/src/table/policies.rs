@@ -11,10 +11,9 @@ use imbl::{OrdMap, OrdSet};
 
 use super::identity_templates::identity_headers;
 use super::index::rule::{CompiledRule, Service};
-use super::listeners::unmarked;
 use super::request::Matched;
 use super::snapshot::Snapshot;
-use crate::model::spec::{Filter, KeySource, PolicyModifiers, PolicyRef, PolicySpec, Script};
+use crate::model::spec::{Filter, KeySource, PolicyOptions, PolicyRef, PolicySpec, Script};
 use crate::model::{Name, Revision};
 
 /// A policy, as of one revision.
@@ -111,7 +110,7 @@ pub(super) struct Policies {
     /// The policies that have identity headers.
     identifying: OrdMap<Name, Arc<Policy>>,
     /// The header modifiers of the policies that have any.
-    pub(super) modifiers: OrdMap<Name, Arc<PolicyModifiers>>,
+    pub(super) modifiers: OrdMap<Name, Arc<PolicyOptions>>,
     /// The policies that have a login.
     pub(super) logins: OrdSet<Name>,
     /// The headers in which each policy's templates or login name the caller.
@@ -121,7 +120,7 @@ pub(super) struct Policies {
 }
 
 impl Policies {
-    pub(super) fn insert(&mut self, policy: Arc<Policy>, modifiers: Option<Arc<PolicyModifiers>>) {
+    pub(super) fn insert(&mut self, policy: Arc<Policy>, modifiers: Option<Arc<PolicyOptions>>) {
         self.remove(&policy.name);
         if let Some(modifiers) = modifiers {
             let mut headers =
@@ -261,7 +260,7 @@ impl Snapshot {
 
     /// Returns the header modifiers of a policy, if it applies and has any.
     #[doc(hidden)]
-    pub fn modifiers_of(&self, attached: &AttachedPolicy) -> Option<&Arc<PolicyModifiers>> {
+    pub fn modifiers_of(&self, attached: &AttachedPolicy) -> Option<&Arc<PolicyOptions>> {
         attached
             .spec()
             .and(self.policies.modifiers.get(&attached.name))
@@ -356,7 +355,7 @@ impl Snapshot {
         listener: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Policy>> {
         let policies = self.policies.of_listeners.values();
-        policies.filter(move |policy| policy.spec.holds_for_listener(unmarked(listener)))
+        policies.filter(move |policy| policy.spec.holds_for_listener(listener))
     }
 
     /// Returns the distinct policies of a rule for one listener and service.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::model::spec::{PolicyModifiers, PolicySpec, Secret};
+use crate::model::spec::{PolicyOptions, PolicySpec, Secret};
 use crate::model::{Kind, Name};
 use crate::secrets::{Keyring, SecretLocation};
 
@@ -10,7 +10,7 @@ use crate::secrets::{Keyring, SecretLocation};
 /// applied, so that it refuses the requests that need the secret.
 pub fn open_policy_secrets(
     name: &Name,
-    (spec, modifiers): &mut (PolicySpec, PolicyModifiers),
+    (spec, modifiers): &mut (PolicySpec, PolicyOptions),
     keyring: &Keyring,
 ) -> Result<(), String> {
     let mut result = Ok(());

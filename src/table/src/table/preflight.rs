@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use http::header::{ACCESS_CONTROL_REQUEST_HEADERS, ACCESS_CONTROL_REQUEST_METHOD, ORIGIN};
 use http::{HeaderMap, HeaderName, Method};
 
+use super::AcceptedRoutes;
 use super::index::conditions::{Failure, RequestView, header_matches, queries_match};
 use super::index::rule::{Candidate, CompiledRule};
 use super::request::Matched;
@@ -31,7 +32,11 @@ impl Snapshot {
     /// Other rules are skipped because they are not configured for OPTIONS requests. Returns `None`
     /// if `request` is not a preflight, or if a rule for OPTIONS matches it.
     #[cold]
-    pub(super) fn preflight_winner(&self, request: &RequestView<'_>) -> Option<&Candidate> {
+    pub(super) fn preflight_winner(
+        &self,
+        routes: AcceptedRoutes,
+        request: &RequestView<'_>,
+    ) -> Option<&Candidate> {
         request.headers.get(ORIGIN)?;
         let method = Method::from_bytes(
             request
@@ -41,7 +46,7 @@ impl Snapshot {
         )
         .ok()?;
         if self
-            .winner(request)
+            .winner(routes, request)
             .is_some_and(|winner| winner.route_match().method.is_some())
         {
             return None;
@@ -55,7 +60,7 @@ impl Snapshot {
             .walk(request.host, request.path, &mut |candidate| {
                 let expects_preflights =
                     || self.has_cors_or(&candidate.rule, request.listener, exempts_preflights);
-                match self.failure(candidate, &announced) {
+                match self.failure(candidate, routes, &announced) {
                     None => ControlFlow::Break(expects_preflights().then_some(candidate)),
                     Some(Failure::Header(_))
                         if could_match(candidate, request) && expects_preflights() =>

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use smol_str::SmolStr;
 
+use super::AcceptedRoutes;
 use super::index::rule::CompiledRule;
 use super::index::shard::captures;
 use super::snapshot::Snapshot;
@@ -21,6 +22,8 @@ pub struct Matched {
     pub match_index: usize,
     /// The request's path, if the match is a template or an expression. A short path is stored inline.
     path: Option<SmolStr>,
+    /// The routes among which the rule was found. They also limit later lookups for the request.
+    pub(super) routes: AcceptedRoutes,
 }
 
 impl Matched {
@@ -29,6 +32,7 @@ impl Matched {
         snapshot: Arc<Snapshot>,
         rule: Arc<CompiledRule>,
         match_index: usize,
+        routes: AcceptedRoutes,
         path: &str,
     ) -> Matched {
         let match_type = rule.rule.matches[match_index].path.match_type;
@@ -38,6 +42,7 @@ impl Matched {
         );
         let path = captures.then(|| SmolStr::new(path));
         Matched {
+            routes,
             snapshot,
             rule,
             match_index,

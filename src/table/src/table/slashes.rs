@@ -28,7 +28,9 @@ impl Matched {
         let mut decoded = readings.iter().filter(|it| !it.path.contains("%2F"));
         decoded.find_map(|reading| {
             let path = &*reading.path;
-            let rule = self.snapshot.rule_for(&RequestView { path, ..*request });
+            let rule = self
+                .snapshot
+                .rule_for(self.routes, &RequestView { path, ..*request });
             Some((path.to_owned(), rule.filter(is_foreign)?))
         })
     }

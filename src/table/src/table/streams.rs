@@ -135,7 +135,13 @@ impl Snapshot {
     ) -> Option<(Matched, String)> {
         let (rule, pattern) = self.stream_rule(listener, host)?;
         Some((
-            Matched::new(Arc::clone(self), Arc::clone(rule), 0, "/"),
+            Matched::new(
+                Arc::clone(self),
+                Arc::clone(rule),
+                0,
+                listener.routes(),
+                "/",
+            ),
             pattern,
         ))
     }

@@ -117,7 +117,8 @@ fn route(resource: &Resource, document: &Value, reason: &str) -> Arc<CompiledRou
         };
         let matches = Vec::from_iter(written.into_iter().filter_map(parse)).into();
         compiled_rule(
-            (resource, age),
+            resource,
+            age,
             index,
             Rule {
                 matches,

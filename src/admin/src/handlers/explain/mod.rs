@@ -60,7 +60,7 @@ pub(crate) async fn post(
     let question = Question::read(
         &question,
         &shared.admin.listeners(),
-        &shared.admin.live.local_config(),
+        &shared.admin.settings.get(),
     )
     .map_err(Problem::invalid)?;
     if let Some(scope) = &call.principal.scope {
@@ -80,7 +80,8 @@ pub(crate) async fn post(
         .then_some((StatusCode::MISDIRECTED_REQUEST, PASSED_ON))
         .or(question.refusal())
         .or(is_login_path.then_some((StatusCode::BAD_REQUEST, ONLY_FOR_LOGINS)));
-    let mut explanation = snapshot.explain(&view);
+    let routes = question.listener.routes();
+    let mut explanation = snapshot.explain_among(routes, &view);
     let redirect = https::listener_redirect(&snapshot, &question).filter(|_| refusal.is_none());
     if refusal.is_some() || redirect.is_some() {
         // The proxy responds to this request before it matches any rule.
@@ -92,7 +93,7 @@ pub(crate) async fn post(
     let matched = explanation
         .outcome
         .as_ref()
-        .and_then(|_| snapshot.find(&view));
+        .and_then(|_| Arc::clone(&snapshot).answer_among(routes, &view).ok());
     let bypass = matched.as_ref().and_then(|it| question.path_refusal(it));
     let is_preflight = matched
         .as_ref()
@@ -295,7 +296,8 @@ async fn policies(
     steps.extend(
         scripts::steps(
             matched,
-            (&chain, service.map(|it| &**it)),
+            &chain,
+            service.map(|service| &**service),
             question,
             result,
             client,

@@ -50,7 +50,8 @@ fn is_path_fixed(matched: &Matched, service: Option<&Service>) -> bool {
 /// Returns a step for each script. `passed` is `None` if an earlier step refuses the request.
 pub(super) async fn steps(
     matched: &Matched,
-    (chain, service): (&[AttachedPolicy], Option<&Service>),
+    chain: &[AttachedPolicy],
+    service: Option<&Service>,
     question: &Question,
     passed: Option<Passed>,
     client: &Principal,

@@ -10,7 +10,7 @@ use crate::api::Alert;
 use crate::config::LocalConfig;
 use crate::model::spec::{Files, socket_path};
 use crate::model::{Kind, Name};
-use crate::table::{Live, Snapshot};
+use crate::table::Snapshot;
 
 const DISK_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -26,8 +26,7 @@ fn alert(service: &Name, problem: &str) -> Alert {
     alert.about(Kind::Service, service.as_str())
 }
 
-pub(super) fn of(live: &Live, table: &Snapshot) -> Vec<Alert> {
-    let config = live.local_config();
+pub(super) fn of(config: Arc<LocalConfig>, table: &Snapshot) -> Vec<Alert> {
     let of_kernel = config.problem_of_kernel();
     let mut alerts = Vec::new();
     let mut needs: Vec<Need> = Vec::new();

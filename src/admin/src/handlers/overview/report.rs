@@ -61,7 +61,7 @@ impl NodeReport {
         problems.extend(super::ports::problems(shared));
         problems.extend(serving_problems(shared, &table));
         problems.extend(
-            super::local_problems::of(&shared.admin.live, &table)
+            super::local_problems::of(shared.admin.settings.get(), &table)
                 .into_iter()
                 .take(LISTED_MAX),
         );

@@ -148,13 +148,16 @@ fn is_catch_all(route: &RouteSpec) -> bool {
 }
 
 fn stored_catch_all(table: &Snapshot, listener: &Listener) -> Option<ResourceKey> {
-    let rule = table.rule_for(&RequestView {
-        listener: listener.open.in_requests(),
-        host: OTHER_HOST,
-        path: "/",
-        query: None,
-        method: &Method::GET,
-        headers: &HeaderMap::new(),
-    })?;
+    let rule = table.rule_for(
+        listener.open.routes(),
+        &RequestView {
+            listener: listener.open.name(),
+            host: OTHER_HOST,
+            path: "/",
+            query: None,
+            method: &Method::GET,
+            headers: &HeaderMap::new(),
+        },
+    )?;
     redirects_to_https(&rule.rule).then(|| ResourceKey::new(rule.kind(), rule.route.clone()))
 }

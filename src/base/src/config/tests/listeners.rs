@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::config::{Configuration, Overrides, source};
+use crate::config::{NodeConfig, Overrides, source};
 use crate::model::Kind;
 use crate::model::schema::Type;
 use crate::model::spec::parse_listener;
@@ -10,15 +10,15 @@ use crate::model::spec::parse_listener;
 const RESOURCES: &str =
     "[listener_resources]\naddress = '127.0.0.1'\nallowed_ports = [80, ' 5000 - 5999']\n";
 
-fn load(text: &str) -> Result<Configuration, String> {
+fn load(text: &str) -> Result<NodeConfig, String> {
     let file = tempfile::NamedTempFile::new().unwrap();
     let start = "cluster.peer_address = '127.0.0.1:1'\nadmin.address = '127.0.0.1:2'\n";
     std::fs::write(&file, [start, text].concat()).unwrap();
-    source::load_all(Some(file.path()), Default::default(), Overrides::default())
+    source::load(Some(file.path()), Default::default(), Overrides::default())
         .map_err(|it| it.to_string())
 }
 
-fn listener(keys: &str) -> Result<Configuration, String> {
+fn listener(keys: &str) -> Result<NodeConfig, String> {
     load(&format!(
         "{RESOURCES}[[listener]]\naddress = '127.0.0.1:80'\n{keys}"
     ))
@@ -60,22 +60,21 @@ fn the_kind_and_the_file_have_the_same_keys() {
 #[test]
 fn the_kind_and_the_file_have_the_same_defaults() {
     for protocol in ["HTTP", "HTTPS", "TLS", "TCP"] {
-        let Configuration { node, later } = listener(&format!("protocol = '{protocol}'")).unwrap();
+        let node = listener(&format!("protocol = '{protocol}'")).unwrap();
         let mut spec = parse_listener(&json!({"port": 80, "protocol": protocol}))
             .unwrap()
             .spec;
+        spec.role.port = None;
         assert_eq!(
             node.listeners,
-            [later.listener_resources.unwrap().listener("default", &spec)]
+            [node.listener_resources.unwrap().listener("default", &spec)]
         );
-        spec.role.port = None;
-        assert_eq!(later.roles, [spec.role]);
     }
 }
 
 #[test]
 fn a_node_with_resources_needs_no_listener() {
-    let section = load(RESOURCES).unwrap().later.listener_resources.unwrap();
+    let section = load(RESOURCES).unwrap().listener_resources.unwrap();
     assert_eq!(
         [80, 81, 5999, 6000].map(|it| section.allows(it)),
         [true, false, true, false]

@@ -46,7 +46,7 @@ fn omitted_keys_get_their_defaults() {
     let listener = &config.listeners[0];
     assert_eq!(
         (listener.header_bytes_max, listener.escaped_slashes),
-        (65_536, EscapedSlashes::Refuse)
+        (65_536, None)
     );
     let timeouts = [
         listener.header_read_timeout,
@@ -410,31 +410,6 @@ fn the_sample_files_are_three_nodes_of_one_cluster() {
         assert_eq!(
             node.cluster.initial_members[&node.node_id.unwrap()],
             node.cluster.peer_address.to_string()
-        );
-    }
-}
-
-#[test]
-fn the_library_refuses_keys_that_it_would_drop() {
-    for (more, key) in [
-        ("routes = \"Named\"", "routes"),
-        ("protocol = \"TCP\"", "protocol"),
-        ("[files]\nsockets = [\"/run/a.sock\"]", "files"),
-        ("[acme]\nproxy = \"http://127.0.0.1:1\"", "acme"),
-        (
-            "[listener_resources]\naddress = \"127.0.0.1\"\nallowed_ports = [80]",
-            "listener_resources",
-        ),
-        ("[cache]\nmemory = \"8MiB\"", "cache.memory"),
-    ] {
-        let text =
-            format!("{GOOD}\n[[listener]]\nname = \"other\"\naddress = \"127.0.0.1:8999\"\n{more}");
-        let error = read(&text, &[], Overrides::default())
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.contains(&format!("{key}`: the library cannot apply it")),
-            "{error}"
         );
     }
 }

@@ -240,14 +240,17 @@ impl World {
         }
         let method = method.parse().unwrap();
         let view = RequestView {
-            listener: listener.in_requests(),
+            listener: listener.name(),
             host,
             path: uri.path(),
             query: uri.query(),
             method: &method,
             headers: &headers,
         };
-        match self.table.find(&view) {
+        match Arc::clone(&self.table)
+            .answer_among(listener.routes(), &view)
+            .ok()
+        {
             None => "404".to_owned(),
             Some(matched) if matched.rule.is_not_found() => "404".to_owned(),
             Some(matched) if matched.rule.unservable().is_some() => "500".to_owned(),

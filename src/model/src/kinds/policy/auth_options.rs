@@ -27,7 +27,7 @@ const FRAMING: [&str; 7] = [
 
 /// The settings that the released `ExternalAuth` lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct AuthOptions {
+pub struct ExternalAuthOptions {
     /// Whether the service gets nginx's headers, and can only refuse with 401 or 403.
     pub is_like_nginx: bool,
     /// The URL to which a 401 is redirected, with placeholders.
@@ -91,7 +91,7 @@ fn header((name, text): (String, String)) -> Result<(HeaderName, String), String
     }
 }
 
-pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> AuthOptions {
+pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> ExternalAuthOptions {
     let url = |text: &str| {
         // A start from the request's path would let a link choose the site. `?` stands for such a value.
         let example = RequestParts::example().fill(&text.replace("{&query}", "?"));
@@ -114,7 +114,7 @@ pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> AuthOptions {
         let texts = field.texts(report).into_iter().flatten();
         headers.extend(texts.filter_map(|it| field.check(report, header(it))));
     }
-    AuthOptions {
+    ExternalAuthOptions {
         headers,
         is_like_nginx: section
             .peek("style")

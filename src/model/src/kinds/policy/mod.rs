@@ -18,7 +18,7 @@ pub(crate) mod spec;
 
 use serde_json::{Map, Value};
 
-use self::modifiers::PolicyModifiers;
+use self::modifiers::PolicyOptions;
 use self::spec::PolicySpec;
 use super::columns::{Column, joined, names, off, or_dash};
 use super::{Declaration, KindInfo, Role};
@@ -53,7 +53,7 @@ pub fn parse_policy(document: &Value) -> Result<Parsed<PolicySpec>, Vec<FieldErr
 /// Works like [`parse_policy`], and also returns the sections that [`PolicySpec`] lacks.
 pub fn parse_policy_settings(
     document: &Value,
-) -> Result<Parsed<(PolicySpec, PolicyModifiers)>, Vec<FieldError>> {
+) -> Result<Parsed<(PolicySpec, PolicyOptions)>, Vec<FieldError>> {
     cursor::parse(KIND.spec(), &document.into(), |cursor, report| {
         let spec = parse::policy(cursor, report);
         let access = spec.as_ref().and_then(|spec| spec.access.as_deref());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::auth_options::{self, AuthOptions};
+use super::auth_options::{self, ExternalAuthOptions};
 use super::cache::{self, CacheSettings};
 use super::login::{self, Login};
 use super::script::{self, Script};
@@ -15,15 +15,15 @@ use crate::schema::report::Report;
 use crate::schema::{Field, Reach};
 use crate::spec::{AccessRule, Filter, HeaderEdits};
 
-/// The header modifiers and other settings of a policy, which the released `PolicySpec` lacks.
+/// The later settings of a policy, such as its header modifiers, script and cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct PolicyModifiers {
+pub struct PolicyOptions {
     /// The modifiers, as filters.
     pub filters: Vec<Filter>,
     /// The edits of the response modifier.
     pub edits: HeaderEdits,
     /// The later fields of `externalAuth`.
-    pub auth: AuthOptions,
+    pub auth: ExternalAuthOptions,
     /// The field `authentication.oidc`.
     pub login: Option<Login>,
     /// The section `script`.
@@ -54,8 +54,8 @@ pub(super) fn parse(
     policy: &Cursor<'_>,
     access: &[AccessRule],
     report: &mut Report,
-) -> Option<PolicyModifiers> {
-    let mut modifiers = PolicyModifiers::default();
+) -> Option<PolicyOptions> {
+    let mut modifiers = PolicyOptions::default();
     if let Some(field) = policy.peek("requestHeaderModifier") {
         let parsed = modifier(&field, true, None, report);
         modifiers

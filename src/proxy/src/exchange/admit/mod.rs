@@ -22,7 +22,7 @@ use crate::message::headers;
 use crate::model::MethodRefusal;
 use crate::model::client_info::{self, ClientInfo};
 use crate::model::path::{self, EscapedSlashes, PathError, SlashRefusal};
-use crate::table::OpenListener;
+use crate::table::{AcceptedRoutes, OpenListener};
 use crate::upstream::ClientBody;
 
 /// The listener, host and path of a request that passed validation.
@@ -38,10 +38,9 @@ pub(crate) struct Admitted<'c> {
 }
 
 impl Admitted<'_> {
-    /// Returns the listener as a [`RequestView`](crate::table::RequestView) names it.
-    pub(super) fn listener(&self) -> &str {
-        self.role
-            .map_or(&self.options.name, OpenListener::in_requests)
+    /// Returns the routes that the listener accepts.
+    pub(super) fn routes(&self) -> AcceptedRoutes {
+        self.role.map_or(AcceptedRoutes::All, OpenListener::routes)
     }
 }
 
@@ -126,8 +125,8 @@ fn unusual_path(
     }
     if !connection
         .worker()
-        .live
-        .local_config()
+        .settings
+        .get()
         .checks_slashes
         .contains(&options.name)
     {

@@ -130,9 +130,9 @@ impl Cached<'_> {
 
     /// Returns true if a purge covers an entry, or may have succeeded without this node.
     fn is_purged(&self, key: &Key, entry: &Entry) -> bool {
-        let metrics = &self.routed.connection.worker().metrics;
+        let membership = &self.routed.connection.worker().membership;
         entry.is_purged(key, &self.routed.matched.snapshot)
-            || metrics.may_have_been_removed(entry.requested_at)
+            || membership.may_have_been_removed(entry.requested_at)
     }
 
     /// Forwards a request that cannot use the cache. A change invalidates its URLs (RFC 9111 §4.4).

@@ -10,7 +10,7 @@ use super::external_auth::AuthServices;
 use crate::model::client_info::{X_FORWARDED_FOR, X_FORWARDED_PROTO, is_spelled_like};
 use crate::model::overrides::remove_where;
 use crate::model::request_text::RequestParts;
-use crate::model::spec::{AuthOptions, ExternalAuth};
+use crate::model::spec::{ExternalAuth, ExternalAuthOptions};
 use crate::policy::{AuthAnswer, Hidden, client_address};
 use crate::table::AttachedPolicy;
 
@@ -18,7 +18,7 @@ const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 impl AuthServices<'_> {
     /// Returns the options of the policy that has `settings`.
-    fn options(&self, settings: &ExternalAuth) -> Option<&AuthOptions> {
+    fn options(&self, settings: &ExternalAuth) -> Option<&ExternalAuthOptions> {
         let has_settings = |policy: &&AttachedPolicy| {
             let own = policy.spec().and_then(|it| it.external_auth.as_deref());
             own.is_some_and(|it| std::ptr::eq(it, settings))

@@ -18,7 +18,7 @@ use crate::message::error::ProxyError;
 use crate::message::filter;
 use crate::message::sub_path::SubPath;
 use crate::model::Name;
-use crate::model::spec::{BackendRef, Files, Filter, HeaderEdits, PolicyModifiers, ServiceOptions};
+use crate::model::spec::{BackendRef, Files, Filter, HeaderEdits, PolicyOptions, ServiceOptions};
 use crate::table::{AttachedPolicy, Attachment, Certificate, FALLBACK_CHAIN_MAX, Matched, Service};
 use crate::upstream::Endpoint;
 use crate::upstream::balance::{choose, stable_hash};
@@ -51,7 +51,7 @@ struct Rare<'a> {
     /// The services that lacked the file, and so passed the request on.
     passed: Vec<Arc<Service>>,
     /// The header modifiers of the policies, closest last.
-    modifiers: Vec<&'a PolicyModifiers>,
+    modifiers: Vec<&'a PolicyOptions>,
     /// The query after the rule's `QueryModifier`.
     query: Option<String>,
 }

@@ -54,8 +54,8 @@ impl Uplink {
                 // The leader learns of this exchange through the voter, and so a little later.
                 let timeout = shared.roster.timeout.borrow().saturating_sub(INTERVAL);
                 shared
-                    .metrics
-                    .renew_membership(shared.process, sent.into_std(), timeout);
+                    .membership_lease
+                    .renew(shared.process, sent.into_std(), timeout);
             }
             // Report the first table soon, so that a new node does not look outdated.
             if shared.published.borrow().revision.0 == 0 && shared.states.borrow().revision().0 > 0

@@ -13,7 +13,7 @@ use super::MemberChange;
 use crate::clock;
 use crate::controller::{self, Controller, Leadership, WriteError};
 use crate::model::NodeId;
-use crate::model::acme::Stored as _;
+use crate::model::Stored as _;
 use crate::model::limits::ACME_LEVEL;
 use crate::raft::error::MemberError;
 use crate::raft::health::troubles::{Trouble, TroubleKind};

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::model::acme::Stored;
+use crate::model::Stored;
 use crate::model::{NodeId, Timestamp};
 use crate::raft::tiers::Tiers;
 

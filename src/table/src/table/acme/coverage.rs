@@ -6,8 +6,9 @@
 use std::sync::Arc;
 
 use super::Issuer;
+use crate::model::Stored as _;
 use crate::model::Timestamp;
-use crate::model::acme::{Schedule, Stored as _, certificate_id};
+use crate::model::acme::{Schedule, certificate_id};
 use crate::model::hostname::wildcard_of;
 use crate::table::{Certificate, Snapshot};
 

@@ -7,7 +7,8 @@ use imbl::OrdMap;
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-use crate::model::acme::{Challenge, Issued, Order, SealedCopies, Stored as _};
+use crate::model::Stored as _;
+use crate::model::acme::{Challenge, Issued, Order, SealedCopies};
 use crate::model::spec::Chain;
 use crate::model::{Kind, Name, Revision, Status, Timestamp};
 use crate::secrets::{Keyring, OpenError, SecretLocation};

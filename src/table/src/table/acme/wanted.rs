@@ -6,7 +6,8 @@ use std::time::SystemTime;
 
 use super::coverage::Coverage;
 use super::{Issuer, Request};
-use crate::model::acme::{Issued, Stored as _, certificate_id, unissuable};
+use crate::model::Stored as _;
+use crate::model::acme::{Issued, certificate_id, unissuable};
 use crate::model::{Name, Revision, Timestamp};
 use crate::table::certificates::best_at;
 use crate::table::{Certificate, Snapshot};

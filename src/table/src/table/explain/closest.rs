@@ -11,6 +11,7 @@ use itertools::Itertools as _;
 
 use super::{CLOSEST_MAX, failure_text, path_text};
 use crate::model::spelling::suggestion;
+use crate::table::AcceptedRoutes;
 use crate::table::index::conditions::{Condition, Failure, RequestView};
 use crate::table::index::key::HostPattern;
 use crate::table::index::rule::Candidate;
@@ -80,6 +81,7 @@ impl Snapshot {
     /// [`Snapshot::closest`].
     pub(crate) fn why_unmatched(
         &self,
+        routes: AcceptedRoutes,
         request: &RequestView<'_>,
         has_host: bool,
         other_path: Option<&Candidate>,
@@ -91,7 +93,7 @@ impl Snapshot {
         let _: ControlFlow<()> = self
             .index
             .walk(request.host, request.path, &mut |candidate| {
-                let failure = self.failure(candidate, request);
+                let failure = self.failure(candidate, routes, request);
                 let is_closer = |failure: &Failure<'_>| {
                     closest.is_none_or(|(_, best)| best.condition() < failure.condition())
                 };

@@ -15,7 +15,7 @@ use super::index::key::{ANY_HOST, HostPattern};
 use super::index::rule::Candidate;
 use super::snapshot::Snapshot;
 use crate::model::Revision;
-use crate::table::listeners::unmarked;
+use crate::table::listeners::AcceptedRoutes;
 
 /// The result of [`Snapshot::explain`](super::Snapshot::explain). It is serialised in camelCase for
 /// `POST /v1/explain`.
@@ -88,11 +88,17 @@ impl Snapshot {
     ///
     /// This is a diagnostic, so it allocates freely, up to [`CANDIDATES_MAX`] reports.
     pub fn explain(&self, request: &RequestView<'_>) -> Explanation {
+        self.explain_among(AcceptedRoutes::All, request)
+    }
+
+    /// Works like [`Snapshot::explain`], for a listener that may accept only some routes.
+    #[doc(hidden)]
+    pub fn explain_among(&self, routes: AcceptedRoutes, request: &RequestView<'_>) -> Explanation {
         let mut candidates = Vec::new();
         let mut outcome = None;
         let mut truncated = false;
         let announced = if request.method == Method::OPTIONS {
-            self.preflight_winner(request)
+            self.preflight_winner(routes, request)
         } else {
             None
         };
@@ -104,7 +110,7 @@ impl Snapshot {
                     return ControlFlow::Break(());
                 }
                 let failure = self
-                    .failure(candidate, request)
+                    .failure(candidate, routes, request)
                     .filter(|_| announced != Some(candidate));
                 let has_winner =
                     outcome.is_some() || announced.is_some_and(|winner| winner != candidate);
@@ -132,7 +138,7 @@ impl Snapshot {
             other_path = closest.candidates.into_iter().next();
         }
         let unmatched = outcome.is_none().then(|| {
-            self.why_unmatched(request, !patterns.is_empty(), other_path.as_ref())
+            self.why_unmatched(routes, request, !patterns.is_empty(), other_path.as_ref())
                 + &self.suggested_host(request.host, &patterns)
         });
         let host_levels = patterns.into_iter().map(host_text).collect();
@@ -181,17 +187,17 @@ pub(super) fn failure_text(failure: Failure<'_>, request: &RequestView<'_>) -> S
             format!(
                 "inactive on listener {:?} until the conflicting routes of the other kind are \
                  removed",
-                unmarked(request.listener)
+                request.listener
             )
         }
         Failure::Listener([]) => format!(
             "has no `listeners`, but {:?} has `routes: Named`",
-            unmarked(request.listener)
+            request.listener
         ),
         Failure::Listener(names) => format!(
             "bound to {}, but the request arrived on {:?}",
             names.join(", "),
-            unmarked(request.listener)
+            request.listener
         ),
         Failure::NotGrpc => {
             "requires a gRPC request: POST with content-type application/grpc".to_owned()

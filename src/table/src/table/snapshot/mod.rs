@@ -24,7 +24,7 @@ use super::index::conditions::{Failure, RequestView, first_failure};
 use super::index::key::{TextMap, text_map};
 use super::index::routes::Routes;
 use super::index::rule::{Candidate, CompiledRule, Service};
-use super::listeners::{ListenerResources, NAMED_MARK, unmarked};
+use super::listeners::{AcceptedRoutes, ListenerResources};
 use super::logins::OpenLoginKey;
 use super::monitored::MonitoredServices;
 use super::policies::Policies;
@@ -271,23 +271,38 @@ impl Snapshot {
     /// Works like [`Snapshot::find`], but moves the `Arc` into the result instead of cloning it.
     /// Returns the snapshot as the error if no rule matches.
     pub fn answer(self: Arc<Self>, request: &RequestView<'_>) -> Result<Matched, Arc<Snapshot>> {
+        self.answer_among(AcceptedRoutes::All, request)
+    }
+
+    /// Works like [`Snapshot::answer`], for a listener that may accept only some routes.
+    #[doc(hidden)]
+    pub fn answer_among(
+        self: Arc<Self>,
+        routes: AcceptedRoutes,
+        request: &RequestView<'_>,
+    ) -> Result<Matched, Arc<Snapshot>> {
         let announced = if request.method == Method::OPTIONS {
-            self.preflight_winner(request)
+            self.preflight_winner(routes, request)
         } else {
             None
         };
-        let Some(candidate) = announced.or_else(|| self.winner(request)) else {
+        let Some(candidate) = announced.or_else(|| self.winner(routes, request)) else {
             return Err(self);
         };
         let rule = Arc::clone(&candidate.rule);
         let match_index = usize::from(candidate.match_index);
-        Ok(Matched::new(self, rule, match_index, request.path))
+        Ok(Matched::new(self, rule, match_index, routes, request.path))
     }
 
     /// Works like [`Snapshot::find`], but returns only the rule.
     #[doc(hidden)]
-    pub fn rule_for(&self, request: &RequestView<'_>) -> Option<&CompiledRule> {
-        self.winner(request).map(|candidate| &*candidate.rule)
+    pub fn rule_for(
+        &self,
+        routes: AcceptedRoutes,
+        request: &RequestView<'_>,
+    ) -> Option<&CompiledRule> {
+        self.winner(routes, request)
+            .map(|candidate| &*candidate.rule)
     }
 
     /// Returns the rules of an active route.
@@ -472,11 +487,15 @@ impl Snapshot {
     }
 
     #[inline(always)]
-    pub(super) fn winner(&self, request: &RequestView<'_>) -> Option<&Candidate> {
+    pub(super) fn winner(
+        &self,
+        routes: AcceptedRoutes,
+        request: &RequestView<'_>,
+    ) -> Option<&Candidate> {
         let found = self
             .index
             .walk(request.host, request.path, &mut |candidate| match self
-                .failure(candidate, request)
+                .failure(candidate, routes, request)
             {
                 None => ControlFlow::Break(candidate),
                 Some(_) => ControlFlow::Continue(()),
@@ -489,33 +508,15 @@ impl Snapshot {
     pub(super) fn failure<'t>(
         &self,
         candidate: &'t Candidate,
+        routes: AcceptedRoutes,
         request: &RequestView<'_>,
     ) -> Option<Failure<'t>> {
-        if request.listener.starts_with(NAMED_MARK) {
-            return self.failure_if_named(candidate, request);
+        if routes == AcceptedRoutes::Named && candidate.rule.scope.listeners.is_empty() {
+            return Some(Failure::Listener(&[]));
         }
         match self.conflicts.waits_on(&candidate.rule, request.listener) {
             true => Some(Failure::Waits),
             false => first_failure(candidate, request),
-        }
-    }
-
-    #[cold]
-    fn failure_if_named<'t>(
-        &self,
-        candidate: &'t Candidate,
-        request: &RequestView<'_>,
-    ) -> Option<Failure<'t>> {
-        let listener = unmarked(request.listener);
-        match candidate.rule.scope.listeners.is_empty() {
-            true => Some(Failure::Listener(&[])),
-            false => self.failure(
-                candidate,
-                &RequestView {
-                    listener,
-                    ..*request
-                },
-            ),
         }
     }
 

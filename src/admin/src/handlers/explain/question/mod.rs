@@ -159,7 +159,7 @@ impl Question {
 
     pub(super) fn view(&self) -> RequestView<'_> {
         RequestView {
-            listener: self.listener.in_requests(),
+            listener: self.listener.name(),
             host: &self.host,
             path: &self.path,
             query: self.query.as_deref(),
