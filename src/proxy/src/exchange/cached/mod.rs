@@ -21,7 +21,7 @@ use self::lookup::{Found, Lookup};
 use super::Routed;
 use super::exchange_record::ExchangeRecord;
 use super::forward::overload::forward_limited;
-use super::forward::{Forwarded, SendOptions, forward, within};
+use super::forward::{Destination, Forwarded, SendOptions, forward, within};
 use super::prepare::Prepared;
 use super::prepare::backend::Backend;
 use super::respond::{Content, Reply, respond, respond_with};
@@ -62,19 +62,14 @@ async fn send(
     record: &mut ExchangeRecord,
 ) -> Result<Forwarded, ProxyError> {
     let rule = &matched.rule.rule;
+    let destination = Destination {
+        connection,
+        rule,
+        backend,
+    };
     match &backend.service.spec.overload {
-        None => forward(connection, rule, backend, request, options, None, record).await,
-        Some(policy) => {
-            forward_limited(
-                (connection, rule),
-                policy,
-                backend,
-                request,
-                options,
-                record,
-            )
-            .await
-        }
+        None => forward(destination, request, options, None, record).await,
+        Some(policy) => forward_limited(destination, policy, request, options, record).await,
     }
 }
 
@@ -90,6 +85,7 @@ pub(super) async fn forward_cached(
         request,
         options,
         takes_trailers,
+        ..
     } = prepared;
     lookup.complete(&request);
     let headers = request.headers();

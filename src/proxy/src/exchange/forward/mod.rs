@@ -32,11 +32,21 @@ use crate::upstream::{
 /// A backend's response and the deadline for its body.
 pub(crate) type Forwarded = (Response<UpstreamBody>, Option<Instant>);
 
+/// The backend that a rule has chosen for a request on a connection.
+#[derive(Clone, Copy)]
+pub(crate) struct Destination<'a> {
+    pub(super) connection: &'a Rc<ClientConnection>,
+    pub(super) rule: &'a Rule,
+    pub(super) backend: &'a Backend<'a>,
+}
+
 /// Sends `request` to endpoints of the backend's service until one responds or no attempts remain.
 pub(super) async fn forward(
-    connection: &Rc<ClientConnection>,
-    rule: &Rule,
-    backend: &Backend<'_>,
+    Destination {
+        connection,
+        rule,
+        backend,
+    }: Destination<'_>,
     request: Box<Request<RequestBody>>,
     options: &SendOptions,
     admission: Option<&Admission>,

@@ -1,47 +1,35 @@
 //! The forwarding phase for a service with limits or a circuit breaker: admits the request and
 //! records its outcome.
 
-use std::rc::Rc;
 use std::sync::Arc;
 
 use http::Request;
 
 use super::outcome::Outcome;
-use super::{Forwarded, SendOptions, forward};
-use crate::connection::ClientConnection;
+use super::{Destination, Forwarded, SendOptions, forward};
 use crate::exchange::exchange_record::ExchangeRecord;
-use crate::exchange::prepare::backend::Backend;
 use crate::message::error::ProxyError;
 use crate::model::Name;
-use crate::model::spec::{OverloadPolicy, Rule};
+use crate::model::spec::OverloadPolicy;
 use crate::table::Service;
 use crate::upstream::{Admission, Refused, RequestBody};
 use crate::worker::Worker;
 
 /// Calls [`forward`] if the service's limits and breaker admit the request.
 pub(crate) async fn forward_limited(
-    (connection, rule): (&Rc<ClientConnection>, &Rule),
+    destination: Destination<'_>,
     policy: &Arc<OverloadPolicy>,
-    backend: &Backend<'_>,
     request: Box<Request<RequestBody>>,
     options: &SendOptions,
     record: &mut ExchangeRecord,
 ) -> Result<Forwarded, ProxyError> {
+    let backend = destination.backend;
     let service = &backend.service;
-    let worker = connection.worker();
+    let worker = destination.connection.worker();
     let admission = admit(worker, service, policy, backend.guest())
         .await
         .map_err(|refused| ProxyError::over_limit(&service.id.name, refused))?;
-    let forwarded = forward(
-        connection,
-        rule,
-        backend,
-        request,
-        options,
-        admission.as_ref(),
-        record,
-    )
-    .await;
+    let forwarded = forward(destination, request, options, admission.as_ref(), record).await;
     let Some(mut admission) = admission else {
         return forwarded;
     };

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use memchr::memmem::find;
 
-use crate::exchange::cached::lookup::Lookup;
 use crate::exchange::scripts::Scripted;
 use crate::message::filter::names_request_field;
 use crate::model::overrides::remove_where;
@@ -31,8 +30,6 @@ pub(crate) struct CallerHeaders {
     /// The headers that the scripts of the service's policies have changed.
     of_service_scripts: Vec<HeaderName>,
     pub(crate) scripted: Scripted,
-    /// The request's view of the cache, if its rule has one.
-    pub(crate) cache: Option<Box<Lookup>>,
 }
 
 impl CallerHeaders {
@@ -53,7 +50,6 @@ impl CallerHeaders {
             claims: Vec::new(),
             of_service_scripts: Vec::new(),
             scripted: Scripted::default(),
-            cache: None,
         }
     }
 

@@ -88,7 +88,8 @@ fn is_navigation(head: &request::Parts) -> bool {
 pub(super) async fn begin(
     routed: Routed<'_>,
     head: &request::Parts,
-    (policy, login): (&Name, &Login),
+    policy: &Name,
+    login: &Login,
 ) -> Result<Reply, ProxyError> {
     let worker = routed.connection.worker();
     let origin = ClientOrigin::of(&head.headers, false);

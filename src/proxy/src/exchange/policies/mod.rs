@@ -15,13 +15,12 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
 
 use self::external_auth::AuthServices;
 use self::identity::CallerHeaders;
-use super::Routed;
 use super::cached::lookup::Lookup;
-use super::exchange_record::ExchangeRecord;
 use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
 use super::respond::{Content, Reply};
 use super::scripts::Scripts;
+use super::{Early, Exchange, Incoming, Routed};
 use crate::message::compression::{CompressionOffer, offer_strong_tags};
 use crate::message::cors::Sharing;
 use crate::message::error::ProxyError;
@@ -130,12 +129,8 @@ pub(super) fn note_response_headers(
 
 /// Returns true if a request has policies, or could bring headers that only policies may set or read.
 #[inline]
-pub(super) fn apply(
-    matched: &Matched,
-    backend: Option<&Backend<'_>>,
-    headers: &HeaderMap,
-    present: HeaderSet,
-) -> bool {
+pub(super) fn apply(matched: &Matched, backend: Option<&Backend<'_>>, request: &Incoming) -> bool {
+    let (headers, present) = (&request.head.headers, request.present);
     let is_claimed = present.has(HeaderSet::CONSUMER) && matched.snapshot.has_authentication();
     let is_protected = |backend: &Backend<'_>| {
         let service = &backend.service;
@@ -149,122 +144,118 @@ pub(super) fn apply(
     is_claimed || has_session || matched.has_policies() || backend.is_some_and(is_protected)
 }
 
-/// The result of enforcing the policies.
-pub(super) enum Enforced {
-    /// The request is allowed, unless one of its scripts refuses it.
-    Passes(Box<CallerHeaders>, Option<Box<Scripts>>),
-    /// The gateway handles the request itself.
-    Responds(Reply),
-}
-
-/// Evaluates all policies that apply to the request, and removes its credentials.
-pub(super) async fn enforce(
-    routed: Routed<'_>,
-    head: &mut request::Parts,
-    backend: Option<&mut Backend<'_>>,
-    response_headers: &mut ResponseHeaders,
-    record: &mut ExchangeRecord,
-) -> Result<Enforced, ProxyError> {
-    let Routed {
-        connection,
-        admitted,
-        matched,
-    } = routed;
-    let service = backend.as_ref().map(|it| &*it.service);
-    let chain = match backend.as_ref().map_or(&[][..], |it| it.passed()) {
-        [] => matched.policies(&admitted.options.name, service),
-        passed => {
-            let services = Vec::from_iter(passed.iter().map(|it| &**it).chain(service));
-            matched
-                .snapshot
-                .policy_chain_through(&matched.rule, &admitted.options.name, &services)
-        }
-    };
-    response_headers.take(&chain, head);
-    if response_headers.compression.is_some() {
-        offer_strong_tags(&mut head.headers);
-    }
-    if let Some(reply) = response_headers.preflight() {
-        return Ok(Enforced::Responds(reply));
-    }
-    let mut caller_headers = CallerHeaders::new(&chain, matched, service, &mut head.headers);
-    let scripts = Scripts::of(&matched.snapshot, &chain);
-    if scripts.is_some()
-        || chain
-            .iter()
-            .filter_map(AttachedPolicy::spec)
-            .any(judges_method)
-    {
-        remove_where(&mut head.headers, overrides_method);
-    }
-    let client = match connection.is_trusted() {
-        true => client_address(&head.headers, &admitted.options.trusted_proxies),
-        false => Some(connection.peer()),
-    };
-    let question = Question {
-        method: &head.method,
-        headers: &head.headers,
-        query: head.uri.query(),
-        host: admitted.authority.host(),
-        matched,
-        client,
-        certificate: connection
-            .secured()
-            .and_then(|secured| secured.client.as_ref())
-            .map(|client| &client.certificate),
-        consumers: matched.snapshot.consumers(),
-    };
-    let services = AuthServices {
-        connection,
-        head,
-        admitted,
-        matched,
-        chain: &chain,
-        removed: caller_headers.removed(),
-    };
-    let decided = decide(&chain, &question, &connection.worker().checks, &services).await;
-    let Passed {
-        callers,
-        hidden,
-        claim_headers,
-        cookies,
-        limits,
-    } = match decided {
-        Ok(passed) => passed,
-        Err(mut refusal) => {
-            record.note_refusal(&refusal);
-            response_headers.limits = std::mem::take(&mut refusal.limits);
-            if let Some(login) = login::wanted(&matched.snapshot, &chain, &refusal, head) {
-                return Box::pin(login::begin(routed, head, login))
-                    .await
-                    .map(Enforced::Responds);
+impl Exchange<'_> {
+    /// Evaluates all policies that apply to the request, and removes its credentials. Finds its caller,
+    /// its scripts and its cache.
+    pub(super) async fn guard(
+        &mut self,
+        routed: Routed<'_>,
+        request: &mut Incoming,
+        backend: Option<&mut Backend<'_>>,
+    ) -> Result<(), Early> {
+        let head = &mut request.head;
+        let (response_headers, record) = (&mut self.response_headers, &mut self.record);
+        let Routed {
+            connection,
+            admitted,
+            matched,
+        } = routed;
+        let service = backend.as_ref().map(|it| &*it.service);
+        let chain = match backend.as_ref().map_or(&[][..], |it| it.passed()) {
+            [] => matched.policies(&admitted.options.name, service),
+            passed => {
+                let services = Vec::from_iter(passed.iter().map(|it| &**it).chain(service));
+                matched.snapshot.policy_chain_through(
+                    &matched.rule,
+                    &admitted.options.name,
+                    &services,
+                )
             }
-            return match refusal.reason {
-                // gRPC calls get a gRPC status instead of the policy's response.
-                reason if is_grpc(&head.method, &head.headers) => {
-                    Err(ProxyError::refused_by_policy(&refusal.policy, &reason))
-                }
-                Reason::Denied(response) => Ok(Enforced::Responds(denied(*response))),
-                Reason::Responds(response) => {
-                    let request = routed.variables(head, record, None);
-                    Ok(Enforced::Responds(fixed(&response, &request)))
-                }
-                reason => Err(ProxyError::refused_by_policy(&refusal.policy, &reason)),
-            };
+        };
+        response_headers.take(&chain, head);
+        if response_headers.compression.is_some() {
+            offer_strong_tags(&mut head.headers);
         }
-    };
-    response_headers.cookies = cookies;
-    response_headers.limits = limits;
-    if let Some(caller) = callers.first() {
-        record.note_caller(caller);
+        Early::with(response_headers.preflight())?;
+        let mut caller_headers = CallerHeaders::new(&chain, matched, service, &mut head.headers);
+        self.scripts = Scripts::of(&matched.snapshot, &chain);
+        if self.scripts.is_some()
+            || chain
+                .iter()
+                .filter_map(AttachedPolicy::spec)
+                .any(judges_method)
+        {
+            remove_where(&mut head.headers, overrides_method);
+        }
+        let client = match connection.is_trusted() {
+            true => client_address(&head.headers, &admitted.options.trusted_proxies),
+            false => Some(connection.peer()),
+        };
+        let question = Question {
+            method: &head.method,
+            headers: &head.headers,
+            query: head.uri.query(),
+            host: admitted.authority.host(),
+            matched,
+            client,
+            certificate: connection
+                .secured()
+                .and_then(|secured| secured.client.as_ref())
+                .map(|client| &client.certificate),
+            consumers: matched.snapshot.consumers(),
+        };
+        let services = AuthServices {
+            connection,
+            head,
+            admitted,
+            matched,
+            chain: &chain,
+            removed: caller_headers.removed(),
+        };
+        let decided = decide(&chain, &question, &connection.worker().checks, &services).await;
+        let Passed {
+            callers,
+            hidden,
+            claim_headers,
+            cookies,
+            limits,
+        } = match decided {
+            Ok(passed) => passed,
+            Err(mut refusal) => {
+                record.note_refusal(&refusal);
+                response_headers.limits = std::mem::take(&mut refusal.limits);
+                if let Some((policy, login)) =
+                    login::wanted(&matched.snapshot, &chain, &refusal, head)
+                {
+                    return Err(Box::pin(login::begin(routed, head, policy, login))
+                        .await?
+                        .into());
+                }
+                // gRPC calls get a gRPC status instead of the policy's response.
+                let is_grpc = is_grpc(&head.method, &head.headers);
+                return Err(match refusal.reason {
+                    Reason::Denied(response) if !is_grpc => denied(*response).into(),
+                    Reason::Responds(response) if !is_grpc => {
+                        fixed(&response, &routed.variables(head, record, None)).into()
+                    }
+                    reason => ProxyError::refused_by_policy(&refusal.policy, &reason).into(),
+                });
+            }
+        };
+        response_headers.cookies = cookies;
+        response_headers.limits = limits;
+        if let Some(caller) = callers.first() {
+            record.note_caller(caller);
+        }
+        hide(&hidden, &mut head.headers, &mut head.uri);
+        caller_headers.accept(callers, claim_headers, &mut head.headers);
+        if let Some(backend) = backend {
+            backend.add_modifiers(&chain);
+            self.cache = Lookup::begin(routed, &chain, head, backend, &caller_headers);
+        }
+        self.caller = Some(Box::new(caller_headers));
+        Ok(())
     }
-    hide(&hidden, &mut head.headers, &mut head.uri);
-    caller_headers.accept(callers, claim_headers, &mut head.headers);
-    if let Some(backend) = backend {
-        backend.add_modifiers(&chain);
-        caller_headers.cache = Lookup::begin(routed, &chain, head, backend, &caller_headers);
-    }
-    Ok(Enforced::Passes(Box::new(caller_headers), scripts))
 }
 
 /// Returns true if the policy may allow one method and refuse another.

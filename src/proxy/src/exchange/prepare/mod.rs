@@ -15,11 +15,11 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri, Version, request};
 use hyper::body::Body;
 
 use self::backend::Backend;
-use super::Routed;
 use super::exchange_record::ExchangeRecord;
 use super::find_rule::body_bytes_max;
 use super::forward::SendOptions;
 use super::policies::identity::CallerHeaders;
+use super::{Incoming, Routed};
 use crate::message::error::ProxyError;
 use crate::message::header_set::HeaderSet;
 use crate::message::upgrade::Upgrade;
@@ -29,7 +29,7 @@ use crate::model::path::has_dot_segment;
 use crate::model::spec::Filter;
 use crate::table::rewrite;
 use crate::table::{Matched, is_grpc};
-use crate::upstream::{ClientBody, RequestBody};
+use crate::upstream::RequestBody;
 use crate::wire::Trailers;
 
 /// A request that is ready to be forwarded.
@@ -39,14 +39,14 @@ pub(super) struct Prepared {
     pub(super) options: SendOptions,
     /// Whether the client accepts trailers.
     pub(super) takes_trailers: bool,
+    /// The client's own target, if the backend serves files.
+    pub(super) file_uri: Option<Box<Uri>>,
 }
 
 /// Applies the filters of the rule and of the backend, and sends the mirrored requests.
 pub(super) fn prepare(
     routed: Routed<'_>,
-    (mut head, body): (request::Parts, ClientBody),
-    present: HeaderSet,
-    upgrade: Option<Upgrade>,
+    request: Incoming,
     backend: &Backend<'_>,
     caller: Option<Box<CallerHeaders>>,
     record: &ExchangeRecord,
@@ -56,6 +56,13 @@ pub(super) fn prepare(
         admitted,
         matched,
     } = routed;
+    let Incoming {
+        mut head,
+        body,
+        present,
+        upgrade,
+    } = request;
+    let file_uri = backend.files().map(|_| Box::new(head.uri.clone()));
     let scripted = caller.as_ref().map(|caller| &caller.scripted);
     let path = scripted
         .and_then(|it| it.path.as_ref())
@@ -146,6 +153,7 @@ pub(super) fn prepare(
 
     let request = wait_for_continue(head, body, expects_continue);
     Ok(Prepared {
+        file_uri,
         request,
         options,
         takes_trailers,

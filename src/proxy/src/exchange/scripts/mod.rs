@@ -17,7 +17,6 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, req
 use hyper::body::Body as _;
 
 use self::bodies::{ReadError, Share};
-use super::Routed;
 use super::exchange_record::ExchangeRecord;
 use super::find_rule::body_bytes_max;
 use super::policies::identity::CallerHeaders;
@@ -25,10 +24,11 @@ use super::policies::service_call::{CallError, ServiceCall};
 use super::prepare::NormalPath;
 use super::prepare::backend::Backend;
 use super::respond::{Content, Reply};
+use super::{Early, Exchange, Incoming, Routed};
 use crate::message::compression::DIGESTS;
 use crate::message::error::ProxyError;
 use crate::message::filter;
-use crate::message::upgrade::Upgrade;
+use crate::message::header_set::HeaderSet;
 use crate::model::Name;
 use crate::model::client_info::is_spelled_like;
 use crate::model::overrides::remove_where;
@@ -68,6 +68,77 @@ enum Unread<'a> {
     Response(&'a mut Content),
 }
 
+impl Exchange<'_> {
+    /// Runs `envoy_on_request` of all scripts, one of which may send its own response.
+    pub(super) async fn script_request(
+        &mut self,
+        routed: Routed<'_>,
+        request: &mut Incoming,
+        backend: Option<&Backend<'_>>,
+    ) -> Result<(), Early> {
+        let (Some(scripts), Some(caller)) = (&mut self.scripts, &mut self.caller) else {
+            return Ok(());
+        };
+        let (head, body, record) = (&mut request.head, &mut request.body, &mut self.record);
+        scripts.is_head = head.method == Method::HEAD;
+        // A WebSocket over HTTP/2 looks like one over HTTP/1.1.
+        if let Some(upgrade) = request
+            .upgrade
+            .as_ref()
+            .filter(|_| head.version == Version::HTTP_2)
+        {
+            upgrade.write_request_headers(&mut head.headers);
+        }
+        let mut headers = take(&mut head.headers);
+        headers.insert(HOST, routed.admitted.authority.field.clone());
+        let target = normal_target(routed, &head.uri)?;
+        let mut message = Message::request(
+            head.method.clone(),
+            target.clone(),
+            headers,
+            record.request_id(),
+            body.is_end_stream(),
+        );
+        let facts = Arc::new(facts(routed, &message, head.version, backend, caller));
+        for (policy, script, is_of_service) in take(&mut scripts.waiting) {
+            let job = Job::new(policy, script, Arc::clone(&facts), message);
+            let (mut job, response) = scripts
+                .run(routed, job, Unread::Request(body), record)
+                .await?;
+            if let Some(response) = response {
+                record.note_script_refusal(&job.policy, response.status());
+                return Err(own_reply(*response).into());
+            }
+            message = take(&mut job.message);
+            let changed = take(&mut message.changed);
+            let is_other_spelling = |name: &_| {
+                !changed.contains(name) && changed.iter().any(|own| is_spelled_like(name, own))
+            };
+            remove_where(&mut message.headers, is_other_spelling);
+            if let Some(lookup) = &mut self.cache {
+                lookup.note_script(&message.read, &changed);
+            }
+            caller.add_scripted(changed, is_of_service);
+            if job.needs_response() {
+                scripts.started.push(job);
+            }
+        }
+        if scripts
+            .started
+            .iter()
+            .any(|job| job.script.body_bytes_max > 0)
+        {
+            // A script must see the whole body as it is.
+            for name in [ACCEPT_ENCODING, RANGE, IF_RANGE] {
+                message.headers.remove(name);
+            }
+        }
+        caller.scripted = write_request(message, &target, head);
+        request.present = HeaderSet::of(&head.headers);
+        Ok(())
+    }
+}
+
 impl Scripts {
     /// Returns the scripts of `chain`, if it has any.
     pub(super) fn of(table: &Snapshot, chain: &[AttachedPolicy]) -> Option<Box<Scripts>> {
@@ -87,72 +158,16 @@ impl Scripts {
         })
     }
 
-    /// Runs `envoy_on_request` of all scripts. Returns the response if one of them has sent its own.
-    pub(super) async fn on_request(
-        &mut self,
-        routed: Routed<'_>,
-        (head, body, upgrade): (&mut request::Parts, &mut ClientBody, Option<&Upgrade>),
-        backend: Option<&Backend<'_>>,
-        caller: &mut CallerHeaders,
-        record: &mut ExchangeRecord,
-    ) -> Result<Option<Reply>, ProxyError> {
-        self.is_head = head.method == Method::HEAD;
-        // A WebSocket over HTTP/2 looks like one over HTTP/1.1.
-        if let Some(upgrade) = upgrade.filter(|_| head.version == Version::HTTP_2) {
-            upgrade.write_request_headers(&mut head.headers);
-        }
-        let mut headers = take(&mut head.headers);
-        headers.insert(HOST, routed.admitted.authority.field.clone());
-        let target = normal_target(routed, &head.uri)?;
-        let mut message = Message::request(
-            head.method.clone(),
-            target.clone(),
-            headers,
-            record.request_id(),
-            body.is_end_stream(),
-        );
-        let facts = Arc::new(facts(routed, (&message, head.version), backend, caller));
-        for (policy, script, is_of_service) in take(&mut self.waiting) {
-            let job = Job::new(policy, script, Arc::clone(&facts), message);
-            let (mut job, response) = self.run(routed, job, Unread::Request(body), record).await?;
-            if let Some(response) = response {
-                record.note_script_refusal(&job.policy, response.status());
-                return Ok(Some(own_reply(*response)));
-            }
-            message = take(&mut job.message);
-            let changed = take(&mut message.changed);
-            let is_other_spelling = |name: &_| {
-                !changed.contains(name) && changed.iter().any(|own| is_spelled_like(name, own))
-            };
-            remove_where(&mut message.headers, is_other_spelling);
-            if let Some(lookup) = &mut caller.cache {
-                lookup.note_script(&message.read, &changed);
-            }
-            caller.add_scripted(changed, is_of_service);
-            if job.needs_response() {
-                self.started.push(job);
-            }
-        }
-        if self.started.iter().any(|job| job.script.body_bytes_max > 0) {
-            // A script must see the whole body as it is.
-            for name in [ACCEPT_ENCODING, RANGE, IF_RANGE] {
-                message.headers.remove(name);
-            }
-        }
-        caller.scripted = write_request(message, &target, head);
-        Ok(None)
-    }
-
     /// Runs `envoy_on_response` of the scripts that have it.
     pub(super) async fn on_response(
-        scripts: Option<Box<Scripts>>,
+        mut self: Box<Self>,
         routed: Routed<'_>,
         reply: Reply,
         record: &mut ExchangeRecord,
     ) -> Result<Reply, ProxyError> {
-        let Some(mut scripts) = scripts.filter(|it| !it.started.is_empty()) else {
+        if self.started.is_empty() {
             return Ok(reply);
-        };
+        }
         let Reply {
             mut head,
             mut content,
@@ -163,9 +178,9 @@ impl Scripts {
             take(head.headers_mut()),
             false,
         );
-        while let Some(mut job) = scripts.started.pop() {
+        while let Some(mut job) = self.started.pop() {
             job.message = message;
-            message = scripts
+            message = self
                 .run(routed, job, Unread::Response(&mut content), record)
                 .await?
                 .0
@@ -187,7 +202,7 @@ impl Scripts {
                 content = Content::Buffered(Bytes::new());
             }
             // The length describes the body of a GET, which the script might change.
-            (false, Some(_)) if scripts.is_head => drop(headers.remove(CONTENT_LENGTH)),
+            (false, Some(_)) if self.is_head => drop(headers.remove(CONTENT_LENGTH)),
             (false, Some(body)) => {
                 headers.remove(TRAILER);
                 headers.insert(CONTENT_LENGTH, body.len().into());
@@ -356,7 +371,8 @@ fn has_no_body(status: StatusCode) -> bool {
 
 fn facts(
     routed: Routed<'_>,
-    (request, version): (&Message, Version),
+    request: &Message,
+    version: Version,
     backend: Option<&Backend<'_>>,
     caller: &CallerHeaders,
 ) -> Facts {

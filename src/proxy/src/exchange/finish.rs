@@ -1,0 +1,158 @@
+//! The last phase of an exchange, which every response passes, whatever its origin.
+
+use http::header::{ACCEPT, CONNECTION, UPGRADE};
+use http::{HeaderValue, Request, Response, StatusCode, Version};
+use hyper::body::Body as _;
+
+use super::Exchange;
+use super::respond::body::ResponseBody;
+use super::respond::{Content, Reply, error_response, show_error_page, trailers_after};
+use crate::connection::Protocol;
+use crate::connection::tunnel::Tunnel;
+use crate::message::error::ProxyError;
+use crate::message::header_set::HeaderSet;
+use crate::message::headers;
+use crate::table::is_grpc;
+use crate::upstream::ClientBody;
+
+/// The properties of the request, as the client sent it, that decide the form of the response.
+pub(super) struct Asked {
+    is_grpc: bool,
+    is_chunked: bool,
+    is_http10: bool,
+    accept: Option<HeaderValue>,
+}
+
+impl Asked {
+    #[inline]
+    pub(super) fn of(request: &Request<ClientBody>, present: HeaderSet) -> Asked {
+        Asked {
+            is_grpc: is_grpc(request.method(), request.headers()),
+            is_chunked: present.has(HeaderSet::TRANSFER_ENCODING),
+            is_http10: request.version() == Version::HTTP_10,
+            accept: request.headers().get(ACCEPT).cloned(),
+        }
+    }
+}
+
+impl Exchange<'_> {
+    /// Records an error, and builds its response.
+    pub(super) fn error_reply(&mut self, mut error: ProxyError, asked: &Asked) -> Reply {
+        self.record.note_error(error.error());
+        self.record.note_error_detail(error.detail());
+        if error.status() == StatusCode::PAYLOAD_TOO_LARGE {
+            self.connection.count_refusal("body_size");
+        }
+        if self.options.hide_names {
+            error.hide_names();
+        }
+        let (head, body) = error_response(&error, asked.is_grpc);
+        Reply {
+            head,
+            content: Content::Whole(body),
+        }
+    }
+
+    /// Completes the headers, and hands the record to the body.
+    #[inline(always)]
+    pub(super) fn finish(self, mut reply: Reply, asked: &Asked) -> Response<ResponseBody> {
+        let Exchange {
+            connection,
+            mut record,
+            options,
+            mut response_headers,
+            ..
+        } = self;
+        if reply.head.status().as_u16() >= 400 && !asked.is_grpc {
+            let pages = response_headers.error_pages.take();
+            show_error_page(
+                connection,
+                options,
+                &mut reply,
+                pages,
+                asked.accept.as_ref(),
+                &record,
+            );
+        }
+        let Reply { mut head, content } = reply;
+        let coding = match &content {
+            // A response that ends immediately after its headers is empty, even without
+            // `Content-Length`.
+            Content::Backend { body, .. } if body.is_end_stream() => {
+                response_headers.compression(&mut head, Some(0))
+            }
+            Content::Backend { body, .. } => {
+                response_headers.compression(&mut head, body.size_hint().exact())
+            }
+            Content::File(body) => {
+                response_headers.compression(&mut head, body.size_hint().exact())
+            }
+            Content::Buffered(body) => {
+                response_headers.compression(&mut head, Some(body.len() as u64))
+            }
+            Content::Filling { body, .. } => {
+                response_headers.compression(&mut head, body.size_hint().exact())
+            }
+            Content::Whole(_) | Content::Tunnel(_) => None,
+        };
+        response_headers.write(head.headers_mut());
+        if options.debug_headers {
+            head.headers_mut().insert(
+                headers::RAFTGATE_REVISION,
+                HeaderValue::from(record.revision().0),
+            );
+        }
+        if matches!(content, Content::Whole(_)) {
+            // Backends can echo the request ID themselves, so add it only to the gateway's own
+            // responses.
+            head.headers_mut()
+                .insert(headers::X_REQUEST_ID, record.request_id());
+        }
+        match connection.protocol() {
+            // HTTP/2 forbids connection headers (RFC 9113 §8.2.2). GOAWAY announces a drain instead.
+            Protocol::Http2 => drop(head.headers_mut().remove(CONNECTION)),
+            Protocol::Http1
+                if content.is_last(
+                    connection,
+                    head.status(),
+                    asked.is_chunked,
+                    asked.is_http10,
+                ) =>
+            {
+                let connection_header = if head.headers().contains_key(UPGRADE) {
+                    "close, upgrade"
+                } else {
+                    "close"
+                };
+                head.headers_mut()
+                    .insert(CONNECTION, HeaderValue::from_static(connection_header));
+                if asked.is_http10 {
+                    // Otherwise hyper would confirm keep-alive to a client that requested it.
+                    *head.version_mut() = Version::HTTP_10;
+                }
+            }
+            Protocol::Http1 => {}
+        }
+        record.note_status(head.status());
+        let body = match content {
+            Content::Whole(bytes) => ResponseBody::whole(bytes, record),
+            Content::Backend { body, deadline } => ResponseBody::backend(
+                body,
+                trailers_after(connection.protocol(), &head),
+                deadline.map(Into::into),
+                record,
+            )
+            .compressed(coding),
+            Content::File(body) => ResponseBody::file(body, record).compressed(coding),
+            Content::Buffered(body) => ResponseBody::whole(body, record).compressed(coding),
+            Content::Filling { body, deadline } => {
+                ResponseBody::filling(body, deadline.map(Into::into), record).compressed(coding)
+            }
+            Content::Tunnel(upstream) => {
+                connection.set_tunnel(Tunnel { upstream, record });
+                ResponseBody::none()
+            }
+        };
+        head.map(|()| body)
+    }
+}
