@@ -17,6 +17,7 @@ use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
 use crate::observe::{AccessLog, Metrics, RequestSinks};
+use crate::policy::IssuerKeys;
 use crate::table::Live;
 use crate::upstream::EndpointRegistry;
 use crate::{BoundListener, ListenerOptions, Proxy, ProxyHandle, ProxyOptions, bind};
@@ -65,6 +66,7 @@ pub(super) struct Gateway {
     pub(super) live: Arc<Live>,
     pub(super) metrics: Metrics,
     pub(super) endpoints: Arc<EndpointRegistry>,
+    pub(super) issuer_keys: Arc<IssuerKeys>,
     pub(super) address: SocketAddr,
     pub(super) handle: Option<ProxyHandle>,
     /// A relay that adds TLS on behalf of plaintext clients if the test runs over TLS.
@@ -137,13 +139,14 @@ impl Gateway {
         let live = Arc::new(Live::with_keyring(authority::keyring()));
         let metrics = Metrics::new();
         let endpoints = Arc::default();
+        let issuer_keys = Arc::default();
         let options = ProxyOptions {
             listeners: vec![bound],
             live: Arc::clone(&live),
             metrics: metrics.clone(),
             sinks,
             endpoints: Arc::clone(&endpoints),
-            issuer_keys: Arc::default(),
+            issuer_keys: Arc::clone(&issuer_keys),
             limits: Arc::default(),
             workers,
         };
@@ -153,6 +156,7 @@ impl Gateway {
             live,
             metrics,
             endpoints,
+            issuer_keys,
             address,
             handle,
             _relay: relay,
@@ -178,6 +182,11 @@ impl Gateway {
 
     pub(super) fn put(&mut self, documents: &[(Kind, &str, Value)]) {
         put(&mut self.state, &tls_front::secured(documents));
+        self.publish();
+    }
+
+    /// Compiles the state, and serves new requests with the result.
+    pub(super) fn publish(&self) {
         let snapshot = self.live.load().rebuilt(&self.state);
         assert_eq!(snapshot.not_compiled().collect::<Vec<_>>(), []);
         self.live.store(Arc::new(snapshot));
