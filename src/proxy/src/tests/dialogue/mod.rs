@@ -54,6 +54,11 @@ fn the_cache_keeps_requests_apart() {
     run(include_str!("cache_sharing.script"));
 }
 
+#[test]
+fn scripts_change_requests_and_responses() {
+    run(include_str!("scripts.script"));
+}
+
 fn run(script: &str) {
     let services = ["s", "t"].map(Service::start);
     let mut paragraphs = script.split("\n\n");

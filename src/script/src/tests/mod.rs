@@ -1,5 +1,8 @@
 //! Runs scripts through their examples.
 
+mod interface;
+mod steps;
+
 use serde_json::{Value, json};
 
 use crate::model::Name;

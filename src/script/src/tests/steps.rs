@@ -1,0 +1,112 @@
+//! Tests the steps of jobs, which examples do not show.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Method, Response};
+use serde_json::json;
+
+use crate::engines::Engines;
+use crate::model::Name;
+use crate::model::spec::parse_policy_settings;
+use crate::{Facts, Job, Step, explain, rehearsed_request};
+
+const CALL: &str = "h:httpCall('tenants', {[':method'] = 'GET', [':path'] = '/a'}";
+
+/// Returns a job whose `envoy_on_request` has these statements.
+fn job(statements: &str) -> Box<Job> {
+    let source = format!("function envoy_on_request(h) {statements} end");
+    let policy = json!({"script": {"source": source, "services": ["tenants"]}});
+    let (_, modifiers) = parse_policy_settings(&policy).unwrap().spec;
+    let headers = HeaderMap::from_iter([(http::header::ACCEPT, "*/*".parse().unwrap())]);
+    let request = rehearsed_request(Method::GET, "/".parse().unwrap(), headers);
+    let facts = Arc::new(Facts::of(&request));
+    Job::new(
+        Name::new("p").unwrap(),
+        modifiers.script.unwrap(),
+        facts,
+        request,
+    )
+}
+
+#[test]
+fn a_call_has_a_default_and_a_longest_timeout() {
+    for (option, millis) in [
+        ("nil", 5_000),
+        ("0", 5_000),
+        ("250", 250),
+        ("{timeout_ms = 7000}", 7_000),
+        ("90000", 60_000),
+    ] {
+        let (_, step) = Engines::default().step(job(&format!("{CALL}, nil, {option})")));
+        let Ok(Step::Calls(call)) = step else {
+            panic!("{option}: {step:?}");
+        };
+        assert_eq!(call.timeout, Duration::from_millis(millis), "{option}");
+    }
+}
+
+#[test]
+fn all_steps_of_a_job_share_its_time() {
+    let mut engines = Engines::default();
+    let (mut job, _) = engines.step(job(&format!("{CALL}) for _ = 1, 1000 do end")));
+    assert!(!job.used.is_zero());
+    job.used = Duration::from_secs(1);
+    job.call_response = Some(Response::new(Bytes::new()));
+    let failure = engines.step(job).1.unwrap_err();
+    assert!(failure.message.contains("CPU time"), "{failure}");
+}
+
+#[test]
+fn suspended_jobs_do_not_mix() {
+    let first = job(&format!(
+        "local _, body = {CALL}) h:headers():add('x-a', body)"
+    ));
+    let (script, facts) = (Arc::clone(&first.script), Arc::clone(&first.facts));
+    let second = Job::new(first.policy.clone(), script, facts, first.message.clone());
+    let mut engines = Engines::default();
+    let [first, second] = [first, second].map(|job| engines.step(job).0);
+    for (mut job, body) in [(second, "second"), (first, "first")] {
+        job.call_response = Some(Response::new(body.into()));
+        let (job, step) = engines.step(job);
+        assert!(matches!(step, Ok(Step::Done)), "{step:?}");
+        assert_eq!(job.message.headers["x-a"], body);
+    }
+}
+
+#[test]
+fn an_explanation_describes_the_changes_up_to_the_first_call() {
+    for (statements, expected, passes) in [
+        ("", "passes", true),
+        (
+            "h:headers():add('x-a', 1) h:headers():remove('accept')",
+            "passes: removes accept; sets x-a to \"1\"",
+            true,
+        ),
+        (
+            "end function envoy_on_response()",
+            "passes: runs again for the response",
+            true,
+        ),
+        (
+            "h:respond({[':status'] = 403})",
+            "refuses: responds with 403",
+            false,
+        ),
+        (
+            "h:body()",
+            "refuses: the script fails: line 1: body() needs `maxBody`",
+            false,
+        ),
+        (
+            &format!("{CALL})"),
+            "not asked: calls tenants with GET /a",
+            false,
+        ),
+    ] {
+        let (text, request) = explain(job(statements));
+        assert!(text.starts_with(expected), "{statements}: {text}");
+        assert_eq!(request.is_some(), passes, "{statements}");
+    }
+}
