@@ -59,6 +59,11 @@ fn scripts_change_requests_and_responses() {
     run(include_str!("scripts.script"));
 }
 
+#[test]
+fn services_serve_files() {
+    run(include_str!("files.script"));
+}
+
 fn run(script: &str) {
     let services = ["s", "t"].map(Service::start);
     let mut paragraphs = script.split("\n\n");
