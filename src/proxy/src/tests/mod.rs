@@ -32,6 +32,7 @@ mod identity_headers;
 mod inputs;
 mod limits;
 mod listeners;
+mod login;
 mod mirrors;
 mod nginx_auth;
 mod node;
