@@ -50,6 +50,7 @@ mod script;
 mod secure;
 mod sessions;
 mod sharing;
+mod streams;
 mod sub_paths;
 mod tls;
 mod tls_backends;
