@@ -11,6 +11,7 @@
 //! put KIND NAME YAML        Writes a resource.
 //! script NAME YAML          Writes a policy with a script, whose source is in the following lines.
 //! purge ROUTE YAML          Purges the responses that the selector covers.
+//! trust                     Makes the client a trusted proxy for the whole case.
 //! team YAML                 Creates a team's account with this scope.
 //! memory BYTES              Sets `cache.memory`.
 //! lease ID SECONDS          Confirms the membership of an ephemeral node.
@@ -18,6 +19,7 @@
 //! file PATH TEXT            Writes a file. The directory `www` is the root with that name.
 //! link PATH TARGET          Creates or replaces a symbolic link.
 //! fifo PATH                 Creates a named pipe.
+//! size PATH BYTES           Creates a file of zeros.
 //! time PATH SECONDS         Sets the time of a file's last modification.
 //! ```
 //!
@@ -70,7 +72,7 @@ fn run(script: &str) {
     let setup = statements(paragraphs.next().unwrap());
     let mut failures = Vec::new();
     for paragraph in paragraphs {
-        let mut case = Case::start(&services);
+        let mut case = Case::start(&services, paragraph.lines().any(|line| line == "trust"));
         for statement in setup.iter().chain(&statements(paragraph)) {
             let result = catch_unwind(AssertUnwindSafe(|| case.execute(statement)));
             if let Err(failure) = result.unwrap_or_else(|_| Err("it panicked".to_owned())) {
@@ -158,12 +160,16 @@ struct Case<'a> {
 }
 
 impl Case<'_> {
-    fn start(services: &[Service; 2]) -> Case<'_> {
+    fn start(services: &[Service; 2], is_trusted: bool) -> Case<'_> {
         let documents = services.each_ref().map(|own| {
             *own.state.lock().unwrap() = ("200".to_owned(), 0);
             (Kind::Service, own.name, service(&[own.backend.address]))
         });
-        let gateway = Gateway::start(ListenerOptions::default(), &documents);
+        let options = ListenerOptions {
+            trusted_proxies: Vec::from_iter(is_trusted.then_some(([127, 0, 0, 1].into(), 32))),
+            ..ListenerOptions::default()
+        };
+        let gateway = Gateway::start(options, &documents);
         let directory = tempfile::tempdir().unwrap();
         gateway.set_directory(directory.path());
         let addresses = services
@@ -195,6 +201,7 @@ impl Case<'_> {
                 let selector = serde_json::from_value(yaml(rest)).unwrap();
                 self.gateway.purge(first, selector);
             }
+            "trust" => {}
             "team" => self.gateway.add_team(arguments),
             "memory" => self.gateway.set_cache_memory(first.parse().unwrap()),
             "lease" => {
@@ -211,6 +218,10 @@ impl Case<'_> {
                 std::os::unix::fs::symlink(target, path).unwrap();
             }
             "fifo" => mknodat(CWD, self.path(first), FileType::Fifo, Mode::RWXU, 0).unwrap(),
+            "size" => {
+                let file = fs::File::create(self.path(first)).unwrap();
+                file.set_len(rest.parse().unwrap()).unwrap();
+            }
             "time" => {
                 let time = SystemTime::UNIX_EPOCH + Duration::from_secs(rest.parse().unwrap());
                 let file = fs::File::open(self.path(first)).unwrap();

@@ -192,3 +192,33 @@ fn https_and_tls_listeners_share_a_port() {
     let mut stream = gateway.handshake("web.end.test", &[]).stream;
     assert_eq!(read_until(&mut stream, &mut Vec::new(), ";"), "any;");
 }
+
+#[test]
+fn only_a_terminated_connection_is_encrypted_for_an_https_service() {
+    let mut gateway = start(&[
+        ("through", None, Some(Passthrough)),
+        ("ending", Some("*.end.test"), Some(Terminate)),
+    ]);
+    let (sender, received) = std::sync::mpsc::channel();
+    let backend = Backend::raw(move |mut stream| {
+        let mut start = [0; 43];
+        stream.read_exact(&mut start).unwrap();
+        sender.send(start).unwrap();
+    });
+    let mut spec = service(&[backend.address]);
+    spec["protocol"] = "https".into();
+    gateway.put(&[(Service, "s", spec)]);
+    gateway.put_yaml(Kind::TLS_ROUTE, "r", "rules: [{backendRefs: [{name: s}]}]");
+    let next = || {
+        received
+            .recv_timeout(raftgate_testing::wait::TIMEOUT)
+            .unwrap()
+    };
+
+    // The start of a ClientHello includes its random bytes.
+    let hello = hello("db.a.test");
+    gateway.pass(&hello);
+    assert_eq!(next(), hello[..43]);
+    let _client = gateway.handshake("db.end.test", &[]);
+    assert_eq!(next()[..2], hello[..2]);
+}
