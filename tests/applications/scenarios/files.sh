@@ -1,53 +1,17 @@
-# Files from disk, their fallbacks, and the rights to use them.
+# The node's roots and sockets, fallbacks, and the rights to use them. The proxy's crate tests how files are served.
 start_gateway
 start_echo
-mkdir -p release/shop/{docs,empty,.well-known,.git} release/other
-(cd release/shop
-    echo home > index.html; echo docs > docs/index.html; echo known > .well-known/x; echo secret > .git/x; echo secret > ../other/x; echo 'ü b' > 'ü b.txt'
-    seq 2000 > app.js; seq 2000 > big.css; gzip -k app.js docs/index.html; echo brotli > app.js.br; echo zstd > app.js.zst; touch nothing.txt; mkfifo fifo
-    ln -s ../other out; ln -s docs in)
+mkdir -p release/shop/docs
+(cd release/shop; echo home > index.html; echo docs > docs/index.html; echo 'ü b' > 'ü b.txt'; seq 2000 > app.js)
 put Service site '{files: {root: www, path: shop}}'
-put Route site '{rules: [{backendRefs: [site]}, {matches: [{path: /static}], backendRefs: [site], filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]}]}'
+put Route site '{rules: [{backendRefs: [site]}]}'
 body() { curl -s --compressed "${@:2}" "$GATEWAY$1"; }
 is home body /
-is docs body /in/
-is known body /.well-known/x
 is 'ü b' body /%C3%BC%20b.txt --http2-prior-knowledge
-is 0 header Content-Length /nothing.txt
-is 'text/javascript; charset=utf-8' header Content-Type /app.js -H 'Accept-Encoding: br'
-is "$(stat -c %s release/shop/app.js)" header Content-Length /app.js -I
-for path in /.git/x /%2egit/x /out/x /docs%2Findex.html /fifo /app.js/ /empty/ /missing; do is 404 status $path; done
-is 'GET, HEAD' header Allow / -d x
-for pair in '/docs?a /docs/?a' '//docs /docs/' '/static/docs /static/docs/' '/static /static/'; do is "${pair#* }" header Location "${pair% *}" -r 0-1; done
-for pair in 'gzip,br=br' 'zstd=zstd' 'br;q=0,gzip=gzip' 'deflate='; do is "${pair##*=}" header Content-Encoding /app.js -I -H "Accept-Encoding: ${pair%=*}"; done
-is gzip header Content-Encoding /docs/ -I -H 'Accept-Encoding: gzip'
-tag=$(header ETag /app.js)
-test "$tag" != "$(header ETag /app.js -H 'Accept-Encoding: br')"
-is 304 status /app.js -H "If-None-Match: $tag"
-is 304 status /app.js -H "If-Modified-Since: $(header Last-Modified /app.js)"
-is 2 body /app.js -r 2-3 -H "If-Range: $tag"
-prints 'content-range: bytes */' get /app.js -r 99999-
-put Policy small '{listeners: ["*"], compression: {}}'
-is gzip header Content-Encoding /big.css -I -H 'Accept-Encoding: gzip'
-is "$(seq 2000)" body /big.css
-
-# A deploy swaps the root's link. A copy keeps its tag, and other content of the same size and time does not.
-cp -r release next; echo HOME > next/shop/index.html; touch -r release/shop/index.html next/shop/index.html; touch -d yesterday next/shop/app.js
-old=$(header ETag /)
-ln -sfn next www
-is HOME body / -H "If-None-Match: $old"
-is "$tag" header ETag /app.js
-
-put Service site '{files: {root: www, path: shop, fallback: /index.html}}'
-is HOME body /deep/link
-is HOME body /deep/a%2Fb
-is 404 status /.git/x
 put Policy login '{authentication: {basic: {}}}'
 put Service app '{endpoints: ["127.0.0.1:9001"]}'
 put Service site '{files: {root: www, path: shop, fallback: app}}'
 is docs body /docs/
-for path in /missing /.git/x /empty; do is $path header Seen-Target $path; done
-is /app.js header Seen-Target /app.js -d x
 put Route gitlab '{hostnames: [gitlab], rules: [{backendRefs: [site]}, {matches: [{path: /api/g/p}], backendRefs: [app]},
     {matches: [{path: {type: Exact, value: /docs/}}], backendRefs: [site], filters: [{type: Policy, policy: login}]}]}'
 is /api/g%2Fp header Seen-Target /api/g%2Fp -H 'Host: gitlab'
@@ -70,8 +34,8 @@ sed -i "s|roots = {|roots = {more = '$PWD/later', |" node1.toml
 kill -HUP "${node_pids[1]}"
 within 10 prints 'lacks its directory' raftgate status
 is 503 status /
-ln -s next/shop later
-is HOME body /
+ln -s release/shop later
+is home body /
 python3 -c 'import http.server as h, socketserver as s
 class Kept(h.BaseHTTPRequestHandler):
     protocol_version, client_address, log_message = "HTTP/1.1", None, print

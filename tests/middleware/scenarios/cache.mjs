@@ -1,30 +1,26 @@
-// Checks what the cache stores, for whom, and for how long.
+// Checks the cache with concurrent callers at a real node, and in the admin API. The proxy's crate tests its rules.
 import assert from 'node:assert/strict';
 import { createHmac } from 'node:crypto';
 import { once } from 'node:events';
 import http from 'node:http';
 import { setTimeout } from 'node:timers/promises';
-import { gunzipSync, gzipSync } from 'node:zlib';
 
 import { admin, api, proxy, serve, startCluster, until } from '../../console/cluster.mjs';
 import { apply, fails, policy, resourcesIn, route, send, service, statusOf, succeeds } from '../helpers.mjs';
 
 await startCluster({ count: 1 });
-// The query states the response's headers, and its `status`, `delay` and `size`.
+// The query states the response's headers, and its `status` and `delay`.
 const fetches = new Map();
-const state = { isDown: false, streams: [] };
+const state = { streams: [] };
 const origin = await serve(async (request, response) => {
-  const { status = 200, delay = 0, size, endless, negotiates, ...headers } = Object.fromEntries(new URL(request.url, 'http://a').searchParams);
+  const { status = 200, delay = 0, endless, ...headers } = Object.fromEntries(new URL(request.url, 'http://a').searchParams);
   const count = (fetches.get(request.url) ?? 0) + 1;
   fetches.set(request.url, count);
   await setTimeout(Number(delay));
-  if (state.isDown) return response.writeHead(503).end();
   if (headers.etag && request.headers['if-none-match'] === headers.etag) return response.writeHead(304, headers).end();
-  if (negotiates && request.headers['accept-encoding']) headers['content-encoding'] = 'gzip';
   response.writeHead(Number(status), headers);
   if (endless) return state.streams.push(response), response.write('first');
-  const body = size ? 'x'.repeat(size) : JSON.stringify({ count, ...request.headers });
-  response.end(headers['content-encoding'] ? gzipSync(body) : body);
+  response.end(JSON.stringify({ count, ...request.headers }));
 });
 const authorizer = await serve((request, response) => response.writeHead(200, { 'x-who': request.headers['x-name'] }).end());
 const names = ['ada', 'bob', 'eve'];
@@ -51,17 +47,13 @@ apply([
   service('catalog', origin),
   service('authorizer', authorizer),
   ...names.map((name) => ({ kind: 'Consumer', name, spec: { apiKeys: [{ name: 'a', key: name.repeat(8) }], passwords: [{ username: name, password: name.repeat(4) }] } })),
-  policy('plain', { cache: {} }),
   policy('each', { cache: { defaultTtl: '1h', perCaller: true } }),
-  policy('gzip', { compression: {} }),
   ...Object.entries(identities).flatMap(([name, [spec]]) => [policy(name, spec), route(name, [name, 'cached'], 'catalog'), route(`${name}-each`, [name, 'each'], 'catalog')]),
-  route('open', ['cached', 'gzip'], 'catalog'),
-  route('plain', ['plain'], 'catalog'),
+  route('open', ['cached'], 'catalog'),
 ]);
 let paths = 0;
 const url = (name, query) => `/${name}/${paths++}?${new URLSearchParams(query)}`;
-const get = (path, headers, more) => send(1, path, { headers, ...more });
-const statusAt = async (...words) => (await get(...words)).headers['cache-status'].replace('raftgate; ', '').replace(/; ttl.*/, '');
+const get = (path, headers) => send(1, path, { headers });
 const fresh = { 'cache-control': 'max-age=600' };
 
 // Concurrent misses share one fetch, also if its client leaves.
@@ -110,71 +102,15 @@ for (let round = 0; round < 300; round++) {
 }
 assert.ok(reused > 0);
 
-// A header that steers the backend poisons nothing.
-for (const name of ['x-forwarded-host', 'x-forwarded-scheme', 'x-forwarded-prefix', 'x-original-url', 'x-http-method-override', 'x-host', 'x-script-name', 'x_lang', 'front-end-https', 'forwarded', 'host']) {
-  const path = url('open', fresh);
-  await get(path, { [name]: name === 'forwarded' ? 'host=evil' : 'evil' });
-  assert.doesNotMatch((await get(path)).text, /evil/, name);
-}
-
-for (const [name, query, headers, first, second] of [
-  ['open', {}, {}, 'fwd=uri-miss; stored', 'hit'],
-  ['plain', {}, {}, 'fwd=uri-miss; detail=no-lifetime'],
-  ['open', {}, { cookie: 'a=b' }, 'fwd=uri-miss; detail=no-lifetime'],
-  ['open', { status: 500 }, {}, 'fwd=uri-miss; detail=no-lifetime'],
-  ['open', { ...fresh, 'set-cookie': 'a=b' }, {}, 'fwd=uri-miss; detail=set-cookie'],
-  ['open', { 'cache-control': 'no-cache', etag: '"a"' }, {}, 'fwd=uri-miss; stored', 'fwd=stale; fwd-status=304'],
-  ['open', fresh, { 'cache-control': 'no-cache' }, 'fwd=uri-miss; stored', 'hit'],
-  ['open', { ...fresh, size: 2000000, 'content-length': 2000000 }, {}, 'fwd=uri-miss; detail=size'],
-  ['open', { ...fresh, size: 2000000 }, {}, 'fwd=uri-miss; stored'],
-  ['open', { ...fresh, vary: 'x-a', connection: 'vary' }, {}, 'fwd=uri-miss; detail=private'],
-  ['open', fresh, { 'if-match': '*' }, 'fwd=bypass'],
-]) {
-  const path = url(name, query);
-  assert.deepEqual([await statusAt(path, headers), await statusAt(path, headers)], [first, second ?? first], path);
-  if (query.size) assert.equal((await get(path)).bytes.length, query.size);
-}
-
-const page = url('open', { ...fresh, etag: '"a"', size: 5000, 'content-type': 'text/html', 'cache-tag': 'page' });
-assert.equal((await get(page, {}, { method: 'HEAD' })).status, 200);
-assert.equal(gunzipSync((await get(page, { 'accept-encoding': 'gzip' })).bytes).length, 5000);
-for (const [headers, method, status, length] of [[{}, 'GET', 200, 5000], [{}, 'HEAD', 200, 0], [{ 'if-none-match': 'W/"a"' }, 'GET', 304, 0], [{ range: 'bytes=1-10' }, 'GET', 206, 10]]) {
-  const response = await get(page, headers, { method });
-  assert.deepEqual([response.status, response.bytes.length, response.headers['cache-tag'], fetches.get(page)], [status, length, undefined, 2]);
-}
-assert.equal(await statusAt(page, { 'content-length': 1 }, { method: 'GET', body: 'x' }), 'fwd=bypass');
-assert.deepEqual([await statusAt(page, {}, { body: 'x' }), await statusAt(page)], ['fwd=method', 'fwd=uri-miss; stored']);
-const packed = url('plain', { ...fresh, 'content-encoding': 'gzip' });
-assert.deepEqual([await statusAt(packed, { 'accept-encoding': 'gzip' }), await statusAt(packed)], ['fwd=uri-miss; stored', 'fwd=vary-miss; stored']);
-// The compressed and the plain variant do not replace each other.
-const negotiated = url('plain', { ...fresh, vary: 'Accept-Encoding', negotiates: 1 });
-for (const expected of [['fwd=uri-miss; stored', 'fwd=vary-miss; stored'], ['hit', 'hit']]) {
-  assert.deepEqual([await statusAt(negotiated, { 'accept-encoding': 'gzip' }), await statusAt(negotiated)], expected);
-}
-
 // An endless body streams, and delays no other client for long.
 const endless = url('open', { ...fresh, endless: 1 });
 const firstPart = async () => String((await once((await once(http.get(proxy(1) + endless), 'response'))[0], 'data'))[0]);
 assert.deepEqual([await firstPart(), await firstPart()], ['first', 'first']);
 for (const stream of state.streams) stream.end();
 
-// Stale copies.
-const [renewed, lenient, strict] = ['max-age=1', 'max-age=1, stale-while-revalidate=0', 'max-age=1, must-revalidate'].map((it) => url('open', { 'cache-control': it }));
-for (const path of [renewed, lenient, strict]) await get(path);
-await setTimeout(1100);
-assert.equal((await get(renewed)).json().count, 1);
-await until('the copy is renewed', async () => (await get(renewed)).json().count === 2);
-await get(lenient, { cookie: 'a=b' });
-for (const outage of [() => (state.isDown = true), () => apply([service('catalog', '127.0.0.1:1')])]) {
-  outage();
-  assert.deepEqual([await statusOf(1, lenient), (await statusOf(1, strict)) > 500], [200, true]);
-  assert.match(await statusAt(lenient), /^fwd=stale; fwd-status=50/);
-}
-succeeds('cache purge open --wait');
-assert.ok((await statusOf(1, lenient)) > 500);
-
+await get(many, { 'if-match': '*' });
 const { requests } = await api(admin(1), 'GET /v1/routes/open/cache');
-assert.deepEqual(Object.keys(requests).sort(), ['bypass', 'hit', 'miss', 'revalidated', 'stale']);
+assert.deepEqual([requests.bypass, requests.hit > 0, requests.miss > 0], [1, true, true]);
 assert.match((await send(admin(1), '/metrics')).text, new RegExp(`raftgate_cache_requests_total{result="hit",route="open"} ${requests.hit}\n`));
 assert.match(succeeds('explain http://a/open -X POST'), /neither GET nor HEAD/);
 assert.match(succeeds(`explain http://a/key -H x-api-key:${'ada'.repeat(8)}`), /authenticated/);
