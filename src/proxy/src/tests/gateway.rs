@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 
 use super::secure::{self, Relay};
 use super::{authority, tls_front};
+use crate::config::LocalSettings;
+use crate::membership::MembershipLease;
 use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
@@ -67,6 +69,8 @@ pub(super) struct Gateway {
     pub(super) metrics: Metrics,
     pub(super) endpoints: Arc<EndpointRegistry>,
     pub(super) issuer_keys: Arc<IssuerKeys>,
+    pub(super) settings: LocalSettings,
+    pub(super) membership: MembershipLease,
     pub(super) address: SocketAddr,
     pub(super) handle: Option<ProxyHandle>,
     /// A relay that adds TLS on behalf of plaintext clients if the test runs over TLS.
@@ -140,6 +144,8 @@ impl Gateway {
         let metrics = Metrics::new();
         let endpoints = Arc::default();
         let issuer_keys = Arc::default();
+        let settings = LocalSettings::default();
+        let membership = MembershipLease::default();
         let options = ProxyOptions {
             listeners: vec![bound],
             live: Arc::clone(&live),
@@ -148,8 +154,8 @@ impl Gateway {
             endpoints: Arc::clone(&endpoints),
             issuer_keys: Arc::clone(&issuer_keys),
             limits: Arc::default(),
-            settings: Default::default(),
-            membership: Default::default(),
+            settings: settings.clone(),
+            membership: membership.clone(),
             workers,
         };
         let handle = Some(Proxy::start(options).unwrap());
@@ -159,6 +165,8 @@ impl Gateway {
             metrics,
             endpoints,
             issuer_keys,
+            settings,
+            membership,
             address,
             handle,
             _relay: relay,

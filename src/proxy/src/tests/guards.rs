@@ -224,3 +224,29 @@ fn a_preflight_finds_the_rule_of_the_request_that_it_announces() {
         );
     }
 }
+
+#[test]
+fn a_listener_with_named_routes_sees_no_other_route() {
+    let backend = Backend::responding(OK);
+    let mut gateway = Gateway::with_named_routes();
+    let unnamed = [
+        rule("/own/admin", policy("login", true)),
+        rule("/other", json!([])),
+    ];
+    gateway.put(&[
+        (Service, "s", service(&[backend.address])),
+        (Policy, "login", json!({"authentication": {"basic": {}}})),
+        (Route, "unnamed", json!({"rules": unnamed})),
+        (
+            Route,
+            "named",
+            json!({"listeners": ["only"], "rules": [rule("/own", json!([]))]}),
+        ),
+    ]);
+    // The search for other spellings of a guarded path skips the unnamed route too.
+    let paths = ["/own", "/other", "/own/admin", "/own/ADMIN"];
+    assert_eq!(
+        paths.map(|path| status(&gateway.get(path))),
+        [200, 404, 200, 200]
+    );
+}

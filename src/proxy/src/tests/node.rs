@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use super::authority;
 use super::gateway::Gateway;
 use crate::config::{ListenerTlsConfig, LocalConfig};
+use crate::model::Stored as _;
 use crate::model::access::{AccessChange, Token};
-use crate::model::acme::Stored as _;
 use crate::model::login::{KEY_ID, LoginKey, Logout};
 use crate::model::purge::{Purge, Selector};
 use crate::model::spec::{ListenerRole, StreamMode};
@@ -69,6 +69,21 @@ impl Gateway {
         Gateway::serving(bound, &[], sinks)
     }
 
+    /// Starts a gateway whose listener `only` has `routes: Named`.
+    pub(super) fn with_named_routes() -> Gateway {
+        let options = ListenerOptions {
+            name: "only".to_owned(),
+            ..ListenerOptions::default()
+        };
+        let mut bound = bind(options, "127.0.0.1:0".parse().unwrap(), 1).unwrap();
+        let role = ListenerRole {
+            is_named: true,
+            ..ListenerRole::default()
+        };
+        bound.set_roles([OpenListener::new("only", bound.address(), None, role)].into());
+        Gateway::serving(bound, &[], RequestSinks::default())
+    }
+
     /// Writes one resource, whose spec is in YAML.
     pub(super) fn put_yaml(&mut self, kind: Kind, name: &str, spec: &str) {
         self.put(&[(kind, name, yaml(spec))]);
@@ -88,15 +103,15 @@ impl Gateway {
     }
 
     fn configure(&self, change: impl FnOnce(&mut LocalConfig)) {
-        let mut config = LocalConfig::clone(&self.live.local_config());
+        let mut config = LocalConfig::clone(&self.settings.get());
         change(&mut config);
-        self.live.set_local_config(config);
+        self.settings.set(config);
     }
 
     /// Confirms that this ephemeral node is the member `id` for the next `seconds` seconds.
     pub(super) fn renew_lease(&self, id: u64, seconds: u64) {
         let timeout = Duration::from_secs(seconds);
-        self.metrics.renew_membership(id, Instant::now(), timeout);
+        self.membership.renew(id, Instant::now(), timeout);
     }
 
     /// Returns true if the metrics have exactly this line.

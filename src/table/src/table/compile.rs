@@ -1,7 +1,7 @@
 //! Compiles resources into rules, services and the other parts of a snapshot.
 //!
 //! A document that this node cannot parse, such as one from a later version, is never dropped
-//! silently. It is reported, and [`unreadable`](super::unreadable) replaces it.
+//! silently. It is reported, and [`unreadable`] replaces it.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
