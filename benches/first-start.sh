@@ -14,6 +14,7 @@ start_nginx "server { listen 127.0.0.1:18570; return 200; }"
 start_raftgate() {
     "$program" init --nodes 3 --tls
     for n in 1 2 3; do "$program" serve --config "node$n.toml" & pids+=($!); done
+    # shellcheck source=/dev/null
     . ./client.env
     within 30 "$program" get all
     "$program" route set app --host shop.test --to 127.0.0.1:18570

@@ -5,5 +5,5 @@ set -euo pipefail
 mkdir -p "$1"
 directory=$(realpath "$1")
 cd "$(dirname "$0")/.."
-cp -r --parents --no-preserve=mode {README,CHANGELOG,CONTRIBUTING,SECURITY}.md LICENSE docs cluster/{monitoring,chart/values.yaml,debian/raftgate.service} \
+cp -R --parents --no-preserve=mode {README,CHANGELOG,CONTRIBUTING,SECURITY}.md LICENSE docs cluster/{monitoring,chart/values.yaml,debian/raftgate.service} \
     {benches,jepsen}/*.md jepsen/results tests/kubernetes/{README.md,conformance-report.yaml} "$directory"

@@ -30,7 +30,7 @@ install -D --strip "$PROGRAM" "$work/$name/raftgate"
 mkdir -p "$output"
 tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner -czf "$output/$name.tar.gz" "$name"
 package=$(PROGRAM=$PROGRAM "$top/cluster/debian/build.sh" "$output")
-cp -r "$top/cluster/chart" "$work/raftgate"
+cp -R "$top/cluster/chart" "$work/raftgate"
 [ -z "${IMAGE:-}" ] || sed -i "s|^image: .*|image: $IMAGE:$version|" "$work/raftgate/values.yaml"
 # This is the layout of `helm package`, which the build image lacks.
 (cd "$work" && { echo raftgate/Chart.yaml; find raftgate -type f ! -path raftgate/Chart.yaml | sort; } | tar --owner=0 --group=0 --numeric-owner -cz -T -) >"$output/raftgate-$version.tgz"

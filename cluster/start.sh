@@ -33,7 +33,7 @@ for id in 1 2 3; do
     mkdir -p "$data"
     # A process that exists but does not respond is starting or stopping.
     for _ in $(seq 50); do
-        alive "$id" && ! answers "$id" || break
+        if ! alive "$id" || answers "$id"; then break; fi
         sleep 0.1
     done
     if alive "$id"; then
@@ -47,7 +47,7 @@ done
 
 for id in 1 2 3; do
     for _ in $(seq 150); do
-        if answers "$id" && "$binary" cluster status --server "127.0.0.1:908$id" 2>/dev/null | grep -q 'leader [0-9]'; then
+        if answers "$id" && "$binary" cluster status --server "127.0.0.1:908$id" 2>/dev/null | grep 'leader [0-9]' >/dev/null; then
             continue 2
         fi
         alive "$id" || break

@@ -34,7 +34,7 @@ put() { raftgate apply --wait -f - <<< "{kind: $1, name: $2, spec: $3}"; }
 # $TOP_KEYS, $CLUSTER_KEYS, $ADMIN_KEYS and $LISTENER_KEYS are added to their tables. $NODE_HOST replaces the node's address.
 # With $ALLOWED_PORTS, the node has `[listener_resources]` instead of a listener.
 write_node() {
-    local host=${NODE_HOST:-$SUBNET.$1} id="node_id = $1" members= peers= origin founder
+    local host=${NODE_HOST:-$SUBNET.$1} id="node_id = $1" members='' peers='' origin founder
     for founder in $(seq "$FOUNDERS"); do
         members+="${members:+, }$founder = \"$SUBNET.$founder:$PEER_PORT\""
         peers+="${peers:+,}$SUBNET.$founder:$PEER_PORT"
@@ -42,7 +42,7 @@ write_node() {
     if (($1 <= FOUNDERS)); then
         origin="initial_members = { $members }"
     elif [ -n "${EPHEMERAL:-}" ]; then
-        id= origin="join = \"$peers\""$'\nephemeral = true'
+        id='' origin="join = \"$peers\""$'\nephemeral = true'
     else
         origin="join = \"$SUBNET.1:$PEER_PORT\""
     fi

@@ -33,5 +33,5 @@ https() { curl -sk --max-time 10 --connect-to "::127.0.1.1:$2" "${@:3}" "https:/
 subject() { openssl s_client -connect "127.0.1.1:$2" -servername "$1" < /dev/null 2> /dev/null | sed -n 's/^subject=CN *= *//p'; }
 
 # Usage: is_open NODE PORT
-is_open() { ss -Hltn "src 127.0.1.$1:$2" | grep -q .; }
+is_open() { ss -Hltn "src 127.0.1.$1:$2" | grep . > /dev/null; }
 is_closed() { ! is_open "$@"; }

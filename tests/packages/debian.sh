@@ -61,9 +61,10 @@ SECONDS=0
 "$new" init --host 10.79.0.1,10.79.0.2,10.79.0.3 >/dev/null
 # The old version does not know these keys, and the traffic below is plain HTTP.
 sed -i '/redirect_to_https/d; /hide_names/d' node?/node.toml
+# shellcheck source=/dev/null
 . client.env
 for id in 1 2 3; do
-    cp -r "node$id" "machine$id/root"
+    cp -R "node$id" "machine$id/root"
     on "$id" sh -ec "cd /root; dpkg -i old.deb; install -g raftgate -m 640 node$id/* /etc/raftgate; systemctl enable --now raftgate" >/dev/null
 done
 within 60 outside "$new" route set app --to 10.79.0.254:9001 --wait

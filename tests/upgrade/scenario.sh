@@ -100,7 +100,7 @@ wait $!
 ./old certs ca --dir other-certs
 ./old certs client operator --dir other-certs
 for n in "${NODES[@]}"; do
-    ./old certs node $n --host 127.0.1.$n
+    ./old certs node "$n" --host "127.0.1.$n"
     files="cert = 'certs/node$n.pem', key = 'certs/node$n-key.pem'"
     TOP_KEYS='shutdown_delay = "3s"' CLUSTER_KEYS="tls = { ca = 'certs/ca.pem', $files }" LISTENER_KEYS='proxy_protocol = true' \
         ADMIN_KEYS="tls = { $files, client_ca = 'certs/ca.pem' }
@@ -108,7 +108,7 @@ tokens = [
     { name = 'full', token = 'full-secret' },
     { name = 'admin', token = 'admin-secret', role = 'admin' },
     { name = 'orders', token = 'orders-secret', role = 'endpoints', services = ['orders'] },
-]" write_node $n
+]" write_node "$n"
 done
 sha256sum node?.toml certs/* > files.sha256
 for n in 1 2 3; do start_node $n ./old; done
@@ -183,7 +183,7 @@ upgrade_node 5
 has_level 3 "$old_level"
 check_rights all-new 1 3
 ctl new cluster raise-feature-level "$newest_level"
-for n in "${NODES[@]}"; do within 30 has_level $n "$newest_level"; done
+for n in "${NODES[@]}"; do within 30 has_level "$n" "$newest_level"; done
 within 30 is_live_on "${NODES[@]}"
 await_traffic
 check_rights raised "${NODES[@]}"
@@ -203,8 +203,8 @@ sha256sum --quiet -c files.sha256
 # Every node has every route that was acknowledged.
 { echo echo; sed -n 's/^ok //p' writes.outcomes; } | sort > routes
 for n in "${NODES[@]}"; do
-    within 30 agrees $n "${NODES[@]}"
-    has_routes $n
+    within 30 agrees "$n" "${NODES[@]}"
+    has_routes "$n"
 done
 
 # An ephemeral node joins with a certificate from the old CA, serves the routes, and leaves.
@@ -214,12 +214,12 @@ start_node 6 ./new
 within 30 curl -fs http://127.0.1.6:9081/readyz
 test "$(curl -fsS http://127.0.1.6:8081/echo/ephemeral)" = /echo/ephemeral
 within 30 is_live_on "${NODES[@]}" $FIRST_EPHEMERAL_ID
-for n in "${NODES[@]}"; do within 30 agrees $n "${NODES[@]}" $FIRST_EPHEMERAL_ID; done
+for n in "${NODES[@]}"; do within 30 agrees "$n" "${NODES[@]}" $FIRST_EPHEMERAL_ID; done
 # The old command line can show the large ID.
 ctl old cluster status | grep $FIRST_EPHEMERAL_ID
 kill -TERM "${node_pids[6]}"
 wait "${node_pids[6]}"
-for n in "${NODES[@]}"; do within 30 agrees $n "${NODES[@]}"; done
+for n in "${NODES[@]}"; do within 30 agrees "$n" "${NODES[@]}"; done
 echo "result: learners 4 and 5 agree with the voters, and ephemeral node $FIRST_EPHEMERAL_ID joined and left"
 
 # The old command line can still write to the upgraded cluster.

@@ -5,6 +5,7 @@ mkdir site
 (cd site && raftgate init --host 127.0.1.1)
 sed -i "s|/var/lib/raftgate|$PWD/data|; s|/etc/raftgate|$PWD/site/node1|g" site/node1/node.toml
 raftgate serve --config site/node1/node.toml 2> node1.log &
+# shellcheck source=/dev/null
 . site/client.env
 within 30 raftgate get all
 commands=$(sed -n '/^```sh/,/^```/{/^raftgate/p}' "$HERE/../../docs/acme.md")

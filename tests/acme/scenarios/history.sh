@@ -15,6 +15,7 @@ expected=$(serials)
 is_unchanged() { test "$(serials)" = "$expected" -a "$(orders)" = 4; }
 raftgate get all -o yaml > all.yaml
 for command in 'rollback 1' 'delete certificate shop' 'delete issuer ca' 'apply --prune -f -'; do
+    # shellcheck disable=SC2086 # The command has several words.
     raftgate $command <<< '{kind: Service, name: other, spec: {}}'
     raftgate apply -f all.yaml --prune --wait
     is_unchanged

@@ -7,7 +7,7 @@ for step in 'after /sign-me-up' 'before /order-plz' 'after /order-plz' 'after /a
     victim=$(leader)
     host=h$((++count)).n$(follower).test
     before=$(orders)
-    echo "$step ${node_pids[victim]}" > kill
+    echo "$step ${node_pids[victim]}" > ./kill
     RAFTGATE_SERVER=127.0.1.$(follower):9081 certificate "c$count" ca "$host"
     within 30 test ! -e kill
     wait "${node_pids[victim]}" || true

@@ -13,7 +13,7 @@ cp certs/* old
 export RAFTGATE_CA=certs/ca.pem RAFTGATE_CERT=old/client-tester.pem RAFTGATE_KEY=old/client-tester-key.pem
 within 30 raftgate route set shop --to 127.0.0.1:9001 --wait
 for n in 1 2 3; do
-    until test -e done; do
+    until test -e ./done; do
         RAFTGATE_SERVER=127.0.1.$n:9081 raftgate route set "r$n" --host "h$RANDOM.test" --to 127.0.0.1:9001 --wait > /dev/null && curl -fsS "http://127.0.1.$n:8081/" || echo failed
         echo
     done > responses$n 2>&1 &
@@ -37,6 +37,6 @@ done
 export RAFTGATE_CERT=certs/client-tester.pem RAFTGATE_KEY=certs/client-tester-key.pem
 raftgate cluster transfer "$(follower)"
 raftgate route set last --host last.test --to 127.0.0.1:9001 --wait
-touch done
+touch ./done
 if grep failed responses?; then false; fi
 echo "result: $(cat responses? | grep -c backend) writes and requests"

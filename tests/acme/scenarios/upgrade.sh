@@ -27,7 +27,7 @@ echo 0 > draining
 : > rounds
 until test -e stop; do
     for n in 1 2 3; do
-        for session in {a..f}; do test $n = "$(< draining)" || visit $session $n >> $session.seen; done
+        for session in {a..f}; do test $n = "$(< draining)" || visit "$session" $n >> "$session.seen"; done
     done
     echo >> rounds
 done &
@@ -53,8 +53,8 @@ raftgate cluster raise-feature-level "$(curl -fs -H "Authorization: Bearer $RAFT
 await_traffic
 touch stop
 wait $clients
-for session in {a..f}; do test "$(sort -u $session.seen | wc -l)" = 1; done
-[[ $(sort -u ?.seen | xargs) =~ ^910.( 910.)+$ ]]
+for session in {a..f}; do test "$(sort -u "$session.seen" | wc -l)" = 1; done
+[[ $(sort -u ./?.seen | xargs) =~ ^910.( 910.)+$ ]]
 is_served app.n1.test
 test "$(serial app.n1.test)" = "$before"
-echo "result: $(cat ?.seen | wc -l) requests, of which none failed or moved"
+echo "result: $(cat ./?.seen | wc -l) requests, of which none failed or moved"

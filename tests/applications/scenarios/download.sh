@@ -9,8 +9,8 @@ before=$(peak)
 # The first part comes from the disk, not from the kernel's cache.
 sync release/large
 dd if=release/large iflag=nocache count=0 status=none
-{ curl -s $GATEWAY/large || true; } | head -c 300M > copy
-curl -fsS -C - -o copy -H "If-Range: $(header ETag /large -I)" $GATEWAY/large
+{ curl -s "$GATEWAY/large" || true; } | head -c 300M > copy
+curl -fsS -C - -o copy -H "If-Range: $(header ETag /large -I)" "$GATEWAY/large"
 cmp copy release/large
 echo "result: the peak grew by $(($(peak) - before)) MiB"
 test $(($(peak) - before)) -lt 32

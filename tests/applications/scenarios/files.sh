@@ -32,7 +32,7 @@ is gzip header Content-Encoding /big.css -I -H 'Accept-Encoding: gzip'
 is "$(seq 2000)" body /big.css
 
 # A deploy swaps the root's link. A copy keeps its tag, and other content of the same size and time does not.
-cp -r release next; echo HOME > next/shop/index.html; touch -r release/shop/index.html next/shop/index.html; touch -d yesterday next/shop/app.js
+cp -R release next; echo HOME > next/shop/index.html; touch -r release/shop/index.html next/shop/index.html; touch -d yesterday next/shop/app.js
 old=$(header ETag /)
 ln -sfn next www
 is HOME body / -H "If-None-Match: $old"
@@ -54,7 +54,7 @@ is /api/g%2Fp header Seen-Target /api/g%2Fp -H 'Host: gitlab'
 is 400 status /docs/index.html -H 'Host: gitlab'
 put Service app '{endpoints: ["127.0.0.1:9001"], policies: [login]}'
 is '200 401' echo "$(status /app.js) $(status /missing)"
-prints 'files in www/shop, or else service app' raftgate explain $GATEWAY/a
+prints 'files in www/shop, or else service app' raftgate explain "$GATEWAY/a"
 prints 'form a cycle' put Service app '{files: {root: www, fallback: site}}'
 prints 'cannot be combined with `files`' put Service app '{files: {root: www}, endpoints: ["127.0.0.1:9001"]}'
 prints 'without `.`, `..`' put Service app '{files: {root: www, path: ../data1}}'

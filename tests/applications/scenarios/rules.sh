@@ -14,7 +14,7 @@ rule idle 'timeouts: {idle: 4s}'
 rule long 'timeouts: {request: 4s}'
 is 504 status /plain -H 'Wait: 2'
 is 200 status /long -H 'Wait: 2'
-is $'200\n504' curl -s -w '%{http_code}\n' -o /dev/null -o /dev/null -H 'Wait: 2' $GATEWAY/idle $GATEWAY/plain
+is $'200\n504' curl -s -w '%{http_code}\n' -o /dev/null -o /dev/null -H 'Wait: 2' "$GATEWAY/idle" "$GATEWAY/plain"
 is 200 status /idle -H 'Wait: 2' --http2-prior-knowledge
 tunnel() { exec 3<> /dev/tcp/127.0.1.1/8081; printf 'GET %s HTTP/1.1\r\nHost: a\r\nConnection: upgrade\r\nUpgrade: echo\r\nWait: 2\r\n\r\n' "$1" >&3; tail -n 1 <&3 | tr -d '\r'; }
 is late tunnel /idle
@@ -30,7 +30,7 @@ for path in other%2Fx guarded%2Fx foreign%2Fx %2Fforeign/x; do prints 'another r
 prints 'dot segment' get /git/..%2Fplain
 prints backslash get /git/a%5Cb
 GATEWAY=http://127.0.1.1:8082 prints 'escaped_slashes = refuse' get /git/a%2Fb
-prints 'another route' raftgate explain $GATEWAY/git/other%2Fx
+prints 'another route' raftgate explain "$GATEWAY/git/other%2Fx"
 
 rule exact 'preservePath: true'
 is '/exact/%41%2f%c3//{x}?%41' header Seen-Target '/exact/%41%2f%c3//{x}?%41'
@@ -50,12 +50,12 @@ is https://a/http://b header Location /edit -H 'Send: Location: http://a/http://
 rule sub 'filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /in}, restorePrefix: true}}]'
 is "5; URL='/sub/a'" header Refresh /sub/ -H "Send: Refresh: 5; URL='/in/a'"
 is '</sub/a>; title="</in/b>", <https://else/in>, </sub>' header Link /sub/ -H 'Send: Link: </in/a>; title="</in/b>", <https://else/in>, </in>'
-is $GATEWAY/in/b header Seen-Destination /sub/a -X MOVE -H "Destination: $GATEWAY/sub/b"
+is "$GATEWAY/in/b" header Seen-Destination /sub/a -X MOVE -H "Destination: $GATEWAY/sub/b"
 for outside in /else /sub/../else /sub/..%2Felse http://else/sub/b; do is 502 status /sub/a -X MOVE -H "Destination: $outside"; done
 
 put Service hosted '{endpoints: ["127.0.0.1:9001", "127.0.0.1:9002"], hostHeader: Endpoint}'
 rule hosted '' hosted
-is $'127.0.0.1:9001\n127.0.0.1:9002' sort <(curl -s -w '%header{seen-host}\n' $GATEWAY/hosted $GATEWAY/hosted)
+is $'127.0.0.1:9001\n127.0.0.1:9002' sort <(curl -s -w '%header{seen-host}\n' "$GATEWAY/hosted" "$GATEWAY/hosted")
 rule hosted 'filters: [{type: URLRewrite, urlRewrite: {hostname: named}}]' hosted
 is named header Seen-Host /hosted
 

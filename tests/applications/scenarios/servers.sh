@@ -21,20 +21,20 @@ within 60 prints 'Django administration' get /admin/login/ -H 'Host: django'
 is 'text/css; charset=utf-8' header Content-Type /static/admin/css/base.css -H 'Host: django'
 # These requests fill the socket's backlog.
 is 200 sort -u < <(curl -sZ --parallel-immediate -o /dev/null -w '%{http_code}\n' -H 'Host: django' "$GATEWAY/admin/login/?[1-20]" 2> /dev/null)
-within 20 prints '"healthy":true' curl -s http://$RAFTGATE_SERVER/v1/services/django/endpoints
+within 20 prints '"healthy":true' curl -s "http://$RAFTGATE_SERVER/v1/services/django/endpoints"
 
 put Service dav '{endpoints: ["127.0.0.1:9003"]}'
 put Route dav '{rules: [{matches: [{path: /dav}], backendRefs: [dav], filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}, restorePrefix: true}}]}]}'
-within 60 curl -fs -X PUT -d text $GATEWAY/dav/a.txt
+within 60 curl -fs -X PUT -d text "$GATEWAY/dav/a.txt"
 is 201 status /dav/a.txt -X COPY -H "Destination: $GATEWAY/dav/b%20c.txt"
 is 201 status /dav/a.txt -X MOVE -H 'Destination: /dav/d.txt'
 is $'b c.txt\nd.txt' ls dav
 
 raftgate route set npm --to 127.0.0.1:4873 --wait
-within 60 curl -fs $GATEWAY/-/ping
+within 60 curl -fs "$GATEWAY/-/ping"
 mkdir library user
 echo '{"name": "@shop/cart", "version": "1.0.0"}' > library/package.json
-npm() { env -i PATH="$PATH" HOME="$PWD" npm --userconfig /dev/null --registry $GATEWAY --//127.0.1.1:8081/:_authToken=none --no-audit --no-update-notifier "$@"; }
+npm() { env -i PATH="$PATH" HOME="$PWD" npm --userconfig /dev/null --registry "$GATEWAY" --//127.0.1.1:8081/:_authToken=none --no-audit --no-update-notifier "$@"; }
 npm publish ./library
 npm install --prefix user @shop/cart
 test -e user/node_modules/@shop/cart/package.json
@@ -45,4 +45,4 @@ gzip -k release/app/app.js
 echo '<!doctype html><script type="module" src="/app.js"></script>' > release/app/index.html
 put Service app '{files: {root: www, path: app, fallback: /index.html}}'
 put Route npm '{rules: [{backendRefs: [app]}]}'
-HOME=$PWD node "$HERE/reload.mjs" $GATEWAY
+HOME=$PWD node "$HERE/reload.mjs" "$GATEWAY"

@@ -11,7 +11,8 @@ within 5 is_open 1 5001
 ticks() { awk '{print $14 + $15}' "/proc/$1/stat"; }
 # Usage: cost PID PORT
 cost() {
-    local before=$(ticks "$1")
+    local before
+    before=$(ticks "$1")
     is equal peers transfer "$2" 1024 >&2
     echo "$((($(ticks "$1") - before) * 1000 / $(getconf CLK_TCK))) ms"
 }

@@ -72,7 +72,7 @@ start_node 2; start_node 3; await_nodes 1 2 3
 put Listener left '{port: 443, bindPort: 8441, routes: Named, tls: {certificateRefs: [a]}}'
 put Listener right '{port: 443, bindPort: 8442, routes: Named, tls: {certificateRefs: [b]}}'
 put Route many "{hostnames: [a.test], listeners: [left, $(seq -s, -f 'other%g' 99)], rules: [{backendRefs: [web]}]}" 2> /dev/null
-is 'a a b b' echo $(subject a.test 8441) $(subject b.test 8441) $(subject a.test 8442) $(subject b.test 8442)
+is 'a a b b' echo "$(subject a.test 8441)" "$(subject b.test 8441)" "$(subject a.test 8442)" "$(subject b.test 8442)"
 prints 'x-forwarded-port: 443' https a.test 8441
 prints '"status":404' https a.test 8442
 prints '"status":404' https b.test 8441
