@@ -115,7 +115,7 @@ impl<'a> Planner<'a, '_> {
             return Err(format!("raftgate already has another {key}"));
         }
         spec["managedBy"] = json!(owner);
-        let spec = validated(kind, spec)?;
+        let spec = validated(kind, spec).map_err(|error| error.to_string())?;
         if !canonical(&spec).is_ok_and(|it| it.len() <= DOCUMENT_BYTES_MAX) {
             return Err(format!("{key} would exceed {DOCUMENT_BYTES_MAX} bytes"));
         }

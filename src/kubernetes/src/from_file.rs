@@ -88,7 +88,8 @@ fn transaction(
             spec["paused"] = paused.clone();
         }
     }
-    let spec = canonical(&validated(Kind::Discovery, spec)?).map_err(|it| it.message)?;
+    let spec = validated(Kind::Discovery, spec).map_err(|error| error.to_string())?;
+    let spec = canonical(&spec).map_err(|error| error.message)?;
     let level = feature_level(Kind::Discovery, &spec);
     if level > state.feature_level() {
         return Err(format!(

@@ -4,9 +4,8 @@ use ipnet::IpNet;
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::{Reader, list, snippets, urls, without_path};
+use super::{Reader, list, snippets, urls, valid};
 use crate::model::Kind;
-use crate::model::managed::validated;
 
 #[derive(Default)]
 pub(crate) struct Guards {
@@ -82,7 +81,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Guards {
 }
 
 fn policy(spec: Value) -> Result<Value, String> {
-    validated(Kind::Policy, spec).map_err(|it| format!("is not valid ({})", without_path(it)))
+    valid(Kind::Policy, spec).map_err(|problem| format!("is not valid ({problem})"))
 }
 
 fn addresses(reader: &mut Reader<'_>) -> Option<Value> {

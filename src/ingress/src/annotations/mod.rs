@@ -157,16 +157,13 @@ fn boolean(text: &str) -> Option<bool> {
 
 /// Returns the fields of a rule as they are stored.
 pub(crate) fn valid_rule(rule: Value) -> Result<Value, String> {
-    let mut route =
-        validated(Kind::Route, serde_json::json!({"rules": [rule]})).map_err(without_path)?;
+    let mut route = valid(Kind::Route, serde_json::json!({"rules": [rule]}))?;
     Ok(route["rules"][0].take())
 }
 
-/// Removes the position in our resource from an error, because the user has not written that.
-fn without_path(error: String) -> String {
-    error
-        .split_once(": ")
-        .map_or(error.clone(), |(_, message)| message.to_owned())
+/// Returns a spec as it is stored. An error omits the field, because the user has not written it.
+fn valid(kind: Kind, spec: Value) -> Result<Value, String> {
+    validated(kind, spec).map_err(|error| error.message)
 }
 
 impl<'a> Reader<'a> {

@@ -2,9 +2,8 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Options, Reader, Redirect, Statics, list, urls, valid_rule, without_path};
+use super::{Options, Reader, Redirect, Statics, list, urls, valid, valid_rule};
 use crate::model::Kind;
-use crate::model::managed::validated;
 use crate::object::Path;
 
 /// The longest `timeouts.idle`, in seconds.
@@ -68,9 +67,9 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Options {
         ("upstream-hash-by", balancing(reader)),
         ("proxy-connect-timeout", connect),
     ] {
-        if let Some(Value::Object(fields)) = fields.and_then(|it| {
-            reader.or_ignore(name, validated(Kind::Service, it).map_err(without_path))
-        }) {
+        if let Some(Value::Object(fields)) =
+            fields.and_then(|spec| reader.or_ignore(name, valid(Kind::Service, spec)))
+        {
             options.service.extend(fields);
         }
     }
@@ -95,7 +94,7 @@ fn aliases(reader: &mut Reader<'_>) -> Vec<String> {
         .split([',', ' '])
         .filter(|it| !it.is_empty());
     let valid = hosts.filter_map(|host| {
-        let route = validated(Kind::Route, json!({"hostnames": [host]})).map_err(without_path);
+        let route = valid(Kind::Route, json!({"hostnames": [host]}));
         Some(
             reader.or_ignore("server-alias", route)?["hostnames"][0]
                 .as_str()?

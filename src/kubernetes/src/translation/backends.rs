@@ -208,10 +208,6 @@ fn settings(
             .collect();
     }
     let checked = validated(Kind::Service, json!({"protocol": "https", "tls": tls}));
-    (
-        checked
-            .map(|_| tls)
-            .map_err(|problem| Fault::new("Invalid", problem)),
-        resolved,
-    )
+    let checked = checked.map_err(|error| Fault::new("Invalid", error));
+    (checked.map(|_| tls), resolved)
 }

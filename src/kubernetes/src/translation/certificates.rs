@@ -98,7 +98,7 @@ pub(super) fn seal(
     {
         Ok(sealed) => {
             let spec = json!({"certificate": certificate, "privateKey": sealed.document(), "managedBy": reader.owner(secret)});
-            super::validated(key.kind, spec)
+            super::validated(key.kind, spec).map_err(|error| error.to_string())
         }
         // A leader that lacks the key must not remove a certificate that other nodes serve.
         Err(error) => stored

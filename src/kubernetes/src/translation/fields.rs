@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::reader::{Checked, Fault};
 use crate::server::{Defaults, Object};
@@ -18,10 +18,12 @@ static KNOWN: LazyLock<BTreeMap<String, Value>> = LazyLock::new(|| {
 });
 
 /// A field that is unknown, or whose value has the wrong type.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Default)]
 pub(super) struct Flaw {
     /// The place in the spec, such as `listeners[0].filters`.
     place: String,
+    /// The place of the outermost list around the field, and the index in that list.
+    element: Option<(String, usize)>,
     /// The field's name for `ignoreFields`, if it is unknown.
     pub(super) unknown: Option<String>,
 }
@@ -29,8 +31,8 @@ pub(super) struct Flaw {
 impl Flaw {
     /// Returns the index of the element of `list` that contains the flaw.
     pub(super) fn index_in(&self, list: &str) -> Option<usize> {
-        let rest = self.place.strip_prefix(list)?.strip_prefix('[')?;
-        rest.split_once(']')?.0.parse().ok()
+        let (own, index) = self.element.as_ref()?;
+        (own == list).then_some(*index)
     }
 
     pub(super) fn message(&self) -> String {
@@ -83,10 +85,7 @@ pub(super) fn read<T: DeserializeOwned + Default>(
     let readable = sieve.sift(&mut written, known, &format!("{kind}.spec"), "");
     let spec = readable.and_then(|it| T::deserialize(it).ok());
     if spec.is_none() {
-        sieve.flaws.push(Flaw {
-            place: String::new(),
-            unknown: None,
-        });
+        sieve.flaws.push(Flaw::default());
     }
     Read {
         spec: spec.unwrap_or_default(),
@@ -127,6 +126,7 @@ impl Sieve<'_> {
                         }
                         None => self.flaws.push(Flaw {
                             place,
+                            element: None,
                             unknown: Some(name),
                         }),
                     }
@@ -136,17 +136,17 @@ impl Sieve<'_> {
             }
             (Value::Array(elements), Value::Array(known)) => {
                 let known = known.first()?;
-                let readable = elements
-                    .iter_mut()
-                    .enumerate()
-                    .filter_map(|(index, element)| {
-                        let readable =
-                            self.sift(element, known, name, &format!("{place}[{index}]"));
-                        // The indexes of the other objects must not change.
-                        readable
-                            .or_else(|| known.is_object().then(|| serde_json::Map::new().into()))
-                    });
-                return Some(readable.collect());
+                let mut readable = Vec::new();
+                for (index, element) in elements.iter_mut().enumerate() {
+                    let earlier = self.flaws.len();
+                    let copy = self.sift(element, known, name, &format!("{place}[{index}]"));
+                    // The indexes of the other objects must not change.
+                    readable.extend(copy.or_else(|| known.is_object().then(|| json!({}))));
+                    for flaw in &mut self.flaws[earlier..] {
+                        flaw.element = Some((place.to_owned(), index));
+                    }
+                }
+                return Some(readable.into());
             }
             (value, known) => match known.as_str() {
                 Some("text") => value.is_string(),
@@ -160,7 +160,7 @@ impl Sieve<'_> {
         if !is_valid {
             self.flaws.push(Flaw {
                 place: place.to_owned(),
-                unknown: None,
+                ..Flaw::default()
             });
         }
         is_valid.then(|| value.clone())

@@ -168,7 +168,7 @@ impl Ingresses {
     /// Plans the listeners and the default certificate.
     pub(super) fn plan_listeners(&mut self, reader: &Reader<'_>, settings: &IngressSettings) {
         let plan = |(name, spec): (String, Value)| {
-            let name = Name::new(&name).map_err(|it| Fault::new("Invalid", it.to_string()))?;
+            let name = Name::new(&name).map_err(|error| Fault::new("Invalid", error))?;
             reader.plan(&reader.claim(ResourceKey::new(Kind::LISTENER, name))?, spec)
         };
         let plan_default = |(namespace, name): &(String, String)| {

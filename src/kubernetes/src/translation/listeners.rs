@@ -15,6 +15,8 @@ use crate::server::{Id, Object, ObjectKind};
 
 /// The entry in `tls.options` that names an `ACMEIssuer`.
 const ISSUER_OPTION: &str = "raftgate.internal/acme-issuer";
+const PROTOCOL_CONFLICT: &str = "ProtocolConflict";
+const HOSTNAME_CONFLICT: &str = "HostnameConflict";
 const INSECURE: &str = "AllowInsecureFallback";
 
 #[derive(Default, Deserialize)]
@@ -148,7 +150,7 @@ fn conflict(
     );
     if !can_share {
         return Err(Fault::new(
-            "ProtocolConflict",
+            PROTOCOL_CONFLICT,
             format!("another listener has port {port} with the protocol {protocol}"),
         ));
     }
@@ -158,11 +160,11 @@ fn conflict(
         .is_none_or(|(one, other)| hostname::intersect(one, other));
     match (older_gateway, own == hostname, overlaps) {
         (None, true, _) => Err(Fault::new(
-            "HostnameConflict",
+            HOSTNAME_CONFLICT,
             format!("another listener has port {port} with the same hostname"),
         )),
         (Some(older), _, true) => Err(Fault::new(
-            "HostnameConflict",
+            HOSTNAME_CONFLICT,
             format!("the older {older} has port {port} with an overlapping hostname"),
         )),
         _ => Ok(()),
@@ -256,6 +258,12 @@ impl Listener {
             resource: None,
             certificates: Vec::new(),
         }
+    }
+
+    /// Returns the conflict with another listener, if that is why this one is not accepted.
+    pub(crate) fn conflict(&self) -> Option<&Fault> {
+        let fault = self.accepted.as_ref().err()?;
+        matches!(fault.reason, PROTOCOL_CONFLICT | HOSTNAME_CONFLICT).then_some(fault)
     }
 
     /// Records a reference that cannot be resolved, unless an earlier one could not either.
@@ -400,10 +408,9 @@ impl<'a> Builder<'a> {
             .keys()
             .find(|it| it.starts_with("raftgate.internal/") && *it != ISSUER_OPTION)
         {
-            return Err(Fault::new(
-                "UnsupportedValue",
-                format!("the option {option} is unknown; the only one is {ISSUER_OPTION}"),
-            ));
+            return Err(Fault::unsupported(format!(
+                "the option {option} is unknown; the only one is {ISSUER_OPTION}"
+            )));
         }
         let issued = spec.tls.options.get(ISSUER_OPTION).map(|issuer| {
             let issuer = self.reader.offered(Kind::AcmeIssuer, issuer, &parent.id.namespace)?;

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -43,11 +44,15 @@ pub(crate) struct Fault {
 }
 
 impl Fault {
-    pub(crate) fn new(reason: &'static str, message: impl Into<String>) -> Fault {
+    pub(crate) fn new(reason: &'static str, message: impl Display) -> Fault {
         Fault {
             reason,
-            message: message.into(),
+            message: message.to_string(),
         }
+    }
+
+    pub(crate) fn unsupported(message: impl Display) -> Fault {
+        Fault::new("UnsupportedValue", message)
     }
 }
 
@@ -221,10 +226,7 @@ impl<'a> Reader<'a> {
             &object.name,
             suffix,
         );
-        self.claim(ResourceKey::new(
-            kind,
-            name.map_err(|it| Fault::new("UnsupportedValue", it))?,
-        ))
+        self.claim(ResourceKey::new(kind, name.map_err(Fault::unsupported)?))
     }
 
     /// Returns `key`, unless a resource of another owner has it.
@@ -266,22 +268,16 @@ impl<'a> Reader<'a> {
 
     /// Validates a resource, and adds it to the result.
     pub(super) fn plan(&self, key: &ResourceKey, spec: Value) -> Checked {
-        self.plan_valid(
-            key,
-            &validated(key.kind, spec).map_err(|it| Fault::new("UnsupportedValue", it))?,
-        )
+        let spec = validated(key.kind, spec).map_err(Fault::unsupported)?;
+        self.plan_valid(key, &spec)
     }
 
     pub(super) fn plan_valid(&self, key: &ResourceKey, spec: &Value) -> Checked {
+        let too_large = || format!("{key} would exceed {DOCUMENT_BYTES_MAX} bytes");
         let spec = canonical(spec)
             .ok()
-            .filter(|it| it.len() <= DOCUMENT_BYTES_MAX);
-        let spec = spec.ok_or_else(|| {
-            Fault::new(
-                "UnsupportedValue",
-                format!("{key} would exceed {DOCUMENT_BYTES_MAX} bytes"),
-            )
-        })?;
+            .filter(|spec| spec.len() <= DOCUMENT_BYTES_MAX);
+        let spec = spec.ok_or_else(|| Fault::unsupported(too_large()))?;
         self.resources.borrow_mut().insert(key.clone(), spec);
         Ok(())
     }

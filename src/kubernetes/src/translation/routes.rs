@@ -245,7 +245,7 @@ impl RouteReport {
             .first()
             .map(|it| format!("`hostnames` has {it:?}, which is not a valid host"));
         if let Some(problem) = bad_host.as_ref().filter(|_| hostnames.is_empty()) {
-            return Err(Fault::new("UnsupportedValue", problem));
+            return Err(Fault::unsupported(problem));
         }
         let conflict = reader.key(kind, &route.id, "").err();
         let of_route = conflict
@@ -290,7 +290,7 @@ impl RouteReport {
                 .first()
                 .filter(|_| rules.problems.len() == written.len())
             {
-                result = result.and(Err(Fault::new("UnsupportedValue", problem)));
+                result = result.and(Err(Fault::unsupported(problem)));
             }
             // A resource without `listeners` would be served everywhere.
             let Some(first) = listeners.first() else {

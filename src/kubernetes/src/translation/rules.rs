@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::backends::Backends;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, validated};
-use crate::model::managed::Budget;
+use crate::model::managed::{Budget, InvalidField};
 use crate::model::refusal::{Unserved, pattern_count};
 use crate::model::{Kind, Name};
 
@@ -48,17 +48,15 @@ pub(super) fn translate(
     };
     let mut translated = Vec::new();
     let mut problems = Vec::new();
-    let check = |rule: Value| -> Result<Value, String> {
-        let spec = validated(kind, json!({"listeners": ["any"], "rules": [rule]}));
-        Ok(spec.map_err(|it| it.trim_start_matches("/rules/0").to_owned())?["rules"][0].take())
-    };
     for (index, Written { rule, flaw }) in rules.iter().enumerate() {
         let rest = room.checked_sub(pattern_count(rule));
         room = rest.unwrap_or(room);
         let served = match (flaw, rest) {
-            (Some(flaw), _) => Err(format!(": {flaw}")),
-            (None, None) => Err(format!(": {}", Budget::PROBLEM)),
-            (None, Some(_)) => translator.rule(Value::clone(rule)).and_then(check),
+            (Some(flaw), _) => Err(invalid("", flaw)),
+            (None, None) => Err(invalid("", Budget::PROBLEM)),
+            (None, Some(_)) => translator
+                .rule(Value::clone(rule))
+                .and_then(|rule| valid_rule(kind, rule)),
         };
         match served {
             Ok(rule) => translated.push(rule),
@@ -80,6 +78,25 @@ pub(super) fn translate(
         rules: translated,
         resolved: translator.resolved,
         problems,
+    }
+}
+
+/// Returns the error of a field, whose `path` starts at its rule.
+fn invalid(path: &str, message: &str) -> InvalidField {
+    InvalidField {
+        path: path.to_owned(),
+        message: message.to_owned(),
+    }
+}
+
+/// Returns a rule as it is stored.
+fn valid_rule(kind: Kind, rule: Value) -> Result<Value, InvalidField> {
+    match validated(kind, json!({"listeners": ["any"], "rules": [rule]})) {
+        Ok(mut spec) => Ok(spec["rules"][0].take()),
+        Err(error) => Err(invalid(
+            error.path.trim_start_matches("/rules/0"),
+            &error.message,
+        )),
     }
 }
 
@@ -123,7 +140,7 @@ impl Translator<'_, '_> {
         self.keep(service)
     }
 
-    fn rule(&mut self, mut rule: Value) -> Result<Value, String> {
+    fn rule(&mut self, mut rule: Value) -> Result<Value, InvalidField> {
         let mut missing = self.filters(&mut rule)?;
         for backend in list(&mut rule, "backendRefs").into_iter().flatten() {
             missing = missing.or(self.filters(backend)?);
@@ -133,19 +150,14 @@ impl Translator<'_, '_> {
                 .map_or_else(|| self.unresolved(Kind::Service, backend), Ok);
             if let Value::Object(fields) = backend {
                 fields.retain(|field, _| matches!(field.as_str(), "weight" | "filters"));
-                fields.insert(
-                    "name".to_owned(),
-                    json!(name.map_err(|it| format!(": {}", it.message))?),
-                );
+                fields.insert("name".to_owned(), json!(name?));
             }
         }
         let Some(policy) = missing else {
             return Ok(rule);
         };
         // A policy that does not exist fails closed, also for other spellings of the path.
-        let name = self
-            .unresolved(Kind::Policy, &policy)
-            .map_err(|it| format!(": {}", it.message))?;
+        let name = self.unresolved(Kind::Policy, &policy)?;
         let mut failing = json!({"filters": [{"type": "Policy", "policy": {"name": name}}]});
         if let Some(matches) = rule.get("matches") {
             failing["matches"] = matches.clone();
@@ -154,17 +166,18 @@ impl Translator<'_, '_> {
     }
 
     /// Returns a name that no resource has, and that shows the target of `reference`.
-    fn unresolved(&self, kind: Kind, reference: &Value) -> Checked<Name> {
+    fn unresolved(&self, kind: Kind, reference: &Value) -> Result<Name, InvalidField> {
         let Backends { reader, route, .. } = &self.backends;
         let target = reference["name"]
             .as_str()
-            .filter(|it| Name::new(it).is_ok());
+            .filter(|name| Name::new(name).is_ok());
         let suffix = format!("_unresolved_{}", target.unwrap_or("reference"));
-        reader.key(kind, route, &suffix).map(|it| it.name)
+        let key = reader.key(kind, route, &suffix);
+        Ok(key.map_err(|fault| invalid("", &fault.message))?.name)
     }
 
     /// Translates the filters of a rule or a backend. Returns the reference to a missing policy.
-    fn filters(&mut self, owner: &mut Value) -> Result<Option<Value>, String> {
+    fn filters(&mut self, owner: &mut Value) -> Result<Option<Value>, InvalidField> {
         let Some(filters) = list(owner, "filters") else {
             return Ok(None);
         };
@@ -195,7 +208,7 @@ impl Translator<'_, '_> {
                     missing = missing.or(policy.is_none().then(|| filter["extensionRef"].take()));
                     filter = json!({"type": "Policy", "policy": {"name": policy}});
                 }
-                _ => return Err(format!("/filters: {name} is not supported")),
+                _ => return Err(invalid("/filters", &format!("{name} is not supported"))),
             }
             filters.push(filter);
         }

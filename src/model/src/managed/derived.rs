@@ -3,8 +3,19 @@
 use serde_json::Value;
 
 use crate::limits::NAME_CHARS_MAX;
+use crate::schema::report::FieldError;
 use crate::schema::respell::respelled;
 use crate::{Digest, Kind, Name};
+
+/// The first error in a derived resource.
+#[derive(Debug, Default, thiserror::Error)]
+#[error("{path}: {message}")]
+pub struct InvalidField {
+    /// The JSON pointer to the field.
+    pub path: String,
+    /// The problem, without the field.
+    pub message: String,
+}
 
 /// Returns the name for a resource of an object. A name that is too long ends with a hash.
 pub fn resource_name(
@@ -23,20 +34,20 @@ pub fn resource_name(
 }
 
 /// Returns a spec in the spelling that is stored, or its first error.
-pub fn validated(kind: Kind, spec: Value) -> Result<Value, String> {
+pub fn validated(kind: Kind, spec: Value) -> Result<Value, InvalidField> {
     let info = kind.info();
     if (info.validate)(&spec).is_ok() {
         return Ok(spec);
     }
     let spec = respelled(info.spec(), &spec).unwrap_or(spec);
-    match (info.validate)(&spec) {
-        Ok(_) => Ok(spec),
-        Err(errors) => Err(errors
-            .iter()
-            .take(1)
-            .map(|it| format!("{}: {}", it.path, it.message))
-            .collect()),
-    }
+    let Err(errors) = (info.validate)(&spec) else {
+        return Ok(spec);
+    };
+    let mut errors = errors.into_iter();
+    let first = errors
+        .next()
+        .map(|FieldError { path, message }| InvalidField { path, message });
+    Err(first.unwrap_or_default())
 }
 
 /// Returns 16 hexadecimal digits that depend on `text`.

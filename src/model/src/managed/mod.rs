@@ -13,7 +13,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 pub use self::budget::Budget;
-pub use self::derived::{digest, resource_name, validated};
+pub use self::derived::{InvalidField, digest, resource_name, validated};
 use crate::limits::KUBERNETES_LEVEL;
 use crate::schema::cursor::Object;
 use crate::schema::report::Report;

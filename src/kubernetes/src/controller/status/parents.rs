@@ -171,11 +171,7 @@ fn listener(
         .iter()
         .find(|it| it["name"] == listener.name);
     let mut conditions = Conditions::new(stored.unwrap_or(&Value::Null), parent.generation);
-    let conflict = listener
-        .accepted
-        .as_ref()
-        .err()
-        .filter(|it| it.reason.ends_with("Conflict"));
+    let conflict = listener.conflict();
     let bound = binding(view, listener);
     let programmed = validity(listener)
         .and(bound.clone())

@@ -69,10 +69,7 @@ pub(super) fn route(
             .iter()
             .find_map(|it| view.table.reason_waiting(it));
         let active = inactive.map_or(Ok(()), |reason| Err(Fault::new("Conflicted", reason)));
-        let partial = report
-            .partial
-            .as_ref()
-            .map(|it| Fault::new("UnsupportedValue", it));
+        let partial = report.partial.as_ref().map(Fault::unsupported);
         for (reference, accepted) in &report.parents {
             entries.add(
                 serde_json::from_str(reference).ok()?,
