@@ -45,7 +45,7 @@ pub(crate) enum Role<'a> {
 }
 
 impl<'a> Location<'a> {
-    fn new((ingress, path): Written<'a>, role: Role<'a>, condition: Match) -> Location<'a> {
+    fn new(ingress: &'a Ingress, path: &'a Path, role: Role<'a>, condition: Match) -> Self {
         Location {
             ingress,
             path,
@@ -151,7 +151,7 @@ pub(crate) fn locations<'a>(written: &[Written<'a>], guarded: &[Written<'a>]) ->
     if let Some((ingress, _)) = written.iter().find(|(it, _)| it.options.app_root.is_some()) {
         let root = Match::exact("/");
         all.retain(|it| it.condition != root);
-        all.push(Location::new((ingress, &ingress.root), Role::AppRoot, root));
+        all.push(Location::new(ingress, &ingress.root, Role::AppRoot, root));
     }
     for location in &mut all {
         location.problem = location.condition.problem();
@@ -180,37 +180,38 @@ fn as_expressions<'a>(written: &[Written<'a>]) -> Vec<Location<'a>> {
             _ if is_split && keys.contains(&(text, true)) => Match::expression(&format!("{text}/")),
             _ => Match::expression(text),
         };
-        Some(Location::new((ingress, path), Role::Serves, condition))
+        Some(Location::new(ingress, path, Role::Serves, condition))
     };
     written.iter().filter_map(location).collect()
 }
 
 fn as_elements<'a>(written: &[Written<'a>]) -> Vec<Location<'a>> {
     let mut by_condition = BTreeMap::new();
-    let mut claim = |written, role, condition: Match| {
+    let mut claim = |ingress, path, role, condition: Match| {
         let is_free = !by_condition.contains_key(&condition);
         by_condition
             .entry(condition.clone())
-            .or_insert(Location::new(written, role, condition));
+            .or_insert(Location::new(ingress, path, role, condition));
         is_free
     };
     let (exact, prefixes): (Vec<Written<'a>>, Vec<_>) = written
         .iter()
-        .partition(|(_, it)| it.is_exact() || it.is_challenge());
-    for written in exact {
-        claim(written, Role::Serves, Match::exact(&written.1.path));
+        .partition(|(_, path)| path.is_exact() || path.is_challenge());
+    for (ingress, path) in exact {
+        claim(ingress, path, Role::Serves, Match::exact(&path.path));
     }
-    for written in prefixes {
+    for (ingress, path) in prefixes {
         // `/app/` comes first, and leaves only the path itself to `/app`.
-        if !claim(written, Role::Serves, Match::prefix(&written.1.path)) {
-            claim(written, Role::Serves, Match::exact(&written.1.path));
+        if !claim(ingress, path, Role::Serves, Match::prefix(&path.path)) {
+            claim(ingress, path, Role::Serves, Match::exact(&path.path));
         }
     }
-    let texts = BTreeSet::from_iter(written.iter().map(|(_, it)| it.path.as_str()));
-    for written in written {
-        let directory = written.1.path.strip_suffix('/');
-        if let Some(directory) = directory.filter(|it| !it.is_empty() && !texts.contains(it)) {
-            claim(*written, Role::AddsSlash, Match::exact(directory));
+    let texts = BTreeSet::from_iter(written.iter().map(|(_, path)| path.path.as_str()));
+    for (ingress, path) in written {
+        let directory = path.path.strip_suffix('/');
+        if let Some(directory) = directory.filter(|text| !text.is_empty() && !texts.contains(text))
+        {
+            claim(ingress, path, Role::AddsSlash, Match::exact(directory));
         }
     }
     by_condition.into_values().collect()
@@ -228,9 +229,9 @@ fn extended<'a>(mut all: Vec<Location<'a>>, guarded: &[Written<'a>]) -> Vec<Loca
     );
     let (twins, open_ended): (Vec<&Written<'a>>, Vec<_>) = guarded
         .iter()
-        .partition(|(_, it)| it.path_type == PathType::Prefix);
-    for written in open_ended {
-        let text = written.1.path.as_str();
+        .partition(|(_, path)| path.path_type == PathType::Prefix);
+    for (ingress, path) in open_ended {
+        let text = path.path.as_str();
         let longer = prefixes
             .range(text..)
             .take_while(|(other, _)| other.starts_with(text));
@@ -242,12 +243,9 @@ fn extended<'a>(mut all: Vec<Location<'a>>, guarded: &[Written<'a>]) -> Vec<Loca
         let enclosing = text
             .rmatch_indices('/')
             .find_map(|(end, _)| prefixes.get(&text[..end]));
-        let role = Role::Extends(enclosing.map(|it| all[*it].ingress));
-        all.push(Location::new(
-            *written,
-            role,
-            Match::starting(text, "[^/].*"),
-        ));
+        let role = Role::Extends(enclosing.map(|index| all[*index].ingress));
+        let condition = Match::starting(text, "[^/].*");
+        all.push(Location::new(ingress, path, role, condition));
     }
     for (ingress, path) in twins {
         for location in all

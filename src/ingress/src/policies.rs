@@ -160,7 +160,7 @@ impl<'a> Planner<'a, '_> {
         let is_listed = |host: &String| self.context.settings.auth_hosts.contains(host);
         let service = match &external.target {
             AuthTarget::Service(namespace, name, port) => {
-                self.service(ingress, [namespace, name, &port.to_string()], &fields)?
+                self.service(ingress, namespace, name, &port.to_string(), &fields)?
             }
             AuthTarget::Host(host, port) if is_listed(host) => {
                 let protocol = if external.is_https { "https" } else { "http1" };
@@ -170,7 +170,7 @@ impl<'a> Planner<'a, '_> {
             }
             AuthTarget::Host(host, port) if host != self.host => {
                 let (name, namespace) = self.short_name(ingress, host, *port)?;
-                self.service(ingress, [namespace, name, &port.to_string()], &fields)?
+                self.service(ingress, namespace, name, &port.to_string(), &fields)?
             }
             // The request would come back through the gateway, so it goes straight to that backend.
             AuthTarget::Host(..) | AuthTarget::OwnHost => {

@@ -186,9 +186,7 @@ impl<'a> Planner<'a, '_> {
         let namespace = location.ingress.owner.namespace.as_str();
         let (ingress, path) = self.all.canary(namespace, location.path.service()?)?;
         let service = path.service()?;
-        let has_port = self
-            .port([namespace, &service.name, &service.port()])
-            .is_ok();
+        let has_port = self.port(namespace, &service.name, &service.port()).is_ok();
         (has_port && self.context.cluster.has_pods(namespace, &service.name))
             .then_some((ingress, path))
     }

@@ -34,7 +34,7 @@ fn port_of(service: &Value, wanted: &str) -> Result<String, String> {
 
 impl<'a> Planner<'a, '_> {
     /// Returns the port of a Service that `port` stands for, or the reason why it cannot be used.
-    pub(crate) fn port(&self, [namespace, name, port]: [&str; 3]) -> Result<String, String> {
+    pub(crate) fn port(&self, namespace: &str, name: &str, port: &str) -> Result<String, String> {
         match self.context.cluster.service(namespace, name) {
             Known::Present(service) => port_of(&service, port),
             Known::Missing => Err("the Service does not exist".to_owned()),
@@ -46,20 +46,16 @@ impl<'a> Planner<'a, '_> {
     pub(crate) fn service(
         &mut self,
         user: &'a Ingress,
-        [namespace, name, port]: [&str; 3],
+        namespace: &str,
+        name: &str,
+        port: &str,
         fields: &Map<String, Value>,
     ) -> Result<Name, String> {
-        let port = self
-            .port([namespace, name, port])
-            .unwrap_or_else(|problem| {
-                self.note(
-                    user,
-                    Finding::differs(format!(
-                        "{namespace}/{name}:{port} responds with 503, because {problem}"
-                    )),
-                );
-                port.to_owned()
-            });
+        let port = self.port(namespace, name, port).unwrap_or_else(|problem| {
+            let text = format!("{namespace}/{name}:{port} responds with 503, because {problem}");
+            self.note(user, Finding::differs(text));
+            port.to_owned()
+        });
         let mut spec = Value::Object(fields.clone());
         let variant = if fields.is_empty() {
             String::new()
@@ -86,10 +82,6 @@ impl<'a> Planner<'a, '_> {
         if self.tls_backend == Some((namespace, service)) && !fields.contains_key("protocol") {
             fields.extend(unverified_tls("https"));
         }
-        self.service(
-            ingress,
-            [namespace, &service.name, &service.port()],
-            &fields,
-        )
+        self.service(ingress, namespace, &service.name, &service.port(), &fields)
     }
 }

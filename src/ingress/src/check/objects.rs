@@ -118,15 +118,11 @@ impl<'a> Given<'a> {
             .collect()
     }
 
-    fn get<T>(&self, [kind, namespace, name]: [&str; 3], read: impl Fn(&Value) -> T) -> Known<T> {
+    fn get<T>(&self, kind: &str, namespace: &str, name: &str, read: fn(&Value) -> T) -> Known<T> {
+        let scope = [kind, namespace].map(str::to_owned);
         match self.others.get(&[kind, namespace, name].map(str::to_owned)) {
             Some(object) => Known::Present(read(object)),
-            None if self
-                .complete
-                .contains(&[kind, namespace].map(str::to_owned)) =>
-            {
-                Known::Missing
-            }
+            None if self.complete.contains(&scope) => Known::Missing,
             None => Known::Unknown,
         }
     }
@@ -134,7 +130,7 @@ impl<'a> Given<'a> {
 
 impl Cluster for Given<'_> {
     fn secret(&self, namespace: &str, name: &str) -> Known<BTreeMap<String, String>> {
-        self.get(["Secret", namespace, name], |secret| {
+        self.get("Secret", namespace, name, |secret| {
             let decode = |(name, text): (String, String)| {
                 Some((
                     name,
@@ -148,7 +144,7 @@ impl Cluster for Given<'_> {
     }
 
     fn service(&self, namespace: &str, name: &str) -> Known<Value> {
-        self.get(["Service", namespace, name], |service| {
+        self.get("Service", namespace, name, |service| {
             service["spec"].clone()
         })
     }

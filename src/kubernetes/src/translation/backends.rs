@@ -55,7 +55,8 @@ impl Backends<'_> {
             self.route,
             reference,
             ObjectKind::Service,
-            ["InvalidKind", "BackendNotFound"],
+            "InvalidKind",
+            "BackendNotFound",
         )?;
         let id = &service.id;
         let spec: ServiceSpec = service.spec();

@@ -35,7 +35,7 @@ impl Sealed {
         to: &Reference,
         reason: &'static str,
     ) -> Checked<Name> {
-        let secret = reader.resolve(from, to, ObjectKind::Secret, [reason; 2])?;
+        let secret = reader.resolve(from, to, ObjectKind::Secret, reason, reason)?;
         let key = reader.key(Kind::Certificate, &secret.id, "")?;
         let version = &secret.metadata.resource_version;
         let (_, spec) = self.current.entry(secret.id.clone()).or_insert_with(|| {
@@ -117,7 +117,7 @@ pub(super) fn authorities(
 ) -> (Option<String>, Checked) {
     const INVALID: &str = "InvalidCACertificateRef";
     let bundle = |to: &Reference| {
-        let map = reader.resolve(from, to, ObjectKind::ConfigMap, [if_other_kind, INVALID])?;
+        let map = reader.resolve(from, to, ObjectKind::ConfigMap, if_other_kind, INVALID)?;
         let text = map
             .spec::<BTreeMap<String, String>>()
             .remove("ca.crt")

@@ -32,6 +32,7 @@ pub(crate) struct Gateways {
 /// A Gateway or a ListenerSet.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Parent {
+    pub(crate) id: Id,
     pub(crate) generation: u64,
     /// The Gateway itself, or that of the set.
     pub(crate) gateway: Id,
@@ -126,7 +127,7 @@ pub(super) fn translate(reader: &Reader<'_>, ports: &mut Ports, sealed: &mut Sea
         );
         if all.classes.contains_key(&class) {
             let sets = sets.remove(&gateway.id).unwrap_or_default();
-            all.add(reader, &mut builder, (gateway, &class), &sets);
+            all.add(reader, &mut builder, gateway, &class, &sets);
         }
     }
     all
@@ -146,23 +147,23 @@ impl Gateways {
         &mut self,
         reader: &Reader<'_>,
         builder: &mut listeners::Builder<'_>,
-        (gateway, class): (&Object, &Id),
+        gateway: &Object,
+        class: &Id,
         sets: &[&Object],
     ) {
         let read: Read<ParentSpec> = reader.read(gateway);
         let spec = &read.spec;
         self.note_flaws(gateway, &read.flaws);
-        let of_class = self
-            .flawed
-            .get(class)
-            .map(|it| Fault::new("Invalid", format!("{class}: {it}")));
-        let of_addresses = read.check("UnsupportedAddress", |it| {
-            it.index_in("addresses").is_some()
+        let of_class = self.flawed.get(class);
+        let of_class = of_class.map(|flaw| Fault::new("Invalid", format!("{class}: {flaw}")));
+        let of_addresses = read.check("UnsupportedAddress", |flaw| {
+            flaw.index_in("addresses").is_some()
         });
         // The field may restrict who reaches the address, so the Gateway gets no load balancer.
         let has_address = of_addresses.is_ok();
         let to_backends = spec.tls.backend.client_certificate_ref.as_ref();
         let mut parent = Parent {
+            id: gateway.id.clone(),
             generation: gateway.metadata.generation,
             gateway: gateway.id.clone(),
             accepted: of_addresses
@@ -174,15 +175,16 @@ impl Gateways {
                     &reader.settings.gateway.mode,
                 )),
             listeners: Vec::new(),
-            client_certificate: to_backends.map(|it| {
+            client_certificate: to_backends.map(|secret| {
+                let reason = "InvalidClientCertificateRef";
                 builder
                     .sealed
-                    .certificate(reader, &gateway.id, it, "InvalidClientCertificateRef")
+                    .certificate(reader, &gateway.id, secret, reason)
             }),
             addresses: spec
                 .addresses
                 .iter()
-                .filter_map(|it| it.value.clone())
+                .filter_map(|address| address.value.clone())
                 .collect(),
             is_insecure: spec.tls.frontend.is_insecure(),
             sets: 0,
@@ -190,8 +192,8 @@ impl Gateways {
         let mut ports = BTreeMap::new();
         let mut translate = |object: &Object, read: &Read<ParentSpec>, accepted: &Checked| {
             let flaw = |index| {
-                read.check("UnsupportedValue", |it| {
-                    it.index_in("listeners") == Some(index)
+                read.check("UnsupportedValue", |flaw| {
+                    flaw.index_in("listeners") == Some(index)
                 })
             };
             let context = listeners::Context {
@@ -201,16 +203,14 @@ impl Gateways {
                 is_accepted: accepted.is_ok(),
             };
             let listeners = builder.build(&context, &read.spec.listeners, flaw);
-            ports.extend(
-                listeners
-                    .iter()
-                    .filter_map(|it| Some((it.port, it.bind_port?))),
-            );
+            let binding = |listener: &Listener| Some((listener.port, listener.bind_port?));
+            ports.extend(listeners.iter().filter_map(binding));
             listeners
         };
         parent.listeners = translate(gateway, &read, &parent.accepted);
         for set in sets {
             let mut child = Parent {
+                id: set.id.clone(),
                 generation: set.metadata.generation,
                 listeners: Vec::new(),
                 sets: 0,
@@ -229,19 +229,19 @@ impl Gateways {
                 self.note_flaws(set, &of_set.flaws);
                 child.accepted = child
                     .accepted
-                    .map_err(|it| Fault::new("ParentNotAccepted", it.message))
+                    .map_err(|fault| Fault::new("ParentNotAccepted", fault.message))
                     .and(of_set.check("Invalid", is_outside_listeners));
                 child.listeners = translate(set, &of_set, &child.accepted);
             }
-            parent.sets += usize::from(child.listeners.iter().any(|it| it.resource.is_some()));
+            parent.sets += usize::from(child.listeners.iter().any(|own| own.resource.is_some()));
             self.parents.insert(set.id.clone(), child);
         }
         let of_sets = sets
             .iter()
-            .filter_map(|it| Some((*it, self.parents.get(&it.id)?)));
+            .filter_map(|set| Some((*set, self.parents.get(&set.id)?)));
         let owners = [(gateway, &parent)].into_iter().chain(of_sets);
         let all =
-            owners.flat_map(|(owner, parent)| parent.listeners.iter().map(move |it| (owner, it)));
+            owners.flat_map(|(owner, parent)| parent.listeners.iter().map(move |own| (owner, own)));
         listeners::keep_hosts(reader, &Vec::from_iter(all));
         ports.retain(|_, _| has_address);
         self.infrastructure.extend(services::of(

@@ -165,20 +165,19 @@ impl<'a> Reader<'a> {
             .collect()
     }
 
-    /// Returns the target of a reference in `from`, which must be of `kind`. `reasons` are those for
-    /// another kind and for a missing target.
+    /// Returns the target of a reference in `from`, which must be of `kind`. The last two
+    /// parameters are the reasons of the faults.
     pub(super) fn resolve(
         &self,
         from: &Id,
         to: &Reference,
         kind: ObjectKind,
-        reasons: [&'static str; 2],
+        if_other_kind: &'static str,
+        if_missing: &'static str,
     ) -> Checked<&'a Object> {
         if !to.is(kind, kind) {
-            return Err(Fault::new(
-                reasons[0],
-                format!("{:?} must be a {kind} of the core group", to.name),
-            ));
+            let message = format!("{:?} must be a {kind} of the core group", to.name);
+            return Err(Fault::new(if_other_kind, message));
         }
         let id = to.id(kind, from);
         let permits = |grant: &&Object| {
@@ -186,16 +185,10 @@ impl<'a> Reader<'a> {
             grant.flaws.is_empty() && grant.spec.permits(from, &id)
         };
         // This comes first, so that the status does not reveal whether the target exists.
-        if id.namespace != from.namespace
-            && !self
-                .all(ObjectKind::ReferenceGrant, &id.namespace)
-                .iter()
-                .any(permits)
-        {
-            return Err(Fault::new(
-                "RefNotPermitted",
-                format!("no ReferenceGrant allows this {} to use {id}", from.kind),
-            ));
+        let grants = || self.all(ObjectKind::ReferenceGrant, &id.namespace);
+        if id.namespace != from.namespace && !grants().iter().any(permits) {
+            let message = format!("no ReferenceGrant allows this {} to use {id}", from.kind);
+            return Err(Fault::new("RefNotPermitted", message));
         }
         let hint = if kind == ObjectKind::Secret {
             ", or its type is not kubernetes.io/tls"
@@ -203,7 +196,7 @@ impl<'a> Reader<'a> {
             ""
         };
         self.get(&id)
-            .ok_or_else(|| Fault::new(reasons[1], format!("{id} does not exist{hint}")))
+            .ok_or_else(|| Fault::new(if_missing, format!("{id} does not exist{hint}")))
     }
 
     /// Returns the name of a resource that is offered to `namespace`.

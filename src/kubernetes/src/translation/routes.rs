@@ -61,27 +61,17 @@ pub(super) fn translate(
     for raw in &spec.parent_refs {
         let reference = Reference::deserialize(raw).unwrap_or_default();
         let kinds = [ObjectKind::Gateway, ObjectKind::ListenerSet];
-        let Some(id) = kinds
-            .into_iter()
-            .find(|it| reference.is(*it, ObjectKind::Gateway))
-            .map(|it| reference.id(it, &route.id))
-        else {
+        let is_target = |kind: &ObjectKind| reference.is(*kind, ObjectKind::Gateway);
+        let Some(parent_kind) = kinds.into_iter().find(is_target) else {
             continue;
         };
+        let id = reference.id(parent_kind, &route.id);
         reader.note(Input::Parent(id.clone()));
         if let Some(parent) = gateways.parents.get(&id) {
-            let listeners = attach(
-                reader,
-                (&route.id, &spec.hostnames),
-                (&id, parent),
-                &reference,
-            );
-            attached.extend(
-                listeners
-                    .iter()
-                    .flatten()
-                    .map(|it| ((id.clone(), it.name.clone()), (parent, *it))),
-            );
+            let listeners = attach(reader, &route.id, &spec.hostnames, parent, &reference);
+            for listener in listeners.iter().flatten() {
+                attached.insert((id.clone(), listener.name.clone()), (parent, *listener));
+            }
             parents.push((raw.to_string(), listeners.map(drop)));
         }
     }
@@ -118,44 +108,39 @@ pub(super) fn translate(
 /// Returns the listeners of `parent` that a reference attaches the route to.
 fn attach<'p>(
     reader: &Reader<'_>,
-    (route, hostnames): (&Id, &[String]),
-    (id, parent): (&Id, &'p Parent),
+    route: &Id,
+    hostnames: &[String],
+    parent: &'p Parent,
     reference: &Reference,
 ) -> Checked<Vec<&'p Listener>> {
+    let id = &parent.id;
     let mut listeners: Vec<&Listener> = parent.listeners.iter().collect();
     let mut narrow = |is_kept: &dyn Fn(&Listener) -> bool, reason, problem: &str| {
-        listeners.retain(|it| is_kept(it));
+        listeners.retain(|listener| is_kept(listener));
         if listeners.is_empty() {
             Err(Fault::new(reason, format!("no listener of {id} {problem}")))
         } else {
             Ok(())
         }
     };
-    narrow(
-        &|it| {
-            reference
-                .section_name
-                .as_ref()
-                .is_none_or(|name| *name == it.name)
-                && reference.port.is_none_or(|port| port == it.port)
-        },
-        "NoMatchingParent",
-        "has this `sectionName` and `port`",
-    )?;
-    narrow(
-        &|it| it.kinds.contains(&route.kind) && it.allowed.admits(reader, id, route, "Same"),
-        "NotAllowedByListeners",
-        "allows routes of this kind and namespace",
-    )?;
-    narrow(
-        &|it| {
-            it.hostname.as_ref().is_none_or(|own| {
-                hostnames.is_empty() || hostnames.iter().any(|it| hostname::intersect(own, it))
-            })
-        },
-        "NoMatchingListenerHostname",
-        "accepts one of the route's `hostnames`",
-    )?;
+    let is_named = |listener: &Listener| {
+        let section = reference.section_name.as_ref();
+        section.is_none_or(|name| *name == listener.name)
+            && reference.port.is_none_or(|port| port == listener.port)
+    };
+    let is_allowed = |listener: &Listener| {
+        listener.kinds.contains(&route.kind) && listener.allowed.admits(reader, id, route, "Same")
+    };
+    let shares_host = |listener: &Listener| {
+        let own = listener.hostname.as_ref().filter(|_| !hostnames.is_empty());
+        own.is_none_or(|own| hostnames.iter().any(|host| hostname::intersect(own, host)))
+    };
+    let problem = "has this `sectionName` and `port`";
+    narrow(&is_named, "NoMatchingParent", problem)?;
+    let problem = "allows routes of this kind and namespace";
+    narrow(&is_allowed, "NotAllowedByListeners", problem)?;
+    let problem = "accepts one of the route's `hostnames`";
+    narrow(&shares_host, "NoMatchingListenerHostname", problem)?;
     Ok(listeners)
 }
 
@@ -307,13 +292,9 @@ impl RouteReport {
             }
             for (part, rules) in routes_of(rules.rules).into_iter().enumerate() {
                 let suffix = format!("{suffix}{}", part_suffix(part));
-                result = result.and(plan_part(
-                    reader,
-                    (kind, &route.id),
-                    &suffix,
-                    outline.clone(),
-                    rules,
-                ));
+                let mut spec = outline.clone();
+                spec["rules"] = rules.into();
+                result = result.and(plan_part(reader, kind, &route.id, &suffix, spec));
             }
         }
         let is_partial = result.is_ok() && !self.listeners.is_empty();
@@ -326,15 +307,14 @@ impl RouteReport {
     }
 }
 
-/// Plans one resource with `rules`. If that fails, it plans refusals of their requests.
+/// Plans one resource. If that fails, it plans refusals of its requests.
 fn plan_part(
     reader: &Reader<'_>,
-    (kind, route): (Kind, &Id),
+    kind: Kind,
+    route: &Id,
     suffix: &str,
     mut spec: Value,
-    rules: Vec<Value>,
 ) -> Checked {
-    spec["rules"] = rules.into();
     let Err(fault) = reader
         .key(kind, route, suffix)
         .and_then(|key| reader.plan(&key, spec.clone()))
@@ -350,7 +330,7 @@ fn plan_part(
         .as_array()
         .into_iter()
         .flatten()
-        .flat_map(|it| unserved.rules(it));
+        .flat_map(|rule| unserved.rules(rule));
     for (index, rules) in routes_of(rules.collect()).into_iter().enumerate() {
         // A route for whole connections has only one rule.
         spec["rules"] = rules

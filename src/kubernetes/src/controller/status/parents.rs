@@ -44,17 +44,12 @@ pub(super) fn parent(
         return without_class(view, id, stored);
     };
     let is_gateway = id.kind == ObjectKind::Gateway;
-    let invalid = parent
-        .listeners
-        .iter()
-        .find_map(|it| Some((&it.name, validity(it).err()?)));
-    let invalid = invalid.map(|(name, fault)| {
-        Fault::new(
-            "ListenersNotValid",
-            format!("listener {name}: {}", fault.message),
-        )
+    let invalid = parent.listeners.iter().find_map(|listener| {
+        let fault = validity(listener).err()?;
+        let message = format!("listener {}: {}", listener.name, fault.message);
+        Some(Fault::new("ListenersNotValid", message))
     });
-    let has_valid = parent.sets > 0 || parent.listeners.iter().any(|it| it.resource.is_some());
+    let has_valid = parent.sets > 0 || parent.listeners.iter().any(|own| own.resource.is_some());
     let accepted = parent
         .accepted
         .clone()
@@ -67,38 +62,33 @@ pub(super) fn parent(
         _ => conditions.check("Accepted", &accepted),
     }
     let (addresses, assigned) = addresses(view, parent);
-    let bound = parent.listeners.iter().try_for_each(|it| binding(view, it));
+    let bound = parent
+        .listeners
+        .iter()
+        .try_for_each(|own| binding(view, own));
     let programmed = match accepted {
         Err(fault) if is_gateway => Err(Fault::new("Invalid", fault.message)),
         Err(fault) => Err(fault),
         Ok(()) if is_gateway => {
-            assigned.and(bound.map_err(|it| Fault::new("NoResources", it.message)))
+            assigned.and(bound.map_err(|fault| Fault::new("NoResources", fault.message)))
         }
         Ok(()) => assigned
             .and(bound)
-            .map_err(|it| Fault::new("Pending", it.message)),
+            .map_err(|fault| Fault::new("Pending", fault.message)),
     };
     conditions.check_served("Programmed", &programmed, pending);
     let listeners = parent
         .listeners
         .iter()
-        .map(|it| listener(view, (id, parent), it, stored, pending));
+        .map(|own| listener(view, parent, own, stored, pending));
     let mut status = json!({"listeners": non_empty(listeners.collect())});
     if is_gateway {
-        let of_listeners = parent
-            .listeners
-            .iter()
-            .try_for_each(|it| it.resolved.clone());
-        let of_listeners =
-            of_listeners.map_err(|it| Fault::new("ListenersNotResolved", it.message));
-        conditions.check(
-            "ResolvedRefs",
-            &parent
-                .client_certificate
-                .clone()
-                .transpose()
-                .and(of_listeners),
-        );
+        let mut listeners = parent.listeners.iter();
+        let of_listeners = listeners
+            .try_for_each(|listener| listener.resolved.clone())
+            .map_err(|fault| Fault::new("ListenersNotResolved", fault.message));
+        let of_certificate = parent.client_certificate.clone().transpose();
+        conditions.check("ResolvedRefs", &of_certificate.and(of_listeners));
         let insecure = parent.is_insecure.then(|| {
             Fault::new(
                 "ConfigurationChanged",
@@ -106,7 +96,7 @@ pub(super) fn parent(
             )
         });
         conditions.flag("InsecureFrontendValidationMode", insecure.as_ref());
-        let address = |it: &String| json!({"type": if it.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" }, "value": it});
+        let address = |text: &String| json!({"type": if text.parse::<IpAddr>().is_ok() { "IPAddress" } else { "Hostname" }, "value": text});
         status["addresses"] =
             non_empty(addresses.iter().take(ADDRESSES_MAX).map(address).collect());
         status["attachedListenerSets"] = parent.sets.into();
@@ -162,20 +152,20 @@ fn binding(view: &View<'_>, listener: &Listener) -> Checked {
 
 fn listener(
     view: &View<'_>,
-    (id, parent): (&Id, &Parent),
+    parent: &Parent,
     listener: &Listener,
     stored: &Value,
     pending: Option<&Fault>,
 ) -> Value {
     let stored = elements(&stored["listeners"])
         .iter()
-        .find(|it| it["name"] == listener.name);
+        .find(|entry| entry["name"] == listener.name);
     let mut conditions = Conditions::new(stored.unwrap_or(&Value::Null), parent.generation);
     let conflict = listener.conflict();
     let bound = binding(view, listener);
-    let programmed = validity(listener)
-        .and(bound.clone())
-        .map_err(|it| Fault::new(conflict.map_or("Invalid", |it| it.reason), it.message));
+    let reason = conflict.map_or("Invalid", |conflict| conflict.reason);
+    let programmed = validity(listener).and(bound.clone());
+    let programmed = programmed.map_err(|fault| Fault { reason, ..fault });
     conditions.check("Accepted", &listener.accepted.clone().and(bound));
     conditions.check("ResolvedRefs", &listener.resolved);
     conditions.check_served("Programmed", &programmed, pending);
@@ -185,8 +175,8 @@ fn listener(
     }
     json!({
         "name": listener.name,
-        "supportedKinds": listener.kinds.iter().map(|it| json!({"group": GATEWAY_GROUP, "kind": it.to_string()})).collect::<Value>(),
-        "attachedRoutes": view.translation.attached(id, &listener.name),
+        "supportedKinds": listener.kinds.iter().map(|kind| json!({"group": GATEWAY_GROUP, "kind": kind.to_string()})).collect::<Value>(),
+        "attachedRoutes": view.translation.attached(&parent.id, &listener.name),
         "conditions": conditions.finish(),
     })
 }
