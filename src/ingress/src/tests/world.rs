@@ -28,7 +28,8 @@ pub(super) fn settings(own: &Value) -> IngressSettings {
 }
 
 /// Returns an Ingress in the namespace `shop`. In `fields`, `paths` has entries such as `Prefix /a web`,
-/// `host` defaults to `shop.test`, `default` is the default backend, and the rest are annotations.
+/// `host` defaults to `shop.test`, `default` is the default backend, `spec` replaces fields of the
+/// spec, and the rest are annotations. `name` may start with another namespace.
 pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
     let mut fields = fields.as_object().unwrap().clone();
     let backend = |text: &str| {
@@ -46,6 +47,10 @@ pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
     if let Some(Value::String(default)) = fields.remove("default") {
         spec["defaultBackend"] = backend(&default);
     }
+    if let Some(Value::Object(own)) = fields.remove("spec") {
+        spec.as_object_mut().unwrap().extend(own);
+    }
+    let (namespace, name) = name.split_once('/').unwrap_or(("shop", name));
     let second = fields
         .remove("second")
         .map_or(second as u64, |it| it.as_u64().unwrap());
@@ -57,7 +62,7 @@ pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
         )
     });
     let created = format!("2026-01-01T00:{:02}:{:02}Z", second / 60, second % 60);
-    let metadata = json!({"namespace": "shop", "name": name, "creationTimestamp": created, "annotations": BTreeMap::from_iter(annotations)});
+    let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": created, "annotations": BTreeMap::from_iter(annotations)});
     json!({"kind": "Ingress", "metadata": metadata, "spec": spec})
 }
 
@@ -76,6 +81,8 @@ pub(super) struct World {
     pub(super) resources: BTreeMap<ResourceKey, Value>,
     /// The controller's findings, by the name of their Ingress.
     pub(super) findings: BTreeMap<String, BTreeSet<Finding>>,
+    /// The selected Secrets, as `HOST=NAMESPACE/NAME`.
+    pub(super) certificates: Vec<String>,
 }
 
 impl World {
@@ -89,9 +96,10 @@ impl World {
         for object in objects.iter().filter(|it| it["kind"] == "Ingress") {
             let metadata = &object["metadata"];
             let name = metadata["name"].as_str().unwrap();
+            let namespace = metadata["namespace"].as_str().unwrap();
             let owner = ManagedBy {
                 created_at: metadata["creationTimestamp"].as_str().map(str::to_owned),
-                ..ManagedBy::new(discovery, "Ingress", "shop", name)
+                ..ManagedBy::new(discovery, "Ingress", namespace, name)
             };
             let annotations = serde_json::from_value(metadata["annotations"].clone()).unwrap();
             let ingress = Ingress::read(owner, &annotations, &object["spec"], settings);
@@ -99,9 +107,10 @@ impl World {
                 name.to_owned(),
                 BTreeSet::from_iter(ingress.findings.clone()),
             );
-            hosts.extend(all.set("shop", name, Some(ingress)));
+            hosts.extend(all.set(namespace, name, Some(ingress)));
         }
         let mut resources = BTreeMap::new();
+        let mut certificates = Vec::new();
         for host in &hosts {
             let plan = plan_host(
                 Context {
@@ -114,6 +123,9 @@ impl World {
                 &all,
             );
             resources.extend(plan.resources);
+            if let Some((namespace, name)) = plan.certificate {
+                certificates.push(format!("{host}={namespace}/{name}"));
+            }
             for (ingress, finding) in plan.findings {
                 findings
                     .get_mut(&ingress.owner.name)
@@ -153,6 +165,7 @@ impl World {
             table,
             resources,
             findings,
+            certificates,
         }
     }
 

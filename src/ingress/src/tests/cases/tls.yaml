@@ -1,0 +1,76 @@
+# A host gets the first Secret that covers it. Entries that list the host come first.
+- Secret first: &valid {tls.crt: PEM}
+- Secret second: *valid
+- Secret broken: {tls.crt: text}
+- Ingress old: {paths: [Prefix / a], spec: {tls: [{secretName: first}, {secretName: absent}]}}
+- certificates == shop.test=shop/first
+- event old => none
+- Ingress new: {paths: [Prefix /new a], spec: {tls: [{hosts: [shop.test], secretName: second}]}}
+- Ingress sub: {host: a.shop.test, spec: {tls: [{secretName: first}, {hosts: ["*.shop.test"], secretName: second}]}}
+- Ingress hostless: {host: "", paths: [Prefix / a], spec: {tls: [{secretName: first}]}}
+- Ingress other: {host: other.test, spec: {tls: [{hosts: &other [other.test], secretName: first}, {hosts: *other, secretName: broken}, {hosts: *other, secretName: absent}, {hosts: *other, secretName: ""}]}}
+- certificates == a.shop.test=shop/second shop.test=shop/second
+- 'event other == Differs the Secret absent does not exist; Differs the Secret broken has no valid tls.crt: it contains no PEM certificate (BEGIN CERTIFICATE); Differs the Secret first does not cover other.test'
+- http://any.test/ => a /
+---
+# `tls` on any Ingress of the host turns on the redirect. A challenge skips it, and logins and rewrites too.
+- Ingress app: {paths: [Prefix / a]}
+- /a => a /a
+- Ingress secure: {paths: [Prefix /secure a], ssl-redirect: false, spec: {tls: [{hosts: [shop.test]}]}}
+- /a?q => 308 https://shop.test/a?q
+- https://shop.test/a => a /a
+- /secure => a /secure
+- Ingress solver: {paths: [Specific /.well-known/acme-challenge/a-b_c solver], auth-url: "http://login.auth.svc/", denylist-source-range: 192.0.2.1, rewrite-target: /other, temporal-redirect: /away}
+- /.well-known/acme-challenge/a-b_c => [addresses] solver /.well-known/acme-challenge/a-b_c
+- /.well-known/acme-challenge/a-b_c/x => 308 https://shop.test/.well-known/acme-challenge/a-b_c/x
+- Ingress solver: {paths: [Prefix /.well-known/acme-challenge/ solver, Prefix /.well-known/acme-challenge/a/b solver], auth-url: "http://login.auth.svc/"}
+- /.well-known/acme-challenge/x => [login] solver /.well-known/acme-challenge/x
+- /.well-known/acme-challenge/a/b => [login] solver /.well-known/acme-challenge/a/b
+---
+# Client certificates give the host its own listener, and apply to all of its Ingresses.
+- Secret ca: {ca.crt: PEM}
+- Ingress app: {paths: [Prefix / a], auth-tls-secret: shop/ca, auth-tls-verify-depth: 2, auth-tls-error-page: /e, auth-tls-pass-certificate-to-upstream: true}
+- Ingress more: {paths: [Prefix /more b]}
+- resource Listener k8s_shop_app_ingress_shop.test == {bindPort:443,hostname:shop.test,port:443,protocol:HTTPS,routes:Named,tls:{clientAuth:Require,clientCA:PEM}}
+- resource Route k8s_shop_more_ingress_shop.test /listeners == [k8s_ingress-http,k8s_shop_app_ingress_shop.test]
+- resource Policy k8s_shop_app_ingress_clients == {authentication:{certificate:{}}}
+- has => remove:[Proxy,ssl-client-cert,ssl-client-issuer-dn,ssl-client-subject-dn,ssl-client-verify]
+- /more => [clients] b /more
+- Ingress app: {paths: [Prefix / a], auth-tls-secret: ca, auth-tls-verify-client: optional}
+- has => clientAuth:Request
+- /more => b /more
+- Ingress app: {paths: [Prefix / a], auth-tls-secret: ca, auth-tls-verify-client: optional_no_ca}
+- has => clientAuth:InsecureFallback
+- Ingress more: {paths: [Prefix /more b], auth-tls-secret: ca}
+- event app => its Ingresses differ in `auth-tls-secret`
+- / => 500
+- Ingress app: {paths: [Prefix / a], auth-tls-secret: ca, auth-tls-verify-client: "off"}
+- / => [clients] a /
+- Secret ca: {tls.crt: PEM}
+- event app == Refused all paths of shop.test respond with 500, because `auth-tls-secret` needs a Secret ca with ca.crt
+- / => 500
+- Secret ca: {ca.crt: PEM, ca.crl: list}
+- event app => has a ca.crl
+- Ingress more: {paths: [Prefix /more b], auth-tls-secret: ca, auth-tls-verify-client: maybe}
+- event more == Refused `auth-tls-verify-client` must be on, off, optional or optional_no_ca, so all paths of its hosts respond with 500
+- event app => has a guard for the whole host
+- / => 500
+---
+- Secret ca: {ca.crt: PEM}
+- Ingress wildcard: {host: "*.test", paths: [Prefix / a], auth-tls-secret: ca}
+- Ingress hostless: {host: "", paths: [Prefix / a], auth-tls-secret: ca}
+- event wildcard => needs a host without a wildcard
+- event hostless => all paths of rules without a host respond with 500
+- settings: {listeners: [public]}
+- event wildcard => cannot be combined with `ingress.listeners`
+---
+# The settings of the controller's listeners also apply to those of hosts.
+- settings: {httpsPort: 8443, proxyProtocol: true, trustedProxies: [10.0.0.0/8]}
+- Ingress app: {paths: [Prefix / a], ssl-passthrough: true}
+- resource Listener k8s_shop_app_ingress_shop.test == {bindPort:8443,hostname:shop.test,port:443,protocol:TLS,proxyProtocol:true,routes:Named,tls:{mode:Passthrough}}
+- resource TLSRoute k8s_shop_app_ingress_shop.test == {hostnames:[shop.test],listeners:[k8s_shop_app_ingress_shop.test],rules:[{backendRefs:[{name:k8s_shop_a_ingress_80_4175809aab3c45ce}]}]}
+- has => protocol:tcp
+- settings: {listeners: [public, inner]}
+- event app => `ssl-passthrough` cannot be combined with `ingress.listeners`
+- Ingress app: {paths: [Prefix / a]}
+- resource Route k8s_shop_app_ingress_shop.test /listeners == [public,inner]
