@@ -251,3 +251,46 @@ impl Follower {
             .unwrap_or_else(PoisonError::into_inner) = status;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use itertools::Itertools as _;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_the_needed_kinds_and_namespaces_are_watched() {
+        let gateway = json!({"gateway": {"pods": "own/pods"}, "namespaces": ["a"]});
+        let of_endpoints = "EndpointSlice/a EndpointSlice/own Service/a Service/own";
+        for (mut spec, translates, expected) in [
+            (json!({}), true, "EndpointSlice/ Service/"),
+            (
+                json!({"via": "NodePort", "namespaces": ["a"]}),
+                false,
+                "EndpointSlice/a Service/a Node/",
+            ),
+            (gateway.clone(), false, of_endpoints),
+            (
+                gateway,
+                true,
+                "ReferenceGrant/a Namespace/ Secret/atype=kubernetes.io/tls ConfigMap/a",
+            ),
+            (json!({"ingress": {}}), false, "EndpointSlice/ Service/"),
+            (
+                json!({"ingress": {}}),
+                true,
+                "Service/ Ingress/ IngressClass/ Secret/type!=helm.sh/release.v1",
+            ),
+        ] {
+            spec["type"] = "Kubernetes".into();
+            spec["connection"] = "k8s".into();
+            let all = scopes(&parse_kubernetes(&spec).unwrap().unwrap().spec, translates);
+            let text =
+                |scope: &Scope| format!("{}/{}{}", scope.kind, scope.namespace, scope.selector);
+            let found = all.iter().map(text).join(" ");
+            let until_comma = found.split(',').next().unwrap();
+            assert!(until_comma.ends_with(expected), "{spec}: {found}");
+        }
+    }
+}

@@ -108,3 +108,60 @@ fn transaction(
             idempotency: None,
         }))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::limits::FEATURE_LEVEL_MAX;
+    use crate::model::{Command, CommandBody, Timestamp};
+
+    fn commit(state: &mut State, body: CommandBody) {
+        state.apply(&Command {
+            proposed_at: Timestamp(1),
+            actor: "test".to_owned(),
+            body,
+        });
+    }
+
+    #[test]
+    fn the_discovery_follows_its_file_except_for_a_pause() {
+        let plan = |text, state: &State| transaction("k8s", Path::new("k8s.yaml"), text, state);
+        let mut state = State::default();
+        assert!(
+            plan("{}", &state)
+                .unwrap_err()
+                .contains("raise-feature-level")
+        );
+        commit(
+            &mut state,
+            CommandBody::RaiseFeatureLevel(FEATURE_LEVEL_MAX),
+        );
+        assert!(plan("", &state).unwrap_err().contains("is empty"));
+        assert!(plan("via: Air", &state).unwrap_err().starts_with("/via: "));
+
+        let key = ResourceKey::new(Kind::Discovery, Name::new("k8s").unwrap());
+        let is_paused = |state: &State| {
+            let spec: Value = serde_json::from_slice(&state.get(&key).unwrap().spec).unwrap();
+            spec["paused"] == true
+        };
+        for (text, stays_paused) in [
+            ("\u{feff}{gateway: {}, paused: true}", true),
+            ("ingress: {}", true),
+            ("{}", false),
+        ] {
+            let change = plan(text, &state).unwrap().unwrap();
+            commit(&mut state, CommandBody::Transaction(change));
+            assert_eq!(is_paused(&state), stays_paused, "{text}");
+            assert!(plan(text, &state).unwrap().is_none(), "{text}");
+        }
+
+        let spec = canonical(&json!({"type": "Kubernetes", "connection": "k8s"})).unwrap();
+        let operations = vec![Operation::Put { key, spec }];
+        let by_hand = Transaction {
+            operations,
+            ..Transaction::default()
+        };
+        commit(&mut state, CommandBody::Transaction(by_hand));
+        assert!(plan("{}", &state).unwrap_err().contains("already exists"));
+    }
+}

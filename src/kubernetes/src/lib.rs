@@ -24,6 +24,8 @@ mod endpoints;
 mod follower;
 mod from_file;
 mod server;
+#[cfg(test)]
+mod tests;
 mod translation;
 
 // Other crates appear as modules, so that all paths start with `crate::`.

@@ -24,8 +24,7 @@ pub(super) struct Events {
 
 impl Events {
     /// Returns the Events that are about to expire.
-    pub(super) fn due(&mut self) -> Vec<Id> {
-        let now = Instant::now();
+    pub(super) fn due(&mut self, now: Instant) -> Vec<Id> {
         if now < *self.repeat_at.get_or_insert(now + REPEAT_INTERVAL) {
             return Vec::new();
         }

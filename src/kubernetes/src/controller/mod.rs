@@ -10,6 +10,8 @@ mod infrastructure;
 mod resources;
 mod served;
 mod status;
+#[cfg(test)]
+pub(crate) mod tests;
 mod writes;
 
 use std::rc::Rc;
@@ -262,9 +264,10 @@ impl Controller {
             table: &table,
             served: &served,
             errors: &self.writes.errors().clone(),
+            now: Instant::now(),
         };
         self.writes.mark(statuses.due(&view));
-        self.writes.mark(events.due());
+        self.writes.mark(events.due(view.now));
         // A Service must not send to a port whose assignment a later leader would not know.
         let planned = resources
             .has_ports(translation)

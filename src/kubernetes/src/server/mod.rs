@@ -5,6 +5,8 @@ mod defaults;
 mod kinds;
 mod object;
 mod store;
+#[cfg(test)]
+mod tests;
 mod watch;
 
 pub(crate) use self::client::{ApiError, Call, Client};

@@ -31,6 +31,7 @@ pub(super) struct View<'a> {
     pub(super) served: &'a Served,
     /// The failures of writes to the API server.
     pub(super) errors: &'a BTreeMap<Id, String>,
+    pub(super) now: Instant,
 }
 
 #[derive(Default)]
@@ -104,7 +105,7 @@ impl View<'_> {
 impl Statuses {
     /// Returns the objects whose status may have changed because of the proxies or the time.
     pub(super) fn due(&mut self, view: &View<'_>) -> Vec<Id> {
-        let now = Instant::now();
+        let now = view.now;
         if self.served == *view.served && self.next_check.is_some_and(|at| now < at) {
             return Vec::new();
         }
@@ -145,8 +146,8 @@ impl Statuses {
         let mut fields = view.differences(object, None)?;
         let revision = view.revision_of(id);
         if revision > view.served.revision.unwrap_or_default() {
-            let pending_at = known.map_or(Instant::now() + PENDING_AFTER, |it| it.pending_at);
-            let is_reported = Instant::now() >= pending_at;
+            let pending_at = known.map_or(view.now + PENDING_AFTER, |known| known.pending_at);
+            let is_reported = view.now >= pending_at;
             self.waiting.insert(
                 id.clone(),
                 Waiting {

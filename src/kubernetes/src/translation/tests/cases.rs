@@ -4,28 +4,47 @@
 //! |---|---|
 //! | `{settings: FIELDS}` | as the first step, sets fields of the `Discovery` |
 //! | `{level: N}` | sets the feature level. Unless this is the first step, it starts at the highest |
-//! | `{KIND NAME: SPEC}` | stores an object, by default in `shop`. It is younger than those before it. Other keys are `metadata` |
+//! | `{KIND NAME: SPEC}` | stores an object, by default in `shop`. It is younger than those before it. Other keys are `status`, or fields of `metadata` |
+//! | `{patch KIND NAME: PATCH}`, `delete KIND NAME` | changes or deletes an object |
 //! | `{resource: {kind, name, spec}}` | stores a resource of raftgate |
 //! | `{defaults: DOCUMENT}` | sets the API server's OpenAPI document |
-//! | `delete KIND NAME` | deletes an object |
-//! | `GET URL HEADER:VALUE => RESULT` | checks a [request](World::send) |
-//! | `report KIND NAME => TEXT` | checks that the facts for an object's status contain a text, or lack it after `no` |
-//! | `resource KIND NAME => TEXT`, `problems => TEXT` | does the same for a resource, or for the controller's problems |
+//! | `{proxies: {obstacle, failures}}` | stops the proxies at their revision, or makes listeners fail |
+//! | `forbid KIND NAME` | makes the writes of an object fail |
+//! | `wait SECONDS` | advances the controller's clock |
+//! | `SUBJECT == TEXT` | checks that a subject is exactly the text |
+//! | `SUBJECT => TEXT` | checks that it contains the text, or lacks it after `no`. A request's result is always exact |
+//!
+//! | subject | text |
+//! |---|---|
+//! | `GET URL HEADER:VALUE` | the result of a [request](World::send) |
+//! | `status KIND NAME` | the [conditions](text::status) that the controller has written |
+//! | `status KIND NAME LISTENER` | the conditions and `attachedRoutes` of a listener |
+//! | `object KIND NAME POINTER` | the [JSON](text::flat) of an object in the API server. The pointer is optional |
+//! | `resource KIND NAME POINTER` | the same for a resource. It has `managedBy` only if the pointer names that |
+//! | `resources KIND` | the names of the controller's resources |
+//! | `endpoints NAMESPACE/NAME:PORT`, `pods` | the instances of a Service, or the ready proxies |
+//! | `writes` | the objects that the controller has written since the last such check |
+//! | `report KIND NAME`, `problems` | the facts for an object's status, or the controller's problems |
 //!
 //! The class `ours`, the Services `web` and `admin`, the Secret `tls`, the ConfigMap `ca` and the
-//! policy `login` always exist.
+//! policy `login` always exist. In a spec, `PEM` and `KEY` stand for the entries of that Secret.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::time::Duration;
 
 use itertools::Itertools as _;
 use serde::Deserialize as _;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use super::world::{World, certificate, object, settings_for};
+use super::cluster::Cluster;
+use super::text;
+use super::world::{World, certificate, discovery, object, settings_for};
+use crate::endpoints;
 use crate::model::CommandBody;
 use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::server::{Defaults, Event, Id, Object, ObjectKind};
+use crate::model::spec::KubernetesSpec;
+use crate::server::{Defaults, Id, Object, ObjectKind};
 
 /// Returns the objects and resources that every case has.
 pub(super) fn basics() -> Vec<Value> {
@@ -45,9 +64,11 @@ pub(super) fn basics() -> Vec<Value> {
     ]
 }
 
-fn id_of(subject: &str) -> Id {
-    let (kind, name) = subject.split_once(' ').unwrap();
-    Object::of(&object(kind, name, 0, json!({}))).id
+fn id_of(kind: &str, name: &str) -> Id {
+    match kind {
+        "Event" => Id::new(ObjectKind::Event, "shop", name),
+        _ => Object::of(&object(kind, name, 0, json!({}))).id,
+    }
 }
 
 fn report(world: &World, id: &Id) -> String {
@@ -70,74 +91,192 @@ fn report(world: &World, id: &Id) -> String {
     }
 }
 
-/// Runs a step that is written as a line, and returns its failure.
-fn run_line(world: &mut World, line: &str) -> Option<String> {
-    if let Some(subject) = line.strip_prefix("delete ") {
-        world.note(Event::Deleted(id_of(subject)));
-        return None;
-    }
-    world.settle();
-    let (question, expected) = line.split_once(" => ").unwrap();
-    let found = match question.split_once(' ').unwrap_or((question, "")) {
-        ("report", subject) => report(world, &id_of(subject)),
-        ("problems", _) => world.translation.problems().join("; "),
-        ("resource", subject) => {
-            let spec = world
-                .written
-                .iter()
-                .find(|(key, _)| format!("{} {}", key.kind, key.name) == subject);
-            spec.map_or("absent".into(), |(_, it)| {
-                String::from_utf8_lossy(it).replace('"', "")
-            })
-        }
-        _ => return Some(world.send(question)).filter(|it| it != expected),
-    };
-    let is_met = expected
-        .strip_prefix("no ")
-        .map_or(found.contains(expected), |it| !found.contains(it));
-    (!is_met).then_some(found)
+fn problems(world: &World) -> String {
+    let ingresses = &world.translation.ingresses;
+    let failures = ingresses
+        .failures
+        .iter()
+        .map(|(id, problem)| format!("{id} {problem}"));
+    let refused = ingresses
+        .refused
+        .iter()
+        .map(|id| format!("{id} is refused"));
+    let all = world.translation.problems().chain(failures).chain(refused);
+    all.format("; ").to_string()
 }
 
+fn resource(world: &World, kind: &str, name: &str, pointer: &str) -> String {
+    let mut all = world.written.iter();
+    let found = all.find(|(key, _)| key.kind.to_string() == kind && key.name.as_str() == name);
+    let mut spec: Value = found.map_or(Value::Null, |(_, spec)| {
+        serde_json::from_slice(spec).unwrap()
+    });
+    if let Some(fields) = spec.as_object_mut().filter(|_| pointer.is_empty()) {
+        fields.remove("managedBy");
+    }
+    text::flat(&spec, pointer)
+}
+
+/// The state of one document.
+struct Case {
+    cluster: Cluster,
+    discovery: KubernetesSpec,
+    /// The age of each object, by its kind and name.
+    ages: BTreeMap<String, usize>,
+}
+
+impl Case {
+    fn new(steps: &[Value]) -> Case {
+        let level = u32::deserialize(&steps[0]["level"]).unwrap_or(FEATURE_LEVEL_MAX);
+        let default = settings_for(steps);
+        let settings = steps[0].get("settings").unwrap_or(&default);
+        let mut cluster = Cluster::new(World::at_level(settings, level));
+        for document in basics() {
+            match document.get("metadata") {
+                Some(_) => cluster.put(document),
+                None => cluster.world.put(&document),
+            }
+        }
+        Case {
+            cluster,
+            discovery: discovery(settings),
+            ages: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the text of a subject.
+    fn describe(&mut self, subject: &str) -> String {
+        self.cluster.settle();
+        let Cluster {
+            world,
+            writer,
+            objects,
+            writes,
+            ..
+        } = &mut self.cluster;
+        let stored = |kind, name| objects.get(&id_of(kind, name)).unwrap_or(&Value::Null);
+        let found = match Vec::from_iter(subject.split(' '))[..] {
+            ["status", kind, name] => text::status(&objects[&id_of(kind, name)]["status"]),
+            ["status", kind, name, listener] => {
+                text::listener(&stored(kind, name)["status"], listener)
+            }
+            ["object", kind, name] => text::flat(stored(kind, name), ""),
+            ["object", kind, name, pointer] => text::flat(stored(kind, name), pointer),
+            ["resource", kind, name] => resource(world, kind, name, ""),
+            ["resource", kind, name, pointer] => resource(world, kind, name, pointer),
+            ["resources", kind] => {
+                let keys = world
+                    .written
+                    .keys()
+                    .filter(|key| key.kind.to_string() == kind);
+                keys.map(|key| &key.name).join(" ")
+            }
+            ["endpoints", name] => endpoints::tests::describe(&world.store, name, &self.discovery),
+            ["pods"] => writer.ready_pods(&world.store).replace(['"', ' '], ""),
+            ["writes"] => writes.drain(..).sorted().dedup().join(", "),
+            ["report", kind, name] => report(world, &id_of(kind, name)),
+            ["problems"] => problems(world),
+            _ => world.send(subject),
+        };
+        if found.is_empty() {
+            "none".to_owned()
+        } else {
+            found
+        }
+    }
+
+    /// Runs a step that is written as a line. Returns the actual text if a check fails.
+    fn run_line(&mut self, line: &str) -> Option<String> {
+        if let Some((subject, expected)) = line.split_once(" == ") {
+            return Some(self.describe(subject)).filter(|found| found != expected);
+        }
+        if let Some((subject, expected)) = line.split_once(" => ") {
+            let is_request = subject.starts_with(char::is_uppercase);
+            return Some(self.describe(subject)).filter(|found| {
+                match expected.strip_prefix("no ") {
+                    _ if is_request => found != expected,
+                    Some(unwanted) => found.contains(unwanted),
+                    None => !found.contains(expected),
+                }
+            });
+        }
+        let cluster = &mut self.cluster;
+        match Vec::from_iter(line.split(' '))[..] {
+            ["delete", kind, name] => cluster.delete(&id_of(kind, name)),
+            ["forbid", kind, name] => drop(
+                cluster
+                    .writer
+                    .errors
+                    .insert(id_of(kind, name), "403".into()),
+            ),
+            ["wait", seconds] => {
+                cluster.settle();
+                cluster.writer.now += Duration::from_secs(seconds.parse().unwrap());
+            }
+            _ => panic!("{line:?} is not a step"),
+        }
+        None
+    }
+
+    /// Runs a step that is written as a map.
+    fn run_map(&mut self, step: &Map<String, Value>, age: usize) {
+        let (key, value) = step
+            .iter()
+            .max_by_key(|(key, _)| key.contains(' '))
+            .unwrap();
+        let Cluster { world, writer, .. } = &mut self.cluster;
+        match Vec::from_iter(key.split(' '))[..] {
+            ["settings"] => {}
+            ["level"] => world.commit(CommandBody::RaiseFeatureLevel(
+                u32::deserialize(value).unwrap(),
+            )),
+            ["resource"] => world.put(value),
+            ["defaults"] => {
+                let mut defaults = Defaults::default();
+                defaults.add_document(value);
+                world.translation.set_defaults(defaults);
+            }
+            ["proxies"] => writer.set_proxies(
+                value["obstacle"].as_str().map(str::to_owned),
+                BTreeMap::deserialize(&value["failures"]).unwrap_or_default(),
+            ),
+            ["patch", kind, name] => self.cluster.patch(&id_of(kind, name), value),
+            [kind, name] => {
+                let age = *self.ages.entry(key.clone()).or_insert(age);
+                let mut document = object(kind, name, age, with_certificate(value));
+                for (field, value) in step.iter().filter(|(field, _)| *field != key) {
+                    match field.as_str() {
+                        "status" => document[field] = value.clone(),
+                        _ => document["metadata"][field] = value.clone(),
+                    }
+                }
+                self.cluster.put(document);
+            }
+            _ => panic!("{key:?} is not a step"),
+        }
+    }
+}
+
+/// Replaces the values `PEM` and `KEY`.
+fn with_certificate(spec: &Value) -> Value {
+    let entries = certificate();
+    let text = spec
+        .to_string()
+        .replace(r#""PEM""#, &entries["tls.crt"].to_string());
+    serde_json::from_str(&text.replace(r#""KEY""#, &entries["tls.key"].to_string())).unwrap()
+}
+
+/// Runs a document, and returns its failures.
 fn run(steps: &[Value]) -> Vec<String> {
-    let level = u32::deserialize(&steps[0]["level"]).unwrap_or(FEATURE_LEVEL_MAX);
-    let mut world = World::at_level(
-        steps[0].get("settings").unwrap_or(&settings_for(steps)),
-        level,
-    );
-    basics().iter().for_each(|it| world.put(it));
-    let mut ages = BTreeMap::new();
+    let mut case = Case::new(steps);
     let mut failures = Vec::new();
     for (index, step) in steps.iter().enumerate() {
-        if let Some(line) = step.as_str() {
-            failures.extend(
-                run_line(&mut world, line).map(|found| format!("{line}\n    found {found}")),
-            );
-        } else if let Ok(level) = u32::deserialize(&step["level"]) {
-            world.commit(CommandBody::RaiseFeatureLevel(level));
-        } else if let Some(resource) = step.get("resource") {
-            world.put(resource);
-        } else if let Some(document) = step.get("defaults") {
-            let mut defaults = Defaults::default();
-            defaults.add_document(document);
-            world.translation.set_defaults(defaults);
-        } else if step.get("settings").is_none() {
-            let (subject, metadata): (Vec<_>, Vec<_>) = step
-                .as_object()
-                .unwrap()
-                .iter()
-                .partition(|(key, _)| key.contains(' '));
-            let (subject, spec) = subject[0];
-            let (kind, name) = subject.split_once(' ').unwrap();
-            let mut document = object(
-                kind,
-                name,
-                *ages.entry(subject).or_insert(index + 1),
-                spec.clone(),
-            );
-            for (key, value) in metadata {
-                document["metadata"][key] = value.clone();
+        match step.as_str() {
+            Some(line) => {
+                let failure = case.run_line(line);
+                failures.extend(failure.map(|found| format!("{line}\n    found {found}")));
             }
-            world.put(&document);
+            None => case.run_map(step.as_object().unwrap(), index + 1),
         }
     }
     failures
@@ -146,23 +285,24 @@ fn run(steps: &[Value]) -> Vec<String> {
 #[test]
 fn all_cases_have_their_results() {
     let folder = raftgate_testing::in_repository("src/kubernetes/src/translation/tests/cases");
+    let paths = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let mut failures = Vec::new();
     let mut count = 0;
-    for path in fs::read_dir(folder)
-        .unwrap()
-        .map(|it| it.unwrap().path())
-        .sorted()
-    {
+    for path in paths.sorted() {
         let text = fs::read_to_string(&path).unwrap();
         for (index, document) in serde_norway::Deserializer::from_str(&text).enumerate() {
-            let steps =
-                Vec::<Value>::deserialize(document).unwrap_or_else(|it| panic!("{path:?}: {it}"));
-            let name = path.file_name().unwrap().display();
-            failures.extend(
-                run(&steps)
-                    .iter()
-                    .map(|it| format!("{name}, case {}: {it}", index + 1)),
+            let place = format!(
+                "{}, case {}",
+                path.file_name().unwrap().display(),
+                index + 1
             );
+            let steps = Vec::<Value>::deserialize(document);
+            let steps = steps.unwrap_or_else(|error| panic!("{place}: {error}"));
+            let found =
+                std::panic::catch_unwind(|| run(&steps)).unwrap_or(vec!["it panics".into()]);
+            failures.extend(found.iter().map(|failure| format!("{place}: {failure}")));
             count += 1;
         }
     }

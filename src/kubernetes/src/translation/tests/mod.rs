@@ -2,5 +2,7 @@
 
 mod cases;
 mod changes;
+mod cluster;
 mod guards;
+mod text;
 mod world;

@@ -1,6 +1,6 @@
 //! A cluster without I/O: objects are translated and compiled, and requests are matched.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, LazyLock};
 
 use base64::Engine as _;
@@ -13,22 +13,26 @@ use tokio::time::Instant;
 
 use crate::model::hostname::taking;
 use crate::model::limits::FEATURE_LEVEL_MAX;
-use crate::model::spec::{Filter, canonical, parse_kubernetes};
+use crate::model::spec::{Filter, KubernetesSpec, canonical, parse_kubernetes};
 use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
 use crate::secrets::Keyring;
-use crate::server::{Event, Object, Store};
+use crate::server::{Change, Event, Id, Object, Store};
 use crate::table::{OpenListener, RequestView, Snapshot};
 use crate::translation::{Ports, Settings, Translation};
 
-/// Returns the settings of a `Discovery` with the additional fields in `more`.
-pub(super) fn settings(more: &Value) -> Settings {
+/// Returns the spec of a `Discovery` with the additional fields in `more`.
+pub(super) fn discovery(more: &Value) -> KubernetesSpec {
     let mut spec = json!({"type": "Kubernetes", "connection": "k8s", "gateway": {}});
     for (name, value) in more.as_object().unwrap() {
         spec[name] = value.clone();
     }
-    let spec = parse_kubernetes(&spec).unwrap().unwrap().spec;
+    parse_kubernetes(&spec).unwrap().unwrap().spec
+}
+
+pub(super) fn settings(more: &Value) -> Settings {
+    let spec = discovery(more);
     Settings {
         discovery: Name::new("k8s").unwrap(),
         controller_name: "test/ours".into(),
@@ -55,7 +59,7 @@ pub(super) fn settings_for(documents: &[Value]) -> Value {
 
 /// Returns an object. `name` may start with a namespace, and a smaller `age` is older.
 pub(super) fn object(kind: &str, name: &str, age: usize, spec: Value) -> Value {
-    let default = if kind.ends_with("Class") || kind == "Namespace" {
+    let default = if kind.ends_with("Class") || kind == "Namespace" || kind == "Node" {
         ""
     } else {
         "shop"
@@ -101,8 +105,8 @@ pub(super) fn certificate() -> Value {
 pub(super) struct World {
     pub(super) store: Store,
     pub(super) translation: Translation,
-    state: State,
-    table: Arc<Snapshot>,
+    pub(super) state: State,
+    pub(super) table: Arc<Snapshot>,
     /// The resources that the controller has written.
     pub(super) written: BTreeMap<ResourceKey, Bytes>,
 }
@@ -150,7 +154,8 @@ impl World {
     /// Stores an object, or a resource if `document` has no `metadata`. A resource is not validated.
     pub(super) fn put(&mut self, document: &Value) {
         if document.get("metadata").is_some() {
-            return self.note(Event::Changed(Box::new(Object::of(document))));
+            self.note(Event::Changed(Box::new(Object::of(document))));
+            return;
         }
         let kind = Kind::ALL
             .iter()
@@ -165,15 +170,17 @@ impl World {
         assert!(self.state.get(&key).is_some());
     }
 
-    pub(super) fn note(&mut self, event: Event) {
-        for change in self.store.apply(event, Instant::now()) {
+    pub(super) fn note(&mut self, event: Event) -> Vec<Change> {
+        let changes = self.store.apply(event, Instant::now());
+        for change in changes.iter().filter(|change| change.is_input) {
             self.translation.note_object(&change.id);
             self.translation.note_pods(&change.services);
         }
+        changes
     }
 
-    /// Translates the changes, and writes the resources.
-    pub(super) fn settle(&mut self) {
+    /// Translates the changes, and writes the resources. Returns the objects that may need a write.
+    pub(super) fn settle(&mut self) -> BTreeSet<Id> {
         let effects = self.translation.run(&self.store, &self.state);
         let keys = effects.resources.into_iter().map(|(key, ..)| key).unique();
         let changes = keys.map(|key| (key.clone(), self.translation.planned(&key).cloned()));
@@ -190,6 +197,7 @@ impl World {
             .not_compiled()
             .find(|(key, _)| self.written.contains_key(key));
         assert_eq!(unreadable, None);
+        effects.objects
     }
 
     /// Returns the result of a request such as `GET http://shop.test/a x-b:1`, from a client without

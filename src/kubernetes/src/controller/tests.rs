@@ -1,0 +1,133 @@
+//! The controller's writes without a node or an API server, for the cases in `translation/tests`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::busy::Busy;
+use super::events::Events;
+use super::infrastructure::{Infrastructure, dependents};
+use super::served::Served;
+use super::status::{Statuses, View, affects_ingresses};
+use crate::model::State;
+use crate::server::{Call, Change, Id, ObjectKind, Store};
+use crate::table::Snapshot;
+use crate::translation::{Settings, Translation};
+
+/// The source of the writes to the API server.
+pub(crate) struct Writer {
+    infrastructure: Infrastructure,
+    statuses: Statuses,
+    events: Events,
+    served: Served,
+    /// The objects that may need a write.
+    pub(crate) dirty: BTreeSet<Id>,
+    /// The failures of earlier writes.
+    pub(crate) errors: BTreeMap<Id, String>,
+    pub(crate) now: Instant,
+}
+
+impl Writer {
+    pub(crate) fn new(settings: &Settings) -> Writer {
+        Writer {
+            infrastructure: Infrastructure::new(settings),
+            statuses: Statuses::default(),
+            events: Events::default(),
+            served: Served::default(),
+            dirty: BTreeSet::new(),
+            errors: BTreeMap::new(),
+            now: Instant::now(),
+        }
+    }
+
+    /// Sets the state of the proxies. While there is an obstacle, they serve no newer revision.
+    pub(crate) fn set_proxies(
+        &mut self,
+        obstacle: Option<String>,
+        failures: BTreeMap<String, String>,
+    ) {
+        self.served.obstacle = obstacle;
+        self.served.failures = failures;
+    }
+
+    pub(crate) fn ready_pods(&self, store: &Store) -> String {
+        format!("{:?}", self.infrastructure.ready_pods(store))
+    }
+
+    /// Marks the objects that depend on a change.
+    pub(crate) fn note(&mut self, change: &Change, store: &Store, translation: &Translation) {
+        let gateways = &translation.gateways;
+        self.dirty.insert(change.id.clone());
+        self.dirty.extend(dependents(&change.id, gateways));
+        if self.infrastructure.is_of_pods(change) {
+            self.dirty
+                .extend(self.infrastructure.slices(store, Some(gateways)));
+        }
+        let settings = translation.settings.ingress.as_ref();
+        if settings.is_some_and(|settings| affects_ingresses(settings, &change.id)) {
+            self.dirty.extend(translation.ingresses.written());
+        }
+    }
+
+    /// Returns the writes that the marked objects need.
+    pub(crate) fn calls(
+        &mut self,
+        store: &Store,
+        translation: &Translation,
+        state: &State,
+        table: &Snapshot,
+    ) -> Vec<(Id, Call)> {
+        if self.served.obstacle.is_none() {
+            self.served.revision = Some(state.revision());
+        }
+        let view = View {
+            translation,
+            store,
+            state,
+            table,
+            served: &self.served,
+            errors: &self.errors,
+            now: self.now,
+        };
+        self.dirty.extend(self.statuses.due(&view));
+        self.dirty.extend(self.events.due(self.now));
+        let with_call = |id: Id| {
+            let call = match id.kind {
+                _ if self.errors.contains_key(&id) => None,
+                ObjectKind::Service | ObjectKind::EndpointSlice => {
+                    self.infrastructure
+                        .call(&id, store, Some(&translation.gateways))
+                }
+                ObjectKind::Event => self.events.call(&id, translation, store),
+                _ => self.statuses.call(&id, &view),
+            };
+            Some((id, call?))
+        };
+        let dirty = std::mem::take(&mut self.dirty);
+        dirty.into_iter().filter_map(with_call).collect()
+    }
+}
+
+#[test]
+fn a_route_that_changes_more_than_60_times_a_minute_is_read_every_10_seconds() {
+    let start = Instant::now();
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let [route, other] = ["busy", "other"].map(|name| Id::new(ObjectKind::HTTPRoute, "shop", name));
+    let mut busy = Busy::default();
+    assert!((0..60).all(|_| !busy.delays(&route, true, at(0))));
+    assert!(busy.delays(&route, true, at(1)));
+    assert!(busy.delays(&route, true, at(5)));
+    assert!(!busy.delays(&route, false, at(5)), "a deletion never waits");
+    assert!(!busy.delays(&other, true, at(5)));
+    assert_eq!(busy.due(at(10)), []);
+    assert_eq!(busy.due(at(11)), std::slice::from_ref(&route));
+    assert_eq!(busy.due(at(12)), []);
+    assert!((0..100).all(|_| busy.delays(&route, true, at(59))));
+    assert!(
+        busy.delays(&route, true, at(60)),
+        "it stays slow for another minute"
+    );
+    assert!(!busy.delays(&other, true, at(60)));
+    assert!(!busy.delays(&route, true, at(120)));
+}

@@ -1,0 +1,116 @@
+# Only our classes and their Gateways get a status, and nothing is written twice.
+- GatewayClass theirs: {controllerName: test/theirs}
+- Gateway edge: {gatewayClassName: ours, listeners: &http [{name: http, port: 80, protocol: HTTP}]}
+- Gateway foreign: {gatewayClassName: theirs, listeners: [{name: http, port: 81, protocol: HTTP}]}
+- writes == GatewayClass ours, Gateway shop/edge
+- status GatewayClass ours == Accepted
+- status GatewayClass theirs == none
+- object GatewayClass ours /status/supportedFeatures => {name:HTTPRoute}
+- object GatewayClass ours /status/supportedFeatures => no GatewayStaticAddresses
+- object GatewayClass ours /status/supportedFeatures => no GatewayInfrastructure}
+- status Gateway edge == Accepted Programmed ResolvedRefs
+- status Gateway edge http == Accepted ResolvedRefs Programmed routes=0
+- object Gateway edge /status/listeners/0/conditions/3 => reason:NoConflicts,status:False,type:Conflicted
+- object Gateway edge /status/addresses == absent
+- object Service edge-raftgate == absent
+- resources Listener == k8s_shop_edge_http
+- resource Listener k8s_shop_edge_http == {bindPort:80,port:80,protocol:HTTP,routes:Named}
+- resource Listener k8s_shop_edge_http /managedBy == {discovery:k8s,generation:1,kind:Gateway,name:edge,namespace:shop}
+- problems == none
+- patch Gateway edge: {metadata: {labels: {team: shop}}}
+- writes == none
+# A Gateway that moves to another controller keeps its status. One whose class is deleted loses it.
+- Gateway edge: {gatewayClassName: theirs, listeners: *http}
+- resources Listener == none
+- writes == none
+- Gateway edge: {gatewayClassName: ours, listeners: *http}
+- object Gateway edge /status/conditions/0/observedGeneration == 3
+- object Gateway edge /status/listeners/0/conditions/0/observedGeneration == 3
+- delete GatewayClass ours
+- status Gateway edge == !Accepted(Pending) !Programmed(Pending) ResolvedRefs
+- status Gateway edge http == none
+- status Gateway foreign == none
+- GET http://shop.test/ => closed
+---
+# Parameters and unknown fields.
+- GatewayClass tuned: {controllerName: test/ours, parametersRef: {kind: ConfigMap, name: a}}
+- GatewayClass later: {controllerName: test/ours, later: 1}
+- status GatewayClass tuned == !Accepted(InvalidParameters)
+- status GatewayClass later == !Accepted(Unsupported)
+- Gateway edge: {gatewayClassName: later, listeners: &http [{name: http, port: 80, protocol: HTTP}]}
+- status Gateway edge == !Accepted(Invalid) !Programmed(Invalid) ResolvedRefs
+- status Gateway edge http == Accepted ResolvedRefs !Programmed(Invalid) routes=0
+- problems => GatewayClass later is not fully served
+- Gateway edge: {gatewayClassName: ours, infrastructure: {parametersRef: {name: a}}, listeners: *http}
+- status Gateway edge == !Accepted(InvalidParameters) !Programmed(Invalid) ResolvedRefs
+- resources Listener == none
+- Gateway edge: {gatewayClassName: ours, later: 1, listeners: *http}
+- status Gateway edge == !Accepted(Invalid) !Programmed(Invalid) ResolvedRefs
+- Gateway edge: {gatewayClassName: ours, infrastructure: {labels: {a: 1}}, listeners: *http}
+- report Gateway edge => `spec.infrastructure.labels` has the wrong type
+- Gateway edge: {gatewayClassName: ours, later: null, listeners: *http}
+- status Gateway edge == Accepted Programmed ResolvedRefs
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: a, port: 80, protocol: HTTP}, {name: b, port: 65536, protocol: HTTP}, {name: c, port: 81, protocol: HTTP, hostname: 1}]}
+- status Gateway edge == Accepted(ListenersNotValid) Programmed ResolvedRefs
+- status Gateway edge b == !Accepted(UnsupportedValue) ResolvedRefs !Programmed(Invalid) routes=0
+- resources Listener == k8s_shop_edge_a
+---
+# Shared addresses, and the settings for the load balancer in front.
+- settings: {gateway: {addresses: [192.0.2.1, edge.test], proxyProtocol: true, trustedProxies: [10.0.0.0/8]}}
+- Gateway edge: {gatewayClassName: ours, listeners: &http [{name: http, port: 80, protocol: HTTP}]}
+- object Gateway edge /status/addresses == [{type:IPAddress,value:192.0.2.1},{type:Hostname,value:edge.test}]
+- resource Listener k8s_shop_edge_http == {bindPort:80,port:80,protocol:HTTP,proxyProtocol:true,routes:Named,trustedProxies:[10.0.0.0/8]}
+- Gateway edge: {gatewayClassName: ours, addresses: [{value: 192.0.2.1}, {type: Hostname, value: edge.test}, {type: IPAddress}], listeners: *http}
+- status Gateway edge == Accepted Programmed ResolvedRefs
+- Gateway edge: {gatewayClassName: ours, addresses: [{value: 192.0.2.9}], listeners: *http}
+- status Gateway edge == Accepted !Programmed(AddressNotUsable) ResolvedRefs
+- object Gateway edge /status/addresses == absent
+- Gateway edge: {gatewayClassName: ours, addresses: [{value: edge.test}], listeners: *http}
+- status Gateway edge == !Accepted(UnsupportedAddress) !Programmed(Invalid) ResolvedRefs
+- Gateway edge: {gatewayClassName: ours, addresses: [{type: NamedAddress, value: a}], listeners: *http}
+- status Gateway edge == !Accepted(UnsupportedAddress) !Programmed(Invalid) ResolvedRefs
+---
+# Conditions of other controllers stay, and a time changes only with its status.
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
+  status:
+    conditions:
+    - {type: Theirs, status: "True", reason: Theirs}
+    - {type: Accepted, status: "True", reason: Old, lastTransitionTime: earlier}
+    - {type: Programmed, status: Unknown, reason: Pending, lastTransitionTime: earlier}
+    listeners: [{name: gone}, {name: http, conditions: [{type: Accepted, status: "True", lastTransitionTime: earlier}]}]
+- status Gateway edge == Theirs Accepted Programmed ResolvedRefs
+- object Gateway edge /status/conditions/1 == {lastTransitionTime:earlier,message:,observedGeneration:1,reason:Accepted,status:True,type:Accepted}
+- object Gateway edge /status/conditions/2 => no earlier
+- object Gateway edge /status/listeners/0/conditions/0/lastTransitionTime == earlier
+- status Gateway edge gone == none
+---
+# The status waits for the proxies, and says so after 5 s.
+- proxies: {obstacle: the pod a is late}
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
+- HTTPRoute app: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}
+- wait 4
+- writes == GatewayClass ours
+- wait 1
+- status Gateway edge == Accepted ?Programmed(Pending) ResolvedRefs
+- status Gateway edge http == Accepted ResolvedRefs ?Programmed(Pending) routes=1
+- status HTTPRoute app == edge[?Accepted(Pending) ResolvedRefs]
+- object Gateway edge /status/conditions/1/message == the pod a is late
+- proxies: {obstacle: the pod b is late}
+- object Gateway edge /status/conditions/1/message == the pod b is late
+- proxies: {}
+- status Gateway edge == Accepted Programmed ResolvedRefs
+- status HTTPRoute app == edge[Accepted ResolvedRefs]
+# A condition that is true stays so within its generation.
+- proxies: {obstacle: late}
+- delete Service web
+- wait 5
+- status HTTPRoute app == edge[Accepted !ResolvedRefs(BackendNotFound)]
+- HTTPRoute app: {parentRefs: [{name: edge}, {name: edge, port: 81}], rules: [{backendRefs: [{name: admin, port: 80}]}]}
+- wait 5
+- status HTTPRoute app == edge[?Accepted(Pending) ResolvedRefs] edge[!Accepted(NoMatchingParent) ResolvedRefs]
+# A port that a node cannot bind.
+- proxies: {failures: {k8s_shop_edge_http: in use}}
+- status Gateway edge == Accepted !Programmed(NoResources) ResolvedRefs
+- status Gateway edge http == !Accepted(PortUnavailable) ResolvedRefs !Programmed(Invalid) routes=1
+- proxies: {}
+- status Gateway edge == Accepted Programmed ResolvedRefs
