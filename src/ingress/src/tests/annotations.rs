@@ -135,7 +135,12 @@ fn annotations_get_their_verdicts() {
         let pairs = annotations.split(" & ").filter_map(|it| it.split_once('='));
         let mut fields = Value::from_iter(pairs);
         fields["paths"] = json!(["Prefix /admin web"]);
-        let world = World::new(&[ingress("web", 0, &fields)], &settings, FEATURE_LEVEL_MAX);
+        let world = World::new(
+            &[ingress("web", 0, &fields)],
+            &settings,
+            FEATURE_LEVEL_MAX,
+            usize::MAX,
+        );
         let findings = &world.findings["web"];
         assert_eq!(
             findings.last().map_or(Unchanged, |it| it.verdict),

@@ -6,6 +6,7 @@
 //! | `Service NAME: SPEC`, `Secret NAME: ENTRIES` | Adds or replaces an object in the namespace `shop`. `PEM` stands for a certificate. |
 //! | `object: {…}` | Adds or replaces an object as it is written. |
 //! | `settings: {…}`, `level: N` | Changes the controller's settings, or the feature level. |
+//! | `room: N` | Limits the regular expressions of each Ingress on each host. |
 //! | `SUBJECT == TEXT` | Checks that a subject is exactly the text. An empty subject is `none`. |
 //! | `SUBJECT => TEXT` | Checks that it contains the text. `none` and a request's result are always exact. |
 //! | `has => TEXT`, `lacks => TEXT` | Searches the JSON of all resources, without its quotes. |
@@ -51,6 +52,7 @@ struct Case {
     objects: Vec<Value>,
     settings: Value,
     level: u32,
+    room: usize,
     /// The translation, if no step has changed its inputs.
     world: Option<World>,
 }
@@ -83,6 +85,7 @@ impl Case {
         self.world = None;
         let object = match key.split_once(' ').unwrap_or((key, "")) {
             ("level", _) => return self.level = u32::deserialize(value).unwrap(),
+            ("room", _) => return self.room = usize::deserialize(value).unwrap(),
             ("settings", _) => return self.settings.clone_from(value),
             ("object", _) => value.clone(),
             ("Ingress", name) => ingress(name, self.objects.len(), value),
@@ -133,7 +136,7 @@ impl Case {
     }
 
     fn describe_translation(&mut self, subject: &[&str]) -> String {
-        let translate = || World::new(&self.objects, &self.settings, self.level);
+        let translate = || World::new(&self.objects, &self.settings, self.level, self.room);
         let world = self.world.get_or_insert_with(translate);
         match *subject {
             ["event", name] => findings(&world.findings[name]),
@@ -174,6 +177,7 @@ fn run(steps: &[Value]) -> Vec<String> {
         objects: Vec::new(),
         settings: json!({}),
         level: FEATURE_LEVEL_MAX,
+        room: usize::MAX,
         world: None,
     };
     let mut failures = Vec::new();

@@ -3,7 +3,7 @@
 use itertools::Itertools as _;
 use serde_json::{Value, json};
 
-use super::world::{ingress, report};
+use super::world::{checked, ingress, report};
 use crate::check::{Move, Report};
 
 /// Returns the findings of the object `name`, each with its verdict.
@@ -290,4 +290,22 @@ fn an_ingress_that_ingress_nginx_restricts_or_skips_is_not_unchanged() {
             "{text}"
         );
     }
+}
+
+#[test]
+fn an_input_with_a_duplicate_or_only_other_classes_is_an_error() {
+    let mut foreign = web(json!({}));
+    foreign["spec"]["ingressClassName"] = "other".into();
+    let error = |objects: &[Value]| {
+        checked(objects, &json!({}))
+            .err()
+            .map(|error| error.to_string())
+    };
+    assert_eq!(error(&[]), None);
+    assert!(error(&[foreign]).unwrap().ends_with("the input has other"));
+    assert!(
+        error(&[web(json!({})), web(json!({}))])
+            .unwrap()
+            .contains("shop/web twice")
+    );
 }

@@ -8,7 +8,7 @@ use raftgate_table::table::{Matched, OpenListener, RequestView, Snapshot, rewrit
 use serde_json::{Value, json};
 
 use crate::annotations::PREFIX;
-use crate::check::{Given, Options, Report, check};
+use crate::check::{CheckError, Given, Options, Report, check};
 use crate::model::managed::ManagedBy;
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Filter, IngressSettings, canonical, parse_kubernetes};
@@ -67,13 +67,17 @@ pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
 }
 
 pub(super) fn report(objects: &[Value], own: &Value) -> Report {
+    checked(objects, own).unwrap()
+}
+
+pub(super) fn checked(objects: &[Value], own: &Value) -> Result<Report, CheckError> {
     let options = Options {
         discovery: &Name::new("k8s").unwrap(),
         settings: &settings(own),
         class: Some("nginx"),
         has_chosen_passthrough: own.get("sslPassthrough").is_some(),
     };
-    check(objects, &options).unwrap()
+    check(objects, &options)
 }
 
 pub(super) struct World {
@@ -86,7 +90,8 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn new(objects: &[Value], own: &Value, level: u32) -> World {
+    /// Translates `objects`. Each Ingress may have `room` expressions on each host.
+    pub(super) fn new(objects: &[Value], own: &Value, level: u32, room: usize) -> World {
         let (discovery, settings) = (&Name::new("k8s").unwrap(), &settings(own));
         let mut cluster = Given::new(objects, &mut Vec::new());
         cluster.feature_level = level;
@@ -117,7 +122,7 @@ impl World {
                     discovery,
                     settings,
                     cluster: &cluster,
-                    room: &|_, wanted| wanted,
+                    room: &|_, wanted| wanted.min(room),
                 },
                 host,
                 &all,

@@ -281,4 +281,15 @@ fn a_new_leader_keeps_the_endpoints_for_a_while_if_most_services_are_missing() {
     let mut status = RegistryStatus::default();
     log.endpoints.describe(&mut status);
     assert_eq!(status.problems, ["shop/web:80: the Service does not exist"]);
+
+    log.endpoints = Log::new().endpoints;
+    log.note_service("k8s", true);
+    assert_eq!(log.write(&full, now, true), "+1 -1");
+    log.endpoints = Log::new().endpoints;
+    log.note_service("k8s", true);
+    assert_eq!(
+        log.write(&store(&[]), now, true),
+        "+1 -1",
+        "the Service is listed"
+    );
 }

@@ -189,11 +189,18 @@ async fn failures_of_the_api_server_are_reported_and_remove_nothing() {
     let route = || leader.get(Kind::Route, "k8s_shop_app");
     let planned = route();
 
-    fail(Some("/httproutes"));
+    // The end of a watch's history is no failure, and causes a new list.
     server.break_watches("httproutes", 410);
+    server.put("httproutes/listed", "spec: {parentRefs: [{name: edge}]}");
+    is_accepted(&server, "httproutes/listed").await;
+    assert_eq!(leader.errors(), 0);
+
+    fail(Some("/httproutes"));
+    server.break_watches("httproutes", 503);
     leader
         .reports("HTTPRoute: the API server responded with 500 Internal Server Error: out of order")
         .await;
+    assert!(leader.errors() > 0);
     fail(Some("/openapi"));
     server.put(
         "httproutes/app",

@@ -28,6 +28,7 @@ const UNBINDABLE: &str = "k8s_shop_edge_busy";
 pub(super) struct Leader {
     pub(super) node: Node,
     live: Arc<Live>,
+    metrics: Metrics,
     _discovery: Discovery,
     _directory: TempDir,
 }
@@ -102,9 +103,10 @@ impl Leader {
         let options = Options {
             node: node.clone(),
             live: Arc::clone(&live),
-            metrics,
+            metrics: metrics.clone(),
         };
         Leader {
+            metrics,
             _discovery: Discovery::start_with(options, Some(crate::EXTENSION)).unwrap(),
             _directory: directory,
             node,
@@ -162,6 +164,14 @@ impl Leader {
         let (_, mut all) = self.node.registries()?;
         let status = all.pop().filter(|status| status.answered_at.is_some())?;
         Some(status.problems.join("; "))
+    }
+
+    /// Returns the number of failed requests of watches.
+    pub(super) fn errors(&self) -> u64 {
+        self.metrics
+            .discovery_errors
+            .with_label_values(&["k8s"])
+            .get()
     }
 
     /// Waits until a problem contains `text`.

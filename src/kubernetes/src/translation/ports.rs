@@ -87,3 +87,29 @@ impl Drop for Claims<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::server::ObjectKind;
+
+    #[test]
+    fn a_port_is_reused_after_ten_minutes_and_kept_only_within_the_range() {
+        let now = Timestamp::of(SystemTime::now()).seconds();
+        let stored = json!({
+            "shop/recent:80": {"port": 1, "releasedAt": now - 540},
+            "shop/old:80": {"port": 2, "releasedAt": now - 600},
+            "shop/deleted:80": {"port": 3},
+            "shop/edge:80": {"port": 9},
+        });
+        let mut ports = Ports::deserialize(stored).unwrap();
+        let edge = Id::new(ObjectKind::Gateway, "shop", "edge");
+        assert_eq!(ports.claims().claim(&edge, 80, &(1..=3)), Some(2));
+        let released = |key: &str| ports.0[key].released_at;
+        assert_eq!(released("shop/edge:80"), None);
+        assert_eq!(released("shop/recent:80"), Some(now - 540));
+        assert!(released("shop/deleted:80") >= Some(now));
+    }
+}

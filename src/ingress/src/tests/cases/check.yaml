@@ -80,3 +80,51 @@
 - moves == Root(app)
 - Ingress app: {paths: [Prefix /a a, Prefix /b a, Exact / b], use-regex: true}
 - moves == Root(app)
+---
+# Annotations that look as if they moved requests, but do not.
+- Ingress app: {paths: [Prefix / a], configuration-snippet: " ", denylist-source-range: 10.0.0.0/8, auth-url: "http://login.auth.svc/"}
+- moves == none
+- Ingress app: {paths: [Prefix / a], permanent-redirect: "https://new.test/?a=b"}
+- moves == Supported(app)
+- Ingress app: {paths: [Prefix / a], canary: true, proxy-send-timeout: 5, server-snippet: a}
+- moves == Canary(app)
+- Ingress app: {paths: [Prefix /a a], default: b}
+- moves == none
+- Ingress app: {paths: [Specific / a, Specific /.well-known/acme-challenge/a a, Exact /b a]}
+- moves == none
+- Ingress app: {paths: [Prefix / a], spec: {tls: [{hosts: [shop.test]}]}}
+- moves == Https(app)
+- Ingress app: {paths: [Prefix / a, Prefix /a b], denylist-source-range: 192.0.2.1, configuration-snippet: proxy_set_header X-A b;}
+- moves == Supported(app)
+- check app == none
+- Ingress app: {paths: [Prefix / a], auth-type: basic, auth-secret: users, configuration-snippet: proxy_set_header X-A b;}
+- check app => Differs `auth-secret` works only if
+- Secret users: {auth: "ada:$5$LtAKOQfmYSA65Eui$SsHA70vAp3zOIJlQaxWsD1VkUZn5kktRgLAW3v0HeVB"}
+- check app == none
+- Ingress app: {paths: [Prefix / a], configuration-snippet: "proxy_set_header X-A $http_authorization; more_set_headers X-B:1;"}
+- check app == none
+- Ingress solver: {paths: [Prefix /.well-known/acme-challenge/a a], denylist-source-range: 192.0.2.1}
+- check solver == none
+---
+# Within one second, only Ingresses that compete are affected.
+- Ingress a: {second: 0, paths: [Prefix /a a]}
+- Ingress b: {second: 0, paths: [Prefix /b b]}
+- moves == none
+- Ingress a: {second: 0, paths: [Prefix /a a], default: c}
+- Ingress b: {second: 0, paths: [Prefix /b b], default: c}
+- moves == SameSecond(a b)
+- Ingress b: {second: 1, paths: [Prefix /a b]}
+- moves == none
+---
+# Settings of ingress-nginx that do not affect this Ingress.
+- object: {kind: ConfigMap, metadata: {name: ingress}, data: {own-key: a}}
+- object: {kind: ConfigMap, metadata: {name: nginx-ingress}, data: {allow-snippet-annotations: "false", annotation-value-word-blocklist: "lua,"}}
+- object: {kind: Pod, metadata: {name: nginx}, spec: {containers: [{args: [/nginx-ingress-controller, --annotations-prefix=a.test]}]}}
+- skipped == ConfigMap/default/ingress (it does not look like a ConfigMap of ingress-nginx)
+- Ingress app: {paths: [Prefix / a], b.test/note: a}
+- check app == none
+- Ingress app: {paths: [Prefix / a], ssl-redirect: true}
+- check app == Differs ingress-nginx reads other annotations than raftgate, because of `--annotations-prefix`
+- object: {kind: IngressClass, metadata: {name: nginx, annotations: {ingressclass.kubernetes.io/is-default-class: "false"}}}
+- Ingress classless: {host: other.test, spec: {ingressClassName: ""}}
+- check classless => it has no class

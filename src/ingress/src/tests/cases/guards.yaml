@@ -96,3 +96,50 @@
 - event app => has a block
 - Ingress app: {paths: [Prefix / a], configuration-snippet: add_header Set-Cookie a=1 always; add_header Set-Cookie b=2 always;}
 - / => 500
+---
+# An empty annotation counts as absent, and a canary's setting is no guard.
+- Ingress app: {paths: [Prefix / a], whitelist-source-range: " ", auth-url: "", canary-auth: a}
+- / => a /
+- Secret users: {auth: "ada:$5$LtAKOQfmYSA65Eui$SsHA70vAp3zOIJlQaxWsD1VkUZn5kktRgLAW3v0HeVB"}
+- Ingress app: {paths: [Prefix / a], auth-type: basic, auth-secret: users, auth-realm: Café}
+- has => realm:Caf}
+# Passthrough would bypass each kind of guard.
+- Ingress app: {paths: [Prefix / a], ssl-passthrough: true, auth-url: "http://login.auth.svc/"}
+- event app => would bypass the guards in the other annotations
+- Ingress app: {paths: [Prefix / a], ssl-passthrough: true, auth-type: basic, auth-secret: users}
+- event app => would bypass the guards in the other annotations
+- Ingress app: {paths: [Prefix / a], ssl-passthrough: true, auth-tls-secret: ca}
+- event app => would bypass the guards in the other annotations
+- Ingress app: {paths: [Prefix /a a], ssl-passthrough: true, default: b, app-root: /a}
+- has => mode:Passthrough
+# A guarded path that ends with a slash covers nothing more.
+- Ingress app: {paths: [Specific /a/ a], denylist-source-range: 192.0.2.1}
+- resource Route k8s_shop_app_ingress_shop.test => {path:{type:PathPrefix,value:/a}}
+- lacks => RegularExpression
+---
+# The path of `auth-url` may be a whole prefix, but not the redirect to one.
+- Ingress app: {paths: [Prefix /app a], auth-url: "http://$http_host/auth"}
+- Ingress login: {paths: [Prefix /auth b]}
+- /app => [login] a /app
+- Ingress login: {paths: [Prefix /auth/ b]}
+- /app => 500
+---
+# Without room for expressions, guarded paths are refused, and open ones are skipped.
+- room: 1
+- Ingress root: {paths: [Prefix / a]}
+- Ingress open: {paths: [Specific /a.* b, Specific /b.* b], use-regex: true}
+- Ingress admin: {paths: [Specific /admin/.* c], denylist-source-range: 192.0.2.1}
+- /b => a /b
+- event open => the paths on shop.test are not served, because there is no room
+- /admin/x => [addresses] c /admin/x
+- room: 0
+- /admin/x => 500
+- /b => a /b
+- Secret ca: {ca.crt: PEM}
+- Ingress root: {paths: [Prefix / a], auth-tls-secret: ca}
+- /b => 500
+---
+- room: 0
+- Ingress open: {paths: [Specific /a.* b], use-regex: true}
+- Ingress wildcard: {host: "", paths: [Prefix / c]}
+- /other => 500

@@ -174,3 +174,44 @@
 - Ingress old: {host: old.test, paths: [Prefix / b], server-alias: www.shop.test}
 - Ingress new: {host: new.test, paths: [Prefix / c], server-alias: www.shop.test}
 - http://www.shop.test/ => b /
+---
+# Only a plain host is redirected, and not from a host or an alias of the same Ingress.
+- Ingress app: {default: a, from-to-www-redirect: true, server-alias: "www.other.test shop.test", spec: {rules: [{host: shop.test}, {host: www.shop.test}, {host: other.test}, {host: "*.wild.test"}, {}]}}
+- resources Route == k8s_shop_app_ingress k8s_shop_app_ingress__any.wild.test k8s_shop_app_ingress_other.test k8s_shop_app_ingress_shop.test k8s_shop_app_ingress_www.other.test k8s_shop_app_ingress_www.shop.test
+- event app => none
+- http://www.shop.test/ => a /
+- http://www.other.test/ => a /
+---
+# A canary does not make an alias a host, and an Ingress without a time is the youngest.
+- object: {kind: Ingress, metadata: {namespace: shop, name: draft, annotations: {}}, spec: {defaultBackend: {service: {name: c, port: {number: 80}}}, rules: [{host: shop.test}]}}
+- Ingress app: {default: a, server-alias: alias.test}
+- Ingress canary: {host: alias.test, paths: [Prefix / b], canary: true}
+- http://alias.test/ => a /
+---
+# More forms of snippets.
+- Ingress app: {paths: [Prefix / a], configuration-snippet: "proxy_set_header Host inner.test; proxy_set_header X-A ${host}a; add_header X-B 1 always; add_header X-C 2 always;"}
+- has => {name:Host,value:inner.test},{name:X-A,template:{host}a}
+- has => add:[{name:X-B,value:1},{name:X-C,value:2}]
+- Ingress app: {paths: [Prefix / a], configuration-snippet: more_set_headers;}
+- / => 500
+---
+# The path of a cookie.
+- Ingress app: {paths: ["Specific /x/y+|/z a"], use-regex: true, affinity: cookie}
+- has => name:INGRESSCOOKIE,path:/}
+- Ingress app: {paths: ["Specific /x/(y|z) a"], use-regex: true, affinity: cookie}
+- has => name:INGRESSCOOKIE,path:/x}
+- Ingress plain: {paths: [Prefix /a.b a], affinity: cookie}
+- has => name:INGRESSCOOKIE,path:/a.b}
+# Next to expressions, a challenge stays exact.
+- Ingress solver: {paths: [Prefix /.well-known/acme-challenge/a solver]}
+- /.well-known/acme-challenge/a => solver /.well-known/acme-challenge/a
+- /.well-known/acme-challenge/ab => 404
+---
+# Older members get a root that redirects or has a backend.
+- level: 28
+- Ingress moved: {permanent-redirect: "https://new.test/"}
+- Ingress default: {host: other.test, default: a, force-ssl-redirect: true}
+- Ingress empty: {host: empty.test, force-ssl-redirect: true}
+- /a => 301 https://new.test/
+- http://other.test/a => 308 https://other.test/a
+- http://empty.test/a => no route

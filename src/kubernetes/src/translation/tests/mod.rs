@@ -4,5 +4,6 @@ mod cases;
 mod changes;
 mod cluster;
 mod guards;
+mod sizes;
 mod text;
 mod world;

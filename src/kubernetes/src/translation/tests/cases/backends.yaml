@@ -146,3 +146,8 @@
 - status HTTPRoute app => !ResolvedRefs(InvalidBackendTLS)
 - GET http://shop.test/ => 500
 - GET http://shop.test:81/ => to web
+---
+# A reference with an invalid name keeps its share too.
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
+- HTTPRoute app: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: "Not valid", port: 80}]}]}
+- resource Route k8s_shop_app /rules/0/backendRefs == [{name:k8s_shop_app_unresolved_reference}]

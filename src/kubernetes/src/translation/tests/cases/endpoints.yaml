@@ -65,3 +65,10 @@
 - endpoints shop/web == the Service has no load balancer
 - patch Service web: {status: {loadBalancer: {ingress: [{hostname: lb.test}]}}}
 - endpoints shop/web == lb.test:80 Ready
+---
+# A hostname cannot be checked against `allowedNetworks`.
+- settings: {via: LoadBalancer, allowedNetworks: [192.0.2.0/24]}
+- EndpointSlice one: {addressType: IPv4, ports: [{name: http, port: 8080}], endpoints: [{addresses: [10.0.0.1]}]}
+  labels: {kubernetes.io/service-name: web}
+- patch Service web: {status: {loadBalancer: {ingress: [{hostname: lb.test}, {ip: 192.0.2.1}]}}}
+- endpoints shop/web == 192.0.2.1:80 Ready, lb.test is not in `allowedNetworks`

@@ -141,3 +141,22 @@
 - resource: {kind: Route, name: k8s_shop_taken_ingress_taken.test, spec: {hostnames: [other.test]}}
 - Ingress taken: {ingressClassName: x, rules: [{host: taken.test}]}
 - report Ingress taken => raftgate already has another
+---
+# Each change of a canary or an alias reaches all hosts that it affects.
+- EndpointSlice pods: {addressType: IPv4, endpoints: [{addresses: [10.0.0.1]}]}
+  labels: {kubernetes.io/service-name: admin}
+- Ingress main: {ingressClassName: x, defaultBackend: &web {service: {name: web, port: {number: 80}}}, rules: [{host: shop.test}]}
+  annotations: {nginx.ingress.kubernetes.io/server-alias: alias.test}
+- Ingress other: {ingressClassName: x, defaultBackend: *web, rules: [{host: other.test}]}
+- GET http://other.test/ => to web
+- Ingress canary: {ingressClassName: x, rules: [{host: shop.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: admin, port: {number: 80}}}}]}}]}
+  annotations: {nginx.ingress.kubernetes.io/canary: "true", nginx.ingress.kubernetes.io/canary-weight: "50"}
+- GET http://other.test/ => to web, admin
+- GET http://alias.test/ => to web, admin
+- patch Ingress canary: {metadata: {annotations: null}}
+- GET http://other.test/ => to web
+- GET http://alias.test/ => to admin
+- delete Ingress canary
+- GET http://alias.test/ => to web
+- delete Ingress main
+- GET http://alias.test/ => 404

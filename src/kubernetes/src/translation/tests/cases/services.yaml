@@ -99,3 +99,10 @@
 - Gateway a-name-that-has-exactly-forty-eight-characters-x: *gateway
 - Gateway a-name-that-has-exactly-forty-nine-characters-xyz: *gateway
 - writes == EndpointSlice shop/a-name-that-has-exactly-forty-eight-characters-x-raftgate-ipv4, EndpointSlice shop/g1st-d2d1b481102b310b-raftgate-ipv4, EndpointSlice shop/ga-b-883c06e723a61058-raftgate-ipv4, EndpointSlice shop/ga-name-that-has-exactly-forty--f5bf063b43581663-raftgate-ipv4, Service shop/a-name-that-has-exactly-forty-eight-characters-x-raftgate, Service shop/g1st-d2d1b481102b310b-raftgate, Service shop/ga-b-883c06e723a61058-raftgate, Service shop/ga-name-that-has-exactly-forty--f5bf063b43581663-raftgate, Gateway shop/1st, Gateway shop/a-name-that-has-exactly-forty-eight-characters-x, Gateway shop/a-name-that-has-exactly-forty-nine-characters-xyz, Gateway shop/a.b
+---
+# A Service that is already being deleted is not deleted again.
+- settings: {gateway: {pods: gateway/proxies}}
+- Service old-raftgate: {}
+  labels: {raftgate.internal/cluster: label}
+  deletionTimestamp: "2026-01-02T00:00:00Z"
+- writes == GatewayClass ours
