@@ -1,18 +1,22 @@
-//! The controller's writes without a node or an API server, for the cases in `translation/tests`.
+//! Tests of the controller's parts, and its writes for the cases in `translation/tests`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use raftgate_testing::wait::until;
+use serde_json::json;
+use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use super::busy::Busy;
 use super::events::Events;
 use super::infrastructure::{Infrastructure, dependents};
-use super::served::Served;
+use super::served::{Pods, Served, Tracker};
 use super::status::{Statuses, View, affects_ingresses};
-use crate::model::State;
+use crate::model::{Kind, State};
 use crate::server::{Call, Change, Id, ObjectKind, Store};
-use crate::table::Snapshot;
+use crate::table::{NodeListeners, Snapshot};
+use crate::tests::node::Leader;
 use crate::translation::{Settings, Translation};
 
 /// The source of the writes to the API server.
@@ -130,4 +134,58 @@ fn a_route_that_changes_more_than_60_times_a_minute_is_read_every_10_seconds() {
     );
     assert!(!busy.delays(&other, true, at(60)));
     assert!(!busy.delays(&route, true, at(120)));
+}
+
+#[tokio::test]
+async fn a_revision_is_served_once_every_ready_pod_has_opened_its_ports() {
+    let leader = Leader::start().await;
+    let options = leader.options();
+    let tasks = LocalSet::new();
+    let _context = tasks.enter();
+    let tracker = Tracker::start(options.clone(), true);
+    let pod = |name: &str, address: &str| (name.to_owned(), vec![address.parse().unwrap()]);
+    let is_blocked = async |text| {
+        let has_text = || {
+            tracker
+                .served()
+                .obstacle
+                .as_ref()
+                .is_some_and(|own| own.contains(text))
+        };
+        tasks.run_until(until(text, has_text)).await;
+    };
+    leader
+        .put(Kind::LISTENER, "http", json!({"port": 80}))
+        .await;
+    let revision = Some(options.node.state().revision());
+    is_blocked("has no ready pod").await;
+    tracker.set_pods(Pods::from([pod("a", "127.0.0.1"), pod("b", "192.0.2.9")]));
+    is_blocked("the pod b does not serve it yet").await;
+
+    let report = |revision, opens_resources| {
+        let listeners = NodeListeners {
+            opens_resources,
+            ..NodeListeners::default()
+        };
+        options
+            .live
+            .listeners()
+            .send_replace((revision, listeners.into()));
+    };
+    until("the node has reported", || {
+        options.live.listeners().borrow().0 == revision
+    })
+    .await;
+    report(revision, false);
+    tracker.set_pods(Pods::from([pod("a", "127.0.0.1")]));
+    is_blocked("no node's file has `[listener_resources]`").await;
+    report(None, true);
+    is_blocked("node 1 has not opened its ports yet").await;
+    assert_eq!(tracker.served().revision, None);
+    report(revision, true);
+    tasks
+        .run_until(until("it is served", || {
+            tracker.served().revision == revision
+        }))
+        .await;
 }

@@ -259,6 +259,12 @@ fn only_the_differences_of_wanted_services_are_written() {
         log.endpoints.note_object(&change);
     }
     assert_eq!(log.write(&store, now, true), "+1 -1");
+    let now = now + CHECK_DELAY;
+    assert_eq!(
+        log.write(&store, now, true),
+        "",
+        "a stored write is not repeated"
+    );
     log.note_service("k8s", false);
     assert_eq!(log.write(&store, now, true), "");
     log.note_service("k8s", false);

@@ -171,6 +171,9 @@ impl ApiServer {
             let route = json!({"x-kubernetes-group-version-kind": [{"kind": "HTTPRoute"}], "properties": {"spec": spec}});
             return response(200, &json!({"components": {"schemas": {"route": route}}}));
         }
+        if path.starts_with("/openapi/v3/apis/gateway") {
+            return response(403, &json!({}));
+        }
         if path.starts_with("/openapi")
             || plural == "listenersets"
             || path.ends_with("v1/tcproutes")

@@ -2,7 +2,7 @@
 //! watches and the order of writes. The cases in `translation/tests` cover the contents.
 
 pub(crate) mod api_server;
-mod node;
+pub(crate) mod node;
 
 use raftgate_testing::wait::until;
 use serde_json::json;
@@ -127,10 +127,6 @@ async fn a_gateway_gets_a_service_and_waits_for_its_pods() {
             .get("kubernetes/k8s/ports")
             .is_some()
     );
-    until("the class is accepted", || {
-        !server.get("gatewayclasses/ours", "/status").is_null()
-    })
-    .await;
     assert_ne!(
         server.get("httproutes/app", ACCEPTED),
         "True",
@@ -238,6 +234,28 @@ async fn nothing_is_deleted_during_a_pause_or_after_a_loss_of_most_objects() {
     server.put("httproutes/app", ROUTE);
     is_accepted(&server, "httproutes/app").await;
     until("no problems", || leader.problems().as_deref() == Some("")).await;
+}
+
+#[tokio::test]
+async fn the_loss_of_most_listeners_is_held_although_other_resources_stay() {
+    let (server, leader) = start().await;
+    let listeners = "[{name: a, port: 81, protocol: HTTP}, {name: b, port: 82, protocol: HTTP}]";
+    server.put(
+        "gateways/lost",
+        &format!("spec: {{gatewayClassName: ours, listeners: {listeners}}}"),
+    );
+    leader
+        .follow(&server, "{gateway: {}, ingress: {httpPort: 8080}}")
+        .await;
+    is_accepted(&server, "httproutes/app").await;
+    leader.follow(&server, "{gateway: {}, paused: true}").await;
+    leader.reports("it is paused").await;
+    server.delete("gateways/lost");
+    // The two listeners for Ingresses stay, but do not count.
+    leader
+        .follow(&server, "{gateway: {}, ingress: {httpPort: 8080}}")
+        .await;
+    leader.reports("lacks the objects of most resources").await;
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ use crate::translation::validated;
 /// The name of the listener whose port the node fails to bind.
 const UNBINDABLE: &str = "k8s_shop_edge_busy";
 
-pub(super) struct Leader {
+pub(crate) struct Leader {
     pub(super) node: Node,
     live: Arc<Live>,
     metrics: Metrics,
@@ -67,7 +67,7 @@ async fn publish(node: Node, live: Arc<Live>) {
 }
 
 impl Leader {
-    pub(super) async fn start() -> Leader {
+    pub(crate) async fn start() -> Leader {
         let directory = tempfile::tempdir().unwrap();
         let metrics = Metrics::new();
         let options = StoreOptions {
@@ -130,7 +130,7 @@ impl Leader {
         self.put(Kind::Discovery, "k8s", spec).await;
     }
 
-    pub(super) async fn put(&self, kind: Kind, name: &str, spec: Value) {
+    pub(crate) async fn put(&self, kind: Kind, name: &str, spec: Value) {
         let spec = canonical(&validated(kind, spec).unwrap()).unwrap();
         let operations = vec![Operation::Put {
             key: key(kind, name),
@@ -164,6 +164,14 @@ impl Leader {
         let (_, mut all) = self.node.registries()?;
         let status = all.pop().filter(|status| status.answered_at.is_some())?;
         Some(status.problems.join("; "))
+    }
+
+    pub(crate) fn options(&self) -> Options {
+        Options {
+            node: self.node.clone(),
+            live: Arc::clone(&self.live),
+            metrics: self.metrics.clone(),
+        }
     }
 
     /// Returns the number of failed requests of watches.

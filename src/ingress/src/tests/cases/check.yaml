@@ -128,3 +128,11 @@
 - object: {kind: IngressClass, metadata: {name: nginx, annotations: {ingressclass.kubernetes.io/is-default-class: "false"}}}
 - Ingress classless: {host: other.test, spec: {ingressClassName: ""}}
 - check classless => it has no class
+---
+# A flag without a value is true. Passthrough for the root and rules without a host work as before.
+- object: {kind: Pod, metadata: {name: nginx}, spec: {containers: [{args: [/nginx-ingress-controller, --default-ssl-certificate, --enable-ssl-passthrough]}]}}
+- check nginx => set `ingress.defaultCertificate` to true
+- Ingress app: {paths: [Prefix / a], ssl-passthrough: true}
+- Ingress hostless: {host: "", paths: [Prefix / a]}
+- moves == none
+- check hostless == none

@@ -143,3 +143,10 @@
 - Ingress open: {paths: [Specific /a.* b], use-regex: true}
 - Ingress wildcard: {host: "", paths: [Prefix / c]}
 - /other => 500
+---
+# The reason names an unknown directive.
+- Ingress app: {paths: [Prefix / a], configuration-snippet: deny all;}
+- event app => has the directive "deny", which may guard access
+# An alias of an Ingress without hosts serves nothing.
+- Ingress app: {server-alias: alias.test, spec: {rules: null}}
+- resources Route == none

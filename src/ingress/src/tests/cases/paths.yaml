@@ -103,3 +103,22 @@
 - event admin => Differs shop.test/admin is served only because it is guarded
 - settings: {keepGuardedPrefixes: false}
 - /admin/x => [limit-rps] a /admin/x
+---
+# Without expressions, `Exact` has an end, and a prefix has whole elements.
+- Ingress app: {paths: [Exact /a a, Prefix /b b, Prefix /c/ c, Exact /d/ d, Prefix /d e, "Prefix /é f"]}
+- /a => a /a
+- /a/x => 404
+- /a/ => 404
+- /b/x => b /b/x
+- /bx => 404
+- /c => 301 http://shop.test/c/
+- /d => e /d
+- /d/ => d /d/
+- /d/x => e /d/x
+- /%C3%A9 => f /%C3%A9
+---
+# A prefix that is itself an expression is not split, and a rewrite without a query adds none.
+- Ingress regex: {paths: [Prefix /api a], rewrite-target: /new}
+- Ingress exact: {paths: [Exact /api b]}
+- /apix => a /new
+- lacks => QueryModifier
