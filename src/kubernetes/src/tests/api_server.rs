@@ -32,7 +32,7 @@ pub(super) struct Contents {
     /// The key and the line of each event. A `resourceVersion` is a length of this list.
     events: Vec<(String, String)>,
     /// The text in the paths whose requests get 500.
-    pub(super) failing: Option<&'static str>,
+    failing: Option<&'static str>,
 }
 
 #[derive(Clone)]
@@ -120,6 +120,12 @@ impl ApiServer {
                 contents.events.push((key.to_owned(), format!("{event}\n")));
             }
         });
+    }
+
+    /// Makes the requests whose paths contain `text` fail, or none.
+    pub(super) fn fail(&self, text: Option<&'static str>) {
+        self.contents
+            .send_modify(|contents| contents.failing = text);
     }
 
     /// Ends the watches of a kind with an error.

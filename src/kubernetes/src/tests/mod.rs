@@ -175,11 +175,6 @@ async fn a_gateway_gets_a_service_and_waits_for_its_pods() {
 #[tokio::test]
 async fn failures_of_the_api_server_are_reported_and_remove_nothing() {
     let (server, leader) = start().await;
-    let fail = |text| {
-        server
-            .contents
-            .send_modify(|contents| contents.failing = text)
-    };
     leader.follow(&server, "gateway: {}").await;
     is_accepted(&server, "httproutes/app").await;
     let route = || leader.get(Kind::Route, "k8s_shop_app");
@@ -191,13 +186,13 @@ async fn failures_of_the_api_server_are_reported_and_remove_nothing() {
     is_accepted(&server, "httproutes/listed").await;
     assert_eq!(leader.errors(), 0);
 
-    fail(Some("/httproutes"));
+    server.fail(Some("/httproutes"));
     server.break_watches("httproutes", 503);
     leader
         .reports("HTTPRoute: the API server responded with 500 Internal Server Error: out of order")
         .await;
     assert!(leader.errors() > 0);
-    fail(Some("/openapi"));
+    server.fail(Some("/openapi"));
     server.put(
         "httproutes/app",
         "spec: {scope: None, hostnames: [shop.test]}",
@@ -206,7 +201,7 @@ async fn failures_of_the_api_server_are_reported_and_remove_nothing() {
         .reports("the defaults of unknown fields cannot be read")
         .await;
     assert_eq!(route(), planned);
-    fail(Some("/status"));
+    server.fail(Some("/status"));
     until("the default is accepted", || route() != planned).await;
     assert_eq!(route()["rules"], planned["rules"]);
     server.put(
@@ -272,7 +267,11 @@ async fn an_ingress_gets_its_address_and_its_event() {
     .await;
     assert!(leader.get(Kind::Route, "k8s_shop_app").is_null());
     until("no problems", || leader.problems().as_deref() == Some("")).await;
+    // A write that has failed is repeated.
+    server.fail(Some("/status"));
     server.put("services/a", "spec: {clusterIPs: [192.0.2.7]}");
+    leader.reports("cannot write Ingress shop/app").await;
+    server.fail(None);
     let address = || server.get("ingresses/app", "/status/loadBalancer/ingress/0/ip");
     until("it has the address", || address() == "192.0.2.7").await;
 

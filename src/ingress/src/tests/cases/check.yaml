@@ -121,6 +121,7 @@
 - object: {kind: ConfigMap, metadata: {name: nginx-ingress}, data: {allow-snippet-annotations: "false", annotation-value-word-blocklist: "lua,"}}
 - object: {kind: Pod, metadata: {name: nginx}, spec: {containers: [{args: [/nginx-ingress-controller, --annotations-prefix=a.test]}]}}
 - skipped == ConfigMap/default/ingress (it does not look like a ConfigMap of ingress-nginx)
+- missing == Services, Secrets
 - Ingress app: {paths: [Prefix / a], b.test/note: a}
 - check app == none
 - Ingress app: {paths: [Prefix / a], ssl-redirect: true}

@@ -55,3 +55,17 @@
 - http://own.test/admin => 404
 - Ingress snippet: {paths: [Prefix /x b], server-snippet: deny all;}
 - http://www.shop.test/ => 500
+---
+# A canary never has the root, even if it is the oldest.
+- Ingress canary: {paths: [Prefix /a b], canary: true}
+- Ingress main: {paths: [Prefix /a a], default: fallback}
+- /other => fallback /other
+---
+# Without a root, an exact `/` is served next to expressions.
+- Ingress app: {host: "", paths: [Exact / a, Prefix /b b], use-regex: true}
+- http://any.test/ => a /
+---
+# An Ingress that has no path of its own plans no policy.
+- Ingress old: {paths: [Prefix / a]}
+- Ingress new: {paths: [Prefix / b], denylist-source-range: 192.0.2.1}
+- resources Policy == none

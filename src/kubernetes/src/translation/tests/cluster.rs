@@ -34,7 +34,7 @@ impl Cluster {
         }
     }
 
-    /// Creates or replaces an object. Like the API server, this keeps its status and counts its specs.
+    /// Creates or replaces an object, keeps its status, and counts its generations.
     pub(super) fn put(&mut self, mut object: Value) {
         let id = Object::of(&object).id;
         let old = self.objects.remove(&id).unwrap_or_default();

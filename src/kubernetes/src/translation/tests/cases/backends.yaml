@@ -151,3 +151,6 @@
 - Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
 - HTTPRoute app: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: "Not valid", port: 80}]}]}
 - resource Route k8s_shop_app /rules/0/backendRefs == [{name:k8s_shop_app_unresolved_reference}]
+# The references of a route without a listener are checked too.
+- patch HTTPRoute app: {spec: {parentRefs: [{name: edge, port: 81}]}}
+- status HTTPRoute app == edge[!Accepted(NoMatchingParent) !ResolvedRefs(BackendNotFound)]
