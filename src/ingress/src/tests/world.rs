@@ -8,7 +8,7 @@ use raftgate_table::table::{Matched, OpenListener, RequestView, Snapshot, rewrit
 use serde_json::{Value, json};
 
 use crate::annotations::PREFIX;
-use crate::check::{Given, Options, Report, check};
+use crate::check::{CheckError, Given, Options, Report, check};
 use crate::model::managed::ManagedBy;
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Filter, IngressSettings, canonical, parse_kubernetes};
@@ -28,7 +28,8 @@ pub(super) fn settings(own: &Value) -> IngressSettings {
 }
 
 /// Returns an Ingress in the namespace `shop`. In `fields`, `paths` has entries such as `Prefix /a web`,
-/// `host` defaults to `shop.test`, `default` is the default backend, and the rest are annotations.
+/// `host` defaults to `shop.test`, `default` is the default backend, `spec` replaces fields of the
+/// spec, and the rest are annotations. `name` may start with another namespace.
 pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
     let mut fields = fields.as_object().unwrap().clone();
     let backend = |text: &str| {
@@ -46,6 +47,10 @@ pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
     if let Some(Value::String(default)) = fields.remove("default") {
         spec["defaultBackend"] = backend(&default);
     }
+    if let Some(Value::Object(own)) = fields.remove("spec") {
+        spec.as_object_mut().unwrap().extend(own);
+    }
+    let (namespace, name) = name.split_once('/').unwrap_or(("shop", name));
     let second = fields
         .remove("second")
         .map_or(second as u64, |it| it.as_u64().unwrap());
@@ -57,18 +62,22 @@ pub(super) fn ingress(name: &str, second: usize, fields: &Value) -> Value {
         )
     });
     let created = format!("2026-01-01T00:{:02}:{:02}Z", second / 60, second % 60);
-    let metadata = json!({"namespace": "shop", "name": name, "creationTimestamp": created, "annotations": BTreeMap::from_iter(annotations)});
+    let metadata = json!({"namespace": namespace, "name": name, "creationTimestamp": created, "annotations": BTreeMap::from_iter(annotations)});
     json!({"kind": "Ingress", "metadata": metadata, "spec": spec})
 }
 
 pub(super) fn report(objects: &[Value], own: &Value) -> Report {
+    checked(objects, own).unwrap()
+}
+
+pub(super) fn checked(objects: &[Value], own: &Value) -> Result<Report, CheckError> {
     let options = Options {
         discovery: &Name::new("k8s").unwrap(),
         settings: &settings(own),
         class: Some("nginx"),
         has_chosen_passthrough: own.get("sslPassthrough").is_some(),
     };
-    check(objects, &options).unwrap()
+    check(objects, &options)
 }
 
 pub(super) struct World {
@@ -76,10 +85,13 @@ pub(super) struct World {
     pub(super) resources: BTreeMap<ResourceKey, Value>,
     /// The controller's findings, by the name of their Ingress.
     pub(super) findings: BTreeMap<String, BTreeSet<Finding>>,
+    /// The selected Secrets, as `HOST=NAMESPACE/NAME`.
+    pub(super) certificates: Vec<String>,
 }
 
 impl World {
-    pub(super) fn new(objects: &[Value], own: &Value, level: u32) -> World {
+    /// Translates `objects`. Each Ingress may have `room` expressions on each host.
+    pub(super) fn new(objects: &[Value], own: &Value, level: u32, room: usize) -> World {
         let (discovery, settings) = (&Name::new("k8s").unwrap(), &settings(own));
         let mut cluster = Given::new(objects, &mut Vec::new());
         cluster.feature_level = level;
@@ -89,9 +101,10 @@ impl World {
         for object in objects.iter().filter(|it| it["kind"] == "Ingress") {
             let metadata = &object["metadata"];
             let name = metadata["name"].as_str().unwrap();
+            let namespace = metadata["namespace"].as_str().unwrap();
             let owner = ManagedBy {
                 created_at: metadata["creationTimestamp"].as_str().map(str::to_owned),
-                ..ManagedBy::new(discovery, "Ingress", "shop", name)
+                ..ManagedBy::new(discovery, "Ingress", namespace, name)
             };
             let annotations = serde_json::from_value(metadata["annotations"].clone()).unwrap();
             let ingress = Ingress::read(owner, &annotations, &object["spec"], settings);
@@ -99,21 +112,25 @@ impl World {
                 name.to_owned(),
                 BTreeSet::from_iter(ingress.findings.clone()),
             );
-            hosts.extend(all.set("shop", name, Some(ingress)));
+            hosts.extend(all.set(namespace, name, Some(ingress)));
         }
         let mut resources = BTreeMap::new();
+        let mut certificates = Vec::new();
         for host in &hosts {
             let plan = plan_host(
                 Context {
                     discovery,
                     settings,
                     cluster: &cluster,
-                    room: &|_, wanted| wanted,
+                    room: &|_, wanted| wanted.min(room),
                 },
                 host,
                 &all,
             );
             resources.extend(plan.resources);
+            if let Some((namespace, name)) = plan.certificate {
+                certificates.push(format!("{host}={namespace}/{name}"));
+            }
             for (ingress, finding) in plan.findings {
                 findings
                     .get_mut(&ingress.owner.name)
@@ -153,6 +170,7 @@ impl World {
             table,
             resources,
             findings,
+            certificates,
         }
     }
 

@@ -2,5 +2,8 @@
 
 mod cases;
 mod changes;
+mod cluster;
 mod guards;
+mod sizes;
+mod text;
 mod world;
