@@ -17,10 +17,8 @@ use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
-use raftgate_base::config::LocalSettings;
-use raftgate_controllers::discovery::Options;
-
-use crate::config::KubernetesConnection;
+use crate::config::{KubernetesConnection, LocalSettings};
+use crate::discovery::Options;
 use crate::model::spec::{ApiAccess, Secret};
 use crate::model::{Kind, Resource};
 use crate::secrets::SecretLocation;

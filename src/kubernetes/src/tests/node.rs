@@ -104,10 +104,11 @@ impl Leader {
             node: node.clone(),
             live: Arc::clone(&live),
             metrics: metrics.clone(),
+            settings: Default::default(),
         };
         Leader {
             metrics,
-            _discovery: Discovery::start_with(options, Some(crate::EXTENSION)).unwrap(),
+            _discovery: Discovery::start(options, Some(crate::EXTENSION)).unwrap(),
             _directory: directory,
             node,
             live,
@@ -171,6 +172,7 @@ impl Leader {
             node: self.node.clone(),
             live: Arc::clone(&self.live),
             metrics: self.metrics.clone(),
+            settings: Default::default(),
         }
     }
 
