@@ -241,6 +241,15 @@ impl Cluster for FakeCluster {
         std::time::Duration::ZERO
     }
 
+    fn move_member(
+        &self,
+        _: NodeId,
+        _: String,
+        _: Instant,
+    ) -> BoxFuture<'_, Result<(), MemberError>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn change_member(
         &self,
         change: MemberChange,

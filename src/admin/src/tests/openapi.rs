@@ -75,6 +75,10 @@ async fn every_described_response_of_every_call_occurs() {
         ("POST /v1/rollback", json!({"toRevision": Kind::ALL.len()})),
         ("POST /v1/cluster/members", json!({"peerAddress": "h:1"})),
         ("PATCH /v1/cluster/members/4", json!({"role": "voter"})),
+        (
+            "PUT /v1/cluster/members/4/address",
+            json!({"peerAddress": "h:2"}),
+        ),
         ("POST /v1/cluster/leader", json!({"id": 4})),
         ("POST /v1/cluster/feature-level", json!({"level": 0})),
         #[cfg(feature = "next-format")]

@@ -197,7 +197,7 @@ fn cluster(file: ClusterFile, node_id: Option<u64>) -> Checked<ClusterConfig> {
     }
     if file.advertise.is_some() && !initial_members.is_empty() {
         let message = "applies only to a joining node, but this node's address is already in \
-             `cluster.initial_members`; if the cluster has been formed, remove that key";
+             `cluster.initial_members`; if the cluster has been formed, remove `initial_members`";
         return Err(ConfigError::key("cluster.advertise", message));
     }
     let short = Duration::from_millis(5);

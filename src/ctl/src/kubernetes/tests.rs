@@ -369,7 +369,7 @@ fn bound(
     let words = ["raftgate", "apply", "-f", "x"]
         .into_iter()
         .chain(gateways.iter().flat_map(|gateway| ["--gateway", gateway]));
-    let Command::Client(ClientCommand::Apply { apply }) =
+    let Command::Client(ClientCommand::Apply(apply)) =
         Arguments::try_parse_from(words).unwrap().command
     else {
         panic!()

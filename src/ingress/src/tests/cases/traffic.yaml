@@ -94,6 +94,8 @@
 - has => [{name:k8s_shop_a_ingress_80,weight:70},{name:k8s_shop_b_ingress_80,weight:30}]
 - Ingress canary: {paths: [Prefix / b], canary: true, canary-weight: 30, canary-weight-total: 1000}
 - has => weight:970
+- Ingress canary: {paths: [Prefix / b], canary: true, canary-weight: 300, canary-weight-total: 1000}
+- has => weight:700
 - Ingress canary: {paths: [Prefix / b], canary: true, canary-weight: 300, canary-weight-total: 10, canary-by-header: X-C, canary-by-header-pattern: "(?!a)"}
 - has => [{name:k8s_shop_a_ingress_80,weight:0},{name:k8s_shop_b_ingress_80,weight:100}]
 - event canary => Differs `canary-by-header` is ignored

@@ -92,10 +92,11 @@ async fn a_clone_is_reported_and_replaces_its_original_only_as_a_learner() {
     };
     let before = cluster.node(leader).status().last_log_index;
     cluster.move_at(leader, original, &address).await.unwrap();
-    assert!(
-        index(&cluster) >= before + 4,
-        "a demotion and a promotion have two entries each"
-    );
+    // The metrics follow the response.
+    until("a demotion and a promotion have two entries each", || {
+        index(&cluster) >= before + 4
+    })
+    .await;
     assert_eq!(cluster.voters_at(leader), [1, 2, 3]);
     cluster.all_at(revision).await;
     cluster.no_troubles().await;

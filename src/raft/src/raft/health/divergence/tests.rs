@@ -122,7 +122,7 @@ fn a_verdict_needs_samples_from_a_majority_at_one_point() {
     inner.record_samples(3, &[sample(16, 7), sample(48, 7)]);
     inner.settle(1, 3, &history, &three);
     assert!(inner.outside.is_empty(), "node 2 is not known");
-    inner.record_samples(2, &[agreeing(32)]);
+    inner.record_samples(2, &[agreeing(40)]);
     inner.settle(1, 3, &history, &three);
     assert!(
         inner.outside.is_empty(),
