@@ -284,6 +284,7 @@ async fn a_mount_point_and_a_directory_with_a_read_only_parent_are_recovered_in_
         let status = cluster.get(index, "/v1/cluster").await.unwrap();
         assert_ne!(status["clusterId"].as_str(), Some(old_id.as_str()));
         cluster.wait_agreement(&[index], revision).await;
+        // The two nodes are now separate clusters, which the second one would report.
+        cluster.nodes[index].kill();
     }
-    cluster.nodes.iter_mut().take(2).for_each(Node::kill);
 }

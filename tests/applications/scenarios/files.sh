@@ -18,7 +18,7 @@ is /api/g%2Fp header Seen-Target /api/g%2Fp -H 'Host: gitlab'
 is 400 status /docs/index.html -H 'Host: gitlab'
 put Service app '{endpoints: ["127.0.0.1:9001"], policies: [login]}'
 is '200 401' echo "$(status /app.js) $(status /missing)"
-prints 'files in www/shop, or else service app' raftgate explain $GATEWAY/a
+prints 'files in www/shop, or else service app' raftgate explain "$GATEWAY/a"
 prints 'form a cycle' put Service app '{files: {root: www, fallback: site}}'
 prints 'cannot be combined with `files`' put Service app '{files: {root: www}, endpoints: ["127.0.0.1:9001"]}'
 prints 'without `.`, `..`' put Service app '{files: {root: www, path: ../data1}}'
