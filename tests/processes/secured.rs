@@ -170,6 +170,8 @@ async fn a_running_tls_cluster_rotates_its_ca() {
         .flat_map(|node| node.log().lines().map(str::to_owned).collect::<Vec<_>>());
     let refused: Vec<_> = warned
         .filter(|line| line.contains("peer connection refused"))
+        // A restart can interrupt a handshake. A refused certificate is logged with its own reason.
+        .filter(|line| !line.contains("reason=\"broken\""))
         .collect();
     assert!(
         refused.is_empty(),
