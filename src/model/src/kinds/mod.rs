@@ -275,7 +275,7 @@ impl Kind {
     /// Returns true if requests are counted for each resource of this kind.
     #[doc(hidden)]
     pub fn has_traffic(self) -> bool {
-        !matches!(self.info().role, Role::Setting)
+        self.is_stream_route() || !matches!(self.info().role, Role::Setting)
     }
 
     /// Returns the name used in documents, such as `Route` or `Service`.

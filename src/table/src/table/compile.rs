@@ -353,6 +353,7 @@ pub(super) fn compiled_rule(
         has_policies,
         is_grpc: resource.key.kind.is_grpc(),
         scope: Arc::clone(scope),
+        recorded: Default::default(),
         usual_counter: UsualCounter::default(),
     })
 }

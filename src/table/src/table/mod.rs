@@ -45,6 +45,7 @@
 //! | `listeners`, `streams` | has the `Listener` resources; finds the TCP or TLS route of a connection |
 //! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |
+//! | `impact` | predicts what another table would do to recent requests |
 //!
 //! With a million routes, cache misses dominate the cost of a lookup. The data that a lookup reads
 //! is therefore stored together: a trie leaf with its candidates, the rule with its match, and the
@@ -64,6 +65,7 @@ mod explain;
 mod generated;
 mod guards;
 mod identity_templates;
+pub mod impact;
 mod index;
 mod listeners;
 mod live;

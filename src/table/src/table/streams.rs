@@ -100,7 +100,7 @@ impl Snapshot {
     }
 
     /// Returns the rule for a connection, and the pattern that matches its server name.
-    fn stream_rule(
+    pub(super) fn stream_rule(
         &self,
         listener: &OpenListener,
         host: &str,

@@ -37,6 +37,12 @@ impl Networks {
         self.v4.is_empty() && self.v6.is_empty()
     }
 
+    /// Returns true if each network of `other` lies within one of this set.
+    #[doc(hidden)]
+    pub fn covers(&self, other: &Networks) -> bool {
+        covers(&self.v4, &other.v4) && covers(&self.v6, &other.v6)
+    }
+
     /// Returns true if any network contains `address`. IPv4-mapped IPv6 addresses count as IPv4.
     pub fn contains(&self, address: IpAddr) -> bool {
         match address.to_canonical() {
@@ -51,6 +57,13 @@ fn has<T: Ord + Copy>(ranges: &[(T, T)], address: T) -> bool {
     after
         .checked_sub(1)
         .is_some_and(|index| address <= ranges[index].1)
+}
+
+fn covers<T: Ord + Copy>(ranges: &[(T, T)], others: &[(T, T)]) -> bool {
+    others.iter().all(|(first, last)| {
+        let after = ranges.partition_point(|(start, _)| start <= first);
+        ranges[..after].last().is_some_and(|(_, end)| last <= end)
+    })
 }
 
 /// Sorts the ranges and removes any range that is nested in another. Networks cannot overlap in any

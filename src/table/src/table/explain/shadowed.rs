@@ -1,13 +1,14 @@
 //! Predicts which routes in a write will receive no requests, because other routes with the same
-//! matches take precedence.
+//! matches, or with wide regular expressions, take precedence.
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use super::conflict_preview::Others;
 use crate::model::ResourceKey;
 use crate::model::spec::{PathMatchType, RouteSpec};
 use crate::table::index::Index;
-use crate::table::index::rule::Candidate;
+use crate::table::index::rule::{Candidate, CompiledRoute};
 use crate::table::snapshot::Snapshot;
 
 /// The maximum number of candidates with the same host and path that each match is compared with.
@@ -53,6 +54,82 @@ impl Snapshot {
         });
         shadowed.collect()
     }
+
+    /// Returns the routes whose prefixes all lie within regular expressions, which take precedence,
+    /// each with the routes of those. A stored route counts only if a written one shadows it.
+    #[doc(hidden)]
+    pub fn shadowed_by_expressions(
+        &self,
+        written: &[(ResourceKey, RouteSpec)],
+        others: Others<'_>,
+    ) -> Vec<(ResourceKey, BTreeSet<ResourceKey>)> {
+        let writes_expression = written.iter().any(|(_, spec)| spec.pattern_count() > 0);
+        if !writes_expression && self.pattern_count() == 0 {
+            return Vec::new();
+        }
+        let compiled = written
+            .iter()
+            .map(|(key, spec)| self.as_written(key, spec.clone(), self.routes.get(key)));
+        let compiled = Vec::from_iter(compiled);
+        let new = Index::of(compiled.iter().flat_map(|route| route.candidates()));
+        let mut touched = BTreeSet::from_iter(written.iter().map(|(key, _)| key));
+        if let Others::StayBut(removed) = others {
+            touched.extend(removed);
+        }
+        let stays =
+            |key: &ResourceKey| matches!(others, Others::StayBut(_)) && !touched.contains(key);
+        let shadowed = |route: &CompiledRoute, is_written: bool| {
+            let winner = |candidate: Candidate| {
+                let stored = || wider_expression(&self.index, &candidate, &stays);
+                wider_expression(&new, &candidate, &|_| true).or_else(|| is_written.then(stored)?)
+            };
+            let winners: BTreeSet<_> = route.candidates().map(winner).collect::<Option<_>>()?;
+            (!winners.is_empty()).then(|| (route.key.clone(), winners))
+        };
+        let mut all = Vec::from_iter(compiled.iter().filter_map(|route| shadowed(route, true)));
+        if writes_expression {
+            let stored = self.routes.values().filter(|route| stays(&route.key));
+            all.extend(stored.filter_map(|route| shadowed(route, false)));
+        }
+        all.sort();
+        all
+    }
+}
+
+/// Returns a route with an expression such as `/.*` that matches all requests of a prefix.
+fn wider_expression(
+    index: &Index,
+    candidate: &Candidate,
+    counts: &dyn Fn(&ResourceKey) -> bool,
+) -> Option<ResourceKey> {
+    let (PathMatchType::PathPrefix, prefix) = candidate.pattern() else {
+        return None;
+    };
+    // An expression that has a wildcard and matches all of these is taken to match any path below.
+    let ends = ["", "/", "/x", "/Z-0/%20.~/q/"].map(|end| [prefix, end].concat());
+    let paths = &ends[usize::from(prefix.is_empty())..];
+    let found = index.walk(candidate.host(), &paths[0], &mut |other| {
+        let key = || ResourceKey::new(other.rule.kind(), other.rule.route.clone());
+        let method = other.route_match().method;
+        let is_wider = other
+            .route_match()
+            .path
+            .pattern
+            .as_ref()
+            .is_some_and(|pattern| {
+                [".*", ".+"].iter().any(|any| pattern.text().contains(any))
+                    && paths.iter().all(|path| pattern.matches(path.as_bytes()))
+            });
+        match is_wider
+            && method.is_none_or(|_| method == candidate.route_match().method)
+            && covers_conditions(other, candidate)
+            && counts(&key())
+        {
+            true => ControlFlow::Break(key()),
+            false => ControlFlow::Continue(()),
+        }
+    });
+    found.break_value()
 }
 
 /// Returns the other routes in `index` that precede `candidate` and match all its requests.
@@ -69,21 +146,26 @@ fn shadowing_routes(index: &Index, candidate: &Candidate) -> impl Iterator<Item 
 fn covers(first: &Candidate, second: &Candidate) -> bool {
     let wide = first.route_match();
     let narrow = second.route_match();
-    let first_listeners = &first.rule.scope.listeners;
-    let second_listeners = &second.rule.scope.listeners;
     // Templates at the same index position differ only in their parameter names.
     let is_same_path =
         wide.path.match_type == PathMatchType::PathTemplate || first.pattern() == second.pattern();
+    is_same_path && wide.method == narrow.method && covers_conditions(first, second)
+}
+
+/// Returns true if `first` is another route's, and accepts the host, listeners, headers and query of
+/// all requests of `second`.
+fn covers_conditions(first: &Candidate, second: &Candidate) -> bool {
+    let (wide, narrow) = (first.route_match(), second.route_match());
+    let first_listeners = &first.rule.scope.listeners;
+    let second_listeners = &second.rule.scope.listeners;
     first.rule.route != second.rule.route
         && first.rule.is_grpc == second.rule.is_grpc
         && first.host() == second.host()
-        && is_same_path
         && (first_listeners.is_empty()
             || (!second_listeners.is_empty()
                 && second_listeners
                     .iter()
                     .all(|listener| first_listeners.contains(listener))))
-        && wide.method == narrow.method
         && wide
             .headers
             .iter()

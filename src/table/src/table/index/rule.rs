@@ -2,6 +2,8 @@
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 
 use itertools::Itertools as _;
@@ -36,6 +38,7 @@ pub struct CompiledRule {
     pub(crate) is_unservable: bool,
     /// Whether the rule or its route names any policies.
     pub(crate) has_policies: bool,
+    pub(crate) recorded: RecordedMinute,
     pub(crate) scope: Arc<Scope>,
     /// The cached request metrics for the rule's most common case. Without the cache, looking up
     /// the metrics in a table with ten thousand rules would cost three more cache misses.
@@ -73,7 +76,34 @@ impl PartialEq for UsualCounter {
 
 impl Eq for UsualCounter {}
 
+/// The last minute in which a rule's request was recorded as a shape, or 0. Like [`UsualCounter`], it
+/// is not part of the rule's value.
+#[derive(Debug, Default)]
+pub(crate) struct RecordedMinute(AtomicU8);
+
+impl Clone for RecordedMinute {
+    fn clone(&self) -> RecordedMinute {
+        RecordedMinute::default()
+    }
+}
+
+impl PartialEq for RecordedMinute {
+    fn eq(&self, _: &RecordedMinute) -> bool {
+        true
+    }
+}
+
+impl Eq for RecordedMinute {}
+
 impl CompiledRule {
+    /// Returns true for the rule's first request in `minute`, which must not be 0.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_first_in(&self, minute: u8) -> bool {
+        let recorded = &self.recorded.0;
+        recorded.load(Relaxed) != minute && recorded.swap(minute, Relaxed) != minute
+    }
+
     /// Returns the kind of the rule's route.
     pub fn kind(&self) -> Kind {
         if self.is_grpc {

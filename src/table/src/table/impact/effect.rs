@@ -1,0 +1,99 @@
+//! The ways in which a change can alter the handling of a request.
+
+use serde::{Deserialize, Serialize};
+
+use super::shape::{RouteId, Shape, Source};
+use crate::model::Kind;
+
+/// One difference between two tables. Members of different versions exchange it as JSON.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Effect {
+    /// No route matches, because the former one is deleted or has changed.
+    NoRoute {
+        /// Whether the former route no longer exists.
+        is_deleted: bool,
+    },
+    /// The `Listener` with this name is deleted, or no longer has its port, protocol or host.
+    NoListener(String),
+    /// No certificate covers the host.
+    NoCertificate,
+    /// The gateway fails the request, because this resource is missing or cannot be served.
+    Fails(Kind, String),
+    /// This policy refuses the request with this status.
+    Refused(String, u16),
+    /// This policy admits fewer addresses, and the client's is not known.
+    Restricted(String),
+    /// This route responds with a redirect that has this status.
+    Redirected(RouteId, u16),
+    /// This policy no longer guards the request.
+    Unguarded(String),
+    /// This policy has a new or changed guard, whose verdict is not known.
+    Guarded(String),
+    /// Another service gets the request.
+    Moved {
+        /// The former service.
+        from: String,
+        /// The new service.
+        to: String,
+        /// The new route, which may be the former one.
+        route: RouteId,
+    },
+    /// This route serves a request that the gateway has refused or redirected.
+    Served(RouteId),
+    /// This route rewrites the URL differently.
+    Rewritten(RouteId),
+    /// This policy caches the response.
+    Cached(String),
+    /// The result depends on data that was not kept. The text names what this route tests.
+    Unknown(RouteId, String),
+}
+
+impl Effect {
+    /// Returns true for a new error or redirect from the gateway, or a failed connection.
+    pub fn is_harm(&self) -> bool {
+        matches!(
+            self,
+            Effect::NoRoute { .. }
+                | Effect::NoListener(_)
+                | Effect::NoCertificate
+                | Effect::Fails(..)
+                | Effect::Refused(..)
+                | Effect::Restricted(_)
+                | Effect::Redirected(..)
+        )
+    }
+
+    /// Returns the resource that brings the effect about, unless that is the former route.
+    pub fn cause(&self) -> Option<(Kind, &str)> {
+        match self {
+            Effect::NoRoute { .. } | Effect::NoCertificate => None,
+            Effect::NoListener(name) => Some((Kind::LISTENER, name)),
+            Effect::Fails(kind, name) => Some((*kind, name)),
+            Effect::Refused(name, _)
+            | Effect::Restricted(name)
+            | Effect::Unguarded(name)
+            | Effect::Guarded(name)
+            | Effect::Cached(name) => Some((Kind::Policy, name)),
+            Effect::Redirected(route, _)
+            | Effect::Moved { route, .. }
+            | Effect::Served(route)
+            | Effect::Rewritten(route)
+            | Effect::Unknown(route, _) => Some((route.kind, &route.name)),
+        }
+    }
+
+    /// Returns true if a request has really been refused, redirected or moved in this way.
+    pub(super) fn is_seen_in(&self, shape: &Shape) -> bool {
+        let is_own = shape.source != Source::Backend;
+        match self {
+            Effect::NoRoute { .. } => is_own && shape.status == 404,
+            Effect::Fails(..) => is_own && shape.status >= 500,
+            Effect::Refused(name, _) | Effect::Restricted(name) | Effect::Guarded(name) => {
+                matches!(&shape.source, Source::Policy(policy) if policy == name)
+            }
+            Effect::Redirected(_, status) => is_own && shape.status == *status,
+            Effect::Moved { route, .. } => shape.route.as_ref() == Some(route),
+            _ => false,
+        }
+    }
+}

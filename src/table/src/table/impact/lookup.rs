@@ -1,0 +1,192 @@
+//! Finds the rule for a shape, whose values and parts of whose path are missing.
+
+use std::ops::ControlFlow;
+use std::sync::LazyLock;
+
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Method};
+
+use super::shape::{Met, Shape, conditions, masked};
+use crate::model::Name;
+use crate::model::hostname::intersect;
+use crate::model::spec::{ListenerRole, PathMatch, PathMatchType, StreamMode, ValueMatch};
+use crate::table::index::conditions::Failure;
+use crate::table::index::key::ANY_HOST;
+use crate::table::index::rule::Candidate;
+use crate::table::{AcceptedRoutes, CompiledRule, OpenListener, RequestView, Snapshot};
+
+/// The rule that a shape finds, if it matches none of the doubtful candidates before it.
+#[derive(Debug, Default)]
+pub(super) struct Found<'t> {
+    pub(super) rule: Option<&'t CompiledRule>,
+    /// The candidates that test a value that was not kept, each with a description of that value.
+    pub(super) doubts: Vec<(&'t Candidate, String)>,
+}
+
+/// Returns the rule of `table` for a shape.
+pub(super) fn find<'t>(table: &'t Snapshot, shape: &Shape) -> Found<'t> {
+    static CALL: LazyLock<HeaderMap> = LazyLock::new(|| {
+        HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))])
+    });
+    static NONE: LazyLock<HeaderMap> = LazyLock::new(HeaderMap::new);
+    let resource = Name::new(&shape.listener)
+        .ok()
+        .and_then(|name| table.listeners.get(&name));
+    let is_named = resource.map_or(shape.is_named, |resource| resource.spec.role.is_named);
+    let mut found = Found::default();
+    if let Some(kind) = shape.transport.stream_kind() {
+        let is_tcp = kind == crate::model::Kind::TCP_ROUTE;
+        let stream = Some(if is_tcp {
+            StreamMode::Tcp
+        } else {
+            StreamMode::Passthrough
+        });
+        let role = ListenerRole {
+            stream,
+            is_named,
+            ..ListenerRole::default()
+        };
+        let listener = OpenListener::new(&shape.listener, ([0; 4], 0).into(), None, role);
+        found.rule = table
+            .stream_rule(&listener, &shape.host)
+            .map(|(rule, _)| &**rule);
+        return found;
+    }
+    let routes = if is_named {
+        AcceptedRoutes::Named
+    } else {
+        AcceptedRoutes::All
+    };
+    let request = RequestView {
+        listener: &shape.listener,
+        host: &shape.host,
+        path: &shape.path,
+        query: None,
+        method: &shape.method.parse().unwrap_or(Method::GET),
+        headers: if shape.is_grpc { &CALL } else { &NONE },
+    };
+    let winner = table
+        .index
+        .walk(request.host, request.path, &mut |candidate| {
+            // Headers and the query are tested last, so all other conditions have passed.
+            let failure = table.failure(candidate, routes, &request);
+            if matches!(failure, None | Some(Failure::Header(_) | Failure::Query(_))) {
+                match meets(shape, candidate) {
+                    Ok(true) => return ControlFlow::Break(candidate),
+                    Ok(false) => {}
+                    Err(value) => found.doubts.push((candidate, value)),
+                }
+            }
+            ControlFlow::Continue(())
+        });
+    found.rule = winner.break_value().map(|candidate| &*candidate.rule);
+    found
+}
+
+/// Tests the conditions on headers and the query. The error describes a value that was not kept.
+fn meets(shape: &Shape, candidate: &Candidate) -> Result<bool, String> {
+    let mut result = Ok(true);
+    for (is_header, name, value) in conditions(candidate.route_match()) {
+        if !shape.may_have(is_header, name) {
+            return Ok(false);
+        }
+        let wanted = Met::new(is_header, name, value);
+        let is_exact = |met: &&Met| met.is_exact && met.is_header == is_header && met.name == name;
+        match (shape.met.iter().find(is_exact), value) {
+            _ if shape.met.contains(&wanted) => {}
+            (Some(kept), ValueMatch::RegularExpression(pattern))
+                if pattern.matches(kept.text.as_bytes()) => {}
+            (Some(_), _) => return Ok(false),
+            (None, _) => {
+                let place = if is_header { "header" } else { "parameter" };
+                result = Err(format!("the value of the {place} {name}"));
+            }
+        }
+    }
+    result
+}
+
+/// Returns true if a path's condition can depend on what a placeholder hides.
+pub(super) fn tests_identifiers(path: &PathMatch) -> bool {
+    match path.match_type {
+        PathMatchType::RegularExpression => words(&path.value).next().is_some(),
+        _ => path.value.split('/').any(is_identifier),
+    }
+}
+
+fn is_identifier(segment: &str) -> bool {
+    !segment.starts_with('{') && (masked(segment) != segment || is_placeholder(segment))
+}
+
+/// Returns true if masking may have produced this segment.
+fn is_placeholder(segment: &str) -> bool {
+    let changed = segment
+        .replace('0', "1")
+        .replace('a', "b")
+        .replace('A', "B");
+    masked(&changed) != changed
+}
+
+/// Returns true if the real path may have another result at `path` than the masked one.
+pub(super) fn depends_on_hidden(shape: &Shape, rule: &CompiledRule, path: &PathMatch) -> bool {
+    let has_host = |pattern: &str| pattern == ANY_HOST || intersect(pattern, &shape.host);
+    if !rule.scope.hostnames.iter().any(|pattern| has_host(pattern)) {
+        return false;
+    }
+    let literal = path
+        .pattern
+        .as_ref()
+        .map(|pattern| String::from_utf8_lossy(pattern.literal()));
+    let whole_segments = literal
+        .as_ref()
+        .map(|text| text.rsplit_once('/').map_or("", |(start, _)| start));
+    let mut own = shape.path.split('/');
+    let mut hides_tested = false;
+    for wanted in whole_segments
+        .unwrap_or(&path.value)
+        .trim_end_matches('/')
+        .split('/')
+    {
+        match own.next() {
+            Some(_) if wanted.starts_with('{') => {}
+            Some(segment) if segment == wanted => {
+                hides_tested |= masked(wanted) == wanted && is_placeholder(wanted)
+            }
+            Some(segment) if segment == masked(wanted) => hides_tested = true,
+            _ => return false,
+        }
+    }
+    match &path.pattern {
+        Some(pattern) if pattern.matches(shape.path.as_bytes()) => {
+            words(&path.value).any(|word| word.contains('0'))
+        }
+        Some(_) => {
+            let is_hidden = |word: String| !shape.path.contains(&word) || word.contains('0');
+            words(&path.value).any(is_hidden) && (hides_tested || own.any(is_placeholder))
+        }
+        None => hides_tested,
+    }
+}
+
+/// Returns the literal words of a regular expression. A range such as `[1-4]` counts as two words.
+fn words(expression: &str) -> impl Iterator<Item = String> {
+    let classes = ["0-9", "a-z", "A-Z", "a-f", "A-F", "(?i)"];
+    let text = classes.iter().fold(expression.to_owned(), |text, class| {
+        text.replace(class, " ")
+    });
+    let mut plain = String::new();
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '\\' => drop(characters.next()),
+            '{' => drop(characters.find(|end| *end == '}')),
+            _ => {}
+        }
+        plain.push(if character.is_alphanumeric() {
+            character
+        } else {
+            ' '
+        });
+    }
+    Vec::from_iter(plain.split_whitespace().map(str::to_owned)).into_iter()
+}

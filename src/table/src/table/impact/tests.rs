@@ -1,0 +1,559 @@
+//! Tests shapes, their store, and predictions against the results of real lookups.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use http::Method;
+use raftgate_testing::headers;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::model::{
+    Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
+};
+use crate::table::{AcceptedRoutes, RequestView, Snapshot};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const ONCE: Amount = Amount {
+    requests: 1.0,
+    samples: 1.0,
+};
+
+/// Applies documents such as `Route/a`. Null deletes one.
+fn changed(state: &State, documents: &Value) -> (State, Vec<ResourceKey>) {
+    let operations = documents.as_object().unwrap().iter().map(|(id, spec)| {
+        let (kind, name) = id.split_once('/').unwrap();
+        let key = ResourceKey::new(kind.parse::<Kind>().unwrap(), Name::new(name).unwrap());
+        match spec {
+            Value::Null => Operation::Delete { key },
+            spec => Operation::Put {
+                key,
+                spec: spec.to_string().into(),
+            },
+        }
+    });
+    let operations = Vec::from_iter(operations);
+    let keys = operations
+        .iter()
+        .map(|operation| operation.key().clone())
+        .collect();
+    let mut state = state.clone();
+    let body = CommandBody::Transaction(Transaction {
+        operations,
+        ..Transaction::default()
+    });
+    state.apply(&Command {
+        proposed_at: Timestamp(1),
+        actor: String::new(),
+        body,
+    });
+    (state, keys)
+}
+
+fn table(state: &State) -> Arc<Snapshot> {
+    let table = Snapshot::build(state);
+    assert_eq!(table.not_compiled().collect::<Vec<_>>(), []);
+    Arc::new(table)
+}
+
+fn route(matches: Value, service: &str) -> Value {
+    json!({"hostnames": ["shop.test"], "rules": [{"matches": [matches], "backendRefs": [{"name": service}]}]})
+}
+
+fn path(kind: &str, value: &str) -> Value {
+    json!({"path": {"type": kind, "value": value}})
+}
+
+fn prefix(value: &str, service: &str) -> Value {
+    route(path("PathPrefix", value), service)
+}
+
+fn with(mut spec: Value, field: &str, value: Value) -> Value {
+    spec[field] = value;
+    spec
+}
+
+fn shop() -> State {
+    let service = json!({"endpoints": [{"address": "127.0.0.1:1"}]});
+    let beta = with(
+        path("PathPrefix", "/api"),
+        "headers",
+        json!([{"name": "x-beta", "value": "yes"}]),
+    );
+    let documents = json!({
+        "Service/site": service, "Service/api": service, "Service/next": service,
+        "Policy/keys": {"authentication": {"apiKey": {}}},
+        "Policy/office": {"addresses": {"allow": ["10.0.0.0/16"]}},
+        "Route/site": prefix("/site", "site"),
+        "Route/api": prefix("/api", "api"),
+        "Route/beta": route(beta, "next"),
+        "Route/users": route(path("RegularExpression", "/users/[1-9][0-9]*"), "api"),
+        "Route/admin": with(prefix("/admin", "site"), "policies", json!(["keys", "office"])),
+    });
+    changed(&State::default(), &documents).0
+}
+
+/// Returns the shape of `TARGET [HEADER]`, and the service that `table` sends it to.
+fn request(table: &Arc<Snapshot>, text: &str) -> (Shape, Option<String>) {
+    let (target, header) = text.split_once(' ').unwrap_or((text, ""));
+    let (path, query) = target
+        .split_once('?')
+        .map_or((target, None), |(path, query)| (path, Some(query)));
+    let headers = &headers::map(header);
+    let view = RequestView {
+        listener: "public",
+        host: "shop.test",
+        path,
+        query,
+        method: &Method::GET,
+        headers,
+    };
+    let matched = table.find(&view);
+    let shape = Shape::of_request(table, AcceptedRoutes::All, &view, matched.as_ref());
+    let service = matched.map(|matched| matched.rule.rule.backend_refs[0].name.to_string());
+    (
+        Shape {
+            status: 200,
+            ..shape
+        },
+        service,
+    )
+}
+
+fn assess(change: &Value, samples: &[Sample]) -> Assessment {
+    let (after, keys) = changed(&shop(), change);
+    Comparison::new(&table(&shop()), &table(&after), &keys).assess(samples, |_| true)
+}
+
+#[test]
+fn each_change_has_its_effect() {
+    let everywhere = |policy: Value| json!({"Policy/new": with(policy, "listeners", json!(["*"]))});
+    let api = |field: &str, value: Value| {
+        let mut spec = prefix("/api", "api");
+        spec["rules"][0][field] = value;
+        json!({"Route/api": spec})
+    };
+    let header = |name: &str| {
+        with(
+            path("PathPrefix", "/api"),
+            "headers",
+            json!([{"name": name, "value": "1"}]),
+        )
+    };
+    let key = "/admin x-api-key: k";
+    let cases = [
+        (
+            json!({"Route/api": null}),
+            "/api/x",
+            "NoRoute { is_deleted: true }",
+        ),
+        (json!({"Route/api": null}), "/api/x x-beta: yes", ""),
+        (
+            json!({"Route/api": prefix("/v2", "api")}),
+            "/api/x",
+            "NoRoute { is_deleted: false }",
+        ),
+        (
+            json!({"Route/api": null, "Route/renamed": prefix("/api", "api")}),
+            "/api",
+            "",
+        ),
+        (json!({"Service/api": null}), "/api", "Fails(Service"),
+        (
+            json!({"Service/api": {"endpoints": [{"address": "127.0.0.1:2"}]}}),
+            "/api",
+            "",
+        ),
+        (json!({"Policy/keys": null}), key, "Fails(Policy"),
+        (
+            json!({"Route/api": prefix("/api", "next")}),
+            "/api",
+            "Moved { from: \"api\", to: \"next\"",
+        ),
+        (
+            json!({"Route/new": prefix("/new", "next")}),
+            "/new",
+            "Served",
+        ),
+        (
+            everywhere(json!({"authentication": {"apiKey": {}}})),
+            "/api",
+            "Refused(\"new\", 401)",
+        ),
+        (
+            everywhere(json!({"authentication": {"apiKey": {}}})),
+            "/api x-api-key: k",
+            "Guarded",
+        ),
+        (
+            everywhere(json!({"addresses": {"allow": ["10.0.0.0/8"]}})),
+            "/api",
+            "Restricted",
+        ),
+        (
+            everywhere(json!({"addresses": {"deny": ["10.0.0.1"]}})),
+            "/api",
+            "Guarded",
+        ),
+        (
+            everywhere(json!({"addresses": {"deny": ["0.0.0.0/0"]}})),
+            "/api",
+            "Restricted",
+        ),
+        (
+            everywhere(json!({"respond": {"statusCode": 503}})),
+            "/api",
+            "Refused(\"new\", 503)",
+        ),
+        (everywhere(json!({"cache": {}})), "/api", "Cached"),
+        (everywhere(json!({"compression": {}})), "/api", ""),
+        (
+            json!({"Policy/office": {"addresses": {"allow": ["10.0.0.0/8"]}}}),
+            key,
+            "Guarded",
+        ),
+        (
+            json!({"Policy/office": {"addresses": {"allow": ["10.0.0.0/24"]}}}),
+            key,
+            "Restricted",
+        ),
+        (
+            json!({"Policy/keys": {"enabled": false, "authentication": {"apiKey": {}}}}),
+            key,
+            "Unguarded(\"keys\")",
+        ),
+        (
+            json!({"Route/open": prefix("/admin/x", "site")}),
+            "/admin/x x-api-key: k",
+            "Unguarded(\"keys\")",
+        ),
+        (json!({"Route/admin": null}), "/admin", ""),
+        (
+            api(
+                "filters",
+                json!([{"type": "URLRewrite", "urlRewrite": {"hostname": "a.test"}}]),
+            ),
+            "/api",
+            "Rewritten",
+        ),
+        (
+            json!({"Route/api": {"hostnames": ["shop.test"], "rules": [{"matches": [path("PathPrefix", "/api")],
+            "filters": [{"type": "RequestRedirect", "requestRedirect": {"hostname": "a.test"}}]}]}}),
+            "/api",
+            "Redirected",
+        ),
+        (
+            json!({"Route/new": route(header("x-a"), "next")}),
+            "/api x-a: 2",
+            "Unknown",
+        ),
+        (
+            json!({"Route/new": route(header("x-a"), "next")}),
+            "/api",
+            "",
+        ),
+        (
+            json!({"Route/new": route(header("x-beta"), "site")}),
+            "/api x-beta: yes",
+            "",
+        ),
+        (json!({"Route/site": null}), "/api x-beta: no", ""),
+        (
+            json!({"Route/new": prefix("/api/12345", "next")}),
+            "/api/54321",
+            "Unknown",
+        ),
+        (
+            json!({"Route/new": prefix("/api/12345", "next")}),
+            "/api/4321",
+            "",
+        ),
+        (json!({"Route/users": null}), "/users/123", "Unknown"),
+    ];
+    for (change, text, expected) in cases {
+        let assessment = assess(&change, &[(request(&table(&shop()), text).0, ONCE)]);
+        let first = assessment
+            .lines
+            .first()
+            .map(|line| format!("{:?}", line.effect));
+        let first = first.unwrap_or_default();
+        assert!(
+            first.starts_with(expected) && first.is_empty() == expected.is_empty(),
+            "{change} {text}: {first}"
+        );
+    }
+}
+
+#[test]
+fn a_request_that_failed_anyway_is_not_harmed() {
+    let shape = request(&table(&shop()), "/admin x-api-key: wrong").0;
+    for (status, source, count) in [
+        (200, Source::Backend, 1),
+        (404, Source::Backend, 0),
+        (401, Source::Policy("keys".into()), 0),
+    ] {
+        let sample = (
+            Shape {
+                status,
+                source,
+                ..shape.clone()
+            },
+            ONCE,
+        );
+        assert_eq!(
+            assess(&json!({"Route/admin": null}), &[sample]).lines.len(),
+            count,
+            "{status}"
+        );
+    }
+}
+
+#[test]
+fn only_a_route_that_loses_all_requests_to_another_service_is_emptied() {
+    let old = table(&shop());
+    let samples = ["/api/a", "/api/b"].map(|text| (request(&old, text).0, ONCE));
+    let empties = |change| {
+        assess(&change, &samples)
+            .lines
+            .iter()
+            .any(|line| line.empties_route)
+    };
+    let catch_all = json!({"Route/all": route(path("RegularExpression", "/.*"), "site")});
+    assert!(empties(catch_all.clone()));
+    assert!(empties(
+        json!({"Route/api": null, "Route/site": prefix("/", "site")})
+    ));
+    assert!(!empties(json!({"Route/part": prefix("/api/a", "next")})));
+    assert!(!empties(json!({"Route/api": prefix("/api", "next")})));
+    // The undo of the catch-all empties it, but is a repair.
+    let broken = table(&changed(&shop(), &catch_all).0);
+    let all = [samples[0].clone(), (request(&broken, "/api/a").0, ONCE)];
+    let undo = Comparison::new(&broken, &old, &[]).assess(&all, |_| true);
+    assert!(undo.lines.len() == 1 && !undo.lines[0].empties_route);
+}
+
+/// Records 100,000 requests, and compares each prediction with the lookup in the new table.
+#[test]
+fn predictions_are_right_or_unknown_and_their_shares_are_close() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let starts = [
+        "/api/",
+        "/api/v1/",
+        "/api/orders/",
+        "/site/",
+        "/site/img/",
+        "/users/",
+        "/none/",
+    ];
+    let kinds = Vec::from_iter((0..400).map(|_| {
+        let end = match random.u8(..5) {
+            0 => random.u32(1..20_000).to_string(),
+            1 => format!("{:x}.js", random.u128(..)),
+            2 => "12345".to_owned(),
+            _ => random.choice(["a", "b", "c.js"]).unwrap().to_owned(),
+        };
+        let rest = random
+            .choice(["", "", "", "?v=1", "?v=2", " x-beta: yes", " x-beta: no"])
+            .unwrap();
+        format!("{}{end}{rest}", random.choice(starts).unwrap())
+    }));
+    let old = table(&shop());
+    let known = Vec::from_iter(kinds.iter().map(|text| request(&old, text)));
+    let (store, now) = (Shapes::default(), Instant::now());
+    store.set_enabled(true, now);
+    let mut counts = vec![0.0; kinds.len()];
+    for _ in 0..100_000 {
+        let index = random.usize(..kinds.len()).min(random.usize(..kinds.len()));
+        counts[index] += 1.0;
+        if random.u8(..20) == 0 {
+            store.record(
+                known[index].0.clone().into(),
+                Draw {
+                    weight: 20,
+                    is_rare: false,
+                },
+                None,
+                now,
+            );
+        }
+    }
+    let samples = store.all(HOUR, 10_000, |_| true, now).unwrap().all;
+    let moved = |matches| json!({"Route/new": route(matches, "next")});
+    let mut changes = Vec::from_iter(
+        ["api", "site", "beta", "users"].map(|name| json!({format!("Route/{name}"): null})),
+    );
+    changes.extend(
+        ["/", "/api/v1", "/site/img", "/api/12345", "/none"]
+            .map(|text| moved(path("PathPrefix", text))),
+    );
+    changes.extend(["/api/a", "/site/12345"].map(|text| moved(path("Exact", text))));
+    changes.extend(["/api/{id}", "/site/{*rest}"].map(|text| moved(path("PathTemplate", text))));
+    changes.extend(
+        ["/.*", r".*\.js", r"/api/\d+", "/site/1.*", "/api/(a|b)"]
+            .map(|text| moved(path("RegularExpression", text))),
+    );
+    changes.push(moved(with(
+        path("PathPrefix", "/site"),
+        "queryParams",
+        json!([{"name": "v", "value": "1"}]),
+    )));
+    changes.push(json!({"Route/api": prefix("/api/orders", "api")}));
+    assert_eq!(changes.len(), 20);
+    for change in changes {
+        let (state, keys) = changed(&shop(), &change);
+        let new = table(&state);
+        let comparison = Comparison::new(&old, &new, &keys);
+        let mut actual = 0.0;
+        for ((text, (shape, before)), count) in kinds.iter().zip(&known).zip(&counts) {
+            let after = request(&new, text).1;
+            let predicted = match comparison.difference(shape).effects.pop() {
+                Some((Effect::Unknown(..), _)) => continue,
+                Some((Effect::NoRoute { .. }, _)) => None,
+                Some((Effect::Moved { to, .. }, _)) => Some(to),
+                Some((Effect::Served(_), _)) => Some("next".to_owned()),
+                Some(other) => panic!("{change} {text}: {other:?}"),
+                None => before.clone(),
+            };
+            assert_eq!(predicted, after, "{change} {text}");
+            actual += if after == *before {
+                0.0
+            } else {
+                count / 100_000.0
+            };
+        }
+        let assessment = comparison.assess(&samples, |_| true);
+        let certain = assessment
+            .lines
+            .iter()
+            .filter(|line| !matches!(line.effect, Effect::Unknown(..)));
+        let predicted: f64 = certain
+            .map(|line| line.before.requests / assessment.before.requests)
+            .sum();
+        assert!(
+            (predicted - actual).abs() < 0.02,
+            "{change}: {predicted} {actual}"
+        );
+    }
+}
+
+#[test]
+fn no_secret_appears_in_a_shape() {
+    let old = table(&shop());
+    for text in [
+        "/api?token=SECRET",
+        "/api?SECRETSECRETSECRETSECRETSECRET",
+        "/api cookie: session=SECRET",
+        "/api authorization: Bearer SECRET",
+        "/api x-beta: SECRET",
+        "/api x-forwarded-for: 192.0.2.7",
+        "/api/192.0.2.7",
+        "/api/SECRET@example.com",
+        "/api/SECRET%40a",
+        "/api/SECRET123",
+        "/none/SECRETSECRETSECRETSECRETSECRET.js",
+    ] {
+        let kept = serde_json::to_string(&request(&old, text).0).unwrap();
+        assert!(
+            !kept.contains("SECRET") && !kept.contains("192") && !kept.contains("example"),
+            "{kept}"
+        );
+    }
+    assert_eq!(
+        request(&old, "/api/alice/12345.png").0.example(),
+        "GET shop.test/api/alice/00000.png"
+    );
+}
+
+#[test]
+fn a_scanner_displaces_neither_a_rare_request_nor_the_shares() {
+    let (old, store, start) = (table(&shop()), Shapes::default(), Instant::now());
+    store.set_enabled(true, start);
+    let [rare, usual, unmatched] = ["/site", "/api", "/none"].map(|text| request(&old, text).0);
+    store.record(
+        rare.clone().into(),
+        Draw {
+            weight: 0,
+            is_rare: true,
+        },
+        None,
+        start,
+    );
+    let mut now = start;
+    // These stand for 1,000,000 requests in 100 minutes.
+    for number in 0..20_000 {
+        now = start + Duration::from_millis(number * 300);
+        let scanned = Shape {
+            host: format!("{number}.test"),
+            path: format!("/{number:0200}"),
+            ..unmatched.clone()
+        };
+        for shape in [usual.clone(), scanned] {
+            store.record(
+                shape.into(),
+                Draw {
+                    weight: 25,
+                    is_rare: true,
+                },
+                None,
+                now,
+            );
+        }
+        if number % 200 == 0 {
+            store.expire(now);
+        }
+    }
+    assert!(
+        (4 << 20..=8 << 20).contains(&store.byte_count()),
+        "{}",
+        store.byte_count()
+    );
+    let all = |period, now| store.all(period, 1_000, |_| true, now).unwrap().all;
+    let has_rare = |samples: &[Sample]| samples.iter().any(|(shape, _)| shape.route == rare.route);
+    let day = all(24 * HOUR, now);
+    assert!(has_rare(&day) && day.len() <= 1_000 && !has_rare(&all(HOUR, now)));
+    let scanned = day.iter().filter(|(shape, _)| shape.route.is_none());
+    let scanned: f64 = scanned.map(|(_, amount)| amount.requests).sum();
+    assert!((scanned - 500_000.0).abs() < 10_000.0, "{scanned}");
+    store.expire(now + 24 * HOUR);
+    assert_eq!(store.byte_count(), 0);
+    store.set_enabled(false, now);
+    store.record(
+        rare.into(),
+        Draw {
+            weight: 1,
+            is_rare: true,
+        },
+        None,
+        now,
+    );
+    assert!(store.all(HOUR, 1, |_| true, now).is_none());
+}
+
+#[test]
+fn a_route_behind_a_wide_expression_is_shadowed() {
+    use crate::model::spec::read_route;
+    use crate::table::Others;
+
+    let shadowed = |state: &State, spec: Value| {
+        let written = (
+            ResourceKey::new(Kind::Route, Name::new("new").unwrap()),
+            read_route(&(&spec).into()).unwrap().spec,
+        );
+        let found = table(state).shadowed_by_expressions(&[written], Others::StayBut(&[]));
+        Vec::from_iter(found.iter().map(|(key, _)| key.name.to_string())).join(" ")
+    };
+    let expression = |text| route(path("RegularExpression", text), "site");
+    assert_eq!(shadowed(&shop(), expression("/.*")), "admin api beta site");
+    assert_eq!(shadowed(&shop(), expression("/api(/.*)?")), "api beta");
+    assert_eq!(shadowed(&shop(), expression("/api/.*")), "");
+    assert_eq!(
+        shadowed(
+            &shop(),
+            with(expression("/.*"), "hostnames", json!(["other.test"]))
+        ),
+        ""
+    );
+    let (state, _) = changed(&shop(), &json!({"Route/all": expression("/.*")}));
+    assert_eq!(shadowed(&state, prefix("/new", "site")), "new");
+    assert_eq!(shadowed(&state, route(path("Exact", "/new"), "site")), "");
+}
