@@ -88,6 +88,12 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires within 14 days"
           remedy: docs/tls.md#nodes-and-the-admin-api
+      - alert: RaftgateChangeHarmful
+        expr: sum by (job) (raftgate_harmed_requests) >= 10
+        labels: {severity: warning}
+        annotations:
+          summary: "A recent revision makes the gateway refuse or misroute requests"
+          remedy: docs/impact.md#after-a-write
       - alert: RaftgateRouteFailing
         expr: >-
           sum by (job, route) (rate(raftgate_requests_total{route!="", code=~"5.."}[1m]))

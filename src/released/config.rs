@@ -127,6 +127,7 @@ impl NodeConfig {
             ("listener_resources", config.listener_resources.is_some()),
             ("kubernetes", !local.kubernetes.is_empty()),
             ("admin.oidc.console", local.console_login.is_some()),
+            ("shapes", !config.shapes),
             ("cache.memory", local.cache_memory.is_some()),
         ];
         let mut all = of_listeners.chain(others.map(|(key, is_set)| (key.to_owned(), is_set)));
@@ -167,6 +168,7 @@ impl NodeConfig {
             acme: internal::AcmeConfig::default(),
             local: internal::LocalConfig::default(),
             listener_resources: None,
+            shapes: true,
         })
     }
 }

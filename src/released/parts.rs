@@ -52,6 +52,7 @@ impl Proxy {
             listeners: options.listeners,
             settings: LocalSettings::default(),
             membership: MembershipLease::default(),
+            shapes: Arc::default(),
         }))
     }
 }
@@ -104,6 +105,7 @@ pub fn router_with(admin: AdminState, options: RouterOptions) -> Router {
     let admin = copy!(admin => raftgate_admin::AdminState {
         cluster, live, metrics, endpoints, issuer_keys, limits, callers, listeners, phase;
         settings: LocalSettings::default(),
+        shapes: Arc::default(),
     });
     let options = ServingOptions {
         audit_file: options.audit_log.map(AuditFile::Entries),

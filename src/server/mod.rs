@@ -65,6 +65,7 @@ use raftgate_raft::controller::{ControllerThread, SessionKey};
 use raftgate_raft::raft::{Node, NodeOptions, RaftSettings};
 use raftgate_table::policy::IssuerKeys;
 use raftgate_table::table::Live;
+use raftgate_table::table::impact::Shapes;
 use raftgate_upstream::upstream::EndpointRegistry;
 use tokio::signal::unix::Signal;
 use tokio::sync::{oneshot, watch};
@@ -142,6 +143,7 @@ fn limit_files(config: &NodeConfig) -> Result<(), ServerError> {
 struct Server {
     config: NodeConfig,
     settings: LocalSettings,
+    shapes: Arc<Shapes>,
     resources: listener_resources::Resources,
     acme: watch::Sender<AcmeConfig>,
     node: Node,
@@ -277,7 +279,10 @@ impl Server {
         };
         tasks.spawn(issuers.follow(config.data_dir.join("issuer-keys.json")));
         let admin_listeners = watch::Sender::new(config.listeners.iter().map(explain).collect());
+        let shapes = Arc::new(Shapes::default());
+        shapes.set_enabled(config.shapes, std::time::Instant::now());
         let state = AdminState {
+            shapes: Arc::clone(&shapes),
             cluster: Arc::new(node.clone()),
             live: Arc::clone(&live),
             metrics: metrics.clone(),
@@ -310,6 +315,7 @@ impl Server {
         Ok(Some(Server {
             config,
             settings,
+            shapes,
             resources: listener_resources::Resources::default(),
             acme,
             node,
@@ -407,6 +413,7 @@ impl Server {
             limits: Arc::clone(&self.limits),
             settings: self.settings.clone(),
             membership: self.node.membership_lease(),
+            shapes: Arc::clone(&self.shapes),
             workers: self.config.workers,
         };
         self.proxy = Some(Proxy::start(options)?);

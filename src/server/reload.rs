@@ -1,4 +1,4 @@
-//! Updates the listeners, the admin tokens, `[files]` and `[acme]` from the configuration on SIGHUP.
+//! Updates the listeners, the admin tokens, `shapes`, `[files]` and `[acme]` from the configuration on SIGHUP.
 //!
 //! The steps that can fail (reading, validating, binding) come first, so that an error changes
 //! nothing. Then new listeners start, changed listeners apply their options to new connections, and
@@ -137,6 +137,8 @@ impl Server {
             }
         }
         self.acme.send_replace(config.acme.clone());
+        self.shapes
+            .set_enabled(config.shapes, std::time::Instant::now());
         self.sites = sites;
         if self.config.admin.tokens != config.admin.tokens {
             self.callers.set_tokens(&config.admin.tokens);

@@ -32,6 +32,7 @@ mod guarded_paths;
 mod harness;
 mod health;
 mod https;
+mod impact;
 mod issuers;
 mod key_types;
 mod listeners;

@@ -38,7 +38,14 @@ async fn the_tutorial_works() {
     let script = with_checks(&blocks(TUTORIAL, "sh").concat());
     assert_eq!(script.matches("test \"").count(), 6);
     Cluster::prepare()
-        .expect_isolated(&script, &["revision 5"])
+        .expect_isolated(
+            &script,
+            &[
+                "revision 5",
+                "would get 404: Route shop no longer matches",
+                "Since revision 4",
+            ],
+        )
         .await;
 }
 

@@ -14,6 +14,7 @@
 //! | `access` | authentication, roles and scopes, the audit log |
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `handlers` | one module per group of calls |
+//! | `impact` | the predicted and the real effect of a change on requests |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
 //!
 //! Each folder imports only from the folders below it in this table. The bodies of requests and
@@ -28,6 +29,7 @@ mod calls;
 mod cluster;
 mod console;
 mod handlers;
+mod impact;
 mod listeners;
 mod protocol;
 mod server;
@@ -99,6 +101,8 @@ pub struct AdminState {
     pub limits: Arc<Limits>,
     /// The node's directories, sockets and login settings.
     pub settings: config::LocalSettings,
+    /// The shapes of the node's recent requests.
+    pub shapes: Arc<table::impact::Shapes>,
     /// The clients that may call the API.
     pub callers: Callers,
     /// This node's listeners. They are used by `/v1/explain`, and to warn about routes bound to
@@ -139,6 +143,8 @@ struct Shared {
     /// The members' latest reports about themselves.
     reports: SharedReports,
     counts: CountCache,
+    /// The revisions that have harmed this node's requests.
+    harm: std::sync::Mutex<Vec<impact::aftermath::Finding>>,
     turns: Turns,
     overlaps: Overlaps,
     lacks_peer_tls: bool,
@@ -185,6 +191,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         audit,
         reports: SharedReports::default(),
         counts: CountCache::default(),
+        harm: Default::default(),
         turns: Turns::default(),
         overlaps: Overlaps::default(),
         lacks_peer_tls: options.lacks_peer_tls,
@@ -192,6 +199,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         machine: observe::Machine::new(options.data_dir),
     });
     if let Ok(runtime) = Handle::try_current() {
+        runtime.spawn(impact::aftermath::run(Arc::downgrade(&shared)));
         let responder = Responder {
             shared: Arc::downgrade(&shared),
             runtime,

@@ -44,6 +44,23 @@ pub(super) fn change_lines(changes: &[Change], verb: &str) -> Vec<String> {
     lines
 }
 
+/// Works like [`change_lines`] for a dry run, and adds the content of each new resource.
+pub(super) fn diff_lines(changes: &[Change]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for change in changes {
+        lines.extend(change_lines(std::slice::from_ref(change), "would be "));
+        let created = change.after.as_ref().filter(|_| change.change == "created");
+        let text = created
+            .and_then(|spec| serde_norway::to_string(spec).ok())
+            .unwrap_or_default();
+        lines.extend(
+            text.lines()
+                .map(|line| styled(GOOD, format!("  + {}", line.replace(char::is_control, " ")))),
+        );
+    }
+    lines
+}
+
 /// Appends the part of two texts that lies between their common first and last lines.
 fn changed_lines(old: &str, new: &str, path: &str, lines: &mut Vec<String>) {
     let [old, new] = [old, new].map(|text| Vec::from_iter(text.lines()));

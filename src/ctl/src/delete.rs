@@ -5,17 +5,19 @@ use itertools::Itertools as _;
 use reqwest::Method;
 
 use super::apply::print_written;
-use super::arguments::DeleteArguments;
-use super::client::{CallError, Client};
+use super::arguments::{DeleteArguments, ImpactArguments};
+use super::client::{CallError, Client, with_query};
 use super::documents::{Item, ItemReceiver as _, read_files};
+use super::impact::{Checked, Confirms};
 use super::print::{GOOD, out, styled, warning};
-use super::prompt::{confirm_warnings, is_redirected, should_prompt};
+use super::prompt::is_redirected;
 use super::reading::{Reading, lock};
 use crate::api::{Op, Operation, Transaction, WriteResult};
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
 
 /// Deletes the resources that are named on the command line or defined in files.
 pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow::Result<()> {
+    arguments.impact.check(arguments.dry_run)?;
     let keys = match arguments.kind {
         Some(kind) => {
             let key = |name: &String| (kind.to_string(), name.clone());
@@ -34,7 +36,7 @@ pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         preconditions: Vec::new(),
         operations: keys.iter().map(delete).collect(),
     };
-    let send = async |path| {
+    let send = async |path: &str| {
         let mut outcome = client.write(Method::POST, path, &body).await;
         if let Err(CallError::Refused(problem)) = &mut outcome {
             problem
@@ -44,19 +46,27 @@ pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         }
         outcome
     };
-    let yes = arguments.yes || is_redirected();
-    let shown = if should_prompt(yes) {
-        send("/v1/transactions?dryRun=true").await?.warnings
-    } else {
-        Vec::new()
+    let dry_run = async |impact: ImpactArguments| {
+        send(&with_query(
+            "/v1/transactions",
+            &[(true, "dryRun=true")],
+            &impact.query(),
+        ))
+        .await
     };
-    confirm_warnings(&shown, yes)?;
+    if arguments.dry_run {
+        let response = dry_run(arguments.impact.clone()).await?;
+        print_written(&response, false)?;
+        return arguments.impact.report(&response);
+    }
+    let yes = arguments.yes || is_redirected();
+    let checked = Checked::before_write(yes, Confirms::Warnings, dry_run).await?;
     let mut response = send("/v1/transactions").await?;
     // Older nodes do not report "deleted" in their results.
     for (kind, name) in &keys {
         out(format!("{kind} {name} {}", styled(GOOD, "deleted")));
     }
-    response.warnings.retain(|text| !shown.contains(text));
+    checked.after_write(client, &mut response).await;
     let summary = WriteResult {
         changed: true,
         results: Vec::new(),

@@ -32,6 +32,7 @@ mod endpoint;
 mod explain;
 mod formats;
 mod history;
+mod impact;
 mod ingress;
 mod init;
 mod invalidations;
@@ -81,6 +82,8 @@ use crate::observe::within_patience;
 
 /// The exit status of a `diff` or an `ingress check` that found differences.
 const DIFFERS: u8 = 3;
+/// The exit status of a dry run that exceeds `--max-harm`.
+const TOO_HARMFUL: u8 = 4;
 
 /// Runs a command against the nodes listed in `connection`, and returns the exit status.
 pub async fn run(connection: Connection, command: ClientCommand) -> ExitCode {
@@ -102,7 +105,10 @@ fn exit_status(result: anyhow::Result<ExitCode>, secrets: &[String]) -> ExitCode
     result.unwrap_or_else(|error| {
         let hide = |text: String, secret| text.replace(secret, HIDDEN);
         print::error(&secrets.iter().fold(chain(&error), hide));
-        ExitCode::FAILURE
+        match error.is::<impact::TooHarmful>() {
+            true => TOO_HARMFUL.into(),
+            false => ExitCode::FAILURE,
+        }
     })
 }
 
@@ -248,12 +254,15 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::Undo { revision, options } => {
             rollback::undo(&client, revision, &options).await
         }
+        ClientCommand::Dismiss { revision } => impact::dismiss(&client, revision).await,
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await
         }
-        ClientCommand::Status { output, check } => {
-            overview::status::run(&client, output, check).await
-        }
+        ClientCommand::Status {
+            output,
+            check,
+            notices,
+        } => overview::status::run(&client, output, check, notices).await,
         ClientCommand::Top(arguments) => overview::top::run(&client, arguments).await,
         ClientCommand::Tail(arguments) => overview::tail::run(&client, arguments).await,
         ClientCommand::Backup { file, local } => backup::run(&client, &file, local).await,

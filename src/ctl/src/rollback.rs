@@ -3,9 +3,9 @@
 use reqwest::Method;
 
 use super::apply::print_written;
-use super::arguments::RollbackOptions;
+use super::arguments::{ImpactArguments, RollbackOptions};
 use super::client::{Client, with_query};
-use super::prompt::{confirm_warnings, should_prompt};
+use super::impact::{Checked, Confirms};
 use crate::api::{ResourceName, Rollback};
 use crate::model::{ResourceKey, Revision};
 
@@ -43,21 +43,23 @@ pub(super) async fn undo(
 
 async fn send(client: &Client, body: &Rollback, options: &RollbackOptions) -> anyhow::Result<()> {
     let waits = options.wait && !options.dry_run;
-    let write = async |is_dry_run: bool| {
+    options.impact.check(options.dry_run)?;
+    let write = async |is_dry_run: bool, impact: ImpactArguments| {
         let flags = [
             (is_dry_run, "dryRun=true"),
             (waits && !is_dry_run, "wait=live"),
             (options.strict, "strict=true"),
         ];
-        let path = with_query("/v1/rollback", &flags, &[]);
+        let path = with_query("/v1/rollback", &flags, &impact.query());
         client.write(Method::POST, &path, body).await
     };
-    let mut shown = Vec::new();
-    if !options.dry_run && should_prompt(options.yes) {
-        shown = write(true).await?.risks;
-        confirm_warnings(&shown, options.yes)?;
+    let mut checked = Checked::default();
+    if !options.dry_run {
+        let dry_run = async |impact| write(true, impact).await;
+        checked = Checked::before_write(options.yes, Confirms::Risks, dry_run).await?;
     }
-    let mut response = write(options.dry_run).await?;
-    response.warnings.retain(|text| !shown.contains(text));
-    print_written(&response, waits)
+    let mut response = write(options.dry_run, options.impact.clone()).await?;
+    checked.after_write(client, &mut response).await;
+    print_written(&response, waits)?;
+    options.impact.report(&response)
 }

@@ -244,6 +244,7 @@ impl ClientCommand {
             Self::Status { output } => To::Status {
                 output,
                 check: false,
+                notices: false,
             },
             Self::Top(arguments) => To::Top(arguments),
             Self::Tail(arguments) => To::Tail(arguments),

@@ -44,6 +44,17 @@ pub(super) fn entries() -> Vec<Entry> {
             .returns::<api::Invalidation>(200, "The purge is committed.")
             .fails(&[404, 409, 504]),
         routes
+            .call(
+                Method::POST,
+                "/v1/dismissals",
+                crate::impact::dismissals::post,
+                "dismissRevision",
+                "Stop reporting the intended effect of a revision on requests",
+            )
+            .body::<api::Dismissal>()
+            .returns::<api::Dismissal>(200, "The dismissal is committed.")
+            .fails(&[404, 409, 504]),
+        routes
             .needing(Right::Read)
             .call(
                 Method::GET,

@@ -20,7 +20,7 @@ use axum::{Extension, Router};
 use http::{Method, header};
 use schemars::JsonSchema;
 
-use self::parameters::{CALL_OPTIONS, DRY_RUN, IDEMPOTENCY_KEY, MESSAGE, STRICT, WAIT};
+use self::parameters::{CALL_OPTIONS, DRY_RUN, IDEMPOTENCY_KEY, IMPACT, MESSAGE, STRICT, WAIT};
 use super::Shared;
 use super::protocol::call::{admit, begin};
 use crate::api::openapi::{self, Body, Description, Location, Parameter, Reply, Right};
@@ -163,7 +163,7 @@ impl Entry {
 
     /// Adds the parameters and problems of a call that creates a revision.
     fn writes(self) -> Entry {
-        self.accepts(&[DRY_RUN, WAIT, STRICT, IDEMPOTENCY_KEY])
+        self.accepts(&[DRY_RUN, IMPACT, WAIT, STRICT, IDEMPOTENCY_KEY])
             .fails(&[412, 413, 422, 504])
     }
 

@@ -114,6 +114,11 @@ pub(super) const DRY_RUN: Parameter = query(
     Values::Flag,
     "Reports the changes without applying them. Cannot be combined with `wait=live`.",
 );
+pub(super) const IMPACT: Parameter = query(
+    "impact",
+    Values::Choice(&["5m", "1h", "24h"]),
+    "Adds the effect on the requests of this recent period to a dry run.",
+);
 pub(super) const WAIT: Parameter = query(
     "wait",
     Values::Choice(&["commit", "live"]),

@@ -431,10 +431,13 @@ impl Reader {
         let own = pruned
             .resources(&base)
             .filter(|it| !is_controlled(&it.spec, &base));
+        let (mut total, mut deleted) = (0, 0);
         for key in own.map(|resource| &resource.key) {
+            total += 1;
             if self.wanted.names(key) {
                 continue;
             }
+            deleted += 1;
             if is_referred_to(key.kind) {
                 self.wanted.gone.insert(key.clone());
             }
@@ -450,6 +453,7 @@ impl Reader {
             listeners: &self.reading.listeners,
         };
         let mut warnings = present.risks(&self.risky, |key| wanted.changes(key));
+        warnings.append(risks::of_prune(deleted, total));
         if !pruned.is_all() {
             // The listed resources get their own warnings.
             warnings.add(present.dangling(wanted.gone.clone(), |key| wanted.names(key)));

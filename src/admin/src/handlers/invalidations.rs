@@ -138,7 +138,7 @@ fn purge_warning(
 }
 
 /// Reads the state, and fails like a write if there is no quorum.
-async fn current_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
+pub(crate) async fn current_state(shared: &Shared, call: &Call) -> Result<State, Problem> {
     let state = shared.admin.cluster.read(call.deadline).await;
     let state = state.map_err(|error| {
         Problem::unavailable(format!(
@@ -247,7 +247,7 @@ fn host_and_target(url: &str, field: &str) -> Result<(Option<String>, String), F
     ))
 }
 
-async fn read<T: DeserializeOwned>(
+pub(crate) async fn read<T: DeserializeOwned>(
     shared: &Shared,
     call: &Call,
     request: Request,

@@ -17,6 +17,7 @@ use super::config_reader::Batch;
 use super::config_upload::{Basis, StepDeadlines, Upload};
 use super::rollback_plan::{Plan, Target};
 use crate::Shared;
+use crate::model::limits::ACCESS_LEVEL;
 use crate::model::{Operation, Precondition, ResourceKey, Revision, State, Transaction};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
@@ -30,7 +31,7 @@ use crate::write::{Shape, WriteOptions, dry_run};
 /// `POST /v1/rollback`
 pub(crate) async fn post(
     Shares(shared): Shares<Arc<Shared>>,
-    Extension(call): Extension<Call>,
+    Extension(mut call): Extension<Call>,
     request: Request,
 ) -> Result<Response, Problem> {
     let (parts, body) = request.into_parts();
@@ -39,6 +40,12 @@ pub(crate) async fn post(
     let options = WriteOptions::read(&parts, &call, &received.bytes)?;
     let (body, _share) = received.json().await?;
     let target = Target::read(&body).map_err(Problem::invalid)?;
+    if let Target::Undo(revision) = target
+        && shared.admin.cluster.state().feature_level() >= ACCESS_LEVEL
+    {
+        call.message
+            .get_or_insert_with(|| format!("Undo revision {revision}"));
+    }
     let Some(_place) = shared.configurations.take(&call.principal) else {
         return Err(Problem::unavailable(
             "too many configuration uploads are in progress on this node; retry later",

@@ -331,6 +331,7 @@ impl Api {
             issuer_keys: Arc::default(),
             limits: Arc::default(),
             settings: Default::default(),
+            shapes: Arc::default(),
             callers,
             listeners: watch::channel(
                 [

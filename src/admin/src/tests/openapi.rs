@@ -65,6 +65,11 @@ async fn every_described_response_of_every_call_occurs() {
             json!({"policy": "b", "subject": "ada"}),
         ),
         ("POST /v1/purges", json!({"route": "a", "prefix": "/a"})),
+        (
+            "POST /v1/dismissals",
+            json!({"revision": 1, "expectedShare": 0.5}),
+        ),
+        ("DELETE /v1/policies/b?dryRun=true&impact=1h", json!(null)),
         ("POST /v1/renewals", json!({"name": "b"})),
         ("POST /v1/acme-accounts", json!({"issuer": "a"})),
         ("POST /v1/explain", json!({"url": "http://a.example/"})),

@@ -46,6 +46,7 @@ use super::protocol::headers::idempotency_key;
 use super::protocol::problem::Problem;
 use super::protocol::render::{Detail, change_word, created_change, now, shown_value};
 use crate::api;
+use crate::impact::prediction::{Period, predict};
 use crate::model::access::Credential;
 use crate::model::limits::ACCESS_LEVEL;
 use crate::model::spec::FieldError;
@@ -86,6 +87,7 @@ impl WriteOptions {
                 "query parameters \"dryRun\" and \"wait\" are mutually exclusive",
             ));
         }
+        Period::of(call)?;
         Ok(WriteOptions {
             dry_run,
             wait_live,
@@ -338,7 +340,8 @@ pub(crate) async fn dry_run(
     }
     let client = Arc::clone(&call.principal);
     let table = shared.admin.live.load();
-    offload(bytes, move || match state.preview(&command) {
+    let before = state.clone();
+    let (result, after) = offload(bytes, move || match state.preview(&command) {
         (Outcome::Refused { revision, refusal }, _) => Err(refused(revision, &refusal, shape)),
         (
             Outcome::Applied {
@@ -351,10 +354,17 @@ pub(crate) async fn dry_run(
             growth::check(&client, &table, &state, &after)?;
             let result = WriteResult::applied(revision, changed, results)
                 .with_deleted(|key| after.get(key).is_none());
-            Ok(result.into_dry_run(state.revision(), difference(&state, &after)))
+            Ok((
+                result.into_dry_run(state.revision(), difference(&state, &after)),
+                after,
+            ))
         }
     })
-    .await
+    .await?;
+    match Period::of(call)? {
+        Some(period) => Ok(result.with_impact(predict(shared, call, period, before, after).await?)),
+        None => Ok(result),
+    }
 }
 
 /// Lists the resources that differ between `before` and `after`.

@@ -26,6 +26,7 @@ pub(crate) struct WriteResult {
     difference: Option<Vec<api::Change>>,
     /// The number of changes that `difference` omits.
     omitted: usize,
+    impact: Option<api::Impact>,
     /// The number of puts and deletes in a staged upload, which has no per-operation results.
     uploaded: Option<[u64; 2]>,
     /// The number of resources in an uploaded configuration that were unchanged and therefore have
@@ -90,6 +91,7 @@ impl WriteResult {
             results: Vec::new(),
             difference: None,
             omitted: 0,
+            impact: None,
             uploaded: None,
             unchanged: None,
             served: Served::default(),
@@ -149,8 +151,20 @@ impl WriteResult {
     }
 
     /// Sets the number of changes that a dry run omits.
-    pub(crate) fn with_omitted(self, omitted: usize) -> WriteResult {
+    pub(crate) fn with_omitted(mut self, omitted: usize) -> WriteResult {
+        if let Some(impact) = self.impact.as_mut().filter(|_| omitted > 0) {
+            impact.available = false;
+            impact.gaps.insert(0, format!("the write is larger than one transaction, so {omitted} changes are not considered"));
+        }
         WriteResult { omitted, ..self }
+    }
+
+    /// Adds the predicted effect of a dry run.
+    pub(crate) fn with_impact(self, impact: api::Impact) -> WriteResult {
+        WriteResult {
+            impact: Some(impact),
+            ..self
+        }
     }
 
     /// Sets the number of staged puts and deletes.
@@ -204,6 +218,7 @@ impl WriteResult {
             risks,
             dry_run: is_dry_run.then_some(true),
             changes: self.difference.clone(),
+            impact: self.impact.clone(),
             changes_omitted: is_dry_run.then_some(self.omitted),
             operations: self
                 .uploaded

@@ -36,7 +36,7 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
     /// The first 100 problems, with the critical ones first.
     pub problems: Vec<Alert>,
-    /// The number of all problems.
+    /// The number of all problems, except those with the severity `notice`.
     pub problem_count: usize,
     /// Settings that are valid but risky. Only clients without a scope see them.
     pub warnings: Vec<String>,
@@ -84,7 +84,7 @@ pub struct Process {
 pub struct Alert {
     /// The name of the Prometheus alert for this problem, such as `RaftgateRouteFailing`.
     pub name: String,
-    /// The severity: `critical` or `warning`.
+    /// The severity: `critical`, `warning`, or `notice` for an effect that may be intended.
     pub severity: String,
     /// The affected resource as `KIND/NAME`, or null if the problem concerns nodes.
     pub resource: Option<String>,
@@ -104,6 +104,11 @@ pub struct Alert {
 }
 
 impl Alert {
+    /// Returns true if the problem may be intended, so that it fails no check by default.
+    pub fn is_notice(&self) -> bool {
+        self.severity == "notice"
+    }
+
     /// Names the affected resource.
     pub fn about(mut self, kind: Kind, name: &str) -> Alert {
         self.resource = Some(format!("{kind}/{name}"));
@@ -127,6 +132,13 @@ pub struct Figures {
     pub rate: f64,
     /// The share of 5xx responses, from 0 to 1.
     pub error_share: f64,
+    /// The share of 4xx responses, from 0 to 1.
+    pub client_error_share: f64,
+    /// The part of the 5xx responses that the gateway has produced instead of a backend, from 0 to 1.
+    /// Null if there were none, and for a slot.
+    pub errors_of_gateway: Option<f64>,
+    /// The same part of the 4xx responses.
+    pub client_errors_of_gateway: Option<f64>,
     /// An estimate of the median duration in seconds, or null if no request was timed.
     pub p50: Option<f64>,
     /// An estimate of the 99th percentile of the durations in seconds, which is at most 10.
@@ -181,7 +193,8 @@ pub struct TrafficSlot {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct RouteTraffic {
-    /// The route's kind: `Route` or `GRPCRoute`.
+    /// The route's kind: `Route`, `GRPCRoute`, `TCPRoute` or `TLSRoute`. The last two count new
+    /// connections: a refused one as 4xx, and one that reaches no backend as 5xx.
     pub kind: String,
     /// The route's name, or `*` for the routes that are not counted by name.
     pub name: String,

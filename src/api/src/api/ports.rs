@@ -33,6 +33,22 @@ pub struct NodePorts {
     pub failures: Vec<PortFailure>,
     /// Whether further listeners have failed.
     pub truncated: bool,
+    /// The listeners in the node's own file.
+    pub file_listeners: Vec<FileListener>,
+}
+
+/// A `[[listener]]` in a node's file.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct FileListener {
+    /// The name.
+    pub name: String,
+    /// `HTTP`, `HTTPS`, `TCP` or `TLS`.
+    pub protocol: String,
+    /// The configured address.
+    pub address: String,
+    /// The host or wildcard that it accepts, or null for all.
+    pub hostname: Option<String>,
 }
 
 /// A listener that a node does not serve.

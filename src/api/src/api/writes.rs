@@ -102,7 +102,7 @@ pub struct WriteResult {
     /// Settings that are valid but probably unintended.
     pub warnings: Vec<String>,
     /// The warnings of a prune or rollback that deserve a confirmation: it deletes a certificate in
-    /// use or a consumer, or brings back an older certificate or a revoked credential.
+    /// use, a consumer or most resources, or brings back an older certificate or a revoked credential.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub risks: Vec<String>,
     /// True for a dry run, and otherwise absent.
@@ -114,6 +114,9 @@ pub struct WriteResult {
     /// The number of changes that `changes` omits. Present only for a dry run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changes_omitted: Option<usize>,
+    /// The effect on recent requests. Present only for a dry run with `impact`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub impact: Option<super::Impact>,
     /// The numbers of operations. Present only if the write was too large for one transaction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operations: Option<OperationCounts>,

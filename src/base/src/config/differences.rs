@@ -25,6 +25,7 @@ pub(super) fn of(old: &NodeConfig, new: &NodeConfig) -> Vec<&'static str> {
         },
         on_storage_failure,
         log,
+        shapes: _,
         acme: _,
         local: _,
         listener_resources: _,

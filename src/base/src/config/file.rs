@@ -27,6 +27,7 @@ pub(super) struct NodeFile {
     pub(super) workers: Option<usize>,
     pub(super) cold_start_wait: Option<Span>,
     pub(super) shutdown_delay: Option<Span>,
+    pub(super) shapes: Option<bool>,
     #[serde(default)]
     pub(super) access_log: LogFile,
     #[serde(default)]

@@ -90,6 +90,8 @@ pub struct NodeConfig {
     /// The log filter, in `tracing-subscriber` syntax. Default `info,openraft=warn`. Each warning
     /// from the Raft library is logged at most once a minute.
     pub log: String,
+    /// Whether the node keeps the shapes of recent requests, to predict a change. Default true.
+    pub shapes: bool,
     /// The `acme` section.
     pub acme: AcmeConfig,
     /// The settings that the running parts of a node read through [`LocalSettings`].

@@ -70,6 +70,7 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
         admin: super::admin::resolve(file.admin)?,
         listeners: listeners(file.listener, resources.is_some())?,
         insecure: file.insecure,
+        shapes: file.shapes.unwrap_or(true),
         workers,
         cold_start_wait,
         shutdown_delay: span(

@@ -278,6 +278,9 @@ families! {
     /// 1 if this node has isolated itself because its data differs from the majority. It serves no
     /// linearizable reads and does not become leader.
     raft_stands_aside: Gauge = "raftgate_raft_stands_aside";
+    /// Sampled requests of the last five minutes that a recent revision has harmed, unless it is
+    /// dismissed.
+    harmed_requests: Gauge = "raftgate_harmed_requests";
     /// Members with a problem that `raftgate status` describes. `kind` is clock_skew, not_receiving,
     /// old_disk, further_writes, second_address or other_cluster.
     member_problems: GaugeVec = "raftgate_member_problems" ["kind"];

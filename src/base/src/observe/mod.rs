@@ -37,7 +37,7 @@ pub use known_bugs::{KnownBug, delay_sync};
 pub use line_log::{LineLog, LogEntry};
 pub use machine::Machine;
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
-pub use recent_errors::{ErrorExample, ErrorGroup, ErrorKind};
+pub use recent_errors::{ErrorExample, ErrorGroup, ErrorKind, ErrorOrigins};
 pub use request_metrics::RequestMetrics;
 pub use route_series::RouteSeries;
 pub use tail::{Completed, POLL_TIMEOUT, TailFilter};

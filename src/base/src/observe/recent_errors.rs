@@ -64,6 +64,34 @@ pub struct ErrorGroup {
     pub examples: VecDeque<ErrorExample>,
 }
 
+/// The numbers of 4xx and of 5xx responses from each origin.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct ErrorOrigins {
+    /// The responses of the gateway.
+    pub gateway: [u64; 2],
+    /// The responses of backends.
+    pub backend: [u64; 2],
+}
+
+impl std::ops::AddAssign for ErrorOrigins {
+    fn add_assign(&mut self, other: ErrorOrigins) {
+        for class in 0..2 {
+            self.gateway[class] = self.gateway[class].saturating_add(other.gateway[class]);
+            self.backend[class] = self.backend[class].saturating_add(other.backend[class]);
+        }
+    }
+}
+
+impl ErrorOrigins {
+    /// Returns the gateway's part of the 4xx and of the 5xx responses, if there are any.
+    pub fn parts_of_gateway(&self) -> [Option<f64>; 2] {
+        [0, 1].map(|class| {
+            let (own, others) = (self.gateway[class] as f64, self.backend[class] as f64);
+            (own + others > 0.0).then(|| own / (own + others))
+        })
+    }
+}
+
 #[derive(Debug, Default)]
 struct Totals {
     count: u64,
@@ -151,6 +179,29 @@ impl Metrics {
                 })
             });
         groups.collect()
+    }
+
+    /// Returns the origins of the responses of each route and service.
+    #[doc(hidden)]
+    pub fn error_origins(&self, now: Instant) -> Vec<(String, String, ErrorOrigins)> {
+        let periods = self.error_periods(now);
+        let mut sums: HashMap<_, ErrorOrigins> = HashMap::new();
+        for (kind, totals) in periods.groups.iter().flatten() {
+            let route = kind.rule.as_ref().map_or("", |(name, _)| name.as_str());
+            let origins = sums
+                .entry((route, kind.service.as_ref().map_or("", Name::as_str)))
+                .or_default();
+            let counts = if kind.error.is_some() {
+                &mut origins.gateway
+            } else {
+                &mut origins.backend
+            };
+            counts[usize::from(kind.status >= 500)] += totals.count;
+        }
+        let named = sums
+            .into_iter()
+            .map(|((route, service), origins)| (route.to_owned(), service.to_owned(), origins));
+        named.collect()
     }
 
     /// Returns the latest revision in which each route has had a 5xx response.

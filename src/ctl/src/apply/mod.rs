@@ -23,11 +23,12 @@ use output::print_applied;
 pub(super) use output::{check_live, print_written};
 
 use super::arguments::{ApplyArguments, DiffArguments};
-use super::changes::change_lines;
+use super::changes::diff_lines;
 use super::client::{
     CallError, Client, RESPONSE_TIME_MAX, RETRY_ADVICE, UPLOAD_ABORTED, with_query,
 };
 use super::documents::{DocumentError, Files, Item};
+use super::impact::{Checked, Confirms};
 use super::node_warning::reworded;
 use super::print::{out, warning};
 use super::prompt::{confirm_warnings, should_prompt};
@@ -37,13 +38,15 @@ use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 
 /// Creates or updates the resources in the files.
 pub(super) async fn run(client: &Client, arguments: &ApplyArguments) -> anyhow::Result<()> {
+    arguments.impact.check(arguments.dry_run)?;
     let response = send(
         client,
         arguments,
         Reading::of(arguments.files.clone(), arguments.gateways.clone()),
     )
     .await?;
-    print_applied(&response, arguments)
+    print_applied(&response, arguments)?;
+    arguments.impact.report(&response)
 }
 
 /// Prints the changes that `apply` would make, field by field. Returns true if there are any.
@@ -54,6 +57,7 @@ pub(super) async fn diff(
         gateways,
         prune,
         selection,
+        impact,
     }: DiffArguments,
 ) -> anyhow::Result<bool> {
     let reading = Reading::of(files.clone(), gateways.clone());
@@ -62,6 +66,7 @@ pub(super) async fn diff(
         gateways,
         prune,
         selection,
+        impact,
         yes: false,
         dry_run: true,
         wait: false,
@@ -70,12 +75,13 @@ pub(super) async fn diff(
     };
     let response = send(client, &arguments, reading).await?;
     response.warnings.iter().for_each(|text| warning(text));
-    let changes = response.changes.unwrap_or_default();
-    change_lines(&changes, "would be ").iter().for_each(out);
+    let changes = response.changes.as_deref().unwrap_or_default();
+    diff_lines(changes).iter().for_each(out);
     let omitted = response.changes_omitted.unwrap_or(0);
     if omitted > 0 {
         out(format!("and {omitted} more would change"));
     }
+    arguments.impact.report(&response)?;
     Ok(omitted > 0 || !changes.is_empty())
 }
 
@@ -89,12 +95,13 @@ async fn send(
     let is_complete = fill(&mut reading, &mut items).await?;
     let asks =
         arguments.prune && !arguments.dry_run && should_prompt(arguments.yes || arguments.strict);
-    let preview = ApplyArguments {
+    let preview = |impact| ApplyArguments {
         dry_run: true,
         wait: false,
+        impact,
         ..arguments.clone()
     };
-    let mut shown = Vec::new();
+    let mut checked = Checked::too_large(Vec::new());
     let mut response = if is_complete {
         ensure!(
             !(items.is_empty() && arguments.prune),
@@ -107,11 +114,15 @@ async fn send(
         check(client, arguments.prune, arguments.strict, &reading.files())
             .await
             .map_err(|error| anyhow!("{error}\n  nothing was applied"))?;
-        if asks {
-            shown = transact(client, &preview, &items, &reading.files())
-                .await?
-                .risks;
-            confirm_warnings(&shown, arguments.yes)?;
+        if !arguments.dry_run {
+            let files = reading.files();
+            let confirms = if arguments.prune {
+                Confirms::Risks
+            } else {
+                Confirms::Nothing
+            };
+            let dry_run = async |impact| transact(client, &preview(impact), &items, &files).await;
+            checked = Checked::before_write(arguments.yes, confirms, dry_run).await?;
         }
         transact(client, arguments, &items, &reading.files()).await?
     } else if asks {
@@ -123,14 +134,17 @@ async fn send(
                 .all(|path| path.is_file() || path.is_dir()),
             "a large input from a pipe cannot be previewed; pass --yes or --strict"
         );
-        shown = upload(client, &preview, items, reading).await?.risks;
+        let shown = upload(client, &preview(Default::default()), items, reading)
+            .await?
+            .risks;
         confirm_warnings(&shown, arguments.yes)?;
+        checked = Checked::too_large(shown);
         let reading = Reading::of(arguments.files.clone(), arguments.gateways.clone());
         upload(client, arguments, Vec::new(), reading).await?
     } else {
         upload(client, arguments, items, reading).await?
     };
-    response.warnings.retain(|text| !shown.contains(text));
+    checked.after_write(client, &mut response).await;
     Ok(response)
 }
 
@@ -156,7 +170,11 @@ fn path_of(path: &str, arguments: &ApplyArguments) -> String {
         (arguments.wait, "wait=live"),
         (arguments.strict, "strict=true"),
     ];
-    with_query(path, &flags, &arguments.selection.query())
+    with_query(
+        path,
+        &flags,
+        &[arguments.selection.query(), arguments.impact.query()].concat(),
+    )
 }
 
 async fn transact(

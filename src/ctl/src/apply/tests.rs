@@ -55,11 +55,19 @@ where
             let handler = handler.clone();
             let service = service_fn(move |request: Request<Incoming>| {
                 let target = format!("{} {}", request.method(), request.uri());
-                let response = handler(target, request.into_body());
+                let handler = handler.clone();
                 async move {
-                    let (status, body) = response
-                        .await
-                        .ok_or_else(|| io::Error::other("no answer"))?;
+                    let response = if target.contains("impact=") {
+                        // Like an older node, this server predicts nothing.
+                        whole(request.into_body()).await;
+                        Some((
+                            StatusCode::BAD_REQUEST,
+                            json!({"detail": "unknown query parameter impact"}),
+                        ))
+                    } else {
+                        handler(target, request.into_body()).await
+                    };
+                    let (status, body) = response.ok_or_else(|| io::Error::other("no answer"))?;
                     let body = Full::new(Bytes::from(body.to_string()));
                     Ok::<_, io::Error>(Response::builder().status(status).body(body).unwrap())
                 }
@@ -98,6 +106,7 @@ pub(crate) fn client(servers: &[&str]) -> Client {
 fn arguments() -> ApplyArguments {
     ApplyArguments {
         selection: Default::default(),
+        impact: Default::default(),
         yes: true,
         files: Vec::new(),
         gateways: Vec::new(),

@@ -85,6 +85,9 @@ pub enum ClientCommand {
         /// Exit with a failure if there are problems
         #[arg(long)]
         check: bool,
+        /// With --check, also fail if a recent change seems to have harmed requests
+        #[arg(long, requires = "check")]
+        notices: bool,
     },
     /// Show the busiest routes of all nodes, until Ctrl-C
     Top(TopArguments),
@@ -123,6 +126,11 @@ pub enum ClientCommand {
         /// The flags
         #[command(flatten)]
         options: RollbackOptions,
+    },
+    /// Stop reporting the harm that a revision has done to requests, because it is intended
+    Dismiss {
+        /// Revision that `status` names
+        revision: u64,
     },
     /// Print each revision as soon as a node serves it, until Ctrl-C
     Watch {
@@ -315,13 +323,16 @@ pub struct ApplyArguments {
     /// Dry run: validate and show the changes
     #[arg(long)]
     pub dry_run: bool,
+    /// The prediction
+    #[command(flatten)]
+    pub impact: super::ImpactArguments,
     /// Delete resources that are not in the files
     #[arg(long)]
     pub prune: bool,
     /// The resources that the files stand for
     #[command(flatten)]
     pub selection: SelectionArguments,
-    /// Do not prompt before --prune deletes a certificate or consumer, or restores an older one
+    /// Do not prompt before a risky change, such as one that would harm recent requests
     #[arg(long, short)]
     pub yes: bool,
     /// Wait until all nodes serve the change; a dry run has nothing to wait for
@@ -350,6 +361,9 @@ pub struct DiffArguments {
     /// The resources that the files stand for
     #[command(flatten)]
     pub selection: SelectionArguments,
+    /// The prediction
+    #[command(flatten)]
+    pub impact: super::ImpactArguments,
 }
 
 /// Arguments of `delete`.
@@ -367,6 +381,12 @@ pub struct DeleteArguments {
     /// Kubernetes Gateway whose routes are deleted, as for `apply`
     #[arg(long = "gateway", value_name = "[NAMESPACE/]NAME[=LISTENER,...]", value_parser = gateway, conflicts_with = "kind")]
     pub gateways: Vec<GatewayArgument>,
+    /// Dry run: show the changes and warnings
+    #[arg(long)]
+    pub dry_run: bool,
+    /// The prediction
+    #[command(flatten)]
+    pub impact: super::ImpactArguments,
     /// Do not prompt for confirmation
     #[arg(long, short)]
     pub yes: bool,
@@ -395,6 +415,9 @@ pub struct RouteArguments {
     /// Wait until all nodes serve the change
     #[arg(long)]
     pub wait: bool,
+    /// Do not prompt before a change that would harm recent requests
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// The output format.

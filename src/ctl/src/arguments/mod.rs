@@ -6,6 +6,7 @@ mod certs;
 mod client;
 mod entries;
 mod gateway;
+mod impact;
 mod ingress;
 mod middleware;
 mod overview;
@@ -26,6 +27,7 @@ pub use self::certs::*;
 pub use self::client::*;
 pub use self::entries::*;
 pub use self::gateway::*;
+pub use self::impact::*;
 pub use self::ingress::*;
 pub use self::middleware::*;
 pub use self::overview::*;
@@ -39,7 +41,7 @@ use crate::model::secret_text::HIDDEN;
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences, 4 --max-harm is exceeded."
 )]
 pub struct Arguments {
     /// The command to run.

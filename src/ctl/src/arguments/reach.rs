@@ -37,6 +37,9 @@ pub struct RollbackOptions {
     /// Dry run: validate and show the changes
     #[arg(long)]
     pub dry_run: bool,
+    /// The prediction
+    #[command(flatten)]
+    pub impact: super::ImpactArguments,
     /// Wait until all nodes serve the change; a dry run has nothing to wait for
     #[arg(long)]
     pub wait: bool,

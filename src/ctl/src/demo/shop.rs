@@ -1,5 +1,5 @@
-//! The shop of `demo --traffic`: a few services under load, with an endpoint that is down and a
-//! change that makes a route fail. `shop.yaml` has the resources.
+//! The shop of `demo --traffic`: a few services under load, with an endpoint that is down, a
+//! change that makes a route fail, and one that loses a host. `shop.yaml` has the resources.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -113,8 +113,9 @@ impl Shop {
     pub(super) async fn play(&self, screen: &Screen) -> Infallible {
         for change in &self.later {
             sleep(Duration::from_secs(change.after_seconds)).await;
+            let risks = risks(&self.admin, change).await;
             screen.say(match apply(&self.admin, change).await {
-                Ok(revision) => format!("\nrevision {revision}: {}", change.message),
+                Ok(revision) => format!("\nrevision {revision}: {}{risks}", change.message),
                 Err(error) => format!("\n{error:#}"),
             });
         }
@@ -148,14 +149,37 @@ fn changes(values: &[(&str, String)]) -> anyhow::Result<Vec<Change>> {
     Ok(serde_norway::from_value(changes)?)
 }
 
+impl Change {
+    fn transaction(&self) -> Transaction {
+        let operations = self
+            .items
+            .iter()
+            .map(|item| put(&item.kind, &item.name, item.spec.clone()));
+        Transaction {
+            preconditions: Vec::new(),
+            operations: operations.collect(),
+        }
+    }
+}
+
+/// Returns the lines with which `apply` would have asked for a confirmation.
+async fn risks(admin: &Client, change: &Change) -> String {
+    let path = "/v1/transactions?dryRun=true&impact=1h";
+    let preview = admin.write(Method::POST, path, &change.transaction()).await;
+    let risks = preview
+        .into_iter()
+        .flat_map(|preview| preview.impact)
+        .flat_map(|impact| impact.risks);
+    risks
+        .map(|risk| {
+            format!("\n  predicted: {risk}\n  `raftgate status` and the console will report it")
+        })
+        .join("")
+}
+
 async fn apply(admin: &Client, change: &Change) -> anyhow::Result<u64> {
     let admin = admin.with_message(&change.message);
-    let items = change.items.iter();
-    let operations = items.map(|item| put(&item.kind, &item.name, item.spec.clone()));
-    let body = Transaction {
-        preconditions: Vec::new(),
-        operations: operations.collect(),
-    };
+    let body = change.transaction();
     let path = "/v1/transactions?wait=live";
     let written = admin.write(Method::POST, path, &body).await;
     let written = written.with_context(|| format!("cannot apply {:?}", change.message))?;

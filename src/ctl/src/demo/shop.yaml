@@ -83,3 +83,9 @@
           - <<: *pay
             timeouts: {request: 1s}
             backendRefs: [{name: checkout-v1, weight: 50}, {name: checkout-v2, weight: 50}]
+- message: Move the images to a new domain, with a typing mistake
+  afterSeconds: 45
+  items:
+    - kind: Route
+      name: media
+      spec: {hostnames: ["*.cdn.exmaple.com"], policies: [cached], rules: [{backendRefs: [{name: media}]}]}

@@ -7,7 +7,7 @@ use super::status::print_problem;
 use super::{
     FIGURE_HEADINGS, figure_cells, milliseconds, printable, warn_missing, with_parameters,
 };
-use crate::api::{Endpoint, EndpointViews, RecentErrors, RoutePath, Status, Traffic};
+use crate::api::{Endpoint, EndpointViews, RecentErrors, Resource, RoutePath, Status, Traffic};
 use crate::arguments::kind;
 use crate::client::{CallError, Client};
 use crate::model::Kind;
@@ -31,9 +31,21 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
                 .filter(|it| it.exists);
             ("route", backends.map(|it| it.service).unique().collect())
         }
+        _ if kind.is_stream_route() => {
+            let route: Resource = client
+                .get(&format!("/v1/{}/{}", kind.plural(), segment(name)))
+                .await?;
+            let backends = route.spec["rules"][0]["backendRefs"]
+                .as_array()
+                .into_iter()
+                .flatten();
+            let names =
+                backends.filter_map(|backend| backend["name"].as_str().or(backend.as_str()));
+            ("route", names.map(str::to_owned).unique().collect())
+        }
         // The name is not repeated, because it could be a key.
         _ => bail!(
-            "only HTTP routes and services have a state to describe; run `raftgate get {typed} NAME -o yaml`"
+            "only routes and services have a state to describe; run `raftgate get {typed} NAME -o yaml`"
         ),
     };
     let mut endpoints = Vec::new();
@@ -45,7 +57,8 @@ pub(crate) async fn run(client: &Client, typed: &str, name: &str) -> anyhow::Res
             ))
             .await
         {
-            Err(CallError::Refused(problem)) if problem.status == 403 && kind != Kind::Service => {}
+            Err(CallError::Refused(problem))
+                if matches!(problem.status, 403 | 404) && kind != Kind::Service => {}
             views => endpoints.extend(endpoint_rows(service, &views?)),
         }
     }

@@ -11,16 +11,30 @@ use super::stored::segment;
 use crate::api::{Figures, MissingNode};
 
 /// The headings of [`figure_cells`].
-const FIGURE_HEADINGS: [&str; 4] = ["REQUESTS/S", "5XX", "P50", "P99"];
+const FIGURE_HEADINGS: [&str; 5] = ["REQUESTS/S", "4XX", "5XX", "P50", "P99"];
 
-fn figure_cells(figures: Option<&Figures>) -> [String; 4] {
+fn figure_cells(figures: Option<&Figures>) -> [String; 5] {
     let cells = [
         figures.map(|it| format!("{:.1}", it.rate)),
-        figures.map(|it| format!("{:.1}%", it.error_share * 100.0)),
+        figures.map(|figures| {
+            share_cell(figures.client_error_share, figures.client_errors_of_gateway)
+        }),
+        figures.map(|figures| share_cell(figures.error_share, figures.errors_of_gateway)),
         figures.and_then(|it| it.p50).map(milliseconds),
         figures.and_then(|it| it.p99).map(milliseconds),
     ];
     cells.map(super::print::or_dash)
+}
+
+/// Formats a share of errors, and names their origin.
+fn share_cell(share: f64, part_of_gateway: Option<f64>) -> String {
+    let origin = match part_of_gateway {
+        None => "",
+        Some(0.9..) => " gateway",
+        Some(..=0.1) => " backend",
+        Some(_) => " both",
+    };
+    format!("{:.1}%{origin}", share * 100.0)
 }
 
 fn milliseconds(seconds: f64) -> String {
@@ -46,7 +60,7 @@ fn with_parameters(path: &str, parameters: &[(&str, Option<String>)]) -> String 
 }
 
 /// Escapes control characters, so that a client of the proxy cannot send commands to the terminal.
-fn printable(text: &str) -> String {
+pub(super) fn printable(text: &str) -> String {
     let escape = |c: char| match c.is_control() {
         true => c.escape_default().collect(),
         false => c.to_string(),

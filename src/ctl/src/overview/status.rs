@@ -13,15 +13,26 @@ use crate::print::{
     BAD, DIM, GOOD, STRONG, WARN, or_dash, out, print_or_parse, styled, table, warning,
 };
 
-/// Runs `status`. With `checks`, it fails if there is a problem that is not recovering.
-pub(crate) async fn run(client: &Client, output: Output, checks: bool) -> anyhow::Result<()> {
+/// Runs `status`. With `checks`, it fails if there is a problem that is not recovering. A notice
+/// counts only with `notices`.
+pub(crate) async fn run(
+    client: &Client,
+    output: Output,
+    checks: bool,
+    notices: bool,
+) -> anyhow::Result<()> {
     let body: Value = client.get("/v1/status").await?;
     let status = Status::deserialize(&body)?;
     if let Some(status) = print_or_parse::<Status>(body, output)? {
         print(&status);
     }
     let recovering = status.problems.iter().filter(|it| it.recovering).count();
-    match status.problem_count.saturating_sub(recovering) {
+    let noticed = status
+        .problems
+        .iter()
+        .filter(|problem| notices && problem.is_notice())
+        .count();
+    match status.problem_count.saturating_sub(recovering) + noticed {
         1 if checks => bail!("the cluster has a problem"),
         count @ 2.. if checks => bail!("the cluster has {count} problems"),
         _ => Ok(()),
@@ -55,7 +66,11 @@ fn print(status: &Status) {
     }
     out("");
     status.problems.iter().for_each(print_problem);
-    match status.problem_count.saturating_sub(status.problems.len()) {
+    let counted = status
+        .problems
+        .iter()
+        .filter(|problem| !problem.is_notice());
+    match status.problem_count.saturating_sub(counted.count()) {
         0 if status.problems.is_empty() => out(styled(GOOD, "no problems")),
         0 => {}
         more => out(format!("and {more} more problems")),
@@ -63,7 +78,7 @@ fn print(status: &Status) {
     out("");
     let headings = ["NODE", "ROLE", "ADMIN ADDRESS", "REVISION"];
     let rows: Vec<_> = status.nodes.iter().map(|it| row(it, status)).collect();
-    table(&[headings, FIGURE_HEADINGS].concat(), &rows);
+    table(&[&headings[..], &FIGURE_HEADINGS].concat(), &rows);
     status
         .warnings
         .iter()
@@ -108,5 +123,5 @@ fn row(node: &NodeStatus, status: &Status) -> Vec<String> {
         member.admin_address.clone(),
         or_dash(member.published),
     ];
-    [own, figure_cells(node.traffic.as_ref())].concat()
+    [&own[..], &figure_cells(node.traffic.as_ref())].concat()
 }

@@ -265,6 +265,7 @@ mod tests {
             path: path.map(str::to_owned),
             to: Vec::new(),
             wait: false,
+            yes: true,
         }
     }
 

@@ -14,8 +14,9 @@ use reqwest::Method;
 use self::change::{change_route, change_service};
 use self::shares::Share;
 use super::apply::print_written;
-use super::arguments::RouteArguments;
-use super::client::{CallError, Client};
+use super::arguments::{ImpactArguments, RouteArguments};
+use super::client::{CallError, Client, with_query};
+use super::impact::{Checked, Confirms};
 use super::node_warning::in_flags;
 use super::print::out;
 use super::stored::{add_if_unchanged, find, put};
@@ -102,6 +103,15 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
     let mut attempt = 1;
     loop {
         let Write { body, parts } = Write::of(client, arguments, target.as_ref()).await?;
+        let dry_run = async |impact: ImpactArguments| {
+            let path = with_query(
+                "/v1/transactions",
+                &[(true, "dryRun=true")],
+                &impact.query(),
+            );
+            client.write(Method::POST, &path, &body).await
+        };
+        let checked = Checked::before_write(arguments.yes, Confirms::Nothing, dry_run).await?;
         match client.write(Method::POST, &path, &body).await {
             Err(CallError::Refused(problem)) if problem.status == 412 => {
                 let name = &arguments.name;
@@ -113,7 +123,8 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
                 attempt += 1;
             }
             written => {
-                let written = in_flags(written, &FLAGS)?;
+                let mut written = in_flags(written, &FLAGS)?;
+                checked.after_write(client, &mut written).await;
                 parts.iter().for_each(out);
                 return print_written(&written, arguments.wait);
             }
@@ -209,6 +220,7 @@ let writes = Arc::clone(&writes);
             path: None,
             to: vec!["py".to_owned()],
             wait: false,
+            yes: true,
         };
         let set = set(&client(&[&address]), &arguments).await;
         let written = written.lock().unwrap().clone();

@@ -196,6 +196,7 @@ async fn ports_of(options: &Options, id: NodeId) -> Result<NodePorts, String> {
                 reason: it.reason.clone(),
             });
         return Ok(NodePorts {
+            file_listeners: Vec::new(),
             id,
             revision,
             opens_resources: own.opens_resources,

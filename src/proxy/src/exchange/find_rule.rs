@@ -16,7 +16,9 @@ use crate::model::overrides::{overrides_path, remove_where};
 use crate::model::path::{PRESERVED_DOTS, SlashRefusal, has_dot_segment};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Filter, RequestRedirect};
-use crate::table::{Matched, RequestView};
+use crate::table::impact::{Shape, Transport};
+use crate::table::{Matched, RequestView, Snapshot};
+use crate::worker::sampler::PendingShape;
 
 /// Loads the routing table and finds the matching rule. The rest of the exchange uses only this
 /// revision.
@@ -39,11 +41,20 @@ pub(super) fn find_rule(
         Ok(matched) => matched,
         Err(snapshot) => {
             record.note_rule(snapshot.revision, None);
+            sample(connection, &snapshot, admitted, &request, None, record);
             connection.worker().metrics.route_misses.inc();
             return Err(ProxyError::no_route());
         }
     };
     record.note_rule(matched.snapshot.revision, Some(&matched));
+    sample(
+        connection,
+        &matched.snapshot,
+        admitted,
+        &request,
+        Some(&matched),
+        record,
+    );
     if let Some(reason) = matched.rule.unservable() {
         return Err(ProxyError::configuration(format!(
             "route {}: {reason}",
@@ -63,6 +74,29 @@ pub(super) fn find_rule(
         remove_where(&mut head.headers, overrides_path);
     }
     Ok(matched)
+}
+
+/// Lets the record keep the request's shape, if the sampler draws it.
+#[inline]
+fn sample(
+    connection: &ClientConnection,
+    table: &Snapshot,
+    admitted: &Admitted<'_>,
+    request: &RequestView<'_>,
+    matched: Option<&Matched>,
+    record: &mut ExchangeRecord,
+) {
+    let rule = matched.map(|matched| &*matched.rule);
+    let sampler = &connection.worker().sampler;
+    if let Some(draw) = sampler.draw(rule, request.host, request.method, request.path) {
+        let mut shape = Shape::of_request(table, admitted.routes(), request, matched);
+        shape.transport = match connection.secured() {
+            Some(secured) if secured.client.is_some() => Transport::MutualHttps,
+            Some(_) => Transport::Https,
+            None => Transport::Http,
+        };
+        record.shape = Some(PendingShape::new(shape, draw, matched));
+    }
 }
 
 /// Sets the exchange's idle timeout, and checks a path that the rule forwards as it was `sent`.

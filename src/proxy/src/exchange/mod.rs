@@ -35,13 +35,14 @@ use self::cached::lookup::Lookup;
 use self::exchange_record::ExchangeRecord;
 use self::find_rule::find_rule;
 use self::finish::Asked;
+use self::forward::{Destination, forward};
 use self::policies::ResponseHeaders;
 use self::policies::identity::CallerHeaders;
-use self::prepare::backend::choose_backend;
+use self::prepare::backend::{Backend, choose_backend};
 use self::prepare::prepare;
 use self::prepare::variables::Variables;
-use self::respond::Reply;
 use self::respond::body::ResponseBody;
+use self::respond::{Reply, respond};
 use self::scripts::Scripts;
 use super::connection::ClientConnection;
 use super::listener::ListenerOptions;
@@ -137,14 +138,16 @@ impl Exchange<'_> {
         present: HeaderSet,
     ) -> Result<Reply, Early> {
         let connection = self.connection;
-        let (mut head, body) = request.into_parts();
-        let upgrade = Upgrade::of(&mut head, present, || connection.worker().random_id())?;
+        let (head, body) = request.into_parts();
         let mut request = Incoming {
             head,
             body,
             present,
-            upgrade,
+            upgrade: None,
         };
+        request.upgrade = Upgrade::of(&mut request.head, present, || {
+            connection.worker().random_id()
+        })?;
 
         // Admit.
         let admitted = self.admit(&mut request)?;
@@ -179,6 +182,26 @@ impl Exchange<'_> {
         self.complete_backend(routed, &request, &mut backend)
             .await?;
         let prepared = prepare(routed, request, &backend, self.caller.take(), &self.record)?;
+        if self.only_forwards(&backend) {
+            // This is a part of `respond`, without the copies of the request and the reply.
+            let (destination, options) = (routed.destination(&backend), &prepared.options);
+            let forwarded = forward(
+                destination,
+                prepared.request,
+                options,
+                None,
+                &mut self.record,
+            )
+            .await?;
+            let upgrade = options.upgrade.as_ref();
+            return Ok(respond(
+                connection,
+                &backend,
+                forwarded,
+                prepared.takes_trailers,
+                upgrade,
+            )?);
+        }
         let reply = self.respond(routed, &mut backend, prepared).await?;
         match self.scripts.take() {
             None => Ok(reply),
@@ -198,6 +221,14 @@ pub(crate) struct Routed<'a> {
 }
 
 impl<'a> Routed<'a> {
+    fn destination(self, backend: &'a Backend<'a>) -> Destination<'a> {
+        Destination {
+            connection: self.connection,
+            rule: &self.matched.rule.rule,
+            backend,
+        }
+    }
+
     fn variables(
         self,
         head: &'a request::Parts,

@@ -5,8 +5,8 @@ use super::admit::{
 };
 use super::cached::forward_cached;
 use super::find_rule::respond_directly;
+use super::forward::forward;
 use super::forward::overload::forward_limited;
-use super::forward::{Destination, forward};
 use super::policies::{login, note_response_headers};
 use super::prepare::Prepared;
 use super::prepare::backend::Backend;
@@ -106,6 +106,16 @@ impl<'c> Exchange<'c> {
         Ok(())
     }
 
+    /// Returns true if the request only needs an endpoint, and its response no script.
+    #[inline]
+    pub(super) fn only_forwards(&self, backend: &Backend<'_>) -> bool {
+        self.cache.is_none()
+            && self.scripts.is_none()
+            && backend.files().is_none()
+            && backend.sub_path.is_none()
+            && backend.service.spec.overload.is_none()
+    }
+
     /// Gets the response from a file, the cache or an endpoint.
     #[inline]
     pub(super) async fn respond(
@@ -126,11 +136,7 @@ impl<'c> Exchange<'c> {
             return Box::pin(forward_cached(routed, lookup, backend, prepared, record)).await;
         }
         let (request, options) = (prepared.request, &prepared.options);
-        let destination = Destination {
-            connection: self.connection,
-            rule: &routed.matched.rule.rule,
-            backend,
-        };
+        let destination = routed.destination(backend);
         let forwarded = match &backend.service.spec.overload {
             None => forward(destination, request, options, None, record).await?,
             Some(policy) => {

@@ -33,9 +33,11 @@ pub(super) async fn connect(
 ) -> Result<Backend, Ending> {
     let table = worker.live.load();
     record.revision = table.revision;
-    let (matched, _) = table
+    let matched = table
         .find_stream(client.listener, &client.host)
-        .ok_or(Ending::NoRoute)?;
+        .map(|(matched, _)| matched);
+    record.sample(&client, matched.as_ref());
+    let matched = matched.ok_or(Ending::NoRoute)?;
     record.note_rule(&matched.rule);
     let mut service = choose_service(worker, &matched)?;
     record.service = Some(service.id.name.clone());

@@ -6,13 +6,17 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
+use http::{Method, StatusCode};
+
 use super::Client;
 use crate::model::spec::StreamMode;
 use crate::model::{Kind, Name, Revision};
-use crate::observe::{AccessEntry, Completed, Counter};
+use crate::observe::{AccessEntry, Completed, Counter, Pair};
 use crate::policy::{Closed, Section};
-use crate::table::CompiledRule;
+use crate::table::impact::Shape;
+use crate::table::{CompiledRule, Matched};
 use crate::worker::Worker;
+use crate::worker::sampler::PendingShape;
 
 /// The reason why a connection ended.
 #[derive(Debug)]
@@ -61,6 +65,7 @@ pub(super) struct StreamRecord {
     pub(super) revision: Revision,
     pub(super) service: Option<Name>,
     pub(super) ending: Ending,
+    shape: Option<Box<PendingShape>>,
 }
 
 impl StreamRecord {
@@ -79,6 +84,7 @@ impl StreamRecord {
             revision: Revision::ZERO,
             service: None,
             ending: Ending::Drained,
+            shape: None,
         }
     }
 
@@ -94,6 +100,49 @@ impl StreamRecord {
         let counter =
             |direction| family.with_label_values(&[self.kind(), rule.route.as_str(), direction]);
         self.rule = Some((Arc::clone(rule), ["to_backend", "to_client"].map(counter)));
+    }
+
+    /// Keeps the connection's shape, if the sampler draws it.
+    pub(super) fn sample(&mut self, client: &Client<'_>, matched: Option<&Matched>) {
+        let rule = matched.map(|matched| &*matched.rule);
+        let draw =
+            self.worker
+                .sampler
+                .draw(rule, &client.host, &Method::CONNECT, client.listener.name());
+        self.shape = draw.map(|draw| {
+            let shape = Shape::of_connection(self.revision, client.listener, &client.host, matched);
+            PendingShape::new(shape, draw, matched)
+        });
+    }
+
+    /// Counts the connection once it has a backend, or has failed. It may then stay open for days.
+    pub(super) fn note_start(&mut self, failure: Option<&Ending>) {
+        let status = match failure {
+            None => StatusCode::OK,
+            Some(Ending::NoRoute) => StatusCode::NOT_FOUND,
+            Some(Ending::Refused(_)) => StatusCode::FORBIDDEN,
+            Some(_) => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        if let Some(mut shape) = self.shape.take() {
+            if let Some(Ending::Refused(refusal)) = failure {
+                shape.note_policy(&refusal.policy);
+            }
+            self.worker
+                .sampler
+                .record(*shape, status.as_u16(), failure.is_none());
+        }
+        if let Some((rule, _)) = &self.rule {
+            let pair = Pair {
+                kind: self.kind().to_owned(),
+                route: rule.route.to_string(),
+                service: self
+                    .service
+                    .as_ref()
+                    .map(Name::to_string)
+                    .unwrap_or_default(),
+            };
+            self.worker.metrics.note_connection(pair, status.as_str());
+        }
     }
 
     pub(super) fn note_try(&mut self, address: &str) {

@@ -156,6 +156,7 @@ impl Gateway {
             limits: Arc::default(),
             settings: settings.clone(),
             membership: membership.clone(),
+            shapes: Arc::default(),
             workers,
         };
         let handle = Some(Proxy::start(options).unwrap());

@@ -4,6 +4,7 @@
 //! deadlines of each connection. Timeouts that need precision, such as a rule's, have their own
 //! timers.
 
+pub(crate) mod sampler;
 pub(super) mod workers;
 
 use std::cell::{Cell, RefCell};
@@ -66,6 +67,7 @@ pub(super) struct Setup {
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
     pub(super) cache: Arc<SharedStore>,
+    pub(super) shapes: Arc<crate::table::impact::Shapes>,
     pub(super) draining: watch::Receiver<bool>,
     pub(super) commands: mpsc::UnboundedReceiver<Command>,
     /// The command channels of all workers.
@@ -139,6 +141,7 @@ pub(super) struct Worker {
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
+    pub(super) sampler: sampler::Sampler,
     shared_cache: Arc<SharedStore>,
     /// The store, as of the last sweep.
     cache: RefCell<Option<Arc<Store>>>,
@@ -166,6 +169,7 @@ impl Worker {
             revision_waiters: RevisionWaiters::new(live),
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
+            sampler: sampler::Sampler::new(Arc::clone(&setup.shapes)),
             shared_cache: Arc::clone(&setup.cache),
             cache: RefCell::default(),
             script_bytes: RefCell::default(),
@@ -376,6 +380,7 @@ async fn run_worker(setup: Setup) {
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&worker.live.load(), worker.now());
             worker.sweep_middleware();
+            worker.sampler.begin_second();
             let now = crate::model::Timestamp::of(std::time::SystemTime::now());
             worker
                 .consumer_uses

@@ -15,6 +15,7 @@ use crate::listener::{BindError, BoundListener, ListenerOptions};
 use crate::membership::MembershipLease;
 use crate::observe::{Metrics, RequestSinks};
 use crate::policy::{Checks, IssuerKeys};
+use crate::table::impact::Shapes;
 use crate::table::{Live, OpenListener};
 use crate::upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
 
@@ -39,6 +40,8 @@ pub struct ProxyOptions {
     pub settings: LocalSettings,
     /// The node's knowledge that it is a member, without which it does not use its cache.
     pub membership: MembershipLease,
+    /// The store for the shapes of requests.
+    pub shapes: Arc<Shapes>,
     /// The number of worker threads. It must equal the number passed to
     /// [`bind`](crate::bind).
     pub workers: usize,
@@ -109,6 +112,7 @@ impl Proxy {
                 membership: options.membership.clone(),
                 checks: Arc::clone(&checks),
                 cache: Arc::clone(&cache),
+                shapes: Arc::clone(&options.shapes),
                 draining: draining.subscribe(),
                 commands,
                 workers: Arc::clone(&workers),

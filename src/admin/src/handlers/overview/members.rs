@@ -15,6 +15,7 @@ use super::report::NodeReport;
 use crate::Shared;
 use crate::api::MissingNode;
 use crate::handlers::endpoints;
+use crate::impact::prediction::ShapeQuery;
 use crate::model::{Name, NodeId};
 use crate::observe::{Range, RouteFilter, TailFilter};
 use crate::protocol::render::{now, text};
@@ -51,6 +52,10 @@ pub(crate) enum Query {
     Errors(RouteFilter),
     /// Requests the use of a consumer's credentials.
     Consumer(String),
+    /// Requests the shapes of recent requests.
+    Shapes(ShapeQuery),
+    /// Requests the names in `files.roots`.
+    Roots,
 }
 
 impl Query {
@@ -75,6 +80,8 @@ impl Query {
             Query::Consumer(name) => {
                 text(&metrics.uses_of(&Name::new(&name).map_err(|error| error.to_string())?))
             }
+            Query::Shapes(query) => text(&query.report(shared)?),
+            Query::Roots => text(&Vec::from_iter(shared.admin.settings.get().roots.keys())),
             Query::AuditGap => text(&shared.audit.gap()),
             Query::PollTail(id, filter) => {
                 let polled = metrics.tails.poll(id, filter, Instant::now());
@@ -146,8 +153,8 @@ impl<T: DeserializeOwned> Reports<T> {
         Reports::parse(round.get_or_init(|| send(shared, query, skipped)).await)
     }
 
-    /// Sends a query that has an effect, so its reports cannot be reused.
-    pub(super) async fn unshared(shared: &Shared, query: &Query) -> Reports<T> {
+    /// Sends a query whose reports must not be reused.
+    pub(crate) async fn unshared(shared: &Shared, query: &Query) -> Reports<T> {
         Reports::parse(&send(shared, query, &[]).await)
     }
 

@@ -9,7 +9,7 @@ mod cluster_problems;
 mod local_problems;
 pub(crate) mod members;
 pub(crate) mod ports;
-mod problems;
+pub(crate) mod problems;
 pub(crate) mod recent;
 pub(super) mod report;
 mod resource_problems;

@@ -9,11 +9,13 @@ use http::StatusCode;
 
 use super::members::{Query, Reports};
 use super::problems::Rule;
+use super::report::NodeReport;
 use crate::Shared;
-use crate::api::{Alert, NodePorts, PortFailure, Ports};
-use crate::model::Kind;
+use crate::api::{Alert, FileListener, NodePorts, PortFailure, Ports};
+use crate::model::{Kind, Name};
 use crate::protocol::call::Call;
 use crate::protocol::render::json_at;
+use crate::table::{NodeListeners, OpenListener, Snapshot};
 
 /// The maximum number of failures in a report, so that its size does not grow with the listeners.
 const FAILURES_MAX: usize = 64;
@@ -33,6 +35,8 @@ pub(crate) async fn get(
         for node in &mut ports.nodes {
             node.failures
                 .retain(|it| scope.knows(Kind::LISTENER, &it.listener));
+            node.file_listeners
+                .retain(|listener| scope.knows(Kind::LISTENER, &listener.name));
             // A reason can name another listener.
             node.failures.iter_mut().for_each(|it| it.reason.clear());
         }
@@ -73,6 +77,7 @@ pub(crate) fn of_this_node(shared: &Shared) -> NodePorts {
         revision,
         opens_resources: node.opens_resources,
         failures: failures.collect(),
+        file_listeners: file_listeners(shared, &node),
         truncated: node.failures.len() > FAILURES_MAX,
     }
 }
@@ -84,4 +89,50 @@ pub(super) fn problems(shared: &Shared) -> impl Iterator<Item = Alert> {
             .warning(text, it.reason)
             .about(Kind::LISTENER, &it.listener)
     })
+}
+
+/// Returns a problem for each `Listener` resource if no node opens any.
+pub(super) fn unopened(reports: &Reports<NodeReport>, table: &Snapshot) -> Vec<Alert> {
+    let mut received = reports.received.iter();
+    if !reports.missing.is_empty()
+        || received.any(|(_, report)| report.opens_resources != Some(false))
+    {
+        return Vec::new();
+    }
+    let alerts = table.listener_resources().keys().map(|name| {
+        let text = format!("Listener {name} is NotAllowed on all nodes");
+        let detail = "No node's file has `[listener_resources]`, so its port is not open.";
+        Rule::ListenerFailed
+            .warning(text, detail)
+            .about(Kind::LISTENER, name.as_str())
+    });
+    alerts.collect()
+}
+
+/// Returns the open listeners that are not resources. The file wins if both have a name.
+fn file_listeners(shared: &Shared, node: &NodeListeners) -> Vec<FileListener> {
+    let (table, http) = (shared.admin.live.load(), shared.admin.listeners());
+    let is_of_file = |listener: &&OpenListener| {
+        let is_resource = |name: Name| {
+            table.listener_resources().contains_key(&name) && !node.failures.contains_key(&name)
+        };
+        !(node.opens_resources && Name::new(listener.name()).is_ok_and(is_resource))
+    };
+    let described = node.open.iter().filter(is_of_file).map(|listener| {
+        let has_tls = http
+            .iter()
+            .any(|other| other.name == listener.name() && other.tls);
+        let of_http = if has_tls { "HTTPS" } else { "HTTP" };
+        FileListener {
+            name: listener.name().to_owned(),
+            protocol: listener
+                .role
+                .stream
+                .map_or(of_http, |mode| mode.protocol())
+                .to_owned(),
+            address: listener.address.to_string(),
+            hostname: listener.hostname.clone(),
+        }
+    });
+    described.collect()
 }

@@ -13,7 +13,7 @@ pub(super) const CERTIFICATE_WARNING_DAYS: u64 = 14;
 
 /// A kind of problem. Its alert is named `Raftgate` followed by the variant's name.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Rule {
+pub(crate) enum Rule {
     NoQuorum,
     MemberUnreachable,
     StorageFailed,
@@ -27,6 +27,7 @@ pub(super) enum Rule {
     ClockSkew,
     NodeCertificateExpiring,
     RouteFailing,
+    ChangeHarmful,
     EndpointExcluded,
     BreakerOpen,
     ScriptFailing,
@@ -39,7 +40,7 @@ pub(super) enum Rule {
 }
 
 impl Rule {
-    pub(super) fn warning(self, text: impl Into<String>, detail: impl Into<String>) -> Alert {
+    pub(crate) fn warning(self, text: impl Into<String>, detail: impl Into<String>) -> Alert {
         Alert {
             name: format!("Raftgate{self:?}"),
             severity: "warning".to_owned(),
@@ -70,7 +71,7 @@ pub(super) fn expiry_phrase(expiry: Timestamp) -> String {
 }
 
 /// Names members, as in `node 3` or `nodes 1, 2`.
-pub(super) fn node_list(ids: &[NodeId]) -> String {
+pub(crate) fn node_list(ids: &[NodeId]) -> String {
     match ids {
         [id] => format!("node {id}"),
         _ => format!("nodes {}", ids.iter().format(", ")),

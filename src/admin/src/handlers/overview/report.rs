@@ -1,6 +1,7 @@
 //! The facts that only a node itself knows.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::PoisonError;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
@@ -9,8 +10,9 @@ use super::members::Reports;
 use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
 use crate::Shared;
 use crate::api::{Alert, Process};
+use crate::impact::aftermath::Finding;
 use crate::model::{Kind, NodeId, ResourceKey, Revision, Timestamp};
-use crate::observe::{Machine, RecentTraffic};
+use crate::observe::{ErrorOrigins, Machine, RecentTraffic};
 use crate::protocol::render::{now, system_time};
 use crate::table::{Service, Snapshot};
 use crate::upstream::Exclusion;
@@ -31,6 +33,12 @@ pub(crate) struct NodeReport {
     pub(super) process: Option<Process>,
     /// The latest revision in which each route has had a 5xx response.
     pub(super) failed_revisions: HashMap<String, Revision>,
+    /// The origins of the 4xx and 5xx responses of each route and service.
+    pub(super) origins: Vec<(String, String, ErrorOrigins)>,
+    /// The revisions that have harmed requests.
+    pub(super) harm: Vec<Finding>,
+    /// Whether the node opens `Listener` resources, unless it is too old to say.
+    pub(super) opens_resources: Option<bool>,
 }
 
 /// An endpoint that a node does not use.
@@ -70,6 +78,13 @@ impl NodeReport {
             excluded: excluded.take(LISTED_MAX).collect(),
             problems,
             warnings: warnings(shared),
+            origins: shared.admin.metrics.error_origins(Instant::now()),
+            harm: shared
+                .harm
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .clone(),
+            opens_resources: Some(shared.admin.node_listeners().opens_resources),
             process: Some(process(&shared.machine)),
             failed_revisions: shared.admin.metrics.failed_revisions(Instant::now()),
         }

@@ -11,7 +11,7 @@ use http::StatusCode;
 use super::members::{Query, Reports};
 use super::problems::node_list;
 use super::report::NodeReport;
-use super::traffic::{figures, recent_counts, visible_routes};
+use super::traffic::{figures_with, origins, recent_counts, visible_routes};
 use super::{cluster_problems, resource_problems};
 use crate::Shared;
 use crate::access::Principal;
@@ -74,8 +74,15 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
             false => client.sees(name),
         })
     });
-    problems.sort_by_key(|alert| (alert.severity != "critical", alert.recovering));
-    let problem_count = problems.len();
+    problems.sort_by_key(|alert| {
+        (
+            alert.severity != "critical",
+            !alert.is_notice(),
+            alert.recovering,
+        )
+    });
+    // Older clients fail their check if this is not 0.
+    let problem_count = problems.iter().filter(|alert| !alert.is_notice()).count();
     problems.truncate(PROBLEMS_MAX);
     for alert in &mut problems {
         alert.detail = client.censor(&alert.detail);
@@ -84,7 +91,9 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
     let node = |status: MemberStatus| {
         let report = reports.received.iter().find(|(id, _)| *id == status.id);
         api::NodeStatus {
-            traffic: report.map(|(_, report)| figures(&recent_counts(report, &filter))),
+            traffic: report.map(|(_, report)| {
+                figures_with(&recent_counts(report, &filter), origins(report, &filter))
+            }),
             process: report.and_then(|(_, report)| report.process.clone()),
             member: member(status),
         }
@@ -157,6 +166,12 @@ fn problems(
         }
     }
     problems.extend(reported.into_values());
+    let findings = reports
+        .received
+        .iter()
+        .flat_map(|(id, report)| report.harm.iter().map(|finding| (*id, finding)));
+    problems.extend(crate::impact::problems::of(findings, state, client));
+    problems.extend(super::ports::unopened(reports, &table));
     problems.extend(resource_problems::of_registries(shared));
     problems.extend(resource_problems::of_certificates(state, &table));
     problems

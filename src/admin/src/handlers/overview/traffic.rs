@@ -1,7 +1,7 @@
 //! `GET /v1/traffic`: the sums of the members' rings, and the busiest routes and services.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use axum::Extension;
@@ -17,7 +17,7 @@ use crate::access::Principal;
 use crate::api;
 use crate::handlers::reads::PAGE_ITEMS_MAX;
 use crate::model::{Kind, Name, NodeId, ResourceKey, Timestamp};
-use crate::observe::{BUCKET_BOUNDS, Counts, Pair, Range, RouteFilter};
+use crate::observe::{BUCKET_BOUNDS, Counts, ErrorOrigins, Pair, Range, RouteFilter};
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now, time};
@@ -51,8 +51,20 @@ pub(crate) async fn get(
     let routes = ranking.of(|pair| Some((pair.kind.as_str(), pair.route.as_str())));
     let services = ranking.of(|pair| Some(pair.service.as_str()).filter(|it| !it.is_empty()));
     let mut recent = Counts::default();
+    let mut all_origins = ErrorOrigins::default();
+    let mut by_route: HashMap<&str, ErrorOrigins> = HashMap::new();
+    let mut by_service = by_route.clone();
     for (_, report) in &reports.received {
         recent += recent_counts(report, &filter);
+        all_origins += origins(report, &filter);
+        for (route, service, origins) in report
+            .origins
+            .iter()
+            .filter(|(route, service, _)| filter.matches(route, service))
+        {
+            *by_route.entry(route).or_default() += *origins;
+            *by_service.entry(service).or_default() += *origins;
+        }
     }
 
     let charted = routes.iter().take(CHARTED_ROUTES_MAX);
@@ -74,13 +86,13 @@ pub(crate) async fn get(
             kind: kind.to_owned(),
             name: name.to_owned(),
             r#match: first_match(&table, kind, name).unwrap_or_default(),
-            recent: figures(&counts),
+            recent: figures_with(&counts, by_route.get(name).copied().unwrap_or_default()),
             rates: history.map(|counts| counts.rate()).collect(),
         }
     });
     let services = services.iter().map(|(name, counts)| api::ServiceTraffic {
         name: (*name).to_owned(),
-        recent: figures(counts),
+        recent: figures_with(counts, by_service.get(name).copied().unwrap_or_default()),
     });
     let to = now();
     let body = api::Traffic {
@@ -88,7 +100,7 @@ pub(crate) async fn get(
         to: time(to),
         step: range.step(),
         bucket_bounds: BUCKET_BOUNDS.into(),
-        recent: figures(&recent),
+        recent: figures_with(&recent, all_origins),
         slots: slots.into_iter().map(slot).collect(),
         routes: routes.collect(),
         services: services.collect(),
@@ -164,8 +176,24 @@ pub(super) fn recent_counts(report: &NodeReport, filter: &RouteFilter) -> Counts
     sum
 }
 
-pub(super) fn figures(counts: &Counts) -> api::Figures {
+/// Returns the origins of a node's recent 4xx and 5xx responses that match `filter`.
+pub(super) fn origins(report: &NodeReport, filter: &RouteFilter) -> ErrorOrigins {
+    let mut sum = ErrorOrigins::default();
+    let matching = report
+        .origins
+        .iter()
+        .filter(|(route, service, _)| filter.matches(route, service));
+    matching.for_each(|(_, _, origins)| sum += *origins);
+    sum
+}
+
+pub(super) fn figures_with(counts: &Counts, origins: ErrorOrigins) -> api::Figures {
+    // The origins are kept a little longer than the counts.
+    let [client_errors, errors] = origins.parts_of_gateway();
     api::Figures {
+        client_error_share: counts.client_error_share(),
+        client_errors_of_gateway: client_errors.filter(|_| counts.client_error_share() > 0.0),
+        errors_of_gateway: errors.filter(|_| counts.errors() > 0),
         rate: counts.rate(),
         error_share: counts.error_share(),
         p50: counts.quantile(0.5),
@@ -223,7 +251,7 @@ fn slot((at, counts): (u64, Counts)) -> api::TrafficSlot {
         seconds: counts.millis as f64 / 1000.0,
         statuses: counts.statuses.into(),
         buckets: counts.buckets.into(),
-        figures: figures(&counts),
+        figures: figures_with(&counts, ErrorOrigins::default()),
     }
 }
 
@@ -234,6 +262,18 @@ fn slot_time(seconds: u64) -> String {
 /// Returns a route's first host and path.
 fn first_match(table: &Snapshot, kind: &str, name: &str) -> Option<String> {
     let key = ResourceKey::new(kind.parse().ok()?, Name::in_effect(name).ok()?);
+    if key.kind.is_stream_route() {
+        let (_, rule) = table.stream_routes().find(|(other, _)| **other == key)?;
+        let place = rule
+            .hostnames()
+            .next()
+            .or(rule.listeners().first().map(|name| &**name));
+        return Some(format!(
+            "{} {}",
+            kind.trim_end_matches("Route"),
+            place.unwrap_or("*")
+        ));
+    }
     let rule = table.rules_of(&key)?.first()?;
     let host = rule.hostnames().next().unwrap_or_default();
     Some(format!("{host}{}", rule.rule.matches.first()?.path.value))

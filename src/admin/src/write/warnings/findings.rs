@@ -49,6 +49,8 @@ pub(crate) struct Findings {
     pub(crate) missing_backends: MissingBackends,
     missing_ports: MissingPorts,
     pub(crate) streams: Streams,
+    /// The first service that uses each root of files.
+    pub(crate) roots: std::collections::BTreeMap<String, ResourceKey>,
     /// The routes that name listeners, and the TLS routes, however many there are.
     claims: Vec<RouteOutline>,
     /// Whether any document contained a plaintext secret.
@@ -58,6 +60,8 @@ pub(crate) struct Findings {
 /// The maximum number of routes that are checked for conflicts before a write. Larger writes are
 /// checked against the resulting table.
 const OUTLINES_MAX: usize = 10_000;
+/// The maximum number of roots of files that are checked.
+const ROOTS_MAX: usize = 100;
 /// The maximum number of credentials per write that are checked for duplicates.
 const CREDENTIALS_MAX: usize = 10_000;
 /// The maximum number of regular expressions in the table. Each one uses several kilobytes on every
@@ -93,6 +97,16 @@ impl Findings {
                 hostnames: hostnames.cloned().collect(),
                 listeners: route.listeners.clone(),
             });
+        }
+        if key.kind == crate::model::Kind::Service
+            && self.roots.len() < ROOTS_MAX
+            && document.bytes.windows(7).any(|part| part == b"\"files\"")
+            && let Ok(spec) = serde_json::from_slice::<serde_json::Value>(&document.bytes)
+            && let Some(root) = spec["files"]["root"].as_str()
+        {
+            self.roots
+                .entry(root.to_owned())
+                .or_insert_with(|| key.clone());
         }
         self.streams.append(document.streams);
         if let Some(route) = document.route {

@@ -1,5 +1,5 @@
 //! Finds the effects of a prune or rollback that are easy to overlook and hard to repair: losing a
-//! certificate or a consumer, and bringing back an older certificate or a revoked credential.
+//! certificate, a consumer or most resources, and bringing back an older certificate or a revoked credential.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,9 @@ const CREDENTIALS: [(&str, &str, &str, &str); 4] = [
     ("subjects", "subject", "", ""),
 ];
 
+/// The number of resources from which deleting most of them is a risk.
+const PRUNED_MIN: usize = 10;
+
 /// The configuration before a write, as this node serves it.
 pub(crate) struct Present<'a> {
     pub(crate) state: &'a State,
@@ -36,6 +39,17 @@ pub(crate) fn is_relevant(key: &ResourceKey) -> bool {
         key.kind,
         Kind::Certificate | Kind::AcmeIssuer | Kind::Consumer
     )
+}
+
+/// Returns the risk of a prune that deletes most of the `total` resources that it covers.
+pub(crate) fn of_prune(deleted: usize, total: usize) -> Warnings {
+    let is_risky = total >= PRUNED_MIN && 2 * deleted > total;
+    let risk = is_risky.then(|| {
+        format!(
+            "the prune deletes {deleted} of {total} resources; check that the files are complete"
+        )
+    });
+    Warnings::of_risks(Vec::from_iter(risk))
 }
 
 impl Present<'_> {

@@ -1,7 +1,7 @@
 //! Computes the warnings for a write, based on the table that this node serves when the request
 //! arrives.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use itertools::Itertools as _;
@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::Warnings;
 use super::findings::Findings;
 use crate::Shared;
+use crate::handlers::overview::members::{Query, Reports};
 use crate::listeners::Listener;
 use crate::model::{Kind, Name, Operation, ResourceKey, Revision, State, hostname};
 use crate::protocol::body::offload;
@@ -165,8 +166,13 @@ pub(crate) async fn warnings(
     rest: OtherResources,
 ) -> Result<Warnings, Problem> {
     let table = shared.admin.live.load();
+    let of_roots = missing_roots(shared, std::mem::take(&mut findings.roots)).await;
     let shared = Arc::clone(shared);
-    let cost = match table.opens_contest(findings.outlines()) {
+    let has_expression = findings
+        .routes
+        .iter()
+        .any(|(_, route)| route.pattern_count() > 0);
+    let cost = match has_expression || table.opens_contest(findings.outlines()) {
         true => usize::MAX,
         false => findings.outlines().len() * OUTLINE_BYTES + findings.route_bytes,
     };
@@ -186,6 +192,7 @@ pub(crate) async fn warnings(
         let of_https = findings.of_https(&table, rest.removed.is_some(), &shared.admin.listeners());
         let mut collected = findings.of_routes(&table, rest.removed.as_deref());
         collected.extend(of_https);
+        collected.extend(of_roots);
         collected.extend(
             findings
                 .streams
@@ -216,6 +223,30 @@ pub(crate) async fn warnings(
     .await
 }
 
+/// Returns a warning for each root of files that no member has.
+async fn missing_roots(shared: &Shared, mut roots: BTreeMap<String, ResourceKey>) -> Vec<String> {
+    let own = shared.admin.settings.get();
+    roots.retain(|root, _| own.roots.keys().all(|name| name.as_str() != root));
+    if roots.is_empty() {
+        return Vec::new();
+    }
+    let reports = Reports::<Vec<String>>::of_all(shared, &Query::Roots).await;
+    roots.retain(|root, _| {
+        reports
+            .received
+            .iter()
+            .all(|(_, names)| !names.contains(root))
+    });
+    let nodes = if reports.missing.is_empty() {
+        "no node"
+    } else {
+        "no responding node"
+    };
+    let warning =
+        |(root, key)| format!("{key}: {nodes} has `files.roots.{root}`, so its requests get 503");
+    roots.into_iter().map(warning).collect()
+}
+
 impl Findings {
     /// Returns warnings about routes that conflict with a route of the other kind (`Accepted=False`
     /// in Gateway API), are shadowed by a route with the same matches, lack a parameter that their
@@ -228,6 +259,13 @@ impl Findings {
         let others = removed.map_or(Others::Go, Others::StayBut);
         let waiting = table.waiting_after(self.outlines(), others);
         let is_waiting: BTreeSet<&ResourceKey> = waiting.iter().map(|(key, _)| key).collect();
+        let covered = table
+            .shadowed_by_expressions(&self.routes, others)
+            .into_iter();
+        let covered = covered.filter(|(key, _)| !is_waiting.contains(key)).map(|(key, winners)| {
+            let winners = winners.iter().take(WINNERS_MAX).join(" or ");
+            format!("{key}: gets no request: {winners} matches all its paths with a regular expression, which precedes every prefix")
+        });
         let shadowed = table
             .shadowed_after(std::mem::take(&mut self.routes), others)
             .into_iter();
@@ -245,6 +283,7 @@ impl Findings {
             .iter()
             .map(|(key, reason)| conflict_warning(key, reason))
             .chain(shadowed)
+            .chain(covered)
             .chain(self.limit_captures.warnings(table))
             .chain(self.missing_backends.warnings(table))
             .collect()

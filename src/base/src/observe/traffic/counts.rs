@@ -112,6 +112,11 @@ impl Counts {
         self.statuses[3]
     }
 
+    /// Returns the share of 4xx responses, from 0 to 1.
+    pub fn client_error_share(&self) -> f64 {
+        self.statuses[2] as f64 / self.requests().max(1) as f64
+    }
+
     /// Returns the requests per second.
     pub fn rate(&self) -> f64 {
         self.requests() as f64 * 1000.0 / self.millis.max(1) as f64

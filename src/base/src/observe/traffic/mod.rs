@@ -101,6 +101,8 @@ pub struct Traffic {
     all: Ring<Slot>,
     seen_durations: Buckets,
     pairs: HashMap<Pair, PairHistory>,
+    /// The connections of TCP and TLS routes since the latest sample.
+    connections: HashMap<Pair, Counts>,
 }
 
 #[derive(Debug, Default)]
@@ -127,6 +129,18 @@ impl PairHistory {
 }
 
 impl Metrics {
+    /// Counts a new connection for its route, with the status that a request would have had. The
+    /// node's own figures include only requests.
+    #[doc(hidden)]
+    pub fn note_connection(&self, pair: Pair, status: &str) {
+        let mut traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
+        traffic
+            .connections
+            .entry(pair)
+            .or_default()
+            .add_status(status, 1);
+    }
+
     /// Adds the requests since the previous sample to the rings, and returns the rings.
     pub fn sample_traffic(&self, now: Timestamp) -> MutexGuard<'_, Traffic> {
         let mut traffic = self.traffic.lock().unwrap_or_else(PoisonError::into_inner);
@@ -137,13 +151,14 @@ impl Metrics {
         let at = previous.0.midpoint(now.0) / 1000;
         let millis = u32::try_from(now.0 - previous.0).unwrap_or(0);
         traffic.covered.add(at, millis);
-        let increases = self.take_increases();
+        let mut increases = self.take_increases();
         let mut all = Counts::default();
         increases.iter().for_each(|(_, counts)| all += *counts);
         // Unlike those of the routes, this histogram includes the requests without a service.
         all.buckets = Buckets::default();
         all.add_durations(&self.request_duration, &mut traffic.seen_durations);
         traffic.all.add(at, all.into());
+        increases.extend(traffic.connections.drain());
         traffic.add_pairs(at, increases);
         traffic
     }

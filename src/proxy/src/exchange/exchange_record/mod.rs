@@ -27,6 +27,7 @@ use crate::observe::{AccessEntry, Completed, LogThrottle, Span, Trace};
 use crate::policy::{Caller, Refusal, Section, client_address};
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
 use crate::upstream::{Admission, ClientBody, Endpoint, InFlight};
+use crate::worker::sampler::PendingShape;
 
 /// The maximum size of a captured value or a header in the access log and in traces. Longer values are
 /// truncated and end in `…`. The logged path contains the full value.
@@ -61,6 +62,8 @@ pub(crate) struct ExchangeRecord {
     /// Whether the request is the gateway's own, and so is neither counted nor logged.
     is_background: bool,
     failure: FailureFacts,
+    /// The shape of a sampled request, until its status is known.
+    pub(super) shape: Option<Box<PendingShape>>,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -151,6 +154,7 @@ impl ExchangeRecord {
             in_flight: None,
             is_background: false,
             failure: FailureFacts::new(),
+            shape: None,
             connection: Rc::clone(connection),
         })
     }
@@ -239,6 +243,9 @@ impl ExchangeRecord {
             .policy_refusals
             .with_label_values(&[refusal.policy.as_str(), section, consumer])
             .inc();
+        if let Some(shape) = &mut self.shape {
+            shape.note_policy(&refusal.policy);
+        }
         if let Some(caller) = &refusal.caller {
             self.note_caller(caller);
         }
@@ -250,6 +257,9 @@ impl ExchangeRecord {
 
     /// Records that a script has ended the exchange.
     pub(crate) fn note_script(&mut self, policy: &Name, cause: impl FnOnce() -> String) {
+        if let Some(shape) = &mut self.shape {
+            shape.note_policy(policy);
+        }
         if let Some(log) = &mut self.log {
             log.policy = Some(policy.to_string());
             log.refusal = Some(cause());
@@ -326,6 +336,18 @@ impl ExchangeRecord {
         self.failure.is_of_backend = self.attempts > 0 && self.error.is_none();
         // A long response must not keep a removed endpoint's pool.
         self.failure.endpoint.take_if(|_| status.as_u16() < 400);
+        self.record_shape();
+    }
+
+    #[inline]
+    fn record_shape(&mut self) {
+        if let Some(shape) = self.shape.take() {
+            // Files and cached responses count as a backend's.
+            let is_of_backend =
+                self.error.is_none() && (self.attempts > 0 || !self.status.is_redirection());
+            let sampler = &self.connection.worker().sampler;
+            sampler.record(*shape, self.status.as_u16(), is_of_backend);
+        }
     }
 
     /// Records the RFC 9209 type of an error that the gateway generated.
@@ -562,6 +584,8 @@ impl Drop for ExchangeRecord {
         worker.metrics.request_duration.observe(duration);
         self.count(&worker.counters, duration);
         if self.status.as_u16() >= 400 {
+            // The client may have left before the response.
+            self.record_shape();
             self.count_error_response(duration);
         }
         if let Some(fields) = self.log.take() {

@@ -1,0 +1,65 @@
+//! The predicted effect of a write on recent requests, and the dismissal of its real one.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::MissingNode;
+use crate::model::Revision;
+
+/// The effect that a write would have had on recent requests. A TCP or TLS connection counts as one.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Impact {
+    /// The period: `5m`, `1h` or `24h`.
+    pub period: String,
+    /// An estimate of the requests to the affected hosts. All shares refer to them.
+    pub requests: u64,
+    /// The number of members whose requests are included.
+    pub nodes: usize,
+    /// The members whose requests are not included.
+    pub missing: Vec<MissingNode>,
+    /// The other limits of the prediction, such as a node that has just started.
+    pub gaps: Vec<String>,
+    /// Whether any member has reported its requests, and the whole write was considered.
+    pub available: bool,
+    /// The first 50 effects, with the harmful ones first.
+    pub effects: Vec<ImpactEffect>,
+    /// The number of further effects.
+    pub effects_omitted: usize,
+    /// The share that would or may get a new error or redirect from the gateway, or fail to connect.
+    pub harm_share: f64,
+    /// The share that is certain to be harmed or to leave an emptied route. Pass it to
+    /// `POST /v1/dismissals` once a person has confirmed the risks.
+    pub expected_share: f64,
+    /// Whether any request would lose a guard.
+    pub loses_guard: bool,
+    /// The findings that deserve a confirmation.
+    pub risks: Vec<String>,
+}
+
+/// One effect of a write.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ImpactEffect {
+    /// The class: `harm`, `lostGuard`, `change` or `unknown`.
+    pub class: String,
+    /// The share of the requests, from 0 to 1. It is 0 if they are too rare for the sample.
+    pub share: f64,
+    /// A description, such as `would get 404: Route shop is deleted`.
+    pub text: String,
+    /// A masked request, or null if it belongs to a route outside the client's scope.
+    pub example: Option<String>,
+}
+
+/// A request to stop reporting the harm that a revision has done.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct Dismissal {
+    /// The revision.
+    pub revision: Revision,
+    /// The share of the requests that is meant to be affected. A clearly larger share is still
+    /// reported. The default is all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 1))]
+    pub expected_share: Option<f64>,
+}
