@@ -56,7 +56,7 @@ await check(fresh, 'failed', 'audit', () => fresh.shows('could not be loaded'));
 await fresh.close();
 
 const demo = await startDemo();
-const failing = await until('a route fails', async () => (await api(demo, 'GET /v1/status')).problems.find((problem) => problem.revision));
+const failing = await until('a route fails', async () => (await api(demo, 'GET /v1/status')).problems.find((problem) => problem.revision && problem.resource));
 const view = await Console.open(await underPrefix(demo, '/edge/gateway'));
 await check(view, 'routes', 'routes');
 await check(view, 'services', 'services');

@@ -35,6 +35,12 @@ export const badge = (tone, ...content) => h('span.badge', { class: tone }, cont
 /** @param {number} share */
 export const errorShare = (share) => (share > FAILING_SHARE ? badge('bad', `${percent(share)}%`) : h('span.muted', `${percent(share)}%`));
 
+/**
+ * Names the origin of errors.
+ * @param {number | null | undefined} part The gateway's part of them.
+ */
+export const originOf = (part) => (typeof part !== 'number' ? '' : part >= 0.9 ? 'gateway' : part <= 0.1 ? 'backend' : 'both');
+
 /** @param {number} status */
 export const statusBadge = (status) => badge(status >= 500 ? 'bad' : status >= 400 ? 'warning' : 'good', status);
 

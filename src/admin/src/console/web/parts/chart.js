@@ -4,7 +4,7 @@ import { h } from '../core/dom.js';
 import { clock, durationParts, percent, rate } from '../core/format.js';
 import { href } from '../core/place.js';
 import { redraw } from '../core/store.js';
-import { FAILING_SHARE } from './basics.js';
+import { FAILING_SHARE, originOf } from './basics.js';
 import { partial } from './states.js';
 
 /** @import { Api } from '../core/api.js' */
@@ -173,11 +173,13 @@ function markers(axis, revisions, suspects) {
  * @param {Api['Figures']} figures
  * @param {boolean} hasDurations
  */
-function legend({ rate: perSecond, errorShare, p50, p99 }, hasDurations) {
+function legend({ rate: perSecond, errorShare, clientErrorShare, errorsOfGateway, clientErrorsOfGateway, p50, p99 }, hasDurations) {
+  const unit = (/** @type {number | null | undefined} */ part) => `% ${originOf(part)}`.trim();
   /** @type {[string, string | false, string, string][]} */
   const items = [
     ['Requests', 'requests', rate(perSecond), '/s'],
-    ['5xx responses', 'errors', percent(errorShare), '%'],
+    ['4xx responses', false, percent(clientErrorShare), unit(clientErrorsOfGateway)],
+    ['5xx responses', 'errors', percent(errorShare), unit(errorsOfGateway)],
     ['Median', hasDurations && 'p50', ...durationParts(p50)],
     ['99th percentile', hasDurations && 'p99', ...durationParts(p99)],
   ];

@@ -42,12 +42,15 @@ export const isRoute = (kind) => kindNamed(kind)?.route ?? false;
 /** @param {string} kind */
 export const hasTraffic = (kind) => kindNamed(kind)?.traffic ?? false;
 
+/** @param {string} kind */
+export const isStreamRoute = (kind) => kind === 'TCPRoute' || kind === 'TLSRoute';
+
 /**
  * Returns the parameters that select the requests of a resource, or null if its kind has none.
  * @param {string} kind
  * @param {string} name
  */
-export const requestFilter = (kind, name) => (isRoute(kind) ? { route: name } : hasTraffic(kind) ? { service: name } : null);
+export const requestFilter = (kind, name) => (isRoute(kind) || isStreamRoute(kind) ? { route: name } : hasTraffic(kind) ? { service: name } : null);
 
 /**
  * @param {string} kind

@@ -2,6 +2,8 @@
 
 import { poll } from '../core/calls.js';
 import { h } from '../core/dom.js';
+import { listed } from '../core/format.js';
+import { card, table } from './basics.js';
 import { mark } from './icons.js';
 
 /** @import { Api } from '../core/api.js' */
@@ -30,4 +32,21 @@ export function portColumns() {
   const nodes = poll('ports').data?.nodes ?? [];
   const shown = nodes.length > COLUMNS_MAX ? [...nodes].sort((one, other) => other.failures.length - one.failures.length) : nodes;
   return shown.slice(0, COLUMNS_MAX).map((node) => ({ heading: `Node ${node.id}`, cell: (hit) => stateCell(node, hit) }));
+}
+
+/** Lists the listeners in the nodes' own files. Equal ones share a row. */
+export function fileListeners() {
+  /** @type {Api['NodePorts'][]} */
+  const nodes = poll('ports').data?.nodes ?? [];
+  const all = nodes.flatMap((node) => node.fileListeners.map((listener) => ({ ...listener, node: String(node.id) })));
+  const groups = [...Map.groupBy(all, ({ name, protocol, address, hostname }) => [name, protocol, address, hostname].join(' '))];
+  const rows = groups.flatMap(([key, group]) => group.slice(0, 1).map((first) => ({ ...first, key, nodes: listed(group.map(({ node }) => node)) })));
+  const list = table("Listeners in the nodes' files", rows, (row) => row.key, [
+    { heading: 'Name', cell: (row) => row.name },
+    { heading: 'Protocol', class: 'code muted', cell: (row) => row.protocol },
+    { heading: 'Address', class: 'code muted', cell: (row) => row.address },
+    { heading: 'Hostname', class: 'code muted wide', cell: (row) => row.hostname ?? '–' },
+    { heading: 'Nodes', cell: (row) => row.nodes },
+  ]);
+  return rows.length > 0 && card({ title: "In the nodes' files", aside: 'Change these in the file, and send SIGHUP' }, list);
 }

@@ -1,11 +1,13 @@
 // Lists problems, each with a link to the view that helps.
 
-import { status } from '../core/calls.js';
+import { call } from '../core/api.js';
+import { mayWrite, status } from '../core/calls.js';
 import { h } from '../core/dom.js';
 import { moment, sentence } from '../core/format.js';
 import { href } from '../core/place.js';
 import { icon } from './icons.js';
 import { looks, resourceHref } from './kinds.js';
+import { perform } from './notices.js';
 
 /** @import { Api } from '../core/api.js' */
 
@@ -32,16 +34,20 @@ export function problemList(problems) {
   const items = problems.map((problem) => {
     const tone = toneOf(problem);
     const [kind = '', name = ''] = problem.resource?.split('/') ?? [];
-    const own = problem.revision && resourceHref(kind, name);
+    const isNotice = problem.severity === 'notice';
+    const own = problem.revision && !isNotice && resourceHref(kind, name);
     const [label, target] = remedy(problem);
-    const detail = /^\d|^\S*[.:]\S/.test(problem.detail) ? problem.detail : sentence(problem.detail);
+    const cause = isNotice ? problem.detail.replace(/ ?If this is intended.*/, '') : problem.detail;
+    const detail = /^$|^\d|^\S*[.:]\S/.test(cause) ? cause : sentence(cause);
+    const dismiss = () => perform(() => call('dismissals', { method: 'POST', json: { revision: problem.revision } }));
     return h(
       'li.problem',
-      { key: `${problem.name} ${problem.resource ?? problem.nodes}` },
+      { key: `${problem.name} ${problem.resource ?? problem.revision ?? problem.nodes}` },
       h('span.tile', { class: tone, role: 'img', 'aria-label': problem.recovering ? 'recovering' : problem.severity }, icon(tone)),
       h('p.grow', h('strong', problem.text), ' ', h('span.muted', detail)),
       h('span.small', problem.since && `since ${moment(problem.since)}`),
       own && own !== location.hash && h('a.action', { href: own }, 'Show errors'),
+      isNotice && mayWrite() && h('button.action', { type: 'button', onclick: dismiss }, 'It is intended'),
       target !== location.hash && h('a.action', { href: target }, label),
     );
   });

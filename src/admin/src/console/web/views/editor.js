@@ -12,6 +12,7 @@ import { button, card, copyButton, field, pageHeader } from '../parts/basics.js'
 import { codeEditor, goToLine } from '../parts/code-editor.js';
 import { difference } from '../parts/difference.js';
 import { looks, resourceLink } from '../parts/kinds.js';
+import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { banner, empty, findings, hasPassed, loaded, verdict } from '../parts/states.js';
 
@@ -126,7 +127,7 @@ function form(kind, name, draft, blocker) {
   const path = [kind.plural, name];
   const target = hasSeveral(draft) ? ['config'] : path;
   /** @type {() => Promise<Api['WriteResult']>} */
-  const load = () => call(pathOf(target, { dryRun: true }), writeOptions(draft));
+  const load = () => call(pathOf(target, DRY_RUN), writeOptions(draft));
   const checked = blocker ? null : query(`dry run ${draft.key}`, load, { version: `${draft.base.revision} ${latestRevision()} ${draft.checkedText}` });
   const dryRun = checked && { ...checked, isCurrent: checked.isCurrent && draft.text === draft.checkedText };
   const onsubmit = withFields(() =>
@@ -155,7 +156,7 @@ function form(kind, name, draft, blocker) {
     'form.columns.editing',
     { onsubmit },
     card({ title: 'Document' }, text),
-    card({ title: 'Effect' }, blocker || taken || [errors.length ? errors.map(errorBanner) : dryRun && findings(dryRun), changes]),
+    card({ title: 'Effect' }, blocker || taken || [errors.length ? errors.map(errorBanner) : dryRun && findings(dryRun), changes, !dryRun?.error && impactOf(dryRun?.data)]),
     h('div.card.whole', h('div.padded.top', message)),
     h('div.action-bar.whole', dryRun ? verdict(dryRun) : h('span'), h('div.row.wrap', actions)),
   );

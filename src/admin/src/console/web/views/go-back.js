@@ -9,6 +9,7 @@ import { query, redraw } from '../core/store.js';
 import { button, card, copyButton, field } from '../parts/basics.js';
 import { difference } from '../parts/difference.js';
 import { mark } from '../parts/icons.js';
+import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { banner, findings, hasPassed, verdict } from '../parts/states.js';
 
@@ -31,7 +32,7 @@ function choose(choice) {
  * @param {Way} way
  * @returns {Result<Api['WriteResult']>}
  */
-const dryRunOf = ({ json }) => query(JSON.stringify(json), () => call(pathOf(['rollback'], { dryRun: true }), { method: 'POST', json }), { version: latestRevision() });
+const dryRunOf = ({ json }) => query(JSON.stringify(json), () => call(pathOf(['rollback'], DRY_RUN), { method: 'POST', json }), { version: latestRevision() });
 
 /**
  * Returns the most important finding of a dry run.
@@ -41,7 +42,7 @@ const dryRunOf = ({ json }) => query(JSON.stringify(json), () => call(pathOf(['r
 function outlook({ data, error }) {
   if (error) return ['bad', error.status === 409 ? 'Its resources have changed since.' : error.status === 403 ? 'Your account may not do this.' : 'This is not possible now.'];
   if (!data) return ['neutral', 'Checking…'];
-  const [risk] = [...(data.risks ?? []), ...data.warnings];
+  const [risk] = [...(data.risks ?? []), ...(data.impact?.risks ?? []), ...data.warnings];
   if (risk) return ['warning', sentence(risk)];
   return data.changed ? ['good', `Changes ${counted((data.changes?.length ?? 0) + (data.changesOmitted ?? 0), 'resource')}, without warnings.`] : ['neutral', 'Nothing would change.'];
 }
@@ -102,6 +103,7 @@ export function goBack(revision, changes) {
     h('div.options', { role: 'radiogroup', 'aria-label': 'Way back' }, (whoami().data?.scope ? [undo] : [undo, rollback]).map(option)),
     isOutdated && banner('warning', `The rollback would now also undo revision ${latestRevision()}. `, button('Include it', { onclick: () => choose(1) })),
     findings(dryRun),
+    impactOf(dryRun.data),
     field('Message', { value: form.message, placeholder: way.action, oninput: withText((text) => (form.message = text)) }),
   );
   const effect = way === rollback && later > 0 && dryRun.data?.changes && difference(dryRun.data.changes, ['Now', 'After the rollback']);

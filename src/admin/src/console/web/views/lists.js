@@ -8,8 +8,8 @@ import { href, place, setParameters } from '../core/place.js';
 import { query } from '../core/store.js';
 import { badge, button, card, errorShare, pageHeader, sorted, table } from '../parts/basics.js';
 import { icon, mark } from '../parts/icons.js';
-import { hasTraffic, isRoute, looks, resourceLink, titleOf } from '../parts/kinds.js';
-import { portColumns } from '../parts/ports.js';
+import { hasTraffic, isRoute, isStreamRoute, looks, resourceLink, titleOf } from '../parts/kinds.js';
+import { fileListeners, portColumns } from '../parts/ports.js';
 import { problemsOf, toneOf } from '../parts/problems.js';
 import { empty, failure, loading } from '../parts/states.js';
 import { certificateList } from './certificates.js';
@@ -85,13 +85,14 @@ function policiesCell({ protection }) {
 function trafficColumns(kind) {
   if (!hasTraffic(kind)) return [];
   const { data } = traffic({ top: 1000 });
-  const entries = isRoute(kind) ? data?.routes.filter((route) => route.kind === kind) : data?.services;
+  const entries = kind !== 'Service' ? data?.routes.filter((route) => route.kind === kind) : data?.services;
   const figures = new Map(entries?.map((entry) => [entry.name, entry.recent]));
   /** @type {(heading: string, style: string, field: 'rate' | 'errorShare' | 'p99', show: (value: number) => Child) => Column<Hit>} */
   const column = (heading, style, field, show) => {
     const order = (/** @type {Hit} */ hit) => figures.get(hit.name)?.[field] ?? -1;
     return { heading, class: style, order, cell: (hit) => (order(hit) < 0 ? h('span.muted', '–') : show(order(hit))) };
   };
+  if (isStreamRoute(kind)) return [column('Connections/s', 'number', 'rate', rate), column('Failed', 'number', 'errorShare', errorShare)];
   return [column('Requests/s', 'number', 'rate', rate), column('5xx', 'number', 'errorShare', errorShare), column('p99', 'number wide', 'p99', duration)];
 }
 
@@ -137,6 +138,7 @@ export function listView(kind) {
   return [
     pageHeader(titleOf(kind.name), { subtitle: kind.description, actions: [filterField(`Filter ${many}`), add('primary')] }),
     h('div.card', { key: kind.name }, kind.name === 'Certificate' ? certificateList(q, nothing) : results({ kind: kind.name, q }, show, nothing)),
+    kind.name === 'Listener' && fileListeners(),
   ];
 }
 

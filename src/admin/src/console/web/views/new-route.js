@@ -8,6 +8,7 @@ import { toYaml } from '../core/outline.js';
 import { query, redraw } from '../core/store.js';
 import { button, card, copyButton, field, pageHeader } from '../parts/basics.js';
 import { newKey, shownKey } from '../parts/new-key.js';
+import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { banner, empty, findings, hasPassed, verdict } from '../parts/states.js';
 
@@ -171,7 +172,7 @@ export function newRouteView() {
   if (created) return [header, result(created)];
   const resources = resourcesOf(checked);
   const isComplete = checked.backend.trim() && (checked.access !== 'login' || (checked.issuer && checked.clientId));
-  const tried = isComplete ? query('new route', () => create(resources, { dryRun: true }), { version: `${latestRevision()} ${JSON.stringify(resources)}` }) : null;
+  const tried = isComplete ? query('new route', () => create(resources, DRY_RUN), { version: `${latestRevision()} ${JSON.stringify(resources)}` }) : null;
   const dryRun = tried && { ...tried, isCurrent: tried.isCurrent && checked === entries };
   const onsubmit = withFields(() =>
     perform(async () => {
@@ -193,7 +194,7 @@ export function newRouteView() {
     'form.columns.editing',
     { onsubmit },
     card({ title: 'Route' }, fields()),
-    card({ title: 'Resources', aside: 'Written in one revision' }, taken || [hidden, found], document),
+    card({ title: 'Resources', aside: 'Written in one revision' }, taken || [hidden, found, !dryRun?.error && impactOf(dryRun?.data)], document),
     h('div.action-bar.whole', dryRun ? verdict(dryRun) : h('span'), h('div.row.wrap', copyButton('Copy YAML', () => yaml), submit)),
   );
   return [header, form];

@@ -2,9 +2,9 @@
 
 import { kinds, mayWrite, revisions, status, traffic } from '../core/calls.js';
 import { h } from '../core/dom.js';
-import { command, counted, duration, moment, rate } from '../core/format.js';
+import { command, counted, duration, moment, percent, rate } from '../core/format.js';
 import { href, place, setParameters } from '../core/place.js';
-import { badge, button, card, copyButton, errorShare, pageHeader, parameterSelect, range, rangeSwitch, table } from '../parts/basics.js';
+import { badge, button, card, copyButton, errorShare, originOf, pageHeader, parameterSelect, range, rangeSwitch, table } from '../parts/basics.js';
 import { sparkline, trafficChart } from '../parts/chart.js';
 import { mark } from '../parts/icons.js';
 import { isRoute, resourceLink } from '../parts/kinds.js';
@@ -47,7 +47,7 @@ function attention({ problems, problemCount }) {
   if (!problems.length) return h('p.card.all-clear', mark('good'), h('strong', 'Nothing needs attention'));
   const shown = place().parameters.problems ? problems : problems.slice(0, PROBLEMS_SHOWN);
   const more = shown.length < problems.length && h('button.action', { type: 'button', onclick: () => setParameters({ problems: 'all' }) }, 'Show more');
-  return card({ title: 'Needs attention', badge: badge('neutral', problemCount), aside: more }, problemList(shown));
+  return card({ title: 'Needs attention', badge: badge('neutral', problemCount + problems.filter(({ severity }) => severity === 'notice').length), aside: more }, problemList(shown));
 }
 
 function firstRoute() {
@@ -82,6 +82,9 @@ function nodeList(status) {
   return [h('ul.rows', items), h('p.card-footer.small', agreement, digests.length === 1 && h('code', digests[0]?.replace(/^(.{4})(.{4}).*/, '$1 $2')))];
 }
 
+/** @param {number | null | undefined} part */
+const origin = (part) => originOf(part) && h('div.small', originOf(part));
+
 /** @param {Api['Traffic']} traffic */
 function busiest(traffic) {
   if (!traffic.routes.length) return empty('pulse', 'No route has had a request in the last 30 seconds');
@@ -90,7 +93,8 @@ function busiest(traffic) {
     { heading: 'Match', class: 'code muted wide clipped', cell: (route) => route.match },
     { heading: 'Trend', class: 'widest', cell: (route) => sparkline(traffic, route.rates, 'requests') },
     { heading: 'Requests/s', class: 'number', cell: (route) => rate(route.recent.rate) },
-    { heading: '5xx', class: 'number', cell: (route) => errorShare(route.recent.errorShare) },
+    { heading: '4xx', class: 'number', cell: ({ recent }) => [h('span.muted', `${percent(recent.clientErrorShare)}%`), origin(recent.clientErrorsOfGateway)] },
+    { heading: '5xx', class: 'number', cell: ({ recent }) => [errorShare(recent.errorShare), origin(recent.errorsOfGateway)] },
     { heading: 'p99', class: 'number', cell: (route) => duration(route.recent.p99) },
   ]);
 }

@@ -9,7 +9,8 @@ import { query } from '../core/store.js';
 import { FAILING_SHARE, badge, button, card, copyButton, field, pageHeader, range, rangeSwitch } from '../parts/basics.js';
 import { trafficChart } from '../parts/chart.js';
 import { icon } from '../parts/icons.js';
-import { isRoute, requestFilter, titleOf } from '../parts/kinds.js';
+import { isRoute, isStreamRoute, requestFilter, titleOf } from '../parts/kinds.js';
+import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { problemList, problemsOf } from '../parts/problems.js';
 import { banner, failure, findings, hasPassed, loaded, verdict } from '../parts/states.js';
@@ -140,6 +141,7 @@ function summary(kind, name) {
   }
   const users = !isGenerated(name) && usersCard(kind.name, name);
   if (kind.name === 'Service') return [endpointsCard(name), errorCards({ service: name }), trafficCard(kind, name), users];
+  if (requestFilter(kind.name, name)) return [trafficCard(kind, name), documentCard(kind, name)];
   if (kind.name === 'Consumer') return [keysCard(kind, name, !ownerOf(kind, name)), documentCard(kind, name), users];
   return [kind.name === 'Certificate' && validityCard(name), kind.name === 'Discovery' && registryCard(name), !isGenerated(name) && documentCard(kind, name), users];
 }
@@ -165,8 +167,9 @@ function exampleRequest(kind, name) {
  */
 function trafficCard(kind, name) {
   const own = isGenerated(name) ? [] : (revisions({ kind: kind.name, name }).data?.items ?? []);
-  const options = { revisions: own, problems: problemsOf(kind.name, name), hasDurations: true };
-  return card({ title: 'Traffic' }, loaded(traffic({ ...requestFilter(kind.name, name), range: range() }), (data) => trafficChart(data, options)));
+  const options = { revisions: own, problems: problemsOf(kind.name, name), hasDurations: !isStreamRoute(kind.name) };
+  const aside = isStreamRoute(kind.name) && 'Each new connection counts as a request';
+  return card({ title: 'Traffic', aside }, loaded(traffic({ ...requestFilter(kind.name, name), range: range() }), (data) => trafficChart(data, options)));
 }
 
 /**
@@ -183,7 +186,7 @@ const documentCard = (kind, name, aside) => card({ title: 'Document', aside }, l
 function deletion(kind, name) {
   const path = [kind.plural, name];
   /** @type {() => Promise<Api['WriteResult']>} */
-  const load = () => call(pathOf(path, { dryRun: true }), { method: 'DELETE' });
+  const load = () => call(pathOf(path, DRY_RUN), { method: 'DELETE' });
   const dryRun = query(`delete ${path}`, load, { version: latestRevision() });
   // The deletion fails if the resource changes after this page was opened.
   /** @type {() => Promise<{ revision: number }>} */
@@ -200,6 +203,6 @@ function deletion(kind, name) {
     button('Cancel', { href: href([...path, 'document']) }),
     button(`Delete ${name}`, { type: 'submit', class: 'danger', disabled: !hasPassed(dryRun) || isWriting() }),
   ];
-  const body = h('div.stack.padded', banner('neutral', 'You can undo the deletion in the history.'), findings(dryRun), field('Message', { name: 'message' }));
+  const body = h('div.stack.padded', banner('neutral', 'You can undo the deletion in the history.'), findings(dryRun), impactOf(dryRun.data), field('Message', { name: 'message' }));
   return card({ title: 'Delete' }, h('form', { onsubmit }, body, h('div.card-footer', verdict(dryRun), h('div.row.wrap', actions))));
 }

@@ -1,0 +1,43 @@
+// Shows the impact of a change before it is written, and the notice after a harmful one.
+// With PICTURES=DIRECTORY, it saves a screenshot of each step.
+import assert from 'node:assert/strict';
+
+import { Console, finish } from '../browser.mjs';
+import { admin, api, proxy, repeat, request, serve, startCluster, until } from '../cluster.mjs';
+
+await startCluster();
+const put = (path, spec) => api(admin(1), `PUT /v1/${path}?wait=live`, spec);
+await put('services/shop', { endpoints: [{ address: await serve((_, response) => response.end('ok')) }] });
+await put('routes/shop', { hostnames: ['shop.test'], rules: [{ backendRefs: [{ name: 'shop' }] }] });
+for (const id of [1, 2, 3]) repeat(100, () => request(proxy(id), 'shop.test', '/orders/12345'));
+await until('the route is busy', async () => (await api(admin(1), 'DELETE /v1/routes/shop?dryRun&impact=5m')).impact.requests >= 100);
+
+const view = await Console.open(admin(2));
+async function shows(name, ...parts) {
+  await view.shows(...parts);
+  assert.deepEqual(await view.violations(), []);
+  if (process.env.PICTURES) await view.screenshot(`${process.env.PICTURES}/${name}.png`);
+}
+
+await view.go('routes/shop/document');
+await view.click('Delete');
+await shows('delete', 'Impact on the last hour', 'Would get 404: Route shop is deleted', 'GET shop.test/orders/00000');
+await view.page.keyboard.press('Escape');
+
+await view.go('new/policies');
+await view.fill('textarea', 'kind: Policy\nname: keys\nspec: {listeners: ["*"], authentication: {apiKey: {}}}');
+await shows('editor', 'Would get 401 from Policy keys');
+
+const { revision } = await put('policies/office', { listeners: ['*'], addresses: { allow: ['10.0.0.0/8'] } });
+const notice = `Since revision ${revision}, 100% of the requests to shop.test get 403 from Policy office`;
+await view.fill('textarea', '');
+await view.go('');
+await shows('overview', notice);
+await view.click('Review the change');
+await shows('undo', 'Would lose Policy office');
+await view.go('');
+await view.click('It is intended');
+await until('the notice is gone', async () => !(await view.text()).includes(notice));
+await view.go('listeners');
+await shows('listeners', '127.0.1.2:8081');
+finish();
