@@ -1,4 +1,4 @@
-//! Notices when a revision has harmed this node's requests, whoever wrote it.
+//! Notices when a revision has harmed this node's requests, regardless of its author.
 //!
 //! A finding needs a cause and an effect. The cause is a new table that would refuse or move requests
 //! which its predecessor served. The predecessor is then kept, and the effect is a later request that
@@ -55,7 +55,7 @@ impl Finding {
         self.harmed().requests / self.requests.requests.max(1.0)
     }
 
-    /// Returns true if the share is large enough, and nobody has called it intended.
+    /// Returns true if the share is large enough, and the finding is not dismissed.
     pub(super) fn is_reported(&self, state: &State) -> bool {
         self.share() > HARM_SHARE_MIN && !is_dismissed(state, self)
     }

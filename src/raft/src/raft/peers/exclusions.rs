@@ -31,7 +31,7 @@ impl Stored for Reversion {
     const PREFIX: &'static str = "transient/old-disk/";
 }
 
-/// What the leader knows about an excluded member.
+/// The leader's record of an excluded member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Excluded {
     pub(crate) was_voter: bool,
