@@ -1,5 +1,6 @@
 //! Decides which `Listener` resources this node opens. The file wins by name and by port, and among
-//! resources the oldest wins.
+//! resources the oldest wins. If a loser has guards or routes of its own, its host is closed, because
+//! another listener on the port would serve that host without them.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -8,7 +9,7 @@ use raftgate_base::config::{ListenerConfig, ListenerResources as Section, disagr
 use raftgate_model::Name;
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_model::spec::ListenerSpec;
-use raftgate_table::table::{ListenerFailure, ListenerResources};
+use raftgate_table::table::{ListenerFailure, Snapshot, closed_listener};
 
 use super::addresses::Group;
 
@@ -28,6 +29,8 @@ pub(super) struct Plan {
     pub(super) failures: BTreeMap<Name, ListenerFailure>,
     /// The port that clients use for the oldest HTTPS listener.
     pub(super) https_port: Option<u16>,
+    /// The losers that have a hostname, each with the result of [`Snapshot::has_own_rules`].
+    pub(super) losers: Vec<(Name, bool)>,
 }
 
 pub(super) fn failure(state: &str, reason: String) -> ListenerFailure {
@@ -38,11 +41,12 @@ pub(super) fn failure(state: &str, reason: String) -> ListenerFailure {
 }
 
 impl Plan {
-    pub(super) fn of(resources: &ListenerResources, limits: &Limits<'_>) -> Plan {
+    pub(super) fn of(table: &Snapshot, limits: &Limits<'_>) -> Plan {
+        let resources = table.listener_resources();
         let mut all: Vec<_> = resources.iter().collect();
         all.sort_by_key(|(_, it)| it.created_revision);
         let mut plan = Plan::default();
-        for (name, resource) in all {
+        for (name, resource) in all.iter().copied() {
             let spec = &resource.spec;
             let added = limits
                 .check(name, spec)
@@ -55,7 +59,33 @@ impl Plan {
                 Err(failure) => drop(plan.failures.insert(name.clone(), failure)),
             }
         }
+        for (name, resource) in all {
+            let spec = &resource.spec;
+            if spec.hostname.is_some() && plan.failures.contains_key(name) {
+                let has_own_rules = table.has_own_rules(name.as_str());
+                plan.losers.push((name.clone(), has_own_rules));
+                if has_own_rules || spec.role.is_named || spec.role.client_ca.is_some() {
+                    plan.close_host(name, spec);
+                }
+            }
+        }
         plan
+    }
+
+    /// Adds a listener without routes for the host of `spec`, unless another listener has that host.
+    fn close_host(&mut self, name: &Name, spec: &ListenerSpec) {
+        let group = self.groups.get(&spec.bind_port);
+        let Some(mut closed) = group.and_then(|group| group.listeners.first().cloned()) else {
+            return;
+        };
+        closed.name = closed_listener(name).to_string();
+        closed.hostname.clone_from(&spec.hostname);
+        closed.role.is_named = true;
+        if self.add(closed).is_ok()
+            && let Some(failure) = self.failures.get_mut(name)
+        {
+            failure.reason += "; no route serves its host on that port";
+        }
     }
 
     fn add(&mut self, listener: ListenerConfig) -> Result<(), ListenerFailure> {

@@ -10,7 +10,7 @@ use raftgate_base::descriptors;
 use raftgate_model::Name;
 use raftgate_model::redirect::HttpsRedirect;
 use raftgate_proxy::ProxyHandle;
-use raftgate_table::table::{ListenerFailure, ListenerResources, NodeListeners};
+use raftgate_table::table::{ListenerFailure, ListenerResources, NodeListeners, Snapshot};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
@@ -32,6 +32,8 @@ pub(super) struct Resources {
     retry: Option<(Instant, Duration)>,
     /// The port that clients use for the oldest HTTPS resource.
     https_port: Option<u16>,
+    /// The [`Plan::losers`] of the latest attempt.
+    losers: Vec<(Name, bool)>,
 }
 
 impl Resources {
@@ -103,7 +105,10 @@ impl Server {
     /// Follows a new table.
     pub(super) async fn follow_table(&mut self) {
         let table = self.live.load();
-        if table.listener_resources().ptr_eq(&self.resources.followed) {
+        let is_same = |(name, had): &(Name, bool)| table.has_own_rules(name.as_str()) == *had;
+        if table.listener_resources().ptr_eq(&self.resources.followed)
+            && self.resources.losers.iter().all(is_same)
+        {
             self.live
                 .listeners()
                 .send_modify(|(revision, _)| *revision = Some(table.revision));
@@ -127,7 +132,7 @@ impl Server {
         aim(listeners, target.unwrap_or(HttpsRedirect::Matching(443)));
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&self, table: &Snapshot) -> Plan {
         let Some(section) = &self.config.listener_resources else {
             return Plan::default();
         };
@@ -140,7 +145,7 @@ impl Server {
             ("cluster.peer_address", self.addresses.peer.port()),
         ];
         Plan::of(
-            &self.resources.followed,
+            table,
             &Limits {
                 section,
                 own: own.collect(),
@@ -160,7 +165,9 @@ impl Server {
             mut groups,
             mut failures,
             https_port,
-        } = self.plan();
+            losers,
+        } = self.plan(&table);
+        self.resources.losers = losers;
         self.resources.https_port = https_port;
         let file = Group::all(&self.config.listeners);
         self.aim_file(&mut proxy, &file);

@@ -14,6 +14,7 @@ mod balancer;
 mod certificates;
 mod command_line;
 mod commands;
+mod conflicts;
 mod counterparts;
 mod crashes;
 mod disk;

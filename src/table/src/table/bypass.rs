@@ -295,7 +295,11 @@ impl Search<'_> {
             return None;
         }
         let rule = &other.rule;
-        let policy = if rule.is_unservable {
+        let snapshot = &self.matched.snapshot;
+        let policy = if snapshot
+            .unservable_on(rule, self.request.listener)
+            .is_some()
+        {
             None
         } else if self
             .matched

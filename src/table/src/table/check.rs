@@ -134,13 +134,9 @@ impl Snapshot {
             let present = self.index.find(&candidate);
             present.is_some_and(|present| present.rule == candidate.rule)
         });
-        match self.conflicts.serves(route) {
-            true if found.all(|found| found) => Ok(()),
-            true => Err("one of the route's matches is not in the index"),
-            false if found.any(|found| found) => {
-                Err("the route is inactive, but one of its matches is in the index")
-            }
-            false => Ok(()),
+        match found.all(|found| found) {
+            true => Ok(()),
+            false => Err("one of the route's matches is not in the index"),
         }
     }
 }

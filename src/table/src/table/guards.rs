@@ -85,7 +85,7 @@ impl Guards {
             .contains_key(&(service.clone(), policy.clone()))
     }
 
-    /// Adds a route that has become active.
+    /// Adds a route.
     pub(super) fn insert(&mut self, route: &CompiledRoute) {
         self.identity_templates.insert(route);
         for candidate in self.guarded(route) {

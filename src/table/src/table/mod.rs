@@ -92,6 +92,7 @@ pub use self::explain::references::References;
 pub use self::index::conditions::Condition;
 pub use self::index::conditions::{RequestView, is_grpc};
 pub use self::index::rule::{CompiledRule, Service, ServiceId, UsualCounter};
+pub use self::unreadable::closed_listener;
 pub use crate::model::spec::{CertificateError, Chain};
 pub use bypass::Bypass;
 pub use certificate::Certificate;

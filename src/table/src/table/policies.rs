@@ -308,6 +308,32 @@ impl Snapshot {
             || self.script_of(attached).is_some()
     }
 
+    /// Returns true if the rule, its route or one of its services can refuse a request.
+    #[cold]
+    pub(super) fn has_own_guard(&self, rule: &CompiledRule, listener: &str) -> bool {
+        let is_guard = |policy: &AttachedPolicy| {
+            policy.from != Attachment::Listener && self.can_refuse(policy)
+        };
+        rule.is_unservable
+            || self
+                .policy_chains(rule, listener)
+                .iter()
+                .flatten()
+                .any(is_guard)
+    }
+
+    /// Returns true if a policy with a guard names `listener`, or a route is bound to it.
+    #[doc(hidden)]
+    pub fn has_own_rules(&self, listener: &str) -> bool {
+        let is_own_guard = |policy: &Arc<Policy>| {
+            policy.spec.enabled
+                && policy.spec.listeners.iter().any(|name| name == listener)
+                && self.policies.guards_listeners(policy)
+        };
+        self.bound_to(listener).next().is_some()
+            || self.listener_policies(listener).any(is_own_guard)
+    }
+
     /// Returns the policies that have identity headers and are named by any rule for `service`.
     ///
     /// All of them are relevant because the service trusts these headers and cannot see which rule

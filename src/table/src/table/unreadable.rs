@@ -15,7 +15,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::compile::{Compilation, Compiled, compile, compiled_rule, reason, scope};
-use super::index::rule::{CompiledRoute, Unusual};
+use super::index::rule::{CompiledRoute, CompiledRule, Unusual};
 use crate::model::refusal::{MARK, Unserved};
 use crate::model::spec::{ALL_LISTENERS, FieldError, Rule, canonical, parse_route};
 use crate::model::{Kind, Name, Resource, managed};
@@ -33,8 +33,27 @@ const NOT_GUARDS: [&str; 8] = [
     "cache",
 ];
 
+/// The reason why a guarded rule of an inactive route refuses its requests.
+pub(super) const INACTIVE: &str = "the rule has a guard, but its route is inactive because a Route and a GRPCRoute \
+     share a hostname; `raftgate status` names the other route";
+
+/// Returns the replacement for a guarded rule whose route has lost a conflict.
+#[cold]
+pub(super) fn refusal_of_inactive(rule: &CompiledRule) -> Arc<CompiledRule> {
+    let mut refusal = rule.clone();
+    refusal.is_unservable = true;
+    refusal.has_policies = false;
+    refusal.rule = Rule {
+        matches: rule.rule.matches.clone(),
+        ..Rule::default()
+    };
+    let unusual = Some(Unusual::Unservable(INACTIVE.to_owned()));
+    refusal.scope = Arc::new(scope(Vec::new(), Vec::new(), unusual));
+    Arc::new(refusal)
+}
+
 /// Returns the name of the replacement for a listener. No route can have it in `listeners`.
-pub(super) fn closed_listener(name: &Name) -> Name {
+pub fn closed_listener(name: &Name) -> Name {
     Name::generated(name, "closed")
 }
 

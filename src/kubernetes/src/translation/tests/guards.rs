@@ -62,6 +62,8 @@ enum Fault {
     Budget,
     MissingSecret,
     MissingPolicy,
+    /// An older GRPCRoute deactivates the routes that share a host with it.
+    Conflict,
     /// Younger objects use up the expressions, and the controller reads all in another order.
     Restart,
 }
@@ -182,8 +184,11 @@ fn fillers(source: Source, age: usize) -> impl Iterator<Item = Value> {
     (0..80).map(move |index| {
         let name = format!("{}/filler{index}", ["dev", "lab"][index % 2]);
         let host = format!("filler{index}.test");
+        let matches = vec![json!({"path": {"type": "RegularExpression", "value": FILLER}}); if index < 78 { 64 } else { 4 }];
+        if source == Source::Resources {
+            return json!({"kind": "Route", "name": format!("filler{index}"), "spec": {"hostnames": [host], "rules": [{"matches": matches}]}});
+        }
         if source == Source::Gateway {
-            let matches = vec![json!({"path": {"type": "RegularExpression", "value": FILLER}}); if index < 78 { 64 } else { 4 }];
             let parents = json!([{"name": "edge", "namespace": "shop"}]);
             return object("HTTPRoute", &name, age, json!({"parentRefs": parents, "hostnames": [host], "rules": [{"matches": matches}]}));
         }
@@ -263,6 +268,21 @@ fn break_one(random: &mut Rng, source: Source, fault: Fault, all: &mut Vec<Value
             target.pointer_mut(&place).unwrap()["later"] = true.into();
         }
         (Fault::Budget, _) => all.extend(fillers(source, 0)),
+        (Fault::MissingSecret, Source::Resources) => {
+            let login = all.iter_mut().find(|it| it["name"] == "login").unwrap();
+            let secret = json!({"sealed": "AAAA", "keyId": "other", "secretDigest": "d"});
+            login["spec"] = json!({"authentication": {"jwt": [{"issuer": "https://id.test", "secret": secret}]}});
+        }
+        (Fault::Conflict, _) => {
+            let hostnames = target["spec"]["hostnames"].as_array_mut().unwrap();
+            hostnames.extend(hostnames.first().map(|_| "calls.test".into()));
+            let spec =
+                json!({"hostnames": ["calls.test"], "rules": [{"backendRefs": [{"name": "web"}]}]});
+            all.insert(
+                0,
+                json!({"kind": "GRPCRoute", "name": "calls", "spec": spec}),
+            );
+        }
         (Fault::MissingSecret, _) => all.retain(|it| it["metadata"]["name"] != "users"),
         (Fault::MissingPolicy, _) => all.retain(|it| it["name"] != "login"),
         (Fault::Restart, _) => random.shuffle(all),
@@ -353,17 +373,23 @@ fn an_unknown_field_opens_nothing() {
 
 #[test]
 fn a_missing_secret_or_policy_opens_nothing() {
+    check(Source::Resources, Fault::MissingSecret, 0..20);
     check(Source::Gateway, Fault::MissingSecret, 0..20);
     check(Source::Ingress, Fault::MissingSecret, 0..20);
     check(Source::Gateway, Fault::MissingPolicy, 0..20);
     check(Source::Resources, Fault::MissingPolicy, 0..20);
 }
 
-/// The admin API refuses a write that exceeds the budget, so resources cannot have this fault.
 #[test]
 fn an_exhausted_budget_opens_nothing() {
+    check(Source::Resources, Fault::Budget, 0..2);
     check(Source::Gateway, Fault::Budget, 0..4);
     check(Source::Ingress, Fault::Budget, 0..2);
+}
+
+#[test]
+fn a_lost_conflict_opens_nothing() {
+    check(Source::Resources, Fault::Conflict, 0..60);
 }
 
 #[test]

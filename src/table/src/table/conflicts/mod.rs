@@ -6,6 +6,9 @@
 //! nothing blocks it any more, but it stays active on its other listeners. Routes of the same kind
 //! never conflict.
 //!
+//! An inactive route stays in the index. Lookups skip its open rules, and its guarded rules refuse
+//! their requests, which a broader open rule would otherwise take.
+//!
 //! A route without `listeners` is attached to all listeners as a unit, because only the individual
 //! nodes know which listeners exist.
 //!
@@ -52,15 +55,6 @@ struct Waiting {
 /// [`EVERY_LISTENER`].
 type Claims = OrdMap<SmolStr, OrdSet<Claim>>;
 
-/// The effect of a change on a route.
-#[derive(Debug)]
-pub(super) enum Verdict {
-    /// The route is now active on at least one listener.
-    Serves(Arc<CompiledRoute>),
-    /// The route was active and is now inactive on all listeners.
-    Ceases(Arc<CompiledRoute>),
-}
-
 /// Whether a route is active on all, some or none of its listeners.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Extent {
@@ -69,12 +63,6 @@ enum Extent {
     Nowhere,
     Partly,
     Everywhere,
-}
-
-impl Extent {
-    fn serves(self) -> bool {
-        matches!(self, Extent::Partly | Extent::Everywhere)
-    }
 }
 
 /// The routes that a change affects, each with its extent before the change.
@@ -109,13 +97,13 @@ impl RouteConflicts {
         &mut self,
         route: &Arc<CompiledRoute>,
         others: impl Iterator<Item = &'a Arc<CompiledRoute>>,
-    ) -> Vec<Verdict> {
+    ) {
         let rule = route
             .rules
             .first()
             .filter(|rule| self.is_open || rule.is_grpc());
         let Some(rule) = rule else {
-            return vec![Verdict::Serves(Arc::clone(route))];
+            return;
         };
         if !self.is_open {
             self.is_open = true;
@@ -126,13 +114,13 @@ impl RouteConflicts {
         }
         let touched = Touched::from([(Age::of(rule), (Arc::clone(route), Extent::Absent))]);
         let undecided = Attachment::all_of(route).map(|attachment| (attachment, Arc::clone(route)));
-        self.settle(undecided.collect(), touched)
+        self.settle(undecided.collect(), touched);
     }
 
     /// Removes a route.
-    pub(super) fn leave(&mut self, route: &Arc<CompiledRoute>) -> Vec<Verdict> {
+    pub(super) fn leave(&mut self, route: &Arc<CompiledRoute>) {
         if !self.is_open {
-            return vec![Verdict::Ceases(Arc::clone(route))];
+            return;
         }
         let extent = self.extent(route);
         self.count(extent, Extent::Absent);
@@ -146,17 +134,13 @@ impl RouteConflicts {
             self.withdraw(route, &attachment.listener);
             undecided.extend(self.release(&attachment, &mut touched));
         }
-        let own = extent.serves().then(|| Verdict::Ceases(Arc::clone(route)));
-        own.into_iter()
-            .chain(self.settle(undecided, touched))
-            .collect()
+        self.settle(undecided, touched);
     }
 
-    /// Replaces `old` with `new`, which must have the same claims. Returns true if the route is
-    /// active.
-    pub(super) fn swap(&mut self, old: &Arc<CompiledRoute>, new: &Arc<CompiledRoute>) -> bool {
+    /// Replaces `old` with `new`, which must have the same claims.
+    pub(super) fn swap(&mut self, old: &Arc<CompiledRoute>, new: &Arc<CompiledRoute>) {
         if !self.is_open {
-            return true;
+            return;
         }
         for attachment in Attachment::all_of(new) {
             if let Some(waiting) = self.waiting.get_mut(&attachment) {
@@ -166,7 +150,6 @@ impl RouteConflicts {
             self.withdraw(old, &attachment.listener);
             self.claim(new, &attachment.listener);
         }
-        self.serves(new)
     }
 
     /// Returns the number of routes that are inactive on all their listeners.
@@ -179,19 +162,19 @@ impl RouteConflicts {
         self.idle_count + self.partial_count
     }
 
-    /// Returns true if an added route is active on at least one listener.
-    pub(super) fn serves(&self, route: &CompiledRoute) -> bool {
-        self.idle_count == 0 || self.extent(route).serves()
-    }
-
     /// Returns true if an added route is inactive on at least one listener.
     pub(super) fn waits(&self, route: &CompiledRoute) -> bool {
         self.extent(route) != Extent::Everywhere
     }
 
-    /// Returns true if the rule's route, which is active elsewhere, is inactive on `listener`.
+    /// Returns true if the rule's route is inactive on `listener`.
+    #[inline]
     pub(super) fn waits_on(&self, rule: &CompiledRule, listener: &str) -> bool {
-        self.partial_count > 0 && self.waiting.contains_key(&Attachment::of(rule, listener))
+        let attachment = || match rule.scope.listeners.is_empty() {
+            true => Attachment::of(rule, EVERY_LISTENER),
+            false => Attachment::of(rule, listener),
+        };
+        !self.waiting.is_empty() && self.waiting.contains_key(&attachment())
     }
 
     /// Returns true if the recorded state of an added route agrees with the current claims.
@@ -265,7 +248,7 @@ impl RouteConflicts {
         &mut self,
         mut undecided: BTreeMap<Attachment, Arc<CompiledRoute>>,
         mut touched: Touched,
-    ) -> Vec<Verdict> {
+    ) {
         while let Some((attachment, route)) = undecided.pop_first() {
             if let Some(blocker) = self
                 .blocker(&route, &attachment)
@@ -282,17 +265,9 @@ impl RouteConflicts {
             }
             self.claim(&route, &attachment.listener);
         }
-        let mut verdicts = Vec::new();
         for (route, before) in touched.into_values() {
-            let after = self.extent(&route);
-            self.count(before, after);
-            match (before.serves(), after.serves()) {
-                (false, true) => verdicts.push(Verdict::Serves(route)),
-                (true, false) => verdicts.push(Verdict::Ceases(route)),
-                (true, true) | (false, false) => {}
-            }
+            self.count(before, self.extent(&route));
         }
-        verdicts
     }
 
     /// Records a route's extent before the first change to it.

@@ -39,8 +39,7 @@ impl Snapshot {
             };
         }
         let routes = self.routes.values().take(CLOSEST_SCANNED_MAX);
-        let serving = routes.filter(|route| self.conflicts.serves(route));
-        let candidates = serving.flat_map(|route| route.candidates());
+        let candidates = routes.flat_map(|route| route.candidates());
         let same_host =
             candidates.filter(|candidate| patterns.contains(&HostPattern::parse(candidate.host())));
         let mut candidates: Vec<Candidate> = same_host
@@ -60,12 +59,10 @@ impl Snapshot {
         if patterns.iter().any(|pattern| *pattern != HostPattern::Any) {
             return String::new();
         }
-        let serving = self
+        let hosts = self
             .routes
             .values()
             .take(CLOSEST_SCANNED_MAX)
-            .filter(|route| self.conflicts.serves(route));
-        let hosts = serving
             .filter_map(|route| route.rules.first())
             .flat_map(|rule| &rule.scope.hostnames);
         suggestion(

@@ -116,8 +116,10 @@ impl Snapshot {
                     outcome.is_some() || announced.is_some_and(|winner| winner != candidate);
                 let passed_over = passed_over(failure, request, has_winner);
                 let is_winner = passed_over.is_none();
-                let report = report(candidate, passed_over);
+                let mut report = report(candidate, passed_over);
                 if is_winner {
+                    let unservable = self.unservable_on(&candidate.rule, request.listener);
+                    report.unservable = unservable.map(str::to_owned);
                     outcome = Some(report.clone());
                 }
                 if !truncated {

@@ -40,7 +40,7 @@ impl Snapshot {
         let stays = |key: &ResourceKey| {
             touched
                 .as_ref()
-                .is_some_and(|touched| !touched.contains(key))
+                .is_some_and(|touched| !touched.contains(key) && self.is_active(key))
         };
         let winner = |candidate: Candidate| {
             shadowing_routes(&self.index, &candidate)
@@ -76,8 +76,9 @@ impl Snapshot {
         if let Others::StayBut(removed) = others {
             touched.extend(removed);
         }
-        let stays =
-            |key: &ResourceKey| matches!(others, Others::StayBut(_)) && !touched.contains(key);
+        let stays = |key: &ResourceKey| {
+            matches!(others, Others::StayBut(_)) && !touched.contains(key) && self.is_active(key)
+        };
         let shadowed = |route: &CompiledRoute, is_written: bool| {
             let winner = |candidate: Candidate| {
                 let stored = || wider_expression(&self.index, &candidate, &stays);
@@ -93,6 +94,11 @@ impl Snapshot {
         }
         all.sort();
         all
+    }
+
+    fn is_active(&self, key: &ResourceKey) -> bool {
+        let route = self.routes.get(key);
+        route.is_some_and(|route| !self.conflicts.waits(route))
     }
 }
 

@@ -387,9 +387,10 @@ fn branches<'t>(
         .iter()
         .map(|backend| f64::from(backend.weight))
         .sum();
+    let is_served = table.unservable_on(rule, &shape.listener).is_none();
     match redirect(&rule.rule.filters) {
-        Some(redirect) if rule.unservable().is_none() => return only(redirect),
-        _ if total == 0.0 || rule.unservable().is_some() => {
+        Some(redirect) if is_served => return only(redirect),
+        _ if total == 0.0 || !is_served => {
             return only(Effect::Fails(route.kind, route.name));
         }
         _ => {}

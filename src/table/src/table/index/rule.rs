@@ -392,9 +392,10 @@ impl Candidate {
             Reverse(conditions.method.is_some()),
             Reverse(conditions.headers.len()),
             Reverse(conditions.query_params.len()),
+            // A gRPC rule has one more condition than an HTTP rule with the same match.
+            Reverse(self.rule.is_grpc),
             self.rule.created_revision,
             &self.rule.route,
-            self.rule.is_grpc,
             self.rule.rule_index,
             self.match_index,
             self.host_index,

@@ -33,7 +33,7 @@ use super::request::Matched;
 use super::services::AllOptions;
 use super::streams::Streams;
 use super::teams::Teams;
-use super::unreadable::closed_listener;
+use super::unreadable::{INACTIVE, closed_listener, refusal_of_inactive};
 use crate::model::spec::{RouteSpec, Rule};
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 use crate::secrets::Keyring;
@@ -289,7 +289,10 @@ impl Snapshot {
         let Some(candidate) = announced.or_else(|| self.winner(routes, request)) else {
             return Err(self);
         };
-        let rule = Arc::clone(&candidate.rule);
+        let rule = match self.conflicts.waits_on(&candidate.rule, request.listener) {
+            true => refusal_of_inactive(&candidate.rule),
+            false => Arc::clone(&candidate.rule),
+        };
         let match_index = usize::from(candidate.match_index);
         Ok(Matched::new(self, rule, match_index, routes, request.path))
     }
@@ -305,7 +308,7 @@ impl Snapshot {
             .map(|candidate| &*candidate.rule)
     }
 
-    /// Returns the rules of an active route.
+    /// Returns the rules of a route.
     #[doc(hidden)]
     pub fn rules_of(&self, key: &ResourceKey) -> Option<&[Arc<CompiledRule>]> {
         self.routes.get(key).map(|route| &*route.rules)
@@ -514,19 +517,32 @@ impl Snapshot {
         if routes == AcceptedRoutes::Named && candidate.rule.scope.listeners.is_empty() {
             return Some(Failure::Listener(&[]));
         }
-        match self.conflicts.waits_on(&candidate.rule, request.listener) {
+        let rule = &candidate.rule;
+        match self.conflicts.waits_on(rule, request.listener)
+            && !self.has_own_guard(rule, request.listener)
+        {
             true => Some(Failure::Waits),
             false => first_failure(candidate, request),
         }
     }
 
-    /// Returns the active HTTP routes that name a listener.
+    /// Returns the reason why a rule responds to the requests of `listener` with 500, if it does.
+    pub(super) fn unservable_on<'r>(
+        &self,
+        rule: &'r CompiledRule,
+        listener: &str,
+    ) -> Option<&'r str> {
+        let is_inactive = self.conflicts.waits_on(rule, listener);
+        rule.unservable().or(is_inactive.then_some(INACTIVE))
+    }
+
+    /// Returns the HTTP routes that name a listener.
     #[doc(hidden)]
     pub fn bound_to(&self, listener: &str) -> impl Iterator<Item = &ResourceKey> + use<'_> {
         self.bound.get(listener).into_iter().flatten()
     }
 
-    /// Returns the active routes that are bound to a listener not in `known`, each with the
+    /// Returns the routes that are bound to a listener not in `known`, each with the
     /// listener's name.
     ///
     /// Such routes are never rejected, because another node may have that listener. The cost is

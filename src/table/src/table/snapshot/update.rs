@@ -7,7 +7,6 @@ use imbl::{OrdMap, OrdSet};
 use super::Snapshot;
 use crate::model::{Kind, Resource, ResourceKey, State};
 use crate::table::compile::{Compilation, Compiled, PARALLEL_MIN, compile, run_in_parallel};
-use crate::table::conflicts::Verdict;
 use crate::table::guards::Guards;
 use crate::table::index::Index;
 use crate::table::index::routes::Routes;
@@ -25,11 +24,7 @@ impl Snapshot {
             .values()
             .filter(|it| self.may_add_policies(it));
         let mut guards = Guards::new(services, self.policies.guard_listeners());
-        for route in self
-            .routes
-            .values()
-            .filter(|route| self.conflicts.serves(route))
-        {
+        for route in self.routes.values() {
             guards.insert(route);
         }
         self.guards = guards;
@@ -114,9 +109,9 @@ impl Snapshot {
 
     pub(in crate::table) fn add_route(&mut self, route: Arc<CompiledRoute>) {
         self.pattern_count += route.pattern_count();
-        let verdicts = self.conflicts.enter(&route, self.routes.values());
+        self.conflicts.enter(&route, self.routes.values());
+        self.index_route(&route);
         self.routes.insert(route);
-        self.apply_verdicts(verdicts);
     }
 
     /// Replaces a resource. Replacing a route without changing its claims does not affect other
@@ -132,9 +127,8 @@ impl Snapshot {
                 .for_each(|new| new.share_scope(&old));
             self.not_compiled.remove(&resource.key);
             self.pattern_count = self.pattern_count - old.pattern_count() + new.pattern_count();
-            if self.conflicts.swap(&old, new) {
-                self.reindex_route(&old, new);
-            }
+            self.conflicts.swap(&old, new);
+            self.reindex_route(&old, new);
             self.routes.insert(Arc::clone(new));
             return;
         }
@@ -144,7 +138,7 @@ impl Snapshot {
         }
     }
 
-    /// Replaces an active route in the index.
+    /// Replaces a route in the index.
     fn reindex_route(&mut self, old: &CompiledRoute, new: &CompiledRoute) {
         if new.has_same_positions(old) {
             self.guards.remove(old);
@@ -162,40 +156,28 @@ impl Snapshot {
         // Conflicts are possible only if there is a gRPC route.
         if routes.iter().any(|route| route.key.kind.is_grpc()) {
             for (entered, route) in routes.iter().enumerate() {
-                // The verdicts are ignored, because they are not final until all routes are added.
                 self.conflicts.enter(route, routes[..entered].iter());
             }
         }
-        let conflicts = &self.conflicts;
-        let serving = || routes.iter().filter(|route| conflicts.serves(route));
         let (index, (by_key, bound, pattern_count)) = run_in_parallel(
             routes.len() >= PARALLEL_MIN,
-            || Index::of(serving().flat_map(|route| route.candidates())),
+            || Index::of(routes.iter().flat_map(|route| route.candidates())),
             || {
                 let mut bound: OrdMap<String, OrdSet<ResourceKey>> = OrdMap::new();
-                for (listener, key) in serving().flat_map(|route| route.bindings()) {
+                for (listener, key) in routes.iter().flat_map(|route| route.bindings()) {
                     bound.entry(listener.to_owned()).or_default().insert(key);
                 }
                 let pattern_count = routes.iter().map(|route| route.pattern_count()).sum();
                 (Routes::of(routes.iter().cloned()), bound, pattern_count)
             },
         );
-        for route in serving() {
+        for route in &routes {
             self.guards.insert(route);
         }
         self.index = index;
         self.routes = by_key;
         self.bound = bound;
         self.pattern_count = pattern_count;
-    }
-
-    fn apply_verdicts(&mut self, verdicts: Vec<Verdict>) {
-        for verdict in verdicts {
-            match verdict {
-                Verdict::Serves(route) => self.index_route(&route),
-                Verdict::Ceases(route) => self.unindex_route(&route),
-            }
-        }
     }
 
     fn index_route(&mut self, route: &CompiledRoute) {
@@ -227,8 +209,8 @@ impl Snapshot {
             kind if kind.is_route() => {
                 if let Some(route) = self.routes.remove(key) {
                     self.pattern_count -= route.pattern_count();
-                    let verdicts = self.conflicts.leave(&route);
-                    self.apply_verdicts(verdicts);
+                    self.conflicts.leave(&route);
+                    self.unindex_route(&route);
                 }
             }
             Kind::Service => {

@@ -5,6 +5,7 @@ mod bypass;
 mod certificates;
 pub(super) mod documents;
 mod forecast;
+mod inactive;
 mod precedence;
 mod random;
 mod reference;

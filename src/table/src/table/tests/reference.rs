@@ -20,10 +20,7 @@ pub(super) fn candidates(routes: &[TestRoute], request: &TestRequest) -> Vec<(St
             .iter()
             .any(|(other, on)| other.key() == route.key() && (on.is_empty() || *on == listener))
     };
-    for route in routes
-        .iter()
-        .filter(|route| serving.iter().any(|(other, _)| other.key() == route.key()))
-    {
+    for route in routes {
         for (rule_index, rule) in route.spec.rules.iter().enumerate() {
             for (match_index, conditions) in rule.matches.iter().enumerate() {
                 let Some(path) = path_rank(conditions, &request.path, route.is_grpc) else {
@@ -35,9 +32,9 @@ pub(super) fn candidates(routes: &[TestRoute], request: &TestRequest) -> Vec<(St
                         Reverse(conditions.query_params.len()),
                     );
                     let last = (
+                        Reverse(route.is_grpc),
                         route.created,
                         route.name.clone(),
-                        route.is_grpc,
                         rule_index,
                         match_index,
                     );
