@@ -30,7 +30,7 @@ use std::rc::Rc;
 
 use http::{Request, Response, request};
 
-use self::admit::Admitted;
+use self::admit::{Admitted, before_routes};
 use self::cached::lookup::Lookup;
 use self::exchange_record::ExchangeRecord;
 use self::find_rule::find_rule;
@@ -69,7 +69,14 @@ pub(super) async fn serve(
         scripts: None,
         cache: None,
     };
-    let reply = match exchange.run(request, present).await {
+    let (head, body) = request.into_parts();
+    let request = Incoming {
+        head,
+        body,
+        present,
+        upgrade: None,
+    };
+    let reply = match exchange.run(request).await {
         Ok(reply) => reply,
         Err(Early::Responds(reply)) => *reply,
         Err(Early::Fails(error)) => exchange.error_reply(error, &asked),
@@ -132,59 +139,67 @@ impl From<ProxyError> for Early {
 impl Exchange<'_> {
     /// Runs the phases in the module's table, except the last. The futures of optional phases are
     /// boxed, so that other requests do not pay for their size.
-    async fn run(
-        &mut self,
-        request: Request<ClientBody>,
-        present: HeaderSet,
-    ) -> Result<Reply, Early> {
-        let connection = self.connection;
-        let (head, body) = request.into_parts();
-        let mut request = Incoming {
-            head,
-            body,
-            present,
-            upgrade: None,
-        };
-        request.upgrade = Upgrade::of(&mut request.head, present, || {
-            connection.worker().random_id()
-        })?;
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an async fn would copy the request once more"
+    )]
+    fn run(&mut self, mut request: Incoming) -> impl Future<Output = Result<Reply, Early>> {
+        async move {
+            let connection = self.connection;
 
-        // Admit.
-        let admitted = self.admit(&mut request)?;
-        self.before_routes(&mut request, &admitted).await?;
+            // Admit.
+            let admitted = self.admit(&mut request)?;
+            if admitted.options.min_revision {
+                let waiters = &connection.worker().revision_waiters;
+                Box::pin(waiters.wait(&request.head.headers)).await?;
+            }
+            request.describe_client(connection, &admitted);
+            if before_routes::applies(&request.head, &admitted) {
+                Box::pin(self.before_routes(&mut request, &admitted)).await?;
+            }
 
-        // Match.
-        let matched = find_rule(connection, &mut request.head, &admitted, &mut self.record)?;
-        let routed = Routed {
-            connection,
-            admitted: &admitted,
-            matched: &matched,
-        };
-        self.respond_directly(routed, &request)?;
-        let mut backend = choose_backend(
-            connection,
-            &request.head.headers,
-            &matched,
-            &mut self.record,
-        );
-        self.follow_fallbacks(routed, &request, &mut backend).await;
+            // Match.
+            let matched = find_rule(connection, &mut request.head, &admitted, &mut self.record)?;
+            let routed = Routed {
+                connection,
+                admitted: &admitted,
+                matched: &matched,
+            };
+            self.respond_directly(routed, &request)?;
+            let mut backend = choose_backend(
+                connection,
+                &request.head.headers,
+                &matched,
+                &mut self.record,
+            );
+            if backend
+                .as_ref()
+                .is_ok_and(|chosen| chosen.fallback().is_some())
+            {
+                Box::pin(self.follow_fallbacks(routed, &request, &mut backend)).await;
+            }
 
-        // Guard and script. A missing backend is reported only to clients that pass.
-        if policies::apply(&matched, backend.as_ref().ok(), &request) {
-            Box::pin(self.guard(routed, &mut request, backend.as_mut().ok())).await?;
-        }
-        if self.scripts.is_some() {
-            Box::pin(self.script_request(routed, &mut request, backend.as_ref().ok())).await?;
-        }
+            // Guard and script. A missing backend is reported only to clients that pass.
+            if policies::apply(&matched, backend.as_ref().ok(), &request) {
+                Box::pin(self.guard(routed, &mut request, backend.as_mut().ok())).await?;
+            }
+            if self.scripts.is_some() {
+                Box::pin(self.script_request(routed, &mut request, backend.as_ref().ok())).await?;
+            }
 
-        // Respond from a file, the cache or a backend.
-        let mut backend = backend?;
-        self.complete_backend(routed, &request, &mut backend)
-            .await?;
-        let prepared = prepare(routed, request, &backend, self.caller.take(), &self.record)?;
-        if self.only_forwards(&backend) {
-            // This is a part of `respond`, without the copies of the request and the reply.
-            let (destination, options) = (routed.destination(&backend), &prepared.options);
+            // Respond from a file, the cache or a backend.
+            let backend = match backend {
+                Ok(ref mut backend) => backend,
+                Err(error) => return Err(error.into()),
+            };
+            if !backend.is_plain() || backend.service.awaits_registry {
+                Box::pin(self.complete_backend(routed, &request, backend)).await?;
+            }
+            let prepared = prepare(routed, request, backend, self.caller.take(), &self.record)?;
+            if !self.only_forwards(backend) {
+                return Ok(Box::pin(self.respond(routed, backend, prepared)).await?);
+            }
+            let (destination, options) = (routed.destination(backend), &prepared.options);
             let forwarded = forward(
                 destination,
                 prepared.request,
@@ -194,20 +209,13 @@ impl Exchange<'_> {
             )
             .await?;
             let upgrade = options.upgrade.as_ref();
-            return Ok(respond(
+            Ok(respond(
                 connection,
-                &backend,
+                backend,
                 forwarded,
                 prepared.takes_trailers,
                 upgrade,
-            )?);
-        }
-        let reply = self.respond(routed, &mut backend, prepared).await?;
-        match self.scripts.take() {
-            None => Ok(reply),
-            Some(scripts) => {
-                Ok(Box::pin(scripts.on_response(routed, reply, &mut self.record)).await?)
-            }
+            )?)
         }
     }
 }

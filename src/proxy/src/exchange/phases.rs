@@ -13,14 +13,31 @@ use super::prepare::backend::Backend;
 use super::respond::{Reply, respond};
 use super::serve_file::{follow_fallbacks, serve_file};
 use super::{Early, Exchange, Incoming, Routed};
+use crate::connection::ClientConnection;
 use crate::message::error::ProxyError;
 use crate::message::headers;
+use crate::message::upgrade::Upgrade;
+
+impl Incoming {
+    /// Sets the headers that describe the client, and removes those that it must not set.
+    #[inline]
+    pub(super) fn describe_client(
+        &mut self,
+        connection: &ClientConnection,
+        admitted: &Admitted<'_>,
+    ) {
+        remove_false_preflight(&mut self.head, &self.body);
+        set_client_headers(connection, &mut self.head, admitted, self.present);
+    }
+}
 
 impl<'c> Exchange<'c> {
     /// Validates the request and finds its listener.
     #[inline]
     pub(super) fn admit(&mut self, request: &mut Incoming) -> Result<Admitted<'c>, Early> {
         let head = &mut request.head;
+        let random_id = || self.connection.worker().random_id();
+        request.upgrade = Upgrade::of(head, request.present, random_id)?;
         let admitted = admit(self.connection, head, request.present)?;
         self.options = admitted.options;
         self.record
@@ -31,25 +48,17 @@ impl<'c> Exchange<'c> {
         Ok(admitted)
     }
 
-    /// Waits for a revision, describes the client, and handles the requests that no route sees.
-    #[inline]
+    /// Handles ACME challenges, redirects to HTTPS and logins, which no route sees.
     pub(super) async fn before_routes(
-        &mut self,
+        &self,
         request: &mut Incoming,
         admitted: &Admitted<'_>,
     ) -> Result<(), Early> {
         let (connection, head) = (self.connection, &mut request.head);
-        if admitted.options.min_revision {
-            Box::pin(connection.worker().revision_waiters.wait(&head.headers)).await?;
-        }
-        remove_false_preflight(head, &request.body);
-        set_client_headers(connection, head, admitted, request.present);
-        if before_routes::applies(head, admitted) {
-            Early::with(before_routes::respond(connection, head, admitted)?)?;
-            if login::applies(connection, admitted.path.of(&head.uri)) {
-                let reply = Box::pin(login::respond(connection.worker(), head, admitted)).await?;
-                return Err(reply.into());
-            }
+        Early::with(before_routes::respond(connection, head, admitted)?)?;
+        if login::applies(connection, admitted.path.of(&head.uri)) {
+            let reply = Box::pin(login::respond(connection.worker(), head, admitted)).await?;
+            return Err(reply.into());
         }
         Ok(())
     }
@@ -67,7 +76,6 @@ impl<'c> Exchange<'c> {
     }
 
     /// Replaces a file service that lacks the file with its fallback.
-    #[inline]
     pub(super) async fn follow_fallbacks<'a>(
         &mut self,
         routed: Routed<'a>,
@@ -75,21 +83,14 @@ impl<'c> Exchange<'c> {
         backend: &mut Result<Backend<'a>, ProxyError>,
     ) {
         if let Ok(chosen) = backend
-            && chosen.fallback().is_some()
-            && let Err(error) = Box::pin(follow_fallbacks(
-                routed,
-                &request.head,
-                chosen,
-                &mut self.record,
-            ))
-            .await
+            && let Err(error) =
+                follow_fallbacks(routed, &request.head, chosen, &mut self.record).await
         {
             *backend = Err(error);
         }
     }
 
     /// Evaluates the backend's templates, and waits for its first endpoints.
-    #[inline]
     pub(super) async fn complete_backend<'a>(
         &mut self,
         routed: Routed<'a>,
@@ -116,9 +117,22 @@ impl<'c> Exchange<'c> {
             && backend.service.spec.overload.is_none()
     }
 
-    /// Gets the response from a file, the cache or an endpoint.
-    #[inline]
+    /// Gets the response of any other request, and runs the scripts on it.
     pub(super) async fn respond(
+        &mut self,
+        routed: Routed<'_>,
+        backend: &mut Backend<'_>,
+        prepared: Prepared,
+    ) -> Result<Reply, ProxyError> {
+        let reply = self.fetch(routed, backend, prepared).await?;
+        match self.scripts.take() {
+            None => Ok(reply),
+            Some(scripts) => Box::pin(scripts.on_response(routed, reply, &mut self.record)).await,
+        }
+    }
+
+    /// Gets the response from a file, the cache or an endpoint.
+    async fn fetch(
         &mut self,
         routed: Routed<'_>,
         backend: &mut Backend<'_>,

@@ -10,9 +10,10 @@ use crate::secrets::{Keyring, SecretLocation};
 /// applied, so that it refuses the requests that need the secret.
 pub fn open_policy_secrets(
     name: &Name,
-    (spec, modifiers): &mut (PolicySpec, PolicyOptions),
+    settings: &mut (PolicySpec, PolicyOptions),
     keyring: &Keyring,
 ) -> Result<(), String> {
+    let (spec, modifiers) = settings;
     let mut result = Ok(());
     let mut open = |field, pointer: String, secret: &mut Secret| {
         let Secret::Sealed(sealed) = secret else {

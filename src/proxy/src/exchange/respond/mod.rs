@@ -190,10 +190,11 @@ impl Content {
 pub(super) fn respond(
     connection: &ClientConnection,
     backend: &Backend<'_>,
-    (mut response, deadline): Forwarded,
+    forwarded: Forwarded,
     takes_trailers: bool,
     upgrade: Option<&Upgrade>,
 ) -> Result<Reply, ProxyError> {
+    let (mut response, deadline) = forwarded;
     if let Some(sub_path) = &backend.sub_path {
         sub_path.restore(&backend.service, response.headers_mut());
     }

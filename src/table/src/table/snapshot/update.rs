@@ -55,8 +55,9 @@ impl Snapshot {
     pub(super) fn insert_compiled(
         &mut self,
         resource: &Resource,
-        (compiled, reason): Compilation,
+        compilation: Compilation,
     ) -> Option<Arc<CompiledRoute>> {
+        let (compiled, reason) = compilation;
         if let Some(reason) = reason {
             self.not_compiled.insert(resource.key.clone(), reason);
         }
