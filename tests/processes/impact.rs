@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use raftgate_testing::ports::reserve_port;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
@@ -53,6 +52,12 @@ const MISTAKES: [(&str, &str, &str); 6] = [
         "get 404, because no route matches",
     ),
 ];
+
+const TCP_MISTAKE: (&str, &str, &str) = (
+    "delete tcproute db",
+    "of the connections to listener db would be closed",
+    "are closed",
+);
 
 /// A shop under traffic, which includes a scanner and a client with a wrong key.
 struct Shop {
@@ -136,6 +141,30 @@ impl Shop {
         })
         .await;
         shop
+    }
+
+    /// Adds a TCP route, and opens one connection to its listeners after each `pause`.
+    async fn connect(&mut self, pause: Duration) {
+        let route = json!({"listeners": ["db"], "rules": [{"backendRefs": [{"name": "api"}]}]});
+        self.cluster.put(0, "/v1/tcproutes/db", &route).await;
+        let running = self
+            .cluster
+            .nodes
+            .iter()
+            .filter(|node| node.data_dir().exists());
+        let addresses = Vec::from_iter(running.map(|node| format!("{}:{TCP_PORT}", node.host)));
+        self.traffic.spawn(async move {
+            for address in addresses.iter().cycle() {
+                let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
+                let _ = tokio::time::timeout(pause / 2, socket.read(&mut [0])).await;
+                tokio::time::sleep(pause / 2).await;
+            }
+        });
+        eventually("the route is busy", || async {
+            let impact = self.impact("/v1/tcproutes/db").await?;
+            (impact["requests"].as_u64()? >= 80).then_some(())
+        })
+        .await;
     }
 
     async fn run(&self, command: &str) -> (Option<i32>, String) {
@@ -233,6 +262,28 @@ impl Shop {
 }
 
 const BRISK: Duration = Duration::from_millis(20);
+/// The port of the TCP listener. Each node has an address of its own.
+const TCP_PORT: u16 = 5432;
+
+async fn with_tcp_listeners(count: usize) -> Cluster {
+    let mut cluster = Cluster::prepare();
+    if count == 1 {
+        cluster.prepare_single("single", "");
+    }
+    for node in &mut cluster.nodes[..count] {
+        let text = std::fs::read_to_string(node.config_file()).unwrap();
+        let listener = format!(
+            "[[listener]]\nname = 'db'\nprotocol = 'tcp'\naddress = '{}:{TCP_PORT}'\n",
+            node.host
+        );
+        std::fs::write(node.config_file(), format!("{text}\n{listener}")).unwrap();
+        node.start();
+    }
+    for index in 0..count {
+        cluster.wait_ready(index).await;
+    }
+    cluster
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mistake_is_predicted_reported_and_dismissed() {
@@ -421,31 +472,12 @@ async fn a_repeated_mistake_is_reported_and_each_revision_has_its_own_hosts() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_count_like_requests() {
-    let address = reserve_port();
-    let listener = format!("[[listener]]\nname = 'db'\nprotocol = 'tcp'\naddress = '{address}'\n");
-    let mut shop = Shop::start(Cluster::start_single(&listener).await, BRISK).await;
-    let route = json!({"listeners": ["db"], "rules": [{"backendRefs": [{"name": "api"}]}]});
-    shop.cluster.put(0, "/v1/tcproutes/db", &route).await;
-    shop.traffic.spawn(async move {
-        loop {
-            let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
-            let _ = tokio::time::timeout(BRISK, socket.read(&mut [0])).await;
-            tokio::time::sleep(BRISK).await;
-        }
-    });
+    let cluster = with_tcp_listeners(1).await;
+    let mut shop = Shop::start(cluster, BRISK).await;
+    shop.connect(BRISK).await;
     shop.prints("top", "TCP db").await;
     shop.prints("describe tcproute db", "in use").await;
-    eventually("the route is busy", || async {
-        let impact = shop.impact("/v1/tcproutes/db").await?;
-        (impact["requests"].as_u64()? >= 80).then_some(())
-    })
-    .await;
-    shop.make((
-        "delete tcproute db",
-        "of the connections to listener db would be closed",
-        "are closed",
-    ))
-    .await;
+    shop.make(TCP_MISTAKE).await;
     let ports = shop.cluster.get(0, "/v1/ports").await.unwrap();
     assert_eq!(
         ports["nodes"][0]["fileListeners"][1]["protocol"], "TCP",
@@ -465,6 +497,15 @@ async fn some_mistakes_need_no_traffic_and_a_team_sees_only_its_own() {
         "no node has `files.roots.www`",
     )
     .await;
+    let rest = "{kind: Route, name: rest, spec: {hostnames: [shop.test], rules: [{matches: [{path: {type: PathTemplate, value: '/{*rest}'}}], backendRefs: [site]}]}}";
+    shop.cluster.write("rest.yaml", rest);
+    let output = shop
+        .prints(
+            "apply -f rest.yaml --dry-run",
+            r#"Route "api": gets no request: Route "rest""#,
+        )
+        .await;
+    assert!(!output.contains(r#"Route "site": gets no"#), "{output}");
     shop.cluster
         .put(0, "/v1/listeners/web", &json!({"port": 8000}))
         .await;
@@ -533,10 +574,24 @@ async fn a_terminal_asks_and_a_confirmed_change_raises_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: .ci/long runs it"]
 async fn each_mistake_is_reported_at_ten_requests_a_second() {
-    let shop = Shop::start(Cluster::start().await, Duration::from_millis(98)).await;
-    for mistake in MISTAKES {
+    let pause = Duration::from_millis(98);
+    let mut shop = Shop::start(with_tcp_listeners(3).await, pause).await;
+    shop.connect(pause).await;
+    for mistake in [TCP_MISTAKE].into_iter().chain(MISTAKES) {
         shop.make(mistake).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mistake_is_still_reported_without_a_quorum() {
+    let mut shop = Shop::start(Cluster::start().await, BRISK).await;
+    shop.succeed("apply -f office.yaml --yes --wait").await;
+    shop.prints("status", MISTAKES[2].2).await;
+    shop.cluster.nodes[1..]
+        .iter_mut()
+        .for_each(|node| node.kill());
+    let status = shop.prints("status", "has no quorum").await;
+    assert!(status.contains(MISTAKES[2].2), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

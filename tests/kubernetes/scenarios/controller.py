@@ -71,6 +71,22 @@ def pods():
     within(10, lambda: "10.1.0.5" in run("raftgate", "endpoint", "list", "k8s_shop_copy_80"))
 
 
+def harmful_revision():
+    put(kube, route("shop/busy", rule("/", "web"), hostnames=["busy.test"]))
+    accepted("shop/busy")
+
+    def has_notice():
+        nodes.statuses("/orders", host="busy.test")
+        return "notice: Since revision" in run("raftgate", "status")
+
+    assert not any(has_notice() for _ in range(15))
+    put(kube, route("shop/busy", rule("/", "missing"), hostnames=["busy.test"]))
+    within(30, has_notice)
+    assert "of the requests to busy.test get 500" in run("raftgate", "status")
+    delete(kube, "HTTPRoute", "shop/busy")
+    within(30, has_notice, False)
+
+
 def status():
     ours = "raftgate.internal/raftgate"
     put(kube, gateway("default/second", listener(port=8080)))
@@ -198,5 +214,5 @@ def scopes_and_keys():
     assert len(files) > 6 and not [it for it in files if line in it.read_bytes()]
 
 
-for step in (first_route, pods, status, invalid_objects, grants, policies, other_writers, deleted_class, scopes_and_keys):
+for step in (first_route, pods, harmful_revision, status, invalid_objects, grants, policies, other_writers, deleted_class, scopes_and_keys):
     step()

@@ -264,7 +264,7 @@ impl Findings {
             .into_iter();
         let covered = covered.filter(|(key, _)| !is_waiting.contains(key)).map(|(key, winners)| {
             let winners = winners.iter().take(WINNERS_MAX).join(" or ");
-            format!("{key}: gets no request: {winners} matches all its paths with a regular expression, which precedes every prefix")
+            format!("{key}: gets no request: {winners} matches all its paths with a regular expression or a template, which precedes every prefix")
         });
         let shadowed = table
             .shadowed_after(std::mem::take(&mut self.routes), others)

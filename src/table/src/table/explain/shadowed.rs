@@ -1,14 +1,15 @@
 //! Predicts which routes in a write will receive no requests, because other routes with the same
-//! matches, or with wide regular expressions, take precedence.
+//! matches, or with wide regular expressions or templates, take precedence.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 use super::conflict_preview::Others;
 use crate::model::ResourceKey;
-use crate::model::spec::{PathMatchType, RouteSpec};
+use crate::model::spec::{PathMatch, PathMatchType, RouteSpec};
 use crate::table::index::Index;
 use crate::table::index::rule::{Candidate, CompiledRoute};
+use crate::table::index::shard::fits;
 use crate::table::snapshot::Snapshot;
 
 /// The maximum number of candidates with the same host and path that each match is compared with.
@@ -55,18 +56,20 @@ impl Snapshot {
         shadowed.collect()
     }
 
-    /// Returns the routes whose prefixes all lie within regular expressions, which take precedence,
-    /// each with the routes of those. A stored route counts only if a written one shadows it.
+    /// Returns the routes whose prefixes all lie within regular expressions or templates, which take
+    /// precedence, each with the routes of those. A stored route counts only if a written one shadows it.
     #[doc(hidden)]
     pub fn shadowed_by_expressions(
         &self,
         written: &[(ResourceKey, RouteSpec)],
         others: Others<'_>,
     ) -> Vec<(ResourceKey, BTreeSet<ResourceKey>)> {
-        let writes_expression = written.iter().any(|(_, spec)| spec.pattern_count() > 0);
-        if !writes_expression && self.pattern_count() == 0 {
-            return Vec::new();
-        }
+        // Only a template that starts with a parameter is worth a pass over all stored routes.
+        let is_wide = |path: &PathMatch| path.pattern.is_some() || path.value.starts_with("/{");
+        let rules = written.iter().flat_map(|(_, spec)| &spec.rules);
+        let writes_expression = rules
+            .flat_map(|rule| rule.matches.iter())
+            .any(|it| is_wide(&it.path));
         let compiled = written
             .iter()
             .map(|(key, spec)| self.as_written(key, spec.clone(), self.routes.get(key)));
@@ -102,7 +105,7 @@ impl Snapshot {
     }
 }
 
-/// Returns a route with an expression such as `/.*` that matches all requests of a prefix.
+/// Returns a route with an expression such as `/.*`, or a template such as `/{*rest}`, that matches all requests of a prefix.
 fn wider_expression(
     index: &Index,
     candidate: &Candidate,
@@ -117,15 +120,17 @@ fn wider_expression(
     let found = index.walk(candidate.host(), &paths[0], &mut |other| {
         let key = || ResourceKey::new(other.rule.kind(), other.rule.route.clone());
         let method = other.route_match().method;
-        let is_wider = other
-            .route_match()
-            .path
-            .pattern
-            .as_ref()
-            .is_some_and(|pattern| {
+        let wide = &other.route_match().path;
+        let is_wider = match &wide.pattern {
+            Some(pattern) => {
                 [".*", ".+"].iter().any(|any| pattern.text().contains(any))
                     && paths.iter().all(|path| pattern.matches(path.as_bytes()))
-            });
+            }
+            None => {
+                wide.match_type == PathMatchType::PathTemplate
+                    && paths.iter().all(|path| fits(&wide.value, path))
+            }
+        };
         match is_wider
             && method.is_none_or(|_| method == candidate.route_match().method)
             && covers_conditions(other, candidate)
