@@ -6,6 +6,7 @@ pub mod config;
 pub mod descriptors;
 pub mod limits;
 pub mod membership;
+pub mod memory;
 pub mod observe;
 pub mod pb;
 pub mod secrets;

@@ -52,7 +52,8 @@ pub struct LocalConfig {
 impl LocalConfig {
     /// Returns the memory for cached responses, in bytes.
     pub fn cache_bytes(&self) -> u64 {
-        self.cache_memory.unwrap_or(128 * 1024 * 1024)
+        self.cache_memory
+            .unwrap_or_else(|| crate::memory::share(4) as u64)
     }
 
     /// Returns the description of the private path that `root` overlaps now. A root may be a link that

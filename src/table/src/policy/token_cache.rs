@@ -6,13 +6,15 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use raftgate_base::memory;
 use serde_json::Value;
 
 use super::tokens::Claims;
 use crate::model::Digest;
 use crate::model::spec::JwtMethod;
 
-const BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The divisor of the memory limit that gives the size of the cache.
+const MEMORY_DIVISOR: u64 = 8;
 /// The memory of an entry, other than its token and claims.
 const ENTRY_BYTES: usize = 256;
 /// The distance between two inspected entries. It is a prime, so that they are spread evenly.
@@ -69,7 +71,8 @@ impl TokenCache {
         let size = ENTRY_BYTES + token.len() + allocated(&verified.claims.0);
         // Two inspections for each new token keep the expired ones from piling up.
         let mut inspected = 0;
-        while !self.tokens.is_empty() && (inspected < 2 || self.bytes + size > BYTES_MAX) {
+        let bytes_max = memory::share(MEMORY_DIVISOR);
+        while !self.tokens.is_empty() && (inspected < 2 || self.bytes + size > bytes_max) {
             inspected += 1;
             self.position = (self.position + STRIDE) % self.tokens.len();
             let has_expired = self
@@ -135,6 +138,9 @@ mod tests {
         assert_eq!(misses(&mut cache, 20_000, 100), 0.0);
         assert!(cache.tokens.len() < 50_000, "expired tokens stay");
         assert!(misses(&mut cache, 80_000, 200) < 0.7);
-        assert!(cache.bytes <= BYTES_MAX && cache.tokens.len() == cache.by_token.len());
+        assert!(
+            cache.bytes <= memory::share(MEMORY_DIVISOR)
+                && cache.tokens.len() == cache.by_token.len()
+        );
     }
 }

@@ -12,8 +12,9 @@ use hyper::body::Body;
 use crate::connection::ClientConnection;
 use crate::exchange::forward::within;
 
-/// The bytes that one worker keeps for the scripts of one team or policy.
-const OWNER_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// The divisor of the memory limit that gives the bytes that one worker keeps for the scripts of one
+/// team or policy.
+const MEMORY_DIVISOR: u64 = 8;
 
 /// The reason why a body is not available.
 pub(super) enum ReadError {
@@ -44,7 +45,7 @@ impl Share {
     pub(super) fn grow(&mut self, bytes: usize) -> Result<(), ReadError> {
         self.own += bytes;
         self.total.set(self.total.get() + bytes);
-        match self.total.get() > OWNER_BYTES_MAX {
+        match self.total.get() > raftgate_base::memory::share(MEMORY_DIVISOR) {
             true => Err(ReadError::OverBudget),
             false => Ok(()),
         }
