@@ -12,6 +12,11 @@ pub fn to_ascii(host: &str) -> Cow<'_, str> {
     idna::domain_to_ascii(host).map_or(Cow::Borrowed(host), Cow::Owned)
 }
 
+/// Converts a hostname from its ASCII form to the one that people write.
+pub fn to_unicode(host: &str) -> String {
+    idna::domain_to_unicode(host).0
+}
+
 /// Returns the host part of `host` or `host:port`. The host must be a registered name, an IPv4
 /// address or a bracketed IPv6 address (RFC 3986 §3.2.2). User information is not allowed.
 pub fn host_of(text: &str) -> Option<&str> {

@@ -8,9 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::Uri;
 use percent_encoding::percent_decode_str;
+use serde::Deserialize;
 
 use super::ConfigError;
-use super::file::{AcmeFile, CredentialsFile};
+use super::file::{AcmeFile, CredentialsFile, Route53File};
 use super::validate::Checked;
 use crate::model::acme::api_url;
 use crate::model::spec::ServerAddress;
@@ -25,6 +26,39 @@ pub struct AcmeConfig {
     pub cloudflare: BTreeMap<String, ProviderCredentials>,
     /// The access keys for Route 53, by name.
     pub route53: BTreeMap<String, ProviderCredentials>,
+    /// The identities that provide temporary keys for Route 53, by name.
+    pub identities: BTreeMap<String, Route53Identity>,
+}
+
+/// A source of temporary keys that AWS describes in the process's environment variables.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AwsIdentity {
+    /// A token that STS exchanges for the keys of a role.
+    WebIdentity,
+    /// The agent of EKS Pod Identity.
+    PodIdentity,
+}
+
+impl AwsIdentity {
+    /// Returns the environment variable that names the file with the token.
+    pub fn token_variable(self) -> &'static str {
+        match self {
+            AwsIdentity::WebIdentity => "AWS_WEB_IDENTITY_TOKEN_FILE",
+            AwsIdentity::PodIdentity => "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+        }
+    }
+}
+
+/// An entry of `acme.route53` that has an `identity`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route53Identity {
+    /// The source of the keys.
+    pub identity: AwsIdentity,
+    /// The file with the token, if the environment names one.
+    pub token_file: Option<PathBuf>,
+    /// The URL of the API, if it is not the usual one.
+    pub url: Option<String>,
 }
 
 /// The credentials for a DNS provider.
@@ -74,7 +108,39 @@ pub(super) fn resolve(file: AcmeFile) -> Checked<AcmeConfig> {
             "must be http://HOST:PORT, with an optional username and password as in any URL";
         proxy(url.trim()).ok_or_else(|| ConfigError::key("acme.proxy", problem))
     });
+    let mut files = BTreeMap::new();
+    let mut identities = BTreeMap::new();
+    for (
+        name,
+        Route53File {
+            file,
+            identity,
+            url,
+        },
+    ) in file.route53
+    {
+        match (file, identity) {
+            (Some(file), None) => drop(files.insert(name, CredentialsFile { file, url })),
+            (None, Some(identity)) => {
+                let url = checked_url("route53", &name, url)?;
+                let token_file = std::env::var_os(identity.token_variable()).map(PathBuf::from);
+                identities.insert(
+                    name,
+                    Route53Identity {
+                        identity,
+                        token_file,
+                        url,
+                    },
+                );
+            }
+            _ => {
+                let problem = "needs either `file` or `identity`";
+                return Err(ConfigError::key(format!("acme.route53.{name}"), problem));
+            }
+        }
+    }
     Ok(AcmeConfig {
+        identities,
         proxy: proxy.transpose()?,
         no_proxy: file
             .no_proxy
@@ -82,7 +148,7 @@ pub(super) fn resolve(file: AcmeFile) -> Checked<AcmeConfig> {
             .map(|it| domain(it))
             .collect::<Checked<_>>()?,
         cloudflare: credentials("cloudflare", file.cloudflare)?,
-        route53: credentials("route53", file.route53)?,
+        route53: credentials("route53", files)?,
     })
 }
 
@@ -116,12 +182,16 @@ fn credentials(
     provider: &str,
     entries: BTreeMap<String, CredentialsFile>,
 ) -> Checked<BTreeMap<String, ProviderCredentials>> {
-    let resolve = |(name, CredentialsFile { file, url })| {
-        let url = url.as_deref().map(api_url).transpose();
-        let url = url.map_err(|it| ConfigError::key(format!("acme.{provider}.{name}.url"), it))?;
+    let resolve = |(name, CredentialsFile { file, url }): (String, _)| {
+        let url = checked_url(provider, &name, url)?;
         Ok((name, ProviderCredentials { file, url }))
     };
     entries.into_iter().map(resolve).collect()
+}
+
+fn checked_url(provider: &str, name: &str, url: Option<String>) -> Checked<Option<String>> {
+    let url = url.as_deref().map(api_url).transpose();
+    url.map_err(|problem| ConfigError::key(format!("acme.{provider}.{name}.url"), problem))
 }
 
 #[cfg(test)]
@@ -159,6 +229,11 @@ mod tests {
             ("proxy = 'socks5://u:secret@proxy:1080'", "acme.proxy"),
             ("proxy = 'http://proxy:3128/path'", "acme.proxy"),
             ("no_proxy = ['a']", "acme.no_proxy"),
+            ("route53.a = {}", "either `file` or `identity`"),
+            (
+                "route53.a = { file = 'f', identity = 'pod_identity' }",
+                "acme.route53.a",
+            ),
             (
                 "proxy = 'http://p'\nno_proxy = ['10.0.0.0/8']",
                 "acme.no_proxy",

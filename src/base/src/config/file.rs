@@ -202,7 +202,7 @@ pub(super) struct AcmeFile {
     pub(super) proxy: Option<String>,
     pub(super) no_proxy: Vec<String>,
     pub(super) cloudflare: BTreeMap<String, CredentialsFile>,
-    pub(super) route53: BTreeMap<String, CredentialsFile>,
+    pub(super) route53: BTreeMap<String, Route53File>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -225,6 +225,14 @@ pub(super) struct KubernetesFile {
 #[serde(deny_unknown_fields)]
 pub(super) struct CredentialsFile {
     pub(super) file: PathBuf,
+    pub(super) url: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Route53File {
+    pub(super) file: Option<PathBuf>,
+    pub(super) identity: Option<super::AwsIdentity>,
     pub(super) url: Option<String>,
 }
 

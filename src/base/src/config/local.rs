@@ -172,6 +172,11 @@ fn private_paths<'a>(
         .cloudflare
         .values()
         .chain(node.acme.route53.values());
+    let tokens = node
+        .acme
+        .identities
+        .values()
+        .filter_map(|entry| entry.token_file.as_deref());
     let in_cluster = Path::new("/var/run/secrets/kubernetes.io");
     let connections = node.local.kubernetes.values();
     let kubeconfigs =
@@ -195,6 +200,7 @@ fn private_paths<'a>(
     .filter_map(|(description, path)| Some((description, path?)))
     .chain(secrets.map(|path| ("a key file in `secrets`", path.as_path())))
     .chain(credentials.map(|it| ("a file in `acme`", it.file.as_path())))
+    .chain(tokens.map(|path| ("the token of an `identity` in `acme`", path)))
     .chain(kubeconfigs.map(|path| ("the credentials in `kubernetes`", path)))
     .chain(client_secret.map(|path| ("`admin.oidc.console.client_secret_file`", path)))
 }

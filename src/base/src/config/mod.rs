@@ -39,7 +39,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use thiserror::Error;
 
-pub use acme::{AcmeConfig, OutboundProxy, ProviderCredentials};
+pub use acme::{AcmeConfig, AwsIdentity, OutboundProxy, ProviderCredentials, Route53Identity};
 pub use addresses::disagreement;
 pub use admin::{AdminConfig, AdminTlsConfig, AdminToken, OidcConfig};
 pub use kubernetes::KubernetesConnection;

@@ -70,6 +70,20 @@ impl Sender {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn for_tests() -> Sender {
+        Sender {
+            id: ServiceId {
+                name: crate::model::Name::new("test").unwrap(),
+                created_revision: crate::model::Revision::ZERO,
+            },
+            tls: Arc::default(),
+            live: Arc::new(Live::with_keyring(Arc::default())),
+            config: watch::Sender::default().subscribe(),
+            recent: watch::Sender::default(),
+        }
+    }
+
     pub(super) fn last(&self) -> Recent {
         *self.recent.borrow()
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::header::InvalidHeaderValue;
 use http::{HeaderValue, Request};
 use itertools::Itertools as _;
+use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
@@ -24,8 +25,25 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 impl Key {
-    /// Parses a credentials file or an environment file. Of several profiles, `default` is used.
+    /// Reads the JSON of a `credential_process`, or of the agent for containers.
+    pub(super) fn of_json(json: &[u8]) -> Option<Key> {
+        let fields: Value = serde_json::from_slice(json).ok()?;
+        let get =
+            |name: &str| Some(fields[name].as_str()?.to_owned()).filter(|text| !text.is_empty());
+        Some(Key {
+            id: get("AccessKeyId")?,
+            secret: get("SecretAccessKey")?.into(),
+            session: get("SessionToken")
+                .or_else(|| get("Token"))
+                .map(Zeroizing::new),
+        })
+    }
+
+    /// Parses a credentials file, an environment file or JSON. Of several profiles, `default` is used.
     pub(super) fn parse(text: &str) -> Option<Key> {
+        if text.starts_with('{') {
+            return Key::of_json(text.as_bytes());
+        }
         let mut profiles = BTreeMap::<_, BTreeMap<_, _>>::new();
         let mut profile = "default";
         for line in text
@@ -152,6 +170,11 @@ mod tests {
                 Some("E"),
             ),
             (entry(""), None),
+            (
+                r#"{"Version": 1, "AccessKeyId": "J", "SecretAccessKey": "s/="}"#.to_owned(),
+                Some("J"),
+            ),
+            ("[default]\ncredential_process = /bin/true".to_owned(), None),
         ] {
             let key = Key::parse(&text);
             assert_eq!(key.as_ref().map(|it| it.id.as_str()), expected, "{text}");

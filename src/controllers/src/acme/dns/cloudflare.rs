@@ -12,6 +12,7 @@ use crate::acme::failure::{Failure, Limit};
 use crate::acme::http::Sender;
 use crate::acme::job::Job;
 use crate::model::acme::{Credentials, Hosted};
+use crate::model::hostname::{to_ascii, to_unicode};
 use crate::model::spec::Secret;
 
 const URL: &str = "https://api.cloudflare.com/client/v4";
@@ -22,10 +23,10 @@ const PAGES_MAX: u64 = 100;
 const HARMLESS: [u64; 3] = [81_057, 81_058, 81_044];
 
 pub(super) struct Cloudflare<'a> {
-    sender: Sender,
-    url: String,
-    token: Zeroizing<String>,
-    zone_id: Option<&'a str>,
+    pub(super) sender: Sender,
+    pub(super) url: String,
+    pub(super) token: Zeroizing<String>,
+    pub(super) zone_id: Option<&'a str>,
 }
 
 fn failure(reason: impl std::fmt::Display) -> Failure {
@@ -87,7 +88,7 @@ impl<'a> Cloudflare<'a> {
     }
 
     /// Returns the ID of the closest active zone. Another account may have an inactive one.
-    async fn zone(&self, name: &str) -> Result<String, Failure> {
+    pub(super) async fn zone(&self, name: &str) -> Result<String, Failure> {
         if let Some(id) = self.zone_id {
             return Ok(id.to_owned());
         }
@@ -95,11 +96,22 @@ impl<'a> Cloudflare<'a> {
         while let Some((_, parent)) = zone.split_once('.') {
             // A zone cannot start with `_acme-challenge`.
             if !zone.starts_with('_') {
-                let query = format!("/zones?name={}&status=active", encoded(zone));
-                let zones = self.list(&query).await?;
-                let found = zones.iter().find(|it| it["name"] == zone);
-                if let Some(id) = found.and_then(|it| it["id"].as_str()) {
-                    return Ok(id.to_owned());
+                // Cloudflare knows an international zone by its name in Unicode.
+                for spelling in [zone, &to_unicode(zone)].into_iter().dedup() {
+                    let query = format!("/zones?name={}&status=active", encoded(spelling));
+                    let zones = self.list(&query).await?;
+                    let is_wanted = |found: &&Value| {
+                        found["name"]
+                            .as_str()
+                            .is_some_and(|name| to_ascii(name) == zone)
+                    };
+                    if let Some(id) = zones
+                        .iter()
+                        .find(is_wanted)
+                        .and_then(|found| found["id"].as_str())
+                    {
+                        return Ok(id.to_owned());
+                    }
                 }
             }
             zone = parent;

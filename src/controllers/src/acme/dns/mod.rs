@@ -4,10 +4,14 @@
 
 mod aws;
 mod cloudflare;
+mod identity;
 mod route53;
+#[cfg(test)]
+mod tests;
 
 use std::io::Read as _;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -84,19 +88,20 @@ async fn read_credentials(
             "the leader's configuration lacks `{key}`; add it on each voter"
         ))
     })?;
+    let describe =
+        |error| Failure::interrupted(format!("the leader cannot read `{key}.file`: {error}"));
+    Ok((read_secret(file).await.map_err(describe)?, url))
+}
+
+async fn read_secret(file: PathBuf) -> std::io::Result<Zeroizing<String>> {
     let read = tokio::task::spawn_blocking(move || {
         let mut text = Zeroizing::new(String::new());
         std::fs::File::open(file)?
             .take(CREDENTIALS_BYTES_MAX)
             .read_to_string(&mut text)?;
-        Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+        Ok(text.trim_start_matches('\u{feff}').trim().to_owned().into())
     });
-    let text = read
-        .await
-        .unwrap_or_else(|error| Err(std::io::Error::other(error)));
-    let describe =
-        |error| Failure::interrupted(format!("the leader cannot read `{key}.file`: {error}"));
-    Ok((text.map_err(describe)?.into(), url))
+    read.await?
 }
 
 /// Adds the records of the DNS-01 challenges, and waits until all name servers have them.

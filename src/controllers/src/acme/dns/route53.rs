@@ -10,11 +10,13 @@ use roxmltree::{Document, Node};
 use tokio::time::{Instant, sleep};
 
 use super::aws::Key;
+use super::identity::{self, Environment};
 use super::{Action, POLL_INTERVAL, RECORD_TTL, Record, encoded, read_credentials};
 use crate::acme::failure::{Failure, Limit};
 use crate::acme::http::Sender;
 use crate::acme::job::Job;
 use crate::backoff::Backoff;
+use crate::config::AcmeConfig;
 use crate::model::acme::{AccessKey, Credentials, Hosted};
 
 const URL: &str = "https://route53.amazonaws.com";
@@ -29,10 +31,10 @@ const THROTTLED: [&str; 3] = [
 ];
 
 pub(super) struct Route53<'a> {
-    sender: Sender,
-    url: String,
-    key: Key,
-    zone_id: Option<&'a str>,
+    pub(super) sender: Sender,
+    pub(super) url: String,
+    pub(super) key: Key,
+    pub(super) zone_id: Option<&'a str>,
 }
 
 struct Zone {
@@ -55,7 +57,7 @@ fn elements<'a>(node: Node<'a, 'a>, name: &'a str) -> impl Iterator<Item = Node<
 }
 
 /// Returns the text of the first element with this name, or an empty string.
-fn text<'a>(node: Node<'a, 'a>, name: &'a str) -> &'a str {
+pub(super) fn text<'a>(node: Node<'a, 'a>, name: &'a str) -> &'a str {
     let text = elements(node, name).next().and_then(|it| it.text());
     text.unwrap_or_default().trim()
 }
@@ -71,12 +73,45 @@ fn escaped(text: &str) -> String {
         .replace('>', "&gt;")
 }
 
+fn zones_in(page: &Document<'_>) -> Vec<Zone> {
+    let zones = elements(page.root(), "HostedZone").map(|zone| Zone {
+        id: id(zone),
+        name: text(zone, "Name").to_ascii_lowercase(),
+        is_private: text(zone, "PrivateZone").eq_ignore_ascii_case("true"),
+    });
+    zones.collect()
+}
+
+/// Returns the key and the URL that the node's configuration has under `name`.
+pub(super) async fn named_key(
+    config: &AcmeConfig,
+    name: &str,
+    environment: Environment<'_>,
+    sender: &Sender,
+) -> Result<(Key, Option<String>), Failure> {
+    if let Some(entry) = config.identities.get(name) {
+        let key = identity::key(entry, environment, sender).await;
+        let key =
+            key.map_err(|problem| failure(format!("`acme.route53.{name}.identity`: {problem}")))?;
+        return Ok((key, entry.url.clone()));
+    }
+    let (text, url) = read_credentials("route53", name, config.route53.get(name).cloned()).await?;
+    let key = Key::parse(&text).ok_or_else(|| {
+        failure(format!(
+            "`acme.route53.{name}.file` needs `aws_access_key_id` and `aws_secret_access_key`, in its only \
+             profile or in `[default]`, or the JSON that a `credential_process` prints; no command is run"
+        ))
+    })?;
+    Ok((key, url))
+}
+
 impl<'a> Route53<'a> {
     pub(super) async fn new(
         job: &Job,
         hosted: &'a Hosted<AccessKey>,
     ) -> Result<Route53<'a>, Failure> {
         let (context, issuer) = (&job.context, &job.work.issuer);
+        let sender = context.sender(issuer, &std::sync::Arc::default());
         let (key, url) = match &hosted.credentials {
             Credentials::Stored { secret: key, url } => {
                 let key = Key {
@@ -87,19 +122,12 @@ impl<'a> Route53<'a> {
                 (key, url.clone())
             }
             Credentials::Named(name) => {
-                let entry = context.config.borrow().route53.get(name).cloned();
-                let (text, url) = read_credentials("route53", name, entry).await?;
-                let key = Key::parse(&text).ok_or_else(|| {
-                    failure(format!(
-                        "`acme.route53.{name}.file` needs `aws_access_key_id` and \
-                         `aws_secret_access_key`, in its only profile or in `[default]`"
-                    ))
-                })?;
-                (key, url)
+                let config = context.config.borrow().clone();
+                named_key(&config, name, &|name| std::env::var(name).ok(), &sender).await?
             }
         };
         Ok(Route53 {
-            sender: context.sender(issuer, &std::sync::Arc::default()),
+            sender,
             url: url.unwrap_or_else(|| URL.to_owned()),
             key,
             zone_id: hosted.zone_id.as_deref(),
@@ -167,11 +195,15 @@ impl<'a> Route53<'a> {
     }
 
     /// Returns the ID of the closest public zone. The CA cannot see a private one.
-    async fn zone(&self, name: &str) -> Result<String, Failure> {
+    pub(super) async fn zone(&self, name: &str) -> Result<String, Failure> {
         if let Some(id) = self.zone_id {
             return Ok(id.to_owned());
         }
-        let mut zones = self.zones().await?;
+        // An account may have the permission for only one of the two lists.
+        let mut zones = match self.zones_by_name(name).await {
+            Err(error) if error.message.contains(": AccessDenied") => self.zones().await?,
+            zones => zones?,
+        };
         zones.retain(|zone| name == zone.name || name.ends_with(&format!(".{}", zone.name)));
         let public = zones.iter().filter(|zone| !zone.is_private);
         let problem = match public.max_set_by_key(|zone| zone.name.len())[..] {
@@ -185,17 +217,33 @@ impl<'a> Route53<'a> {
         )))
     }
 
+    /// Returns the zones of `name` and of its parents, up to the first that is public.
+    async fn zones_by_name(&self, mut name: &str) -> Result<Vec<Zone>, Failure> {
+        let mut zones = Vec::new();
+        while let Some((_, parent)) = name.split_once('.') {
+            // The list starts at the name, and continues with other zones.
+            let path = format!("/hostedzonesbyname?dnsname={}&maxitems=100", encoded(name));
+            let response = self.call(Method::GET, &path, String::new()).await?;
+            zones.extend(
+                zones_in(&parse(&response)?)
+                    .into_iter()
+                    .filter(|zone| zone.name == name),
+            );
+            if zones.iter().any(|zone| !zone.is_private) {
+                break;
+            }
+            name = parent;
+        }
+        Ok(zones)
+    }
+
     async fn zones(&self) -> Result<Vec<Zone>, Failure> {
         let mut zones = Vec::new();
         let mut path = "/hostedzone".to_owned();
         for _ in 0..PAGES_MAX {
             let response = self.call(Method::GET, &path, String::new()).await?;
             let page = parse(&response)?;
-            zones.extend(elements(page.root(), "HostedZone").map(|zone| Zone {
-                id: id(zone),
-                name: text(zone, "Name").to_ascii_lowercase(),
-                is_private: text(zone, "PrivateZone").eq_ignore_ascii_case("true"),
-            }));
+            zones.extend(zones_in(&page));
             match text(page.root(), "NextMarker") {
                 "" => break,
                 marker => path = format!("/hostedzone?marker={}", encoded(marker)),
