@@ -6,9 +6,12 @@
 //! priority, below the control threads. Raft operations still run on the control threads
 //! ([`crate::raft::Node`]).
 
+use std::future::pending;
 use std::io;
+use std::os::fd::AsFd as _;
 
 use raftgate_admin::{self as admin, AdminState, BLOCKING_THREADS_MAX, Secured, ServingOptions};
+use raftgate_base::observe::Metrics;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
@@ -17,6 +20,24 @@ use tracing::error;
 
 /// The number of admin threads. Having two keeps one slow response from delaying the quick ones.
 const ADMIN_THREADS: usize = 2;
+
+/// Responds to health checks while the node waits for its address. Returns only if that fails.
+pub(super) async fn serve_probes(
+    listener: &TcpListener,
+    secured: Option<Secured>,
+    metrics: &Metrics,
+) -> io::Error {
+    let copy = listener.as_fd().try_clone_to_owned();
+    match copy.and_then(|copy| TcpListener::from_std(copy.into())) {
+        Ok(listener) => {
+            let router = admin::starting_router("no name in `cluster.join` resolves yet");
+            let dismissed = metrics.admin_connections_dismissed.clone();
+            admin::serve(listener, secured, router, dismissed, pending()).await;
+            pending().await
+        }
+        Err(error) => error,
+    }
+}
 
 /// The runtime that serves the admin API until it is stopped or dropped.
 #[derive(Debug)]

@@ -201,9 +201,16 @@ impl Server {
         if preflight::forms_cluster(&config) {
             info!(data_dir = %preflight::absolute(&config.data_dir).display(), "forming a new cluster: the data directory is empty");
         }
+        let secured = certificates.admin.clone().map(|tls| Secured {
+            tls,
+            failures: metrics.node_tls_failures.clone(),
+        });
         let advertised = tokio::select! {
             biased;
             advertised = Advertised::of(&config, &addresses) => advertised,
+            error = admin_threads::serve_probes(&bound.admin, secured.clone(), &metrics) => {
+                return Err(system("the admin API's socket")(error));
+            }
             () = shutdown => return Ok(None),
         };
         let has_restarted = raftgate_raft::store::IdentityFile::exists_in(&config.data_dir);
@@ -294,10 +301,6 @@ impl Server {
             listeners: admin_listeners.subscribe(),
             phase: phase.subscribe(),
         };
-        let secured = certificates.admin.clone().map(|tls| Secured {
-            tls,
-            failures: metrics.node_tls_failures.clone(),
-        });
         let options = ServingOptions {
             audit_file: sinks.audit_log().map(AuditFile::Records),
             has_console: config.admin.console,

@@ -48,6 +48,7 @@ mod operating;
 mod output;
 mod overview;
 mod policies;
+mod probes;
 mod rate_limits;
 mod recovery;
 mod registration;

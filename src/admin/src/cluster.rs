@@ -135,6 +135,12 @@ pub trait Cluster: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Returns true once a leader has reached this process, and it has applied that leader's log.
+    #[doc(hidden)]
+    fn has_caught_up(&self) -> bool {
+        true
+    }
+
     /// Changes a member's peer address.
     #[doc(hidden)]
     fn move_member(
@@ -161,6 +167,10 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 impl Cluster for Node {
+    fn has_caught_up(&self) -> bool {
+        Node::has_caught_up(self)
+    }
+
     fn obstacles(&self) -> Vec<String> {
         Node::obstacles(self)
     }

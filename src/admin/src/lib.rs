@@ -72,6 +72,7 @@ pub use self::access::oidc::OidcError;
 pub use self::calls::descriptions;
 pub use self::cluster::Listener;
 pub use self::cluster::Phase;
+pub use self::handlers::health::starting_router;
 pub use self::server::{Secured, serve};
 pub use cluster::Cluster;
 pub use write::offline::check_resources;
@@ -145,6 +146,7 @@ struct Shared {
     counts: CountCache,
     /// The revisions that have harmed this node's requests.
     harm: std::sync::Mutex<Vec<impact::aftermath::Finding>>,
+    arrival: handlers::health::Arrival,
     turns: Turns,
     overlaps: Overlaps,
     lacks_peer_tls: bool,
@@ -192,6 +194,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         reports: SharedReports::default(),
         counts: CountCache::default(),
         harm: Default::default(),
+        arrival: handlers::health::Arrival::start(),
         turns: Turns::default(),
         overlaps: Overlaps::default(),
         lacks_peer_tls: options.lacks_peer_tls,

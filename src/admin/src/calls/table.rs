@@ -487,6 +487,16 @@ fn public() -> Vec<Entry> {
         probes
             .call(
                 Method::GET,
+                "/readyz/voter",
+                health::readyz_voter,
+                "getVoterReadiness",
+                "Check that the proxy is ready, and that a started voter has caught up",
+            )
+            .returns::<api::Readiness>(200, "The voter is ready.")
+            .returns::<api::Readiness>(503, "The voter is not ready."),
+        probes
+            .call(
+                Method::GET,
                 "/readyz/control",
                 health::readyz_control,
                 "getControlReadiness",

@@ -3,15 +3,21 @@
 //! - `/readyz` reports the proxy's readiness. The proxy stays ready without a quorum, because it
 //!   keeps serving the last table. Control-plane problems, unreachable members, listeners without a certificate and
 //!   excluded endpoints appear as warnings.
+//! - `/readyz/voter` is `/readyz`, but also waits until a started voter counts towards the quorum.
 //! - `/readyz/control` reports only the control plane's readiness.
 //! - `/livez` only shows that the process is responsive.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
+use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
+use axum::routing::get;
 use http::StatusCode;
 use http::request::Parts;
+use tokio::time::Instant;
 
 use super::registries;
 use crate::Shared;
@@ -19,7 +25,7 @@ use crate::access::accounts::{Refresh, authenticate};
 use crate::api::Readiness;
 use crate::cluster::Phase;
 use crate::listeners::Listener;
-use crate::model::{Kind, Name};
+use crate::model::{Kind, Name, Revision};
 use crate::protocol::render::json_at;
 use crate::raft::ClusterStatus;
 use crate::table::Snapshot;
@@ -31,6 +37,43 @@ const LAG_ENTRIES_MAX: u64 = 1000;
 /// The maximum number of excluded endpoints that are listed individually in warnings.
 const EXCLUDED_MAX: usize = 20;
 
+/// The longest time for which `/readyz/voter` waits, because a voter may also serve clients.
+const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The progress of a started voter towards taking part in the quorum.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    deadline: Instant,
+    is_complete: AtomicBool,
+}
+
+impl Arrival {
+    pub(crate) fn start() -> Arrival {
+        Arrival {
+            deadline: Instant::now() + ARRIVAL_TIME_MAX,
+            is_complete: AtomicBool::new(false),
+        }
+    }
+}
+
+/// Returns the calls of a node that cannot start its admin API yet, for `reason`. It is live, but
+/// responds to everything else with 503.
+#[doc(hidden)]
+pub fn starting_router(reason: &'static str) -> Router {
+    let not_ready = move || async move {
+        let body = Readiness {
+            ready: false,
+            reasons: vec![format!("starting: {reason}")],
+            warnings: Vec::new(),
+            revision: Revision::ZERO,
+        };
+        json_at(StatusCode::SERVICE_UNAVAILABLE, body.revision, &body)
+    };
+    Router::new()
+        .route("/livez", get(livez))
+        .fallback(not_ready)
+}
+
 /// `GET /livez`
 pub(crate) async fn livez() -> &'static str {
     "ok\n"
@@ -38,7 +81,33 @@ pub(crate) async fn livez() -> &'static str {
 
 /// `GET /readyz`
 pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> Response {
-    let may_read = may_read(&shared, &parts).await;
+    proxy_readiness(&shared, &parts, None).await
+}
+
+/// `GET /readyz/voter`
+pub(crate) async fn readyz_voter(State(shared): State<Arc<Shared>>, parts: Parts) -> Response {
+    let Arrival {
+        deadline,
+        is_complete,
+    } = &shared.arrival;
+    let cluster = &shared.admin.cluster;
+    let takes_part =
+        || cluster.has_caught_up() && all_control_reasons(&shared, &cluster.status()).is_empty();
+    if !is_complete.load(Relaxed) && (Instant::now() >= *deadline || takes_part()) {
+        is_complete.store(true, Relaxed);
+    }
+    let reason = "starting: no leader has reached this node yet, or it has not caught up";
+    proxy_readiness(
+        &shared,
+        &parts,
+        (!is_complete.load(Relaxed)).then_some(reason),
+    )
+    .await
+}
+
+/// Reports the proxy's readiness, which `obstacle` prevents too.
+async fn proxy_readiness(shared: &Shared, parts: &Parts, obstacle: Option<&str>) -> Response {
+    let may_read = may_read(shared, parts).await;
     let mut reasons = match *shared.admin.phase.borrow() {
         Phase::Serving if shared.admin.endpoints.awaits_first_checks() => {
             vec!["starting: the initial endpoint health checks are in progress".to_owned()]
@@ -47,6 +116,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> R
         Phase::Starting => vec!["starting: no committed table is served yet".to_owned()],
         Phase::Draining => vec!["draining: this node is stopping".to_owned()],
     };
+    reasons.extend(obstacle.map(str::to_owned));
     let status = shared.admin.cluster.status();
     // A removed node never receives another table update, unless it joins again.
     reasons.extend(
@@ -56,7 +126,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> R
             .filter(|_| !shared.admin.cluster.is_ephemeral())
             .map(|reason| format!("removed: {reason}")),
     );
-    let mut warnings = visible(all_control_reasons(&shared, &status), may_read);
+    let mut warnings = visible(all_control_reasons(shared, &status), may_read);
     let mut add = |summary: &str, details: Vec<String>| match may_read {
         true => warnings.extend(details),
         false => warnings.extend((!details.is_empty()).then(|| summary.to_owned())),
@@ -109,7 +179,7 @@ pub(crate) async fn readyz(State(shared): State<Arc<Shared>>, parts: Parts) -> R
             )
         });
     add("the breaker of a service is open", breakers.collect());
-    report(&shared, visible(reasons, may_read), warnings)
+    report(shared, visible(reasons, may_read), warnings)
 }
 
 async fn may_read(shared: &Shared, parts: &Parts) -> bool {

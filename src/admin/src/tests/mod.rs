@@ -403,6 +403,21 @@ async fn health_distinguishes_proxy_and_control_plane() {
     assert!(metrics.text.contains("raftgate_table_revision"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_voter_waits_for_its_leader_once_and_for_a_minute_at_most() {
+    let [early, late] = [Api::open(), Api::open()];
+    assert_eq!(early.get("/readyz/voter").await.status, 200);
+    early.fail(Fault::NoLeader);
+    late.fail(Fault::NoLeader);
+    assert_eq!(early.get("/readyz/voter").await.status, 200);
+    for (seconds, status) in [(59, 503), (1, 200)] {
+        tokio::time::advance(std::time::Duration::from_secs(seconds)).await;
+        assert_eq!(late.get("/readyz/voter").await.status, status);
+    }
+    early.phase.send_replace(Phase::Draining);
+    assert_eq!(early.get("/readyz/voter").await.status, 503);
+}
+
 #[tokio::test]
 async fn a_token_is_required_except_for_health_checks() {
     let api = Api::new(Callers::new(
@@ -413,6 +428,7 @@ async fn a_token_is_required_except_for_health_checks() {
         ("/livez", 200),
         ("/readyz", 200),
         ("/readyz/control", 200),
+        ("/readyz/voter", 200),
         ("/metrics", 401),
         ("/v1/table", 401),
     ] {

@@ -119,6 +119,7 @@ async fn every_described_response_of_every_call_occurs() {
         "GET /livez",
         "GET /readyz",
         "GET /readyz/control",
+        "GET /readyz/voter",
         "GET /openapi.json",
         "GET /schema.json",
     ] {
@@ -130,6 +131,7 @@ async fn every_described_response_of_every_call_occurs() {
     for path in [
         "/readyz",
         "/readyz/control",
+        "/readyz/voter",
         "/v1/watch?fromRevision=0",
         "/v1/tail",
     ] {

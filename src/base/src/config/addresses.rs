@@ -1,10 +1,37 @@
 //! Checks the addresses that a node listens on, across all sections of its configuration.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use rustix::io::Errno;
 
 use super::{ConfigError, ListenerConfig, NodeConfig};
 use crate::model::spec::StreamMode;
+
+/// Returns false if the kernel has no IPv6 at all, so that not even `[::]` can be bound.
+pub(super) fn has_ipv6() -> bool {
+    let error = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).err();
+    error.is_none_or(|error| Errno::from_io_error(&error) != Some(Errno::AFNOSUPPORT))
+}
+
+/// Replaces `[::]` with `0.0.0.0`, so that one file suits machines with and without IPv6.
+pub(super) fn use_ipv4_wildcards(config: &mut NodeConfig) {
+    let replaced = |ip: IpAddr| match ip == Ipv6Addr::UNSPECIFIED {
+        true => Ipv4Addr::UNSPECIFIED.into(),
+        false => ip,
+    };
+    let of_listeners = config
+        .listeners
+        .iter_mut()
+        .map(|listener| &mut listener.address);
+    for address in of_listeners.chain([&mut config.cluster.peer_address, &mut config.admin.address])
+    {
+        address.set_ip(replaced(address.ip()));
+    }
+    if let Some(resources) = &mut config.listener_resources {
+        resources.address = replaced(resources.address);
+    }
+}
 
 /// Rejects unencrypted peer traffic and an unencrypted or unauthenticated admin API. The check
 /// applies only to non-loopback addresses and is skipped if `insecure` is set.

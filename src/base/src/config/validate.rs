@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use super::addresses::{check_address_conflicts, check_exposure};
+use super::addresses::{check_address_conflicts, check_exposure, has_ipv6, use_ipv4_wildcards};
 use super::file::{
     ClusterFile, EscapedSlashesChoice, ListenerFile, NodeFile, PeerTlsFile, SecretsFile,
     StorageFailureChoice, TracingFile,
@@ -93,6 +93,9 @@ pub(super) fn resolve(mut file: NodeFile, own_file: Option<&Path>) -> Checked<No
         },
         log: file.log.unwrap_or_else(|| "info,openraft=warn".to_owned()),
     };
+    if !has_ipv6() {
+        use_ipv4_wildcards(&mut config);
+    }
     check_exposure(&config)?;
     check_address_conflicts(&config)?;
     local::add_files(&mut config, file.files, own_file)?;

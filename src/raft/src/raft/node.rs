@@ -282,6 +282,12 @@ impl Node {
         self.shared().obstacles()
     }
 
+    /// Returns true once a leader has reached this process, and it has applied that leader's log.
+    #[doc(hidden)]
+    pub fn has_caught_up(&self) -> bool {
+        self.is_ephemeral() || self.shared().has_caught_up()
+    }
+
     /// Subscribes to storage errors. After a storage error, this process no longer participates in
     /// Raft.
     pub fn storage_failed(&self) -> watch::Receiver<Option<String>> {

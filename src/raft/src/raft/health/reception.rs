@@ -45,6 +45,8 @@ pub(crate) struct Reception(Mutex<Findings>);
 #[derive(Debug, Default)]
 struct Findings {
     heard_at: Option<Instant>,
+    /// The commit index in the first append that has had one.
+    first_commit: Option<u64>,
     /// The leader that has not reached this node since the given time.
     unreached: Option<(NodeId, Instant)>,
     /// The applied index that has been behind the leader's since the given time.
@@ -68,8 +70,9 @@ impl Reception {
     }
 
     /// Records an append from a current leader, which proves that this node is at its address.
-    pub(crate) fn note_append(&self) {
+    pub(crate) fn note_append(&self, leader_commit: Option<u64>) {
         let mut findings = self.findings();
+        findings.first_commit = findings.first_commit.or(leader_commit);
         findings.heard_at = Some(Instant::now());
         findings.unreached = None;
         findings.resident = Resident::Own;
@@ -107,6 +110,13 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 }
 
 impl Shared {
+    /// Returns true if this node leads, or has applied what was committed when a leader first reached it.
+    pub(crate) fn has_caught_up(&self) -> bool {
+        let applied = self.applied.borrow().log_id.map(|id| id.index);
+        let first_commit = self.reception.findings().first_commit;
+        self.leads_with_quorum() || (first_commit.is_some() && applied >= first_commit)
+    }
+
     fn registered_address(&self, id: NodeId) -> Option<String> {
         Some(self.tiers.membership().get_node(&id)?.peer_address.clone())
     }

@@ -207,10 +207,11 @@ impl Peer for PeerService {
         {
             return Err(refused(FURTHER_WRITES));
         }
+        let leader_commit = request.leader_commit.map(|id| id.index);
         let response = raft.append_entries(request).await.map_err(core_failed)?;
         let exclusions = &self.shared.exclusions;
         if !matches!(response, Err(AppendError::HigherVote(_))) {
-            self.shared.reception.note_append();
+            self.shared.reception.note_append(leader_commit);
             let has_lost_entries = was_matched && response.is_err();
             if let Some(is_excluded) = has_lost_entries.then_some(true).or(order) {
                 exclusions.set_own_excluded(is_excluded);
