@@ -164,6 +164,7 @@ impl<'a> Planner<'a, '_> {
         spec["tls"] = tls;
         if let Some(fields) = spec.as_object_mut().filter(|_| protocol == "TLS") {
             fields.remove("trustedProxies");
+            fields.remove("hideNames");
         }
         self.add(Kind::LISTENER, &ingress.owner, &self.host_suffix(), spec)
             .map_err(|it| format!("is not valid ({it})"))

@@ -39,11 +39,15 @@ use std::time::Duration;
 /// | 28 | a `Discovery`'s `ignoreFields`; logouts by username or unverified address |
 /// | 29 | a redirect's `url`; a rule's `notFound`; `setHeaders` and more placeholders in `externalAuth`; origins of applications; the `ingress` settings `sslPassthrough` and `keepGuardedPrefixes`; hashes other than bcrypt in Secrets |
 /// | 30 | only the leader's ticks advance the state's clock |
+/// | 31 | `retry.attempts: 0`; a `Discovery`'s `gateway.loadBalancerClass` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    31
+    32
 } else {
-    30
+    31
 };
+
+/// The feature level required for the settings that Gateway API 1.7 and cloud load balancers need.
+pub const CLOUD_LEVEL: u32 = 31;
 
 /// The feature level from which the state's clock ignores the times of commands.
 pub const CLOCK_LEVEL: u32 = 30;

@@ -131,6 +131,10 @@ impl Infrastructure {
                     copy[field] = json!(value);
                 }
             }
+            // The load balancers of k3s, GKE and AWS skip an endpoint that does not name its pod.
+            if it.target_ref.is_object() {
+                copy["targetRef"] = it.target_ref.clone();
+            }
             copy
         });
         Some(copies.collect()).filter(|_| !slices.is_empty())

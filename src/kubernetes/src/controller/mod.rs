@@ -7,6 +7,7 @@ mod busy;
 mod defaults;
 mod events;
 mod infrastructure;
+mod loss;
 mod resources;
 mod served;
 mod status;
@@ -19,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::Method;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -208,10 +210,8 @@ impl Controller {
         }
         self.writes.mark(effects.objects);
         // Until the defaults are known, objects may only seem to be lost.
-        if !leading.is_current
-            && leading.defaults.cover(&leading.translation)
-            && leading.resources.may_start(&leading.translation, state)
-        {
+        if !leading.is_current && leading.defaults.cover(&leading.translation) {
+            leading.resources.start(&leading.translation, state);
             leading.is_current = true;
             let kinds = [ObjectKind::EndpointSlice, ObjectKind::Service]
                 .into_iter()
@@ -272,13 +272,20 @@ impl Controller {
         let planned = resources
             .has_ports(translation)
             .then_some(&translation.gateways);
+        let mut kept = Vec::new();
         self.writes.start(|id| match id.kind {
             ObjectKind::Service | ObjectKind::EndpointSlice => {
-                self.infrastructure.call(id, store, planned)
+                let call = self.infrastructure.call(id, store, planned)?;
+                if call.method == Method::DELETE && resources.delays_deletions() {
+                    kept.push(id.clone());
+                    return self.infrastructure.call(id, store, None);
+                }
+                Some(call)
             }
             ObjectKind::Event => events.call(id, translation, store),
             _ => statuses.call(id, &view),
         });
+        self.writes.mark_later(kept);
         if planned.is_none() {
             self.writes
                 .mark_later(translation.gateways.infrastructure.keys().cloned());
@@ -315,7 +322,7 @@ impl Controller {
         let Some(leading) = self.leading.as_ref().filter(|_| store.is_complete()) else {
             return problems;
         };
-        problems.extend(leading.resources.problem());
+        problems.extend(leading.resources.problems());
         problems.extend(leading.defaults.problem());
         problems.extend(leading.translation.problems());
         let ingresses = &leading.translation.ingresses;

@@ -10,13 +10,13 @@ use bytes::Bytes;
 use itertools::Itertools as _;
 use tokio::time::{Instant, timeout};
 
+use super::loss::Loss;
 use crate::Leadership;
 use crate::model::limits::{MESSAGE_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::managed::ManagedBy;
 use crate::model::{
     Kind, Operation, Precondition, Resource, ResourceKey, Revision, State, Transaction,
 };
-use crate::server::DELETION_DELAY;
 use crate::translation::{Ports, Translation};
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,8 +30,8 @@ pub(super) struct Resources {
     dirty: BTreeSet<ResourceKey>,
     /// The assignment of ports in the log.
     ports: Ports,
-    /// The end of the delay for a first translation that deletes most resources.
-    held_until: Option<Instant>,
+    /// The deletions that wait, if the first translation has lacked most resources.
+    loss: Option<Loss>,
     /// The last failure, and the time of the next attempt.
     failure: Option<(String, Instant)>,
 }
@@ -47,7 +47,7 @@ impl Resources {
             ports: stored
                 .and_then(|it| serde_json::from_slice(it).ok())
                 .unwrap_or_default(),
-            held_until: None,
+            loss: None,
             failure: None,
         }
     }
@@ -83,51 +83,23 @@ impl Resources {
         !owned.contains(&Some(false))
     }
 
-    /// Returns false for a while if the first translation would delete most resources, because the
-    /// API server may have lost objects.
-    pub(super) fn may_start(&mut self, translation: &Translation, state: &State) -> bool {
-        // The listeners for Ingresses follow from the settings, not from objects.
-        let counts = |key: &&ResourceKey| {
-            let is_of_ingress =
-                |spec| ManagedBy::of(spec).is_some_and(|it| it.kind.starts_with("Ingress"));
-            state
-                .get(key)
-                .is_some_and(|it| key.kind != Kind::LISTENER || !is_of_ingress(&it.spec))
-        };
-        let stored: Vec<_> = self.dirty.iter().filter(counts).collect();
-        // Services outlive their routes' Gateway, so the listeners count by themselves too.
-        let is_loss = |kind: Option<Kind>| {
-            let stored = stored
-                .iter()
-                .filter(|it| kind.is_none_or(|kind| it.kind == kind));
-            2 * stored
-                .clone()
-                .filter(|it| translation.planned(it).is_none())
-                .count()
-                > stored.count()
-        };
-        let is_suspect = [
-            None,
-            Some(Kind::LISTENER),
-            Some(Kind::Route),
-            Some(Kind::Service),
-        ]
-        .into_iter()
-        .any(is_loss);
-        let now = Instant::now();
-        let may_start = !is_suspect || now >= *self.held_until.get_or_insert(now + DELETION_DELAY);
-        self.held_until.take_if(|_| may_start);
-        may_start
+    /// Delays the deletions of the first translation if they concern most resources.
+    pub(super) fn start(&mut self, translation: &Translation, state: &State) {
+        self.loss = Loss::of(&self.dirty, translation, state, Instant::now());
+        if let Some(loss) = &self.loss {
+            tracing::warn!(discovery = %self.discovery.name, "{loss}");
+        }
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
-        let held = self.held_until.map(|_| "the API server lacks the objects of most resources, so nothing is changed for a minute".to_owned());
-        held.or_else(|| {
-            Some(format!(
-                "cannot write resources: {}",
-                self.failure.as_ref()?.0
-            ))
-        })
+    /// Returns true while deletions wait.
+    pub(super) fn delays_deletions(&self) -> bool {
+        self.loss.is_some()
+    }
+
+    pub(super) fn problems(&self) -> impl Iterator<Item = String> {
+        let failure = self.failure.as_ref();
+        let failure = failure.map(|(error, _)| format!("cannot write resources: {error}"));
+        self.loss.iter().map(Loss::to_string).chain(failure)
     }
 
     /// Writes one transaction, after the ports that its listeners bind.
@@ -193,6 +165,12 @@ impl Resources {
     /// every reference valid between transactions.
     fn operations(&mut self, translation: &Translation, state: &State) -> Vec<Operation> {
         let mut all = Vec::new();
+        if let Some(loss) = self
+            .loss
+            .take_if(|loss| loss.is_over(translation, Instant::now()))
+        {
+            self.dirty.extend(loss.into_delayed());
+        }
         for key in std::mem::take(&mut self.dirty) {
             let operation = match (
                 state.get(&key).map(|it| &it.spec),
@@ -206,6 +184,13 @@ impl Resources {
                 },
                 (_, None) => Operation::Delete { key: key.clone() },
             };
+            if self
+                .loss
+                .as_mut()
+                .is_some_and(|loss| loss.delays(&operation, translation, state))
+            {
+                continue;
+            }
             self.dirty.insert(key);
             all.push(operation);
         }

@@ -118,10 +118,13 @@ impl Writes {
         let error = result
             .err()
             .filter(|it| !it.is(StatusCode::CONFLICT) && !it.is(StatusCode::NOT_FOUND));
-        self.resting.insert(
-            id.clone(),
-            Some(Instant::now() + if error.is_some() { RETRY_DELAY } else { PAUSE }),
-        );
+        let pause = match error {
+            None => PAUSE,
+            Some(ApiError::Throttled(pause)) => pause.max(RETRY_DELAY),
+            Some(_) => RETRY_DELAY,
+        };
+        self.resting
+            .insert(id.clone(), Some(Instant::now() + pause));
         let Some(error) = error else {
             self.errors.remove(&id);
             return None;

@@ -15,7 +15,7 @@ use crate::server::{Id, Object, ObjectKind, Store};
 pub(crate) struct ServiceSpec {
     pub(crate) r#type: String,
     ports: Vec<Port>,
-    ip_families: Vec<String>,
+    pub(crate) ip_families: Vec<String>,
     external_traffic_policy: String,
     #[serde(rename = "clusterIPs")]
     pub(crate) cluster_ips: Vec<String>,
@@ -47,7 +47,7 @@ pub(crate) struct Endpoint {
     pub(crate) conditions: BTreeMap<String, bool>,
     pub(crate) node_name: Option<String>,
     pub(crate) zone: Option<String>,
-    target_ref: Value,
+    pub(crate) target_ref: Value,
 }
 
 /// The instances, and the reason why some or all are missing.

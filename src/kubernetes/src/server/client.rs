@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full, Limited};
@@ -26,6 +26,7 @@ use crate::table::{Live, ServiceId};
 use crate::upstream::{Connector, ServerProtocol};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE_SECONDS_MAX: u64 = 300;
 /// The minimum time between two readings of the credentials, which may run a program.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(3);
 /// The size limit of a page of a list, and of an event.
@@ -39,6 +40,8 @@ pub(super) type Body = UnsyncBoxBody<Bytes, Failure>;
 pub(crate) enum ApiError {
     #[error("the API server responded with {0}: {1}")]
     Refused(StatusCode, String),
+    #[error("the API server is overloaded, and requests a pause of {} s", .0.as_secs())]
+    Throttled(Duration),
     #[error("{0}")]
     Failed(String),
 }
@@ -46,6 +49,13 @@ pub(crate) enum ApiError {
 impl ApiError {
     pub(crate) fn is(&self, status: StatusCode) -> bool {
         matches!(self, ApiError::Refused(it, _) if *it == status)
+    }
+
+    /// Returns the error for a 429 that requests a pause of `seconds`.
+    pub(super) fn throttled(seconds: Option<u64>) -> ApiError {
+        ApiError::Throttled(Duration::from_secs(
+            seconds.unwrap_or(0).clamp(1, PAUSE_SECONDS_MAX),
+        ))
     }
 
     pub(super) fn of(error: &(dyn Error + 'static)) -> ApiError {
@@ -169,6 +179,12 @@ impl Client {
         let sent = timeout(TIMEOUT, self.send(call)).await;
         let result = match sent.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(response) if response.status().is_success() => return Ok(response.into_body()),
+            Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS => {
+                let pause = response.headers().get(RETRY_AFTER);
+                return Err(ApiError::throttled(
+                    pause.and_then(|pause| pause.to_str().ok()?.parse().ok()),
+                ));
+            }
             Ok(response) => {
                 let status = response.status();
                 let body = read(response.into_body()).await.unwrap_or_default();

@@ -142,7 +142,10 @@ impl Store {
                 self.errors.insert(scope, error);
                 Vec::new()
             }
-            Event::Responded => Vec::new(),
+            Event::Responded(scope) => {
+                self.errors.remove(&scope);
+                Vec::new()
+            }
         }
     }
 
@@ -166,6 +169,9 @@ impl Store {
             changes.extend(self.set(object.id.clone(), Some(object)));
         }
         let is_suspect = 2 * gone.len() > before;
+        if is_suspect && gone.iter().any(|id| !self.missing.contains_key(id)) {
+            tracing::warn!(%scope, missing = gone.len(), "a list lacks most objects, so they are kept for a minute");
+        }
         for id in gone {
             match is_suspect {
                 true => drop(self.missing.entry(id).or_insert(now + DELETION_DELAY)),

@@ -1,9 +1,11 @@
 //! Lists the objects of one kind, and then follows their changes.
 //!
 //! A watch stays silent if etcd is restored to an earlier version. The objects are therefore listed
-//! again after every error or early end, and from time to time.
+//! again after every error or early end, and from time to time. The exception is 429, because a list
+//! would add to the overload: the request is repeated after the pause that the server names.
 
 use std::fmt;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,6 +28,8 @@ const WATCH_TIME: Duration = Duration::from_secs(20);
 const LIST_INTERVAL: Duration = Duration::from_secs(30 * 60);
 /// The time after which a kind that is not installed is requested again.
 const ABSENT_INTERVAL: Duration = Duration::from_secs(15);
+/// The time after which a list that has not completed is reported.
+const SLOW_LIST_TIME: Duration = Duration::from_secs(30);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
@@ -56,7 +60,7 @@ pub(crate) enum Event {
     Deleted(Id),
     Failed(Scope, String),
     /// The API server has accepted a watch.
-    Responded,
+    Responded(Scope),
 }
 
 /// Sends the events of `scope` until the future is dropped.
@@ -69,13 +73,8 @@ pub(crate) async fn watch(client: Rc<Client>, scope: Scope, events: Sender<Event
     let mut delay = RETRY_MIN;
     loop {
         let started = Instant::now();
-        match watch.list_and_follow().await {
-            Err(error) if !error.is(StatusCode::GONE) => {
-                watch
-                    .send(Event::Failed(watch.scope.clone(), error.to_string()))
-                    .await
-            }
-            _ => {}
+        if let Err(error) = watch.list_and_follow().await {
+            watch.report(&error).await;
         }
         delay = if started.elapsed() > RETRY_MAX {
             RETRY_MIN
@@ -105,6 +104,17 @@ impl Watch {
         let _ = self.events.send(event).await;
     }
 
+    async fn report(&self, problem: &impl fmt::Display) {
+        self.send(Event::Failed(self.scope.clone(), problem.to_string()))
+            .await;
+    }
+
+    /// Reports a 429, and waits for at least as long as it requests.
+    async fn pause(&self, pause: Duration) {
+        self.report(&ApiError::Throttled(pause)).await;
+        sleep(jittered(pause, pause + pause / 4, fastrand::f64())).await;
+    }
+
     fn call(&self, version: &str, query: &str) -> Call {
         let Scope {
             kind,
@@ -120,7 +130,7 @@ impl Watch {
 
     async fn list_and_follow(&self) -> Result<(), ApiError> {
         for version in self.scope.kind.versions() {
-            let mut position = match self.list(version).await {
+            let mut position = match self.list_or_report(version).await {
                 Err(error)
                     if error.is(StatusCode::NOT_FOUND) && self.scope.kind.has_our_status() =>
                 {
@@ -133,11 +143,13 @@ impl Watch {
                 let started = Instant::now();
                 let followed =
                     timeout(WATCH_TIME + RETRY_MAX, self.follow(version, &mut position)).await;
-                followed.map_err(|_| {
-                    ApiError::Failed("the API server does not respond".to_owned())
-                })??;
-                if started.elapsed() < WATCH_TIME - Duration::from_secs(1) {
-                    break;
+                let silent = |_| ApiError::Failed("the API server does not respond".to_owned());
+                match followed.map_err(silent)? {
+                    Ok(()) if started.elapsed() < WATCH_TIME - Duration::from_secs(1) => break,
+                    Err(ApiError::Throttled(pause)) => self.pause(pause).await,
+                    // The history no longer reaches back to the position, which is no failure.
+                    Err(error) if error.is(StatusCode::GONE) => break,
+                    followed => followed?,
                 }
             }
             return Ok(());
@@ -146,6 +158,18 @@ impl Watch {
             .await;
         sleep(ABSENT_INTERVAL).await;
         Ok(())
+    }
+
+    /// Works like [`Watch::list`], and reports a list that takes long.
+    async fn list_or_report(&self, version: &'static str) -> Result<String, ApiError> {
+        let mut list = pin!(self.list(version));
+        if let Ok(listed) = timeout(SLOW_LIST_TIME, &mut list).await {
+            return listed;
+        }
+        self.report(&"its list has not completed within 30 s").await;
+        let endless =
+            |_| ApiError::Failed("its list has not completed within ten minutes".to_owned());
+        timeout(20 * SLOW_LIST_TIME, list).await.map_err(endless)?
     }
 
     /// Reads all pages, and returns the `resourceVersion` of the list.
@@ -165,7 +189,7 @@ impl Watch {
         }
         let kind = self.scope.kind;
         // These can have a mebibyte, of which little is kept.
-        let limit = if matches!(kind, ObjectKind::ConfigMap | ObjectKind::Secret) {
+        let mut limit = if matches!(kind, ObjectKind::ConfigMap | ObjectKind::Secret) {
             50
         } else {
             500
@@ -177,7 +201,19 @@ impl Watch {
                 "limit={limit}&continue={}",
                 utf8_percent_encode(&next, NON_ALPHANUMERIC)
             );
-            let body = self.client.fetch(self.call(version, &query)).await?;
+            let body = match self.client.fetch(self.call(version, &query)).await {
+                Err(ApiError::Throttled(pause)) => {
+                    self.pause(pause).await;
+                    continue;
+                }
+                // The token has expired, and the next one may too. The limit 0 requests all objects.
+                Err(error) if error.is(StatusCode::GONE) && limit > 0 => {
+                    (limit, next) = (0, String::new());
+                    objects.clear();
+                    continue;
+                }
+                fetched => fetched?,
+            };
             let Page { metadata, items } = parse(&body)?;
             objects.extend(items.into_iter().flatten().map(|it| Object::new(kind, it)));
             if metadata.r#continue.is_empty() {
@@ -197,7 +233,7 @@ impl Watch {
             utf8_percent_encode(position, NON_ALPHANUMERIC)
         );
         let mut body = self.client.open(self.call(version, &query)).await?;
-        self.send(Event::Responded).await;
+        self.send(Event::Responded(self.scope.clone())).await;
         let mut line = Vec::new();
         while let Some(frame) = body.frame().await {
             let data = frame
@@ -229,6 +265,11 @@ impl Watch {
         let Line { r#type, object } = parse(line)?;
         if r#type == "ERROR" {
             let status: Value = parse(object.get().as_bytes())?;
+            if status["code"] == StatusCode::TOO_MANY_REQUESTS.as_u16() {
+                return Err(ApiError::throttled(
+                    status["details"]["retryAfterSeconds"].as_u64(),
+                ));
+            }
             let code = StatusCode::from_bytes(status["code"].to_string().as_bytes());
             let message = status["message"].as_str().unwrap_or_default().to_owned();
             return Err(ApiError::Refused(

@@ -33,6 +33,10 @@ pub(super) struct Contents {
     events: Vec<(String, String)>,
     /// The text in the paths whose requests get 500.
     failing: Option<&'static str>,
+    /// The text in the paths and queries whose requests get this status, with `Retry-After: 1`.
+    refused: Option<(&'static str, u16)>,
+    /// The path and query of each request.
+    requests: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -128,12 +132,38 @@ impl ApiServer {
             .send_modify(|contents| contents.failing = text);
     }
 
+    pub(super) fn refuse(&self, refused: Option<(&'static str, u16)>) {
+        self.contents
+            .send_modify(|contents| contents.refused = refused);
+    }
+
+    /// Returns the number of requests whose paths and queries contain `text`.
+    pub(super) fn count(&self, text: &str) -> usize {
+        self.contents
+            .borrow()
+            .requests
+            .iter()
+            .filter(|target| target.contains(text))
+            .count()
+    }
+
     /// Ends the watches of a kind with an error.
     pub(super) fn break_watches(&self, plural: &str, code: u16) {
         let event = json!({"type": "ERROR", "object": {"code": code, "message": "broken"}});
         let entry = (format!("{plural}/"), format!("{event}\n"));
         self.contents
             .send_modify(|contents| contents.events.push(entry));
+    }
+
+    /// Removes the errors from the history, so that a resumed watch does not get them again.
+    pub(super) fn mend_watches(&self) {
+        self.contents.send_modify(|contents| {
+            let errors = contents
+                .events
+                .iter_mut()
+                .filter(|(key, _)| key.ends_with('/'));
+            errors.for_each(|(key, _)| key.clear());
+        });
     }
 
     async fn respond(self, request: Request<Incoming>) -> Result<Response<Body>, hyper::Error> {
@@ -148,6 +178,18 @@ impl ApiServer {
             .is_some_and(|text| path.contains(text));
         if is_failing {
             return Ok(response(500, &json!({"message": "out of order"})));
+        }
+        let target = parts.uri.to_string();
+        let mut refused = None;
+        self.contents.send_if_modified(|contents| {
+            refused = contents.refused.filter(|(text, _)| target.contains(text));
+            contents.requests.push(target);
+            false
+        });
+        if let Some((_, status)) = refused {
+            let mut response = response(status, &json!({"message": "refused"}));
+            response.headers_mut().insert("retry-after", 1.into());
+            return Ok(response);
         }
         assert_eq!(parts.headers["authorization"], format!("Bearer {TOKEN}"));
         let mut elements = path.trim_end_matches("/status").rsplit('/');
@@ -196,8 +238,13 @@ impl ApiServer {
             .iter()
             .filter(|(key, _)| key.starts_with(&prefix));
         let start = number("continue").unwrap_or(0);
-        let items = Vec::from_iter(all.skip(start).take(PAGE_SIZE).map(|(_, object)| object));
-        let next = (items.len() == PAGE_SIZE).then(|| (start + PAGE_SIZE).to_string());
+        let size = if number("limit") == Some(0) {
+            usize::MAX
+        } else {
+            PAGE_SIZE
+        };
+        let items = Vec::from_iter(all.skip(start).take(size).map(|(_, object)| object));
+        let next = (items.len() == size).then(|| (start + size).to_string());
         let version = contents.events.len().to_string();
         let metadata = json!({"resourceVersion": version, "continue": next.unwrap_or_default()});
         response(200, &json!({"metadata": metadata, "items": items}))

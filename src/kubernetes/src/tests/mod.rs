@@ -215,6 +215,103 @@ async fn failures_of_the_api_server_are_reported_and_remove_nothing() {
 }
 
 #[tokio::test]
+async fn an_overloaded_api_server_gets_no_further_list() {
+    let (server, leader) = start().await;
+    leader.follow(&server, "gateway: {}").await;
+    is_accepted(&server, "httproutes/app").await;
+    let watches = server.count("httproutes?watch");
+    server.refuse(Some(("httproutes?", 429)));
+    server.break_watches("httproutes", 429);
+    leader
+        .reports("HTTPRoute: the API server is overloaded, and requests a pause of 1 s")
+        .await;
+    until("the watch is tried again", || {
+        server.count("httproutes?watch") > watches
+    })
+    .await;
+    server.put("httproutes/later", ROUTE);
+    server.mend_watches();
+    server.refuse(None);
+    is_accepted(&server, "httproutes/later").await;
+    until("no problems", || leader.problems().as_deref() == Some("")).await;
+    assert_eq!(server.count("httproutes?limit"), 1);
+}
+
+#[tokio::test]
+async fn a_list_whose_pages_expire_is_read_whole_or_reported() {
+    let (server, leader) = start().await;
+    server.refuse(Some(("services?limit", 410)));
+    leader.follow(&server, "gateway: {}").await;
+    leader
+        .reports("cannot read the kind Service: the API server responded with 410")
+        .await;
+    server.refuse(Some(("continue=2", 410)));
+    is_accepted(&server, "httproutes/app").await;
+    assert!(!leader.get(Kind::Service, "k8s_shop_web_80").is_null());
+}
+
+#[tokio::test]
+async fn only_deletions_wait_after_a_loss_of_most_objects() {
+    let (server, leader) = start().await;
+    leader
+        .follow(&server, "gateway: {pods: shop/proxies}")
+        .await;
+    put_pod(&server, "proxies", "127.0.0.1");
+    is_accepted(&server, "httproutes/app").await;
+    let restart_after = async |change: &dyn Fn()| {
+        leader
+            .follow(&server, "{gateway: {pods: shop/proxies}, paused: true}")
+            .await;
+        leader.reports("it is paused").await;
+        change();
+        leader
+            .follow(&server, "gateway: {pods: shop/proxies}")
+            .await;
+    };
+    let exists = |route| !leader.get(Kind::Route, route).is_null();
+
+    // A route that has a successor is not lost.
+    restart_after(&|| {
+        server.delete("httproutes/app");
+        server.put("httproutes/next", ROUTE);
+    })
+    .await;
+    is_accepted(&server, "httproutes/next").await;
+    assert!(!exists("k8s_shop_app"));
+
+    // A route keeps its lost backend, while a new one is written.
+    let planned = leader.get(Kind::Route, "k8s_shop_next");
+    restart_after(&|| {
+        server.delete("services/web");
+        server.put(
+            "httproutes/other",
+            "spec: {parentRefs: [{name: edge}], hostnames: [other.test]}",
+        );
+    })
+    .await;
+    is_accepted(&server, "httproutes/other").await;
+    leader
+        .reports(r#"deletions wait for a minute, such as that of Service "k8s_shop_web_80""#)
+        .await;
+    assert_eq!(leader.get(Kind::Route, "k8s_shop_next"), planned);
+
+    // A lost Gateway keeps its load balancer.
+    restart_after(&|| {
+        server.delete("gateways/edge");
+        server.put(
+            "gateways/second",
+            "spec: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}",
+        );
+    })
+    .await;
+    until("the new Gateway is served", || {
+        server.get("gateways/second", "/status/conditions/0/status") == "True"
+    })
+    .await;
+    assert!(exists("k8s_shop_next") && !server.get("services/edge-raftgate", "").is_null());
+}
+
+#[tokio::test]
 async fn nothing_is_deleted_during_a_pause_or_after_a_loss_of_most_objects() {
     let (server, leader) = start().await;
     leader.follow(&server, "gateway: {}").await;

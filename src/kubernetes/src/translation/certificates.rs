@@ -13,13 +13,20 @@ use crate::model::{Kind, Name, ResourceKey};
 use crate::secrets::SecretLocation;
 use crate::server::{Id, Object, ObjectKind};
 
+/// The result of reading a Secret. If it has become invalid, there is both the stored certificate and
+/// a problem.
+pub(super) struct Sealing {
+    pub(super) spec: Option<Value>,
+    pub(super) problem: Option<String>,
+}
+
 /// The specs of certificates, with the version of their Secret. Checking a key takes milliseconds,
 /// and encrypting it again would make a revision.
 #[derive(Default)]
 pub(super) struct Sealed {
-    current: BTreeMap<Id, (String, Result<Value, String>)>,
+    current: BTreeMap<Id, (String, Sealing)>,
     /// The entries of the previous pass that this pass has not needed yet.
-    previous: BTreeMap<Id, (String, Result<Value, String>)>,
+    previous: BTreeMap<Id, (String, Sealing)>,
 }
 
 impl Sealed {
@@ -27,29 +34,44 @@ impl Sealed {
         self.previous = std::mem::take(&mut self.current);
     }
 
-    /// Plans the certificate in the Secret that `from` refers to.
+    /// Describes the first Secret that is in use, but not valid.
+    pub(super) fn problem(&self) -> Option<String> {
+        let mut all = self.current.iter();
+        all.find_map(|(id, (_, sealing))| Some(format!("{id}: {}", sealing.problem.as_ref()?)))
+    }
+
+    /// Plans the certificate in the Secret that `from` refers to. Also returns the problem of a
+    /// Secret whose previous certificate is kept.
     pub(super) fn certificate(
         &mut self,
         reader: &Reader<'_>,
         from: &Id,
         to: &Reference,
         reason: &'static str,
-    ) -> Checked<Name> {
+    ) -> Checked<(Name, Checked)> {
         let secret = reader.resolve(from, to, ObjectKind::Secret, reason, reason)?;
         let key = reader.key(Kind::Certificate, &secret.id, "")?;
         let version = &secret.metadata.resource_version;
-        let (_, spec) = self.current.entry(secret.id.clone()).or_insert_with(|| {
+        let (_, sealing) = self.current.entry(secret.id.clone()).or_insert_with(|| {
             let known = self
                 .previous
                 .remove(&secret.id)
                 .filter(|(known, _)| known == version);
             known.unwrap_or_else(|| (version.clone(), seal(reader, secret, &key)))
         });
-        let spec = spec
+        let planned = sealing
+            .spec
             .as_ref()
-            .map_err(|problem| Fault::new(reason, format!("{}: {problem}", secret.id)))?;
-        reader.plan_valid(&key, spec)?;
-        Ok(key.name)
+            .map(|spec| reader.plan_valid(&key, spec))
+            .transpose()?;
+        let problem = sealing.problem.as_ref();
+        match (
+            planned,
+            problem.map(|problem| Fault::new(reason, format!("{}: {problem}", secret.id))),
+        ) {
+            (None, Some(fault)) => Err(fault),
+            (_, fault) => Ok((key.name, fault.map_or(Ok(()), Err))),
+        }
     }
 }
 
@@ -60,11 +82,26 @@ pub(super) fn entries(secret: &Object) -> BTreeMap<String, String> {
     data.into_iter().filter_map(decode).collect()
 }
 
-/// Returns the spec of the certificate in a Secret.
-pub(super) fn seal(
+/// Returns the spec of the certificate in a Secret. A broken renewal keeps the stored one.
+pub(super) fn seal(reader: &Reader<'_>, secret: &Object, key: &ResourceKey) -> Sealing {
+    let stored = reader.state.get(key);
+    let stored: Option<Value> = stored.and_then(|stored| serde_json::from_slice(&stored.spec).ok());
+    let (spec, problem) = match (seal_new(reader, secret, key, stored.as_ref()), stored) {
+        (Ok(spec), _) => (Some(spec), None),
+        (Err(problem), None) => (None, Some(problem)),
+        (Err(problem), stored) => (
+            stored,
+            Some(format!("{problem}; the previous certificate stays in use")),
+        ),
+    };
+    Sealing { spec, problem }
+}
+
+fn seal_new(
     reader: &Reader<'_>,
     secret: &Object,
     key: &ResourceKey,
+    stored: Option<&Value>,
 ) -> Result<Value, String> {
     let mut entries = entries(secret);
     let mut file = |name: &str| {
@@ -75,14 +112,13 @@ pub(super) fn seal(
     let certificate = file("tls.crt")?;
     let private_key = file("tls.key")?;
     let chain = Chain::admit(&certificate).map_err(|error| format!("tls.crt: {error}"))?;
+    if let Some(flaw) = chain.flaw() {
+        return Err(format!("tls.crt: {flaw}"));
+    }
     chain
         .with_key(private_key.as_bytes())
         .map_err(|error| format!("tls.key: {error}"))?;
-    let stored: Option<Value> = reader
-        .state
-        .get(key)
-        .and_then(|it| serde_json::from_slice(&it.spec).ok());
-    let stored_key = match stored.as_ref().map(|it| Secret::parse(&it["privateKey"])) {
+    let stored_key = match stored.map(|it| Secret::parse(&it["privateKey"])) {
         Some(Ok(Secret::Sealed(sealed))) => Some(sealed),
         _ => None,
     };
@@ -103,6 +139,7 @@ pub(super) fn seal(
         // A leader that lacks the key must not remove a certificate that other nodes serve.
         Err(error) => stored
             .filter(|it| it["certificate"] == certificate)
+            .cloned()
             .ok_or_else(|| error.to_string()),
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct Parent {
     pub(crate) listeners: Vec<Listener>,
     /// The certificate that the Gateway presents to backends.
     pub(crate) client_certificate: Option<Checked<Name>>,
+    /// The problem of that certificate's Secret, even if its previous certificate is still in use.
+    pub(crate) client_secret: Checked,
     /// The addresses that the Gateway requests.
     pub(crate) addresses: Vec<String>,
     /// Whether the Gateway admits clients with invalid certificates.
@@ -162,6 +164,12 @@ impl Gateways {
         // The field may restrict who reaches the address, so the Gateway gets no load balancer.
         let has_address = of_addresses.is_ok();
         let to_backends = spec.tls.backend.client_certificate_ref.as_ref();
+        let client_certificate = to_backends.map(|secret| {
+            let reason = "InvalidClientCertificateRef";
+            builder
+                .sealed
+                .certificate(reader, &gateway.id, secret, reason)
+        });
         let mut parent = Parent {
             id: gateway.id.clone(),
             generation: gateway.metadata.generation,
@@ -175,12 +183,10 @@ impl Gateways {
                     &reader.settings.gateway.mode,
                 )),
             listeners: Vec::new(),
-            client_certificate: to_backends.map(|secret| {
-                let reason = "InvalidClientCertificateRef";
-                builder
-                    .sealed
-                    .certificate(reader, &gateway.id, secret, reason)
-            }),
+            client_certificate: client_certificate
+                .clone()
+                .map(|found| found.map(|(name, _)| name)),
+            client_secret: client_certificate.map_or(Ok(()), |found| found?.1),
             addresses: spec
                 .addresses
                 .iter()
@@ -245,7 +251,7 @@ impl Gateways {
         listeners::keep_hosts(reader, &Vec::from_iter(all));
         ports.retain(|_, _| has_address);
         self.infrastructure.extend(services::of(
-            reader.settings,
+            reader,
             gateway,
             &spec.infrastructure,
             &parent.addresses,

@@ -60,8 +60,7 @@ impl Cluster for Reader<'_> {
     }
 
     fn feature_level(&self) -> u32 {
-        self.note(Input::FeatureLevel);
-        self.state.feature_level()
+        Reader::feature_level(self)
     }
 
     fn is_free(&self, key: &ResourceKey) -> bool {
@@ -181,9 +180,12 @@ impl Ingresses {
                 ))
             })?;
             let key = reader.key(Kind::Certificate, &id, "_ingress_default")?;
-            let mut spec = seal(reader, secret, &key).map_err(invalid)?;
-            spec["default"] = true.into();
-            reader.plan_valid(&key, &spec)
+            let sealing = seal(reader, secret, &key);
+            if let Some(mut spec) = sealing.spec {
+                spec["default"] = true.into();
+                reader.plan_valid(&key, &spec)?;
+            }
+            sealing.problem.map(invalid).map_or(Ok(()), Err)
         };
         let listeners = own_listeners(&reader.settings.discovery, settings)
             .into_iter()
@@ -203,9 +205,14 @@ impl Ingresses {
                 return Ok(());
             };
             let key = reader.key(Kind::Certificate, id, "_ingress_tls")?;
-            let mut spec = seal(reader, secret, &key).map_err(|it| Fault::new("Invalid", it))?;
-            spec["managedBy"]["hosts"] = hosts.iter().map(|it| json!(**it)).collect();
-            reader.plan_valid(&key, &spec)
+            let sealing = seal(reader, secret, &key);
+            if let Some(mut spec) = sealing.spec {
+                spec["managedBy"]["hosts"] = hosts.iter().map(|it| json!(**it)).collect();
+                reader.plan_valid(&key, &spec)?;
+            }
+            sealing
+                .problem
+                .map_or(Ok(()), |problem| Err(Fault::new("Invalid", problem)))
         };
         let result = self.certificates.get(id).map_or(Ok(()), plan);
         self.note_result(id, result);

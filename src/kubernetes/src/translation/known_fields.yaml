@@ -28,7 +28,15 @@ parts:
     externalAuth: any
     extensionRef: *reference
   backends: &backends [{group: text, kind: text, namespace: text, name: text, port: port, weight: any, filters: *filters}]
-  session: &session {sessionName: any, absoluteTimeout: any, idleTimeout: any, type: any, cookieConfig: {lifetimeType: any}}
+  session: &session
+    type: any
+    absoluteTimeout: any
+    cookie: {name: any, path: any, lifetimeType: any}
+    header: {name: any}
+    # These are the fields of 1.6.
+    sessionName: any
+    idleTimeout: any
+    cookieConfig: {lifetimeType: any}
   ingressBackend: &ingressBackend {service: {name: text, port: {name: text, number: port}}, resource: any}
 
 GatewayClass: {controllerName: text, description: any, parametersRef: any}

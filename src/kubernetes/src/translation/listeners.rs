@@ -417,15 +417,17 @@ impl<'a> Builder<'a> {
             let host = spec.hostname.as_ref().ok_or_else(|| Fault::new(INVALID, format!("{ISSUER_OPTION} needs a `hostname`")))?;
             let key = self.reader.key(Kind::Certificate, &parent.id, suffix)?;
             self.reader.plan(&key, json!({"acme": {"issuer": issuer, "hosts": [host]}, "managedBy": self.reader.owner(parent)}))?;
-            Ok(key.name)
+            Ok((key.name, Ok(())))
         });
         let own = spec.tls.certificate_refs.iter().map(|it| {
             self.sealed
                 .certificate(self.reader, &parent.id, it, INVALID)
         });
         for certificate in issued.into_iter().chain(own) {
-            let certificate = listener.keep(certificate);
-            listener.certificates.extend(certificate);
+            if let Some((name, is_current)) = listener.keep(certificate) {
+                listener.certificates.push(name);
+                listener.keep(is_current);
+            }
         }
         if listener.certificates.is_empty() {
             listener.keep::<()>(Err(Fault::new(

@@ -217,6 +217,7 @@ impl Translation {
         route
             .into_iter()
             .chain(parent.map(|(id, problem)| format!("{id} is not fully served: {problem}")))
+            .chain(self.sealed.problem())
     }
 
     fn note(&mut self, input: &Input) {

@@ -147,6 +147,11 @@ impl<'a> Reader<'a> {
         room
     }
 
+    pub(super) fn feature_level(&self) -> u32 {
+        self.note(Input::FeatureLevel);
+        self.state.feature_level()
+    }
+
     pub(super) fn note(&self, input: Input) {
         self.inputs.borrow_mut().insert(input);
     }

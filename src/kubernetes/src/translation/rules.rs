@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::backends::Backends;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, validated};
+use crate::model::limits::CLOUD_LEVEL;
 use crate::model::managed::{Budget, InvalidField};
 use crate::model::refusal::{Unserved, pattern_count};
 use crate::model::{Kind, Name};
@@ -141,6 +142,13 @@ impl Translator<'_, '_> {
     }
 
     fn rule(&mut self, mut rule: Value) -> Result<Value, InvalidField> {
+        // Older members cannot read 0 attempts. Without `retry`, they repeat only what is safe.
+        if rule["retry"]["attempts"] == 0
+            && self.backends.reader.feature_level() < CLOUD_LEVEL
+            && let Value::Object(fields) = &mut rule
+        {
+            fields.remove("retry");
+        }
         let mut missing = self.filters(&mut rule)?;
         for backend in list(&mut rule, "backendRefs").into_iter().flatten() {
             missing = missing.or(self.filters(backend)?);

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::reader::{Settings, digest};
+use super::reader::{Reader, digest};
+use crate::endpoints::ServiceSpec;
 use crate::model::spec::GatewayMode;
 use crate::server::{GATEWAY_GROUP, Id, Object, ObjectKind, SERVICE_LABEL};
 
@@ -52,15 +53,17 @@ pub(crate) fn slice_id(service: &Id, family: &str) -> Id {
 
 /// Returns the objects for a Gateway. `ports` maps its ports to those of the pods.
 pub(super) fn of(
-    settings: &Settings,
+    reader: &Reader<'_>,
     gateway: &Object,
     infrastructure: &Infrastructure,
     addresses: &[String],
     ports: &BTreeMap<u16, u16>,
 ) -> Vec<(Id, Value)> {
+    let settings = reader.settings;
     let GatewayMode::Service {
         service_type,
         traffic_policy,
+        ref class,
         ..
     } = settings.gateway.mode
     else {
@@ -89,6 +92,16 @@ pub(super) fn of(
     service["metadata"]["annotations"] = json!(infrastructure.annotations);
     if service_type != "ClusterIP" {
         service["spec"]["externalTrafficPolicy"] = traffic_policy.into();
+    }
+    if let Some(class) = class {
+        service["spec"]["loadBalancerClass"] = json!(class);
+    }
+    // Only the families of the pods' Service have endpoints to copy.
+    let pods = settings.gateway.pods.as_ref();
+    let pods = pods
+        .and_then(|(namespace, name)| reader.get(&Id::new(ObjectKind::Service, namespace, name)));
+    if pods.is_some_and(|pods| pods.spec::<ServiceSpec>().ip_families.len() > 1) {
+        service["spec"]["ipFamilyPolicy"] = "PreferDualStack".into();
     }
     if let ([address], "LoadBalancer") = (addresses, service_type) {
         service["spec"]["loadBalancerIP"] = json!(address);

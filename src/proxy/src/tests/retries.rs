@@ -97,6 +97,17 @@ fn the_last_response_is_returned_once_attempts_are_used_up() {
 }
 
 #[test]
+fn zero_attempts_switch_off_every_retry() {
+    for backend in [in_turn(&[BUSY, OK]), in_turn(&["", OK])] {
+        let gateway = gateway(&backend, json!({}), json!({"codes": [503], "attempts": 0}));
+        assert_eq!(
+            (status(&gateway.request(GET)), backend.seen().len()),
+            (503, 1)
+        );
+    }
+}
+
+#[test]
 pub(super) fn a_connection_that_breaks_is_retried_for_idempotent_methods_alone() {
     let cases = [
         (GET, 200, 2),

@@ -262,9 +262,10 @@ pub(super) fn compile_route(resource: &Resource, settings: RouteSettings) -> Com
         }
     }
     let unusual = (!options.is_empty()).then(|| Unusual::Options(options));
-    let is_of_ingress = ManagedBy::of(&resource.spec).is_some_and(|it| it.kind == "Ingress");
+    let owner = ManagedBy::of(&resource.spec);
     let scope = Arc::new(Scope {
-        is_of_ingress,
+        is_managed: owner.is_some(),
+        is_of_ingress: owner.is_some_and(|owner| owner.kind == "Ingress"),
         ..scope(spec.hostnames, spec.listeners, unusual)
     });
     let policies = spec.policies;
@@ -328,6 +329,7 @@ pub(super) fn scope(
         listeners,
         unusual: unusual.map(Box::new),
         is_of_ingress: false,
+        is_managed: false,
     }
 }
 

@@ -268,6 +268,9 @@ impl Sealer {
             name: &key.name,
             field: PRIVATE_KEY,
         };
+        if let Some(flaw) = chain.flaw() {
+            return Err(at("/certificate".to_owned(), flaw));
+        }
         match &spec.private_key {
             Secret::Plain(pem) => {
                 let pem = normalize_pem(pem);

@@ -31,7 +31,7 @@
 - Secret ca: {ca.crt: PEM}
 - Ingress app: {paths: [Prefix / a], auth-tls-secret: shop/ca, auth-tls-verify-depth: 2, auth-tls-error-page: /e, auth-tls-pass-certificate-to-upstream: true}
 - Ingress more: {paths: [Prefix /more b]}
-- resource Listener k8s_shop_app_ingress_shop.test == {bindPort:443,hostname:shop.test,port:443,protocol:HTTPS,routes:Named,tls:{clientAuth:Require,clientCA:PEM}}
+- resource Listener k8s_shop_app_ingress_shop.test == {bindPort:443,hideNames:true,hostname:shop.test,port:443,protocol:HTTPS,routes:Named,tls:{clientAuth:Require,clientCA:PEM}}
 - resource Route k8s_shop_more_ingress_shop.test /listeners == [k8s_ingress-http,k8s_shop_app_ingress_shop.test]
 - resource Policy k8s_shop_app_ingress_clients == {authentication:{certificate:{}}}
 - has => remove:[Proxy,ssl-client-cert,ssl-client-issuer-dn,ssl-client-subject-dn,ssl-client-verify]

@@ -87,8 +87,10 @@ pub(super) fn parent(
         let of_listeners = listeners
             .try_for_each(|listener| listener.resolved.clone())
             .map_err(|fault| Fault::new("ListenersNotResolved", fault.message));
-        let of_certificate = parent.client_certificate.clone().transpose();
-        conditions.check("ResolvedRefs", &of_certificate.and(of_listeners));
+        conditions.check(
+            "ResolvedRefs",
+            &parent.client_secret.clone().and(of_listeners),
+        );
         let insecure = parent.is_insecure.then(|| {
             Fault::new(
                 "ConfigurationChanged",

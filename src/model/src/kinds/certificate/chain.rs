@@ -177,6 +177,20 @@ impl Chain {
         }
     }
 
+    /// Returns the reason if the TLS library cannot read the leaf, which then matches no key.
+    #[doc(hidden)]
+    pub fn flaw(&self) -> Option<String> {
+        let leaf = self.certificates.first()?;
+        let error = rustls::server::ParsedCertificate::try_from(leaf).err()?;
+        Some(match parse(leaf)?.version().0 + 1 {
+            3 => format!("the first certificate cannot be used for TLS: {error}"),
+            version => format!(
+                "the first certificate has X.509 version {version}, but version 3 is required; \
+                 issue it with a subjectAltName, for example with `openssl x509 -req -extfile`"
+            ),
+        })
+    }
+
     /// Combines the chain with its private key.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::ingress::{self, IngressSettings};
 use super::parse::{TYPES, servers, text};
 use crate::kinds::policy::networks::parse_network;
-use crate::limits::IGNORED_FIELDS_LEVEL;
+use crate::limits::{CLOUD_LEVEL, IGNORED_FIELDS_LEVEL};
 use crate::managed::{self, namespace};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
@@ -125,6 +125,10 @@ impl Front {
         let has_headers = listener["protocol"]
             .as_str()
             .is_some_and(|it| it.starts_with("HTTP"));
+        // The names of resources contain namespaces and Services.
+        if has_headers {
+            listener["hideNames"] = true.into();
+        }
         if has_headers && !self.trusted_proxies.is_empty() {
             listener["trustedProxies"] = self
                 .trusted_proxies
@@ -146,6 +150,8 @@ pub enum GatewayMode {
         service_type: &'static str,
         /// The Service's `externalTrafficPolicy`.
         traffic_policy: &'static str,
+        /// The Service's `loadBalancerClass`.
+        class: Option<String>,
         /// The ports that the pods bind.
         ports: RangeInclusive<u16>,
     },
@@ -180,6 +186,12 @@ pub(super) fn fields() -> [Field; 9] {
             "For `Service`. The type of the Services.",
         )
         .or("LoadBalancer"),
+        Field::new(
+            "loadBalancerClass",
+            TEXT,
+            "For the type `LoadBalancer`. Kubernetes cannot change it in an existing Service.",
+        )
+        .since(CLOUD_LEVEL),
         Field::new(
             "externalTrafficPolicy",
             Type::choice(&TRAFFIC_POLICIES),
@@ -308,7 +320,12 @@ fn gateway(cursor: &Cursor<'_>, report: &mut Report) -> Option<GatewaySettings> 
     let (strays, owner): (&[_], _) = match has_services {
         true => (&["addresses"], "Shared"),
         false => (
-            &["serviceType", "externalTrafficPolicy", "ports"],
+            &[
+                "serviceType",
+                "loadBalancerClass",
+                "externalTrafficPolicy",
+                "ports",
+            ],
             "Service",
         ),
     };
@@ -317,8 +334,16 @@ fn gateway(cursor: &Cursor<'_>, report: &mut Report) -> Option<GatewaySettings> 
     }
     let mode = if has_services {
         object.require("pods", report)?;
+        let service_type = object.choice("serviceType", &SERVICE_TYPES, report)?;
+        let class = |field: &Cursor<'_>| {
+            if service_type != "LoadBalancer" {
+                field.fail(report, "applies only to `serviceType` LoadBalancer");
+            }
+            field.string(report).map(str::to_owned)
+        };
         GatewayMode::Service {
-            service_type: object.choice("serviceType", &SERVICE_TYPES, report)?,
+            service_type,
+            class: object.optional("loadBalancerClass", class)?,
             traffic_policy: object.choice("externalTrafficPolicy", &TRAFFIC_POLICIES, report)?,
             ports: object.read("ports", ports, report)?,
         }

@@ -15,7 +15,7 @@ use super::session;
 use crate::kinds::policy;
 use crate::limits::LISTENERS_LEVEL;
 use crate::limits::{
-    APPLICATIONS_LEVEL, BACKEND_REDIRECT_LEVEL, EDGE_LEVEL, NGINX_LEVEL, POLICY_LEVEL,
+    APPLICATIONS_LEVEL, BACKEND_REDIRECT_LEVEL, CLOUD_LEVEL, EDGE_LEVEL, NGINX_LEVEL, POLICY_LEVEL,
 };
 use crate::schema::document::Document;
 use crate::schema::{Field, Reach, Type};
@@ -556,10 +556,14 @@ fn retry() -> Type {
         .harmless(),
         Field::new(
             "attempts",
-            Type::Integer(1..=100),
-            "The maximum number of retries.",
+            Type::Integer(0..=100),
+            "The maximum number of retries. With 0, not even the safe retries are made.",
         )
         .harmless()
+        .since_if(
+            (|attempts| attempts.to_json() == 0, "attempts"),
+            CLOUD_LEVEL,
+        )
         .or(1),
         Field::new(
             "backoff",

@@ -60,12 +60,7 @@ fn invalid_retry_settings_are_reported() {
             "from 400 to 599, found 600",
         ),
         (json!({"codes": ["503"]}), "/codes/0", "expected an integer"),
-        (
-            json!({"attempts": 0}),
-            "/attempts",
-            "from 1 to 100, found 0",
-        ),
-        (json!({"attempts": 101}), "/attempts", "from 1 to 100"),
+        (json!({"attempts": 101}), "/attempts", "from 0 to 100"),
         (json!({"attempts": 1.5}), "/attempts", "found 1.5"),
         (json!({"backoff": 50}), "/backoff", "expected a string"),
         (json!({"backoff": "50us"}), "/backoff", "duration"),

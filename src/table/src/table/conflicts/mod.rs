@@ -4,7 +4,7 @@
 //! active there (Gateway API, `GRPCRoute.spec.hostnames`). The older route wins, and ties are
 //! broken by name. The losing route is inactive on that listener for all its hostnames until
 //! nothing blocks it any more, but it stays active on its other listeners. Routes of the same kind
-//! never conflict.
+//! never conflict, and neither do two routes from Kubernetes, which Gateway API 1.7 allows.
 //!
 //! An inactive route stays in the index. Lookups skip its open rules, and its guarded rules refuse
 //! their requests, which a broader open rule would otherwise take.
@@ -41,7 +41,7 @@ use smol_str::SmolStr;
 use self::claims::{Age, Ages, Attachment, Claim, EVERY_LISTENER, overlapping};
 use super::index::key::HostPattern;
 use super::index::rule::{CompiledRoute, CompiledRule};
-use crate::model::{Kind, ResourceKey};
+use crate::model::ResourceKey;
 
 /// An attachment that is inactive because of a conflict.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,8 +79,8 @@ type Touched = BTreeMap<Age, (Arc<CompiledRoute>, Extent)>;
 /// - The counts agree with the routes in `waiting`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RouteConflicts {
-    /// The claims of HTTP routes and of gRPC routes, in that order.
-    claims: [Claims; 2],
+    /// The claims of each [`Group`].
+    claims: [Claims; 4],
     /// Whether a gRPC route has ever been added.
     is_open: bool,
     waiting: OrdMap<Attachment, Waiting>,
@@ -312,7 +312,7 @@ impl RouteConflicts {
         attachment: &Attachment,
     ) -> Option<(&'t SmolStr, &'t Claim)> {
         let rule = route.rules.first()?;
-        let sets: Vec<_> = self.rivals(rule.kind(), &attachment.listener).collect();
+        let sets: Vec<_> = self.rivals(rule, &attachment.listener).collect();
         rule.scope.hostnames.iter().find_map(|host| {
             let pattern = HostPattern::parse(host);
             let ages = Ages::Before(&attachment.age);
@@ -334,7 +334,7 @@ impl RouteConflicts {
         let Some(rule) = route.rules.first() else {
             return losers;
         };
-        for (listener, claims) in self.rivals(rule.kind(), &attachment.listener) {
+        for (listener, claims) in self.rivals(rule, &attachment.listener) {
             for host in &rule.scope.hostnames {
                 let ages = Ages::After(&attachment.age);
                 let _: ControlFlow<()> =
@@ -350,38 +350,28 @@ impl RouteConflicts {
         losers
     }
 
-    /// Returns the claims of the other kind that compete with a route of `kind` on `listener`.
+    /// Returns the claims that compete with the route of `rule` on `listener`.
     fn rivals(
         &self,
-        kind: Kind,
+        rule: &CompiledRule,
         listener: &str,
     ) -> impl Iterator<Item = (&SmolStr, &OrdSet<Claim>)> {
-        let other = if kind == Kind::GrpcRoute {
-            Kind::Route
-        } else {
-            Kind::GrpcRoute
-        };
-        let every = (listener == EVERY_LISTENER).then(|| self.claims[kind_index(other)].iter());
-        let some = (listener != EVERY_LISTENER).then(|| self.sets(other, listener));
-        every
-            .into_iter()
-            .flatten()
-            .chain(some.into_iter().flatten())
-    }
-
-    /// Returns the claims of `kind` that apply to `listener`.
-    fn sets(&self, kind: Kind, listener: &str) -> impl Iterator<Item = (&SmolStr, &OrdSet<Claim>)> {
-        let claims = &self.claims[kind_index(kind)];
-        [EVERY_LISTENER, listener]
-            .into_iter()
-            .filter_map(|listener| claims.get_key_value(listener))
+        Group::of(rule).rivals().flat_map(move |group| {
+            let claims = &self.claims[group.index()];
+            let every = (listener == EVERY_LISTENER).then(|| claims.iter());
+            let some = [EVERY_LISTENER, listener]
+                .into_iter()
+                .filter(move |_| listener != EVERY_LISTENER)
+                .filter_map(|listener| claims.get_key_value(listener));
+            every.into_iter().flatten().chain(some)
+        })
     }
 
     fn claim(&mut self, route: &Arc<CompiledRoute>, listener: &str) {
         let Some(rule) = route.rules.first() else {
             return;
         };
-        let claims = self.claims[kind_index(rule.kind())]
+        let claims = self.claims[Group::of(rule).index()]
             .entry(SmolStr::new(listener))
             .or_default();
         claims.extend(Claim::all_of(route));
@@ -391,7 +381,7 @@ impl RouteConflicts {
         let Some(rule) = route.rules.first() else {
             return;
         };
-        let sets = &mut self.claims[kind_index(rule.kind())];
+        let sets = &mut self.claims[Group::of(rule).index()];
         let Some(claims) = sets.get_mut(listener) else {
             return;
         };
@@ -460,6 +450,32 @@ impl RouteConflicts {
     }
 }
 
-fn kind_index(kind: Kind) -> usize {
-    usize::from(kind == Kind::GrpcRoute)
+/// The properties that decide which routes compete for hostnames.
+#[derive(Debug, Clone, Copy)]
+struct Group {
+    is_grpc: bool,
+    is_managed: bool,
+}
+
+impl Group {
+    fn of(rule: &CompiledRule) -> Group {
+        Group {
+            is_grpc: rule.is_grpc,
+            is_managed: rule.scope.is_managed,
+        }
+    }
+
+    fn index(self) -> usize {
+        2 * usize::from(self.is_grpc) + usize::from(self.is_managed)
+    }
+
+    fn rivals(self) -> impl Iterator<Item = Group> {
+        let is_grpc = !self.is_grpc;
+        let all = [false, true].map(|is_managed| Group {
+            is_grpc,
+            is_managed,
+        });
+        all.into_iter()
+            .filter(move |other| !(self.is_managed && other.is_managed))
+    }
 }

@@ -178,6 +178,8 @@ pub(crate) struct Scope {
     pub(crate) unusual: Option<Box<Unusual>>,
     /// Whether the route is derived from an Ingress.
     pub(crate) is_of_ingress: bool,
+    /// Whether the route is derived from any Kubernetes object.
+    pub(crate) is_managed: bool,
 }
 
 /// The facts that few routes have.

@@ -103,3 +103,37 @@
 - status Gateway edge == Accepted Programmed ResolvedRefs
 - patch Gateway edge: {spec: {tls: {frontend: {default: {validation: {mode: AllowInsecureFallback}}}}}}
 - status Gateway edge => InsecureFrontendValidationMode(ConfigurationChanged)
+---
+# A broken renewal keeps the previous certificate. This one has X.509 version 1.
+- Gateway edge:
+    gatewayClassName: ours
+    tls: {backend: {clientCertificateRef: {name: tls}}}
+    listeners: [{name: https, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: tls}]}}]
+- status Gateway edge == Accepted Programmed ResolvedRefs
+- Secret tls:
+    tls.key: KEY
+    tls.crt: |
+      -----BEGIN CERTIFICATE-----
+      MIIBITCByQIUKagaeH9HOlSZfuRDZvwosy6s8GAwCgYIKoZIzj0EAwIwFDESMBAG
+      A1UEAwwJc2hvcC50ZXN0MB4XDTI2MTIyOTIwNDAwOFoXDTM2MTIyNjIwNDAwOFow
+      FDESMBAGA1UEAwwJc2hvcC50ZXN0MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAE
+      sxVGwyiMg4AUJJCC4xgd6XuNn4wXeVrvEu0eSBI+yQqP2LzMDqBxpqDxlGedyRx4
+      fN1bRiAu1LGT/q/bIb8JvTAKBggqhkjOPQQDAgNHADBEAiAPEmhya5eMcnA/gi22
+      OqzmmQ1VilpPtV4q+QQogcg7jwIgDJIbPLkiNlKywpxxTO4fni+rFDPaqVnkQ7fJ
+      hJ2y+/0=
+      -----END CERTIFICATE-----
+- status Gateway edge == Accepted Programmed !ResolvedRefs(InvalidClientCertificateRef)
+- status Gateway edge https == Accepted !ResolvedRefs(InvalidCertificateRef) Programmed routes=0
+- object Gateway edge /status/listeners/0/conditions/1/message => has X.509 version 1, but version 3 is required
+- problems => the previous certificate stays in use
+- resource Certificate k8s_shop_tls /certificate == PEM
+- Secret tls: {tls.crt: PEM, tls.key: KEY}
+- status Gateway edge == Accepted Programmed ResolvedRefs
+- problems == none
+---
+# An Ingress keeps it too.
+- Ingress app: {ingressClassName: x, tls: [{hosts: [shop.test], secretName: tls}], rules: [{host: shop.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}]}
+- resources Certificate == k8s_shop_tls_ingress_tls
+- Secret tls: {tls.crt: PEM, tls.key: text}
+- resource Certificate k8s_shop_tls_ingress_tls /certificate == PEM
+- problems => the previous certificate stays in use

@@ -14,7 +14,7 @@
 - object Gateway edge /status/addresses == absent
 - object Service edge-raftgate == absent
 - resources Listener == k8s_shop_edge_http
-- resource Listener k8s_shop_edge_http == {bindPort:80,port:80,protocol:HTTP,routes:Named}
+- resource Listener k8s_shop_edge_http == {bindPort:80,hideNames:true,port:80,protocol:HTTP,routes:Named}
 - resource Listener k8s_shop_edge_http /managedBy == {discovery:k8s,generation:1,kind:Gateway,name:edge,namespace:shop}
 - problems == none
 - patch Gateway edge: {metadata: {labels: {team: shop}}}
@@ -59,7 +59,7 @@
 - settings: {gateway: {addresses: [192.0.2.1, edge.test], proxyProtocol: true, trustedProxies: [10.0.0.0/8]}}
 - Gateway edge: {gatewayClassName: ours, listeners: &http [{name: http, port: 80, protocol: HTTP}]}
 - object Gateway edge /status/addresses == [{type:IPAddress,value:192.0.2.1},{type:Hostname,value:edge.test}]
-- resource Listener k8s_shop_edge_http == {bindPort:80,port:80,protocol:HTTP,proxyProtocol:true,routes:Named,trustedProxies:[10.0.0.0/8]}
+- resource Listener k8s_shop_edge_http == {bindPort:80,hideNames:true,port:80,protocol:HTTP,proxyProtocol:true,routes:Named,trustedProxies:[10.0.0.0/8]}
 - Gateway edge: {gatewayClassName: ours, addresses: [{value: 192.0.2.1}, {type: Hostname, value: edge.test}, {type: IPAddress}], listeners: *http}
 - status Gateway edge == Accepted Programmed ResolvedRefs
 - Gateway edge: {gatewayClassName: ours, addresses: [{value: 192.0.2.9}], listeners: *http}

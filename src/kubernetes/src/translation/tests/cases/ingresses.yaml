@@ -110,7 +110,7 @@
 - resource Certificate k8s_shop_tls_ingress_tls /managedBy/hosts == [shop.test]
 - problems == none
 - Secret tls: {tls.crt: PEM}
-- problems == Secret shop/tls tls.key is missing, or is not text
+- problems == Secret shop/tls tls.key is missing, or is not text; the previous certificate stays in use
 - delete Ingress one
 - resources Certificate == k8s_gateway_default_ingress_default
 - problems == none

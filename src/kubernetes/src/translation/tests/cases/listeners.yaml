@@ -12,8 +12,8 @@
 - object Gateway edge /status/conditions/0/message => listener udp
 - status Gateway edge udp == !Accepted(UnsupportedProtocol) ResolvedRefs !Programmed(Invalid) routes=0
 - resources Listener == k8s_shop_edge_end k8s_shop_edge_http k8s_shop_edge_https k8s_shop_edge_pass k8s_shop_edge_tcp
-- resource Listener k8s_shop_edge_http == {bindPort:80,hostname:*.shop.test,port:80,protocol:HTTP,routes:Named}
-- resource Listener k8s_shop_edge_https == {bindPort:443,hostname:shop.test,port:443,protocol:HTTPS,routes:Named,tls:{certificateRefs:[{name:k8s_shop_tls}]}}
+- resource Listener k8s_shop_edge_http == {bindPort:80,hideNames:true,hostname:*.shop.test,port:80,protocol:HTTP,routes:Named}
+- resource Listener k8s_shop_edge_https == {bindPort:443,hideNames:true,hostname:shop.test,port:443,protocol:HTTPS,routes:Named,tls:{certificateRefs:[{name:k8s_shop_tls}]}}
 - resource Listener k8s_shop_edge_pass == {bindPort:443,hostname:pass.test,port:443,protocol:TLS,routes:Named,tls:{mode:Passthrough}}
 - resource Listener k8s_shop_edge_end == {bindPort:8443,port:8443,protocol:TLS,routes:Named,tls:{certificateRefs:[{name:k8s_shop_tls}]}}
 - resource Listener k8s_shop_edge_tcp == {bindPort:5432,port:5432,protocol:TCP,routes:Named}
@@ -76,7 +76,7 @@
     - {name: any, port: 443, protocol: HTTPS, tls: {certificateRefs: [{name: tls}]}}
     - {name: bare, port: 443, protocol: HTTPS, hostname: a.shop.test}
 - resources Listener == k8s_shop_edge_any k8s_shop_edge_bare_closed k8s_shop_edge_inside_closed k8s_shop_edge_wide
-- resource Listener k8s_shop_edge_inside_closed == {bindPort:80,hostname:a.shop.test,port:80,protocol:HTTP,routes:Named}
+- resource Listener k8s_shop_edge_inside_closed == {bindPort:80,hideNames:true,hostname:a.shop.test,port:80,protocol:HTTP,routes:Named}
 - resource Listener k8s_shop_edge_bare_closed == {bindPort:443,hostname:a.shop.test,port:443,protocol:TLS,routes:Named,tls:{mode:Passthrough}}
 - resource: {kind: Listener, name: k8s_shop_taken_http, spec: {port: 90}}
 - Gateway taken: {gatewayClassName: ours, listeners: [{name: http, port: 91, protocol: HTTP}]}

@@ -146,7 +146,7 @@
 - status HTTPRoute app == edge[Accepted !ResolvedRefs(InvalidKind)]
 - GET http://shop.test/ => 500
 ---
-# GRPCRoutes. Of an HTTPRoute and a GRPCRoute for one host, only the older is accepted.
+# GRPCRoutes. They can share a host with an HTTPRoute.
 - Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
 - GRPCRoute api:
     parentRefs: [{name: edge}]
@@ -161,9 +161,9 @@
 - POST http://api.test/shop.Cart/List content-type:application/grpc x-role:admin => to web
 - POST http://api.test/shop.Other/Add content-type:application/grpc => 404
 - HTTPRoute app: {parentRefs: [{name: edge}], hostnames: [api.test], rules: [{backendRefs: [{name: web, port: 80}]}]}
-- status HTTPRoute app == edge[!Accepted(Conflicted) ResolvedRefs]
-- delete GRPCRoute api
 - status HTTPRoute app == edge[Accepted ResolvedRefs]
+- GET http://api.test/shop.Cart/Add x-role:admin => to web
+- POST http://api.test/shop.Cart/Add content-type:application/grpc x-role:admin => to admin
 ---
 # TCPRoutes and TLSRoutes. A BackendTLSPolicy applies only if the gateway has decrypted the connection.
 - Gateway edge:
@@ -197,3 +197,29 @@
 - TLSRoute taken: {parentRefs: [{name: edge}], hostnames: [taken.test], rules: [{backendRefs: [{name: web, port: 80}]}]}
 - status TLSRoute taken => !Accepted(Conflicted)
 - resources TLSRoute => k8s_shop_taken--_refused0000
+---
+# The fields of Gateway API 1.7. Older members cannot read 0 attempts.
+- level: 30
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
+- HTTPRoute app:
+    parentRefs: [{name: edge}]
+    rules:
+    - {retry: {attempts: 0, codes: [503]}, backendRefs: &web [{name: web, port: 80}]}
+    - {sessionPersistence: {type: Cookie, cookie: {name: cart, path: /, lifetimeType: Session}}, backendRefs: *web}
+    - {sessionPersistence: {type: Header, header: {name: x-cart}}, backendRefs: *web}
+- status HTTPRoute app == edge[Accepted ResolvedRefs]
+- resource Route k8s_shop_app /rules/0/retry == absent
+- resource Route k8s_shop_app /rules/1/sessionPersistence/cookie/name == cart
+- level: 31
+- resource Route k8s_shop_app /rules/0/retry/attempts == 0
+- GET http://shop.test/ => to web
+---
+# A GRPCRoute without hostnames leaves a redirect in place. A native route still conflicts with it.
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
+- GRPCRoute api: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: admin, port: 80}]}]}
+- HTTPRoute redirect: {parentRefs: [{name: edge}], rules: [{filters: [{type: RequestRedirect, requestRedirect: {scheme: https}}]}]}
+- GET http://shop.test/ => 302
+- POST http://shop.test/a/B content-type:application/grpc => to admin
+- resource: {kind: Route, name: native, spec: {listeners: [k8s_shop_edge_http], hostnames: [shop.test], rules: [{}]}}
+- status GRPCRoute api == edge[!Accepted(Conflicted) ResolvedRefs]
+- status HTTPRoute redirect == edge[Accepted ResolvedRefs]

@@ -16,11 +16,11 @@
     addressType: IPv4
     endpoints:
     - {addresses: [10.0.0.2], conditions: {ready: false}, targetRef: {name: b}}
-    - {addresses: [10.0.0.1], conditions: {ready: true}, nodeName: node, zone: east, targetRef: {name: a}}
+    - {addresses: [10.0.0.1], conditions: {ready: true}, nodeName: node, zone: east, targetRef: {kind: Pod, namespace: gateway, name: a}}
     - {addresses: [10.0.0.3]}
   labels: {kubernetes.io/service-name: proxies}
 - pods == {10.0.0.3:[10.0.0.3],a:[10.0.0.1]}
-- object EndpointSlice edge-raftgate-ipv4 /endpoints == [{addresses:[10.0.0.1],conditions:{ready:true},nodeName:node,zone:east},{addresses:[10.0.0.2],conditions:{ready:false}},{addresses:[10.0.0.3],conditions:{}}]
+- object EndpointSlice edge-raftgate-ipv4 /endpoints == [{addresses:[10.0.0.1],conditions:{ready:true},nodeName:node,targetRef:{kind:Pod,name:a,namespace:gateway},zone:east},{addresses:[10.0.0.2],conditions:{ready:false},targetRef:{name:b}},{addresses:[10.0.0.3],conditions:{}}]
 - object EndpointSlice edge-raftgate-ipv4 /ports == [{name:port-80,port:10000,protocol:TCP},{name:port-5432,port:10001,protocol:TCP}]
 - object EndpointSlice edge-raftgate-ipv4 /metadata/labels == {endpointslice.kubernetes.io/managed-by:raftgate.internal,gateway.networking.k8s.io/gateway-name:edge,kubernetes.io/service-name:edge-raftgate,raftgate.internal/cluster:label}
 - object EndpointSlice edge-raftgate-ipv6 == absent
@@ -106,3 +106,12 @@
   labels: {raftgate.internal/cluster: label}
   deletionTimestamp: "2026-01-02T00:00:00Z"
 - writes == GatewayClass ours
+---
+# A Gateway's Service has the configured class, and the families of the pods' Service.
+- settings: {gateway: {pods: gateway/proxies, loadBalancerClass: cloud.test/fast}}
+- Service gateway/proxies: {ipFamilies: [IPv6]}
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
+- object Service edge-raftgate /spec/loadBalancerClass == cloud.test/fast
+- object Service edge-raftgate /spec/ipFamilyPolicy == absent
+- Service gateway/proxies: {ipFamilies: [IPv6, IPv4]}
+- object Service edge-raftgate /spec/ipFamilyPolicy == PreferDualStack
