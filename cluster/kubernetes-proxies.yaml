@@ -21,20 +21,20 @@ data:
     # These names are in the voters' certificates.
     join = "raftgate-1.raftgate-peers:7081,raftgate-2.raftgate-peers:7081,raftgate-3.raftgate-peers:7081"
     # The node advertises its pod's IP address.
-    peer_address = "0.0.0.0:7081"
+    peer_address = "[::]:7081"
     tls = { ca = "/etc/raftgate/ca.pem", cert = "/etc/raftgate/proxy.pem", key = "/etc/raftgate/proxy-key.pem" }
 
     [admin]
-    address = "0.0.0.0:9081"
+    address = "[::]:9081"
     # The certificate names no host, but probes do not verify it.
     tls = { cert = "/etc/raftgate/proxy.pem", key = "/etc/raftgate/proxy-key.pem", client_ca = "/etc/raftgate/ca.pem" }
 
     [[listener]]
-    address = "0.0.0.0:8081"
+    address = "[::]:8081"
 
     [[listener]]
     name = "https"
-    address = "0.0.0.0:8441"
+    address = "[::]:8441"
     tls = true
 ---
 apiVersion: v1
@@ -59,32 +59,34 @@ spec:
   selector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: raftgate-proxies}
+      labels: {"app.kubernetes.io/name":"raftgate-proxies"}
       # The hash replaces the pods if their file changes.
-      annotations: {"raftgate.internal/file":"eaf7298033727a63"}
+      annotations: {"raftgate.internal/file":"5a007ff220e94953"}
     spec:
       automountServiceAccountToken: false
       # After SIGTERM, a node serves for `shutdown_delay`, and then finishes its requests.
       terminationGracePeriodSeconds: 60
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      securityContext: {"fsGroup":10001,"fsGroupChangePolicy":"OnRootMismatch","runAsNonRoot":true,"runAsUser":10001,"seccompProfile":{"type":"RuntimeDefault"}}
+      # The scheduler ignores all constraints below on nodes that have no zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}}
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
+      - maxSkew: 1
+        topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
         labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate-proxies}}
       containers:
       - name: raftgate
         image: "raftgate"
         imagePullPolicy: IfNotPresent
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
+        securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
         ports:
         - {name: peer, containerPort: 7081}
         - {name: admin, containerPort: 9081}

@@ -17,22 +17,22 @@ data:
 
     [cluster]
     name = "raftgate"
-    peer_address = "0.0.0.0:7081"
+    peer_address = "[::]:7081"
     initial_members.1 = "raftgate-1.raftgate-peers:7081"
     initial_members.2 = "raftgate-2.raftgate-peers:7081"
     initial_members.3 = "raftgate-3.raftgate-peers:7081"
     tls.ca = "/etc/raftgate/ca.pem"
 
     [admin]
-    address = "0.0.0.0:9081"
+    address = "[::]:9081"
     tls.client_ca = "/etc/raftgate/ca.pem"
 
     [[listener]]
-    address = "0.0.0.0:8081"
+    address = "[::]:8081"
 
     [[listener]]
     name = "https"
-    address = "0.0.0.0:8441"
+    address = "[::]:8441"
     tls = true
 ---
 apiVersion: v1
@@ -69,37 +69,39 @@ spec:
   ordinals: {start: 1}
   serviceName: raftgate-peers
   podManagementPolicy: Parallel
-  # A node is ready before the others reach it again, whose DNS may keep its old address for 30 s.
+  # The readiness probe waits for the leader. The other voter's DNS may keep the old address for 30 s more.
   minReadySeconds: 40
   selector: {matchLabels: {app.kubernetes.io/name: raftgate}}
   template:
     metadata:
-      labels: {app.kubernetes.io/name: raftgate}
+      labels: {"app.kubernetes.io/name":"raftgate"}
       # The hash replaces the pods if their file changes.
-      annotations: {"raftgate.internal/file":"653f34e30ad910d0"}
+      annotations: {"raftgate.internal/file":"d46462de04e9d9ca"}
     spec:
       automountServiceAccountToken: false
       # After SIGTERM, a node serves for `shutdown_delay`, and then finishes its requests.
       terminationGracePeriodSeconds: 60
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 10001
-        fsGroup: 10001
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      securityContext: {"fsGroup":10001,"fsGroupChangePolicy":"OnRootMismatch","runAsNonRoot":true,"runAsUser":10001,"seccompProfile":{"type":"RuntimeDefault"}}
+      # The scheduler ignores all constraints below on nodes that have no zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - weight: 100
+            podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate}}}
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate}}
+      - maxSkew: 1
+        topologyKey: topology.kubernetes.io/zone
         whenUnsatisfiable: ScheduleAnyway
         labelSelector: {matchLabels: {app.kubernetes.io/name: raftgate}}
       containers:
       - name: raftgate
         image: "raftgate"
         imagePullPolicy: IfNotPresent
-        securityContext:
-          allowPrivilegeEscalation: false
-          readOnlyRootFilesystem: true
-          capabilities: {drop: [ALL]}
+        securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
         env:
         - name: RAFTGATE_NODE_ID
           valueFrom: {fieldRef: {fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']"}}
@@ -114,7 +116,7 @@ spec:
         - {name: https, containerPort: 8441}
         startupProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 60}
         livenessProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, timeoutSeconds: 5}
-        readinessProbe: {httpGet: {path: /readyz, port: admin, scheme: HTTPS}, periodSeconds: 2}
+        readinessProbe: {httpGet: {path: /readyz/voter, port: admin, scheme: HTTPS}, periodSeconds: 2}
         resources: {"requests":{"cpu":"250m","memory":"256Mi"}}
         volumeMounts:
         - {name: config, mountPath: /etc/raftgate, readOnly: true}

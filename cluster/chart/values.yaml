@@ -5,18 +5,38 @@ image: raftgate
 imagePullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# Whether to leave users and groups to OpenShift, and to grant the right that it requires. With null, the chart detects OpenShift.
+openshift: null
+# In a dual-stack cluster, PreferDualStack gives the Services for clients and all Gateways an address of each family.
+ipFamilyPolicy: ""
+
 # The three nodes that store the configuration.
 voters:
   storage: 5Gi
   storageClassName: ""
-  # A node is ready before the others reach it again, whose DNS may keep its old address for 30 s.
+  # The readiness probe waits for the leader. The other voter's DNS may keep the old address for 30 s more.
   minReadySeconds: 40
   workers: 2
   resources: {requests: {cpu: 250m, memory: 256Mi}}
   nodeSelector: {}
   tolerations: []
+  # These two replace the defaults, which prefer different nodes and zones. A constraint's `labelSelector` defaults to the pods.
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
+  # The fields of these two replace those of the chart, and null removes one.
+  podSecurityContext: {}
+  securityContext: {}
+  # `env` is another name for `extraEnv`.
   env: []
+  extraEnv: []
+  extraEnvFrom: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  serviceAccount:
+    annotations: {}
 
 # The ephemeral nodes that serve the clients. Without them, the voters do.
 proxies:
@@ -30,10 +50,23 @@ proxies:
   targetCPU: 70
   workers: 2
   resources: {requests: {cpu: "1", memory: 256Mi}}
+  # These have the same meaning as for the voters.
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  topologySpreadConstraints: []
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
+  podSecurityContext: {}
+  securityContext: {}
   env: []
+  extraEnv: []
+  extraEnvFrom: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  serviceAccount:
+    annotations: {}
 
 # The time for which a stopping pod still accepts requests, until load balancers have noticed. Up to 30s.
 shutdownDelay: 5s
@@ -43,6 +76,7 @@ config: ""
 # The Service for the listeners `default` and `https`, which serve routes from the admin API.
 service:
   type: LoadBalancer
+  loadBalancerClass: ""
   annotations: {}
 
 certificates:
@@ -66,8 +100,11 @@ gateway:
   enabled: true
   # Defaults to the release's name.
   className: ""
+  # With null, the chart creates the GatewayClass if Gateway API is installed, which `helm template` cannot see.
+  createClass: null
   # These apply to the Service of each Gateway.
   serviceType: LoadBalancer
+  loadBalancerClass: ""
   externalTrafficPolicy: Local
   proxyProtocol: false
   trustedProxies: []
@@ -93,6 +130,7 @@ ingress:
   # The Service NAME-ingress.
   service:
     type: LoadBalancer
+    loadBalancerClass: ""
     annotations: {}
 
 # Needs the Prometheus operator and `certificates`.

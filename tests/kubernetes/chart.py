@@ -10,16 +10,16 @@ from rig import Cluster
 CHART = TOP / "cluster/chart"
 
 
-def start_cluster(crds="standard"):
-    kube = Cluster("kube", {"raftgate": "raftgate", "echo-basic": "echo-basic"}).__enter__()
+def start_cluster(crds="standard", **images):
+    kube = Cluster("kube", {"raftgate": "raftgate", "echo-basic": "echo-basic", **images}).__enter__()
     kube.install_crds(CRDS / crds)
     return kube
 
 
-def install(kube, *values):
+def install(kube, *values, chart=CHART):
     """Installs or upgrades the release `raftgate` in the namespace `gateway`, with two proxies."""
     flags = [f"--set={it}" for it in ("proxies.replicas=2", "voters.minReadySeconds=3", *values)]
-    run("helm", "upgrade", "--install", "raftgate", CHART, "-n", "gateway", "--create-namespace", "--wait", "--timeout=4m", *flags)
+    run("helm", "upgrade", "--install", "raftgate", chart, "-n", "gateway", "--create-namespace", "--wait", "--timeout=4m", *flags)
     await_condition(kube, "GatewayClass", "raftgate", "Accepted")
 
 

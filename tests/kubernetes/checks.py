@@ -11,7 +11,8 @@ import threading
 import time
 
 TOP = pathlib.Path(__file__).resolve().parents[2]
-CRDS = TOP / "target/gateway-api/crds"
+# The definitions of Gateway API 1.7, and those of 1.6.
+CRDS, OLD_CRDS = TOP / "target/gateway-api/next", TOP / "target/gateway-api/crds"
 FAILURES = (OSError, http.client.HTTPException)
 
 

@@ -20,19 +20,41 @@
 {{ if and .Values.discovery.enabled .Values.gateway.enabled }}true{{ end }}
 {{- end -}}
 
+{{/* Not empty on OpenShift. */}}
+{{- define "raftgate.openshift" -}}
+{{- $isFound := .Capabilities.APIVersions.Has "security.openshift.io/v1" -}}
+{{ if kindIs "bool" .Values.openshift | ternary .Values.openshift $isFound }}true{{ end }}
+{{- end -}}
+
+{{/* Not empty if the chart creates the GatewayClass. */}}
+{{- define "raftgate.createsClass" -}}
+{{- $isFound := .Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1" -}}
+{{ if kindIs "bool" .Values.gateway.createClass | ternary .Values.gateway.createClass $isFound }}true{{ end }}
+{{- end -}}
+
+{{/* The first map of the argument as JSON, in which the second replaces fields, or removes them with null. */}}
+{{- define "raftgate.overridden" -}}
+{{- $result := first . -}}
+{{- range $key, $value := last . | default dict -}}
+{{- $_ := set $result $key $value -}}
+{{- if kindIs "invalid" $value }}{{ $_ := unset $result $key }}{{ end -}}
+{{- end -}}
+{{- toJson $result -}}
+{{- end -}}
+
 {{/* The tables that voters and proxies have in common. */}}
 {{- define "raftgate.tables" -}}
 [[listener]]
-address = "0.0.0.0:8081"
+address = "[::]:8081"
 
 [[listener]]
 name = "https"
-address = "0.0.0.0:8441"
+address = "[::]:8441"
 tls = true
 {{- if .Values.discovery.enabled }}
 
 [listener_resources]
-address = "0.0.0.0"
+address = "[::]"
 allowed_ports = [8080, 8443, "10000-19999"]
 {{- end }}
 {{- with .Values.config }}
@@ -43,6 +65,9 @@ allowed_ports = [8080, 8443, "10000-19999"]
 
 {{/* A Service for clients. The argument has the chart's context as `top`, the `name`, the `values`, and the two `ports` of the pods. */}}
 {{- define "raftgate.service" -}}
+{{- if and .values.loadBalancerClass (ne .values.type "LoadBalancer") -}}
+{{- fail "a Service's loadBalancerClass needs the type LoadBalancer" -}}
+{{- end -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,6 +77,12 @@ metadata:
   {{- end }}
 spec:
   type: {{ .values.type }}
+  {{- with .values.loadBalancerClass }}
+  loadBalancerClass: {{ quote . }}
+  {{- end }}
+  {{- with .top.Values.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   {{- if ne .values.type "ClusterIP" }}
   # Keeps the addresses of clients.
   externalTrafficPolicy: Local
@@ -65,12 +96,15 @@ spec:
 {{/* The fields of every pod. The argument is the chart's context, and the values with the pod's placement. */}}
 {{- define "raftgate.pod" -}}
 {{- $values := (first .).Values -}}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+{{- $context := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- /* OpenShift assigns a user and a group from the namespace's range. */ -}}
+{{- if not (include "raftgate.openshift" (first .)) -}}
+{{- $context = merge $context (dict "runAsUser" 10001 "fsGroup" 10001) -}}
+{{- end -}}
+securityContext: {{ include "raftgate.overridden" (list $context (last .).podSecurityContext) }}
+{{- with (last .).priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
 {{- with $values.imagePullSecrets }}
 imagePullSecrets: {{ toJson . }}
 {{- end }}
@@ -82,26 +116,26 @@ tolerations: {{ toJson . }}
 {{- end }}
 {{- end -}}
 
-{{/* The fields of every container. */}}
+{{/* The fields of every container. The argument is that of "raftgate.pod". */}}
 {{- define "raftgate.container" -}}
+{{- $context := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) -}}
 name: raftgate
-image: {{ quote .Values.image }}
-imagePullPolicy: {{ .Values.imagePullPolicy }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]}
+image: {{ quote (first .).Values.image }}
+imagePullPolicy: {{ (first .).Values.imagePullPolicy }}
+securityContext: {{ include "raftgate.overridden" (list $context (last .).securityContext) }}
 {{- end -}}
 
 {{/*
 The template of a node's pod, up to its list of volumes. The argument has the chart's context as `top`,
-and the pods' `name`, `values`, node `file`, `secret` with certificates, and own `env`.
+and the pods' `name`, `values`, node `file`, `secret` with certificates, readiness `probe`, and own `env`.
 */}}
 {{- define "raftgate.node" -}}
 {{- $top := .top -}}
+{{- $variables := concat (.values.env | default list) (.values.extraEnv | default list) -}}
+{{- $name := .name -}}
 {{- $tokens := printf "%s-admin" (include "raftgate.name" $top) -}}
 metadata:
-  labels: {app.kubernetes.io/name: {{ .name -}} }
+  labels: {{ merge (dict "app.kubernetes.io/name" .name) (.values.podLabels | default dict) | toJson }}
   # The hash replaces the pods if their file changes.
   annotations: {{ merge (dict "raftgate.internal/file" (sha256sum .file | trunc 16)) .values.podAnnotations | toJson }}
 spec:
@@ -113,14 +147,33 @@ spec:
   # After SIGTERM, a node serves for `shutdown_delay`, and then finishes its requests.
   terminationGracePeriodSeconds: 60
   {{- include "raftgate.pod" (list $top .values) | nindent 2 }}
+  {{- with .values.affinity }}
+  affinity: {{ toJson . }}
+  {{- else }}
+  # The scheduler ignores all constraints below on nodes that have no zone.
+  affinity:
+    podAntiAffinity:
+      preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app.kubernetes.io/name: {{ $name -}} }}}
+  {{- end }}
   topologySpreadConstraints:
+  {{- range .values.topologySpreadConstraints }}
+  - {{ merge (deepCopy .) (dict "labelSelector" (.labelSelector | default (dict "matchLabels" (dict "app.kubernetes.io/name" $name)))) | toJson }}
+  {{- else }}
+  {{- range list "kubernetes.io/hostname" "topology.kubernetes.io/zone" }}
   - maxSkew: 1
-    topologyKey: kubernetes.io/hostname
+    topologyKey: {{ . }}
     whenUnsatisfiable: ScheduleAnyway
-    labelSelector: {matchLabels: {app.kubernetes.io/name: {{ .name -}} }}
+    labelSelector: {matchLabels: {app.kubernetes.io/name: {{ $name -}} }}
+  {{- end }}
+  {{- end }}
   containers:
-  - {{ include "raftgate.container" $top | indent 4 | trim }}
-    {{- if or .env .values.env $top.Values.certificates.enabled }}
+  - {{ include "raftgate.container" (list $top .values) | indent 4 | trim }}
+    {{- with .values.extraEnvFrom }}
+    envFrom: {{ toJson . }}
+    {{- end }}
+    {{- if or .env $variables $top.Values.certificates.enabled }}
     env:
     {{- with .env }}
     {{- nindent 4 . }}
@@ -134,7 +187,7 @@ spec:
     {{- end }}
     - {name: RAFTGATE_ADMIN__TOKENS, value: '[{{ $list }}]'}
     {{- end }}
-    {{- range .values.env }}
+    {{- range $variables }}
     - {{ toJson . }}
     {{- end }}
     {{- end }}
@@ -145,12 +198,18 @@ spec:
     - {name: https, containerPort: 8441}
     startupProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, periodSeconds: 2, failureThreshold: 60}
     livenessProbe: {httpGet: {path: /livez, port: admin, scheme: HTTPS}, timeoutSeconds: 5}
-    readinessProbe: {httpGet: {path: /readyz, port: admin, scheme: HTTPS}, periodSeconds: 2}
+    readinessProbe: {httpGet: {path: {{ .probe }}, port: admin, scheme: HTTPS}, periodSeconds: 2}
     resources: {{ toJson .values.resources }}
     volumeMounts:
     - {name: config, mountPath: /etc/raftgate, readOnly: true}
     - {name: data, mountPath: /var/lib/raftgate}
+    {{- range .values.extraVolumeMounts }}
+    - {{ toJson . }}
+    {{- end }}
   volumes:
+  {{- range .values.extraVolumes }}
+  - {{ toJson . }}
+  {{- end }}
   - name: config
     projected:
       # The files belong to root and to fsGroup, so only the node can read its key.

@@ -6,7 +6,7 @@ template:
     restartPolicy: OnFailure
     {{- include "raftgate.pod" (list . .Values.voters) | nindent 4 }}
     containers:
-    - {{ include "raftgate.container" . | indent 6 | trim }}
+    - {{ include "raftgate.container" (list . .Values.voters) | indent 6 | trim }}
       args: [certs, kubernetes, --name={{ $name }}, --cluster={{ $name }}, --days={{ .Values.certificates.days }}]
       resources: {requests: {cpu: 50m, memory: 32Mi}}
 {{- end -}}

@@ -26,7 +26,7 @@ metadata: {name: {{ $name }}.{{ .Release.Namespace -}} }
 spec:
   policyName: {{ $name }}.{{ .Release.Namespace }}
   validationActions: [Deny]
-{{- if .Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1" }}
+{{- if include "raftgate.createsClass" . }}
 ---
 apiVersion: gateway.networking.k8s.io/v1
 kind: GatewayClass

@@ -10,11 +10,11 @@ ephemeral = true
 # These names are in the voters' certificates.
 join = "{{ $name }}-1.{{ $name }}-peers:7081,{{ $name }}-2.{{ $name }}-peers:7081,{{ $name }}-3.{{ $name }}-peers:7081"
 # The node advertises its pod's IP address.
-peer_address = "0.0.0.0:7081"
+peer_address = "[::]:7081"
 tls = { ca = "/etc/raftgate/ca.pem", cert = "/etc/raftgate/proxy.pem", key = "/etc/raftgate/proxy-key.pem" }
 
 [admin]
-address = "0.0.0.0:9081"
+address = "[::]:9081"
 # The certificate names no host, but probes do not verify it.
 tls = { cert = "/etc/raftgate/proxy.pem", key = "/etc/raftgate/proxy-key.pem", client_ca = "/etc/raftgate/ca.pem" }
 {{- if .Values.discovery.enabled }}
@@ -73,6 +73,6 @@ spec:
   strategy: {rollingUpdate: {maxSurge: 25%, maxUnavailable: 0}}
   selector: {matchLabels: {app.kubernetes.io/name: {{ $name -}} }}
   template:
-    {{- include "raftgate.node" (dict "top" . "name" $name "values" .Values.proxies "file" $file "secret" (print .Release.Name "-proxy-certs")) | nindent 4 }}
+    {{- include "raftgate.node" (dict "top" . "name" $name "values" .Values.proxies "file" $file "secret" (print .Release.Name "-proxy-certs") "probe" "/readyz") | nindent 4 }}
       - {name: data, emptyDir: {}}
 {{- end }}

@@ -29,6 +29,10 @@ subjects: [{kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .top
 - {apiGroups: [""], resources: [secrets, configmaps], verbs: [list, watch]}
 - {apiGroups: [""], resources: [services], verbs: [create, patch, delete]}
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [create, patch, delete]}
+{{- if include "raftgate.openshift" . }}
+# OpenShift requires this for endpoints in the pods' network.
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices/restricted], verbs: [create]}
+{{- end }}
 - apiGroups: [gateway.networking.k8s.io]
   resources: [gateways, listenersets, httproutes, grpcroutes, tlsroutes, tcproutes, backendtlspolicies, referencegrants]
   verbs: [list, watch]
@@ -50,14 +54,21 @@ subjects: [{kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .top
 - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses/status], verbs: [patch]}
 {{- end -}}
 
-{{- if .Values.discovery.enabled }}
+{{- if not .Values.discovery.enabled }}
+{{- range $group := list "voters" "proxies" }}
+{{- if ((get $.Values $group).serviceAccount).annotations }}
+{{- fail (print $group ".serviceAccount.annotations needs discovery.enabled, because there is no service account otherwise") }}
+{{- end }}
+{{- end }}
+{{- else }}
 {{- $voters := include "raftgate.name" . }}
 {{- $namespaces := uniq .Values.discovery.namespaces }}
 {{- range $account := uniq (list $voters (include "raftgate.serving" .)) }}
 ---
 apiVersion: v1
 kind: ServiceAccount
-metadata: {name: {{ $account -}} }
+{{- $values := (ternary $.Values.voters $.Values.proxies (eq $account $voters)).serviceAccount | default dict }}
+metadata: {name: {{ $account }}{{ with $values.annotations }}, annotations: {{ toJson . }}{{ end -}} }
 {{- $inNamespaces := include "raftgate.endpointRules" $ }}
 {{- $inCluster := ternary (include "raftgate.nodeRules" $) "" (eq $.Values.discovery.via "NodePort") }}
 {{- /* Proxies never lead, so they need no right to read Secrets. */}}

@@ -6,14 +6,14 @@ workers = {{ .Values.voters.workers }}
 
 [cluster]
 name = "{{ $name }}"
-peer_address = "0.0.0.0:7081"
+peer_address = "[::]:7081"
 {{- range list 1 2 3 }}
 initial_members.{{ . }} = "{{ $name }}-{{ . }}.{{ $name }}-peers:7081"
 {{- end }}
 tls.ca = "/etc/raftgate/ca.pem"
 
 [admin]
-address = "0.0.0.0:9081"
+address = "[::]:9081"
 tls.client_ca = "/etc/raftgate/ca.pem"
 {{- if .Values.discovery.enabled }}
 
@@ -46,7 +46,10 @@ data:
   {{- /* An empty list would need feature level 28 too. */}}
   {{- $spec := omit .Values.discovery "enabled" (empty .Values.discovery.ignoreFields | ternary "ignoreFields" "") }}
   {{- if .Values.gateway.enabled }}
-  {{- $gateway := omit .Values.gateway "enabled" "className" }}
+  {{- $gateway := omit .Values.gateway "enabled" "className" "createClass" (empty .Values.gateway.loadBalancerClass | ternary "loadBalancerClass" "") }}
+  {{- if and $gateway.loadBalancerClass (ne $gateway.serviceType "LoadBalancer") }}
+  {{- fail "gateway.loadBalancerClass needs gateway.serviceType=LoadBalancer" }}
+  {{- end }}
   {{- $_ := set $gateway "controllerName" (print "raftgate.internal/" (include "raftgate.className" .)) }}
   {{- $_ := set $gateway "pods" (print .Release.Namespace "/" (include "raftgate.serving" .)) }}
   {{- $_ := set $spec "gateway" $gateway }}
@@ -100,11 +103,11 @@ spec:
   ordinals: {start: 1}
   serviceName: {{ $name }}-peers
   podManagementPolicy: Parallel
-  # A node is ready before the others reach it again, whose DNS may keep its old address for 30 s.
+  # The readiness probe waits for the leader. The other voter's DNS may keep the old address for 30 s more.
   minReadySeconds: {{ .Values.voters.minReadySeconds }}
   selector: {matchLabels: {app.kubernetes.io/name: {{ $name -}} }}
   template:
-    {{- include "raftgate.node" (dict "top" . "name" $name "values" .Values.voters "file" $file "secret" (print $name "-certs") "env" (include "raftgate.voterVariables" .)) | nindent 4 }}
+    {{- include "raftgate.node" (dict "top" . "name" $name "values" .Values.voters "file" $file "secret" (print $name "-certs") "probe" "/readyz/voter" "env" (include "raftgate.voterVariables" .)) | nindent 4 }}
   volumeClaimTemplates:
   - metadata: {name: data}
     spec:

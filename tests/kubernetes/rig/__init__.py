@@ -6,32 +6,23 @@ import shutil
 import subprocess
 
 from .control_plane import ControlPlane
-from .kubelet import BALANCERS, BRIDGE, NODE, NODE_IP, PODS, SERVICES, Kubelet, sh
+from .kubelet import BRIDGE, NODE, Kubelet, sh
+from .networks import NETWORKS, NODE_IP, PRIMARY
 
 
 class Cluster(ControlPlane):
     """The control plane, kube-proxy and the kubelet. `images` names the program of each image."""
 
     def __init__(self, folder, images):
-        super().__init__(
-            folder, 6443, flags=["--bind-address=0.0.0.0", f"--advertise-address={NODE_IP}", "--endpoint-reconciler-type=lease"]
-        )
+        flags = ["--bind-address=::", f"--advertise-address={NODE_IP}", "--endpoint-reconciler-type=lease"]
+        super().__init__(folder, 6443, flags=flags, services=",".join(str(it.services) for it in NETWORKS))
         self.kubelet = Kubelet(self, {image: pathlib.Path(shutil.which(program)).resolve() for image, program in images.items()})
 
     def __enter__(self):
-        # There is no default route. The addresses of Services need a route only so that kube-proxy's rules see the packets.
-        sh(
-            "ip",
-            "-batch",
-            "-",
-            input=f"""link set lo up
-            link add name {BRIDGE} address 02:00:00:00:00:01 type bridge
-            address add {NODE_IP}/{PODS.prefixlen} dev {BRIDGE}
-            link set {BRIDGE} up
-            route add {SERVICES} dev {BRIDGE}
-            route add {BALANCERS} dev {BRIDGE}\n""",
-        )
-        pathlib.Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+        commands = ["link set lo up", f"link add name {BRIDGE} address 02:00:00:00:00:01 type bridge", f"link set {BRIDGE} up"]
+        sh("ip", "-batch", "-", input="\n".join([*commands, *(it.commands_for_node(BRIDGE) for it in NETWORKS), ""]))
+        for setting in ("ipv4/ip_forward", "ipv6/conf/all/forwarding"):
+            pathlib.Path("/proc/sys/net", setting).write_text("1")
         for device in ("all", BRIDGE):
             pathlib.Path(f"/proc/sys/net/ipv4/conf/{device}/send_redirects").write_text("0")
         super().__enter__()
@@ -45,7 +36,7 @@ class Cluster(ControlPlane):
             "--kubeconfig=kubeconfig",
             "--proxy-mode=nftables",
             f"--hostname-override={NODE}",
-            f"--cluster-cidr={PODS}",
+            f"--cluster-cidr={','.join(str(it.pods) for it in NETWORKS)}",
             "--conntrack-max-per-core=0",
             "--conntrack-min=0",
             "--conntrack-tcp-timeout-established=0",
@@ -85,7 +76,7 @@ class Cluster(ControlPlane):
                 "-CAkey",
                 "ca.key",
                 "-addext",
-                f"subjectAltName=IP:127.0.0.1,IP:{NODE_IP},IP:{SERVICES[1]},DNS:kubernetes.default.svc",
+                f"subjectAltName=IP:127.0.0.1,IP:{NODE_IP},IP:{PRIMARY.services[1]},DNS:kubernetes.default.svc",
                 "-addext",
                 "basicConstraints=CA:FALSE",
             ],

@@ -17,6 +17,7 @@ CONTROLLERS = ",".join(
         "deployment",
         "replicaset",
         "statefulset",
+        "disruption",
         "job",
         "cronjob",
         "endpoints",
@@ -33,10 +34,10 @@ CONTROLLERS = ",".join(
 
 
 class ControlPlane:
-    def __init__(self, folder, port=25000, controllers=True, flags=()):
+    def __init__(self, folder, port=25000, controllers=True, flags=(), services="10.96.0.0/16"):
         self.folder, self.port, self.controllers, self.flags = pathlib.Path(folder).resolve(), port, controllers, list(flags)
         self.url, self.kubeconfig, self.processes = f"https://127.0.0.1:{port}", self.folder / "kubeconfig", {}
-        self.idle = []
+        self.idle, self.services = [], services
 
     def __enter__(self):
         try:
@@ -129,7 +130,7 @@ class ControlPlane:
             f"--service-account-issuer={self.url}",
             "--service-account-key-file=accounts.key",
             "--service-account-signing-key-file=accounts.key",
-            "--service-cluster-ip-range=10.96.0.0/16",
+            f"--service-cluster-ip-range={self.services}",
             "--kubelet-preferred-address-types=InternalIP",
             "--profiling=false",
             *self.flags,

@@ -15,28 +15,29 @@ import os
 import pathlib
 import queue
 import re
+import socket
 import ssl
 import subprocess
 import threading
 import time
 import urllib.parse
 
-PODS, SERVICES, BALANCERS = map(ipaddress.ip_network, ("10.244.0.0/16", "10.96.0.0/16", "10.250.0.0/16"))
-NODE, NODE_IP, BRIDGE, LOG_PORT = "node", str(PODS[1]), "pods", 10250
+from .networks import NETWORKS, NODE_IP, PRIMARY, networks_of
+
+NODE, BRIDGE, LOG_PORT = "node", "pods", 10250
 # The `CMD` of each image.
-DEFAULT_ARGUMENTS = {"raftgate": ["serve", "--config", "/etc/raftgate/node.toml"]}
+DEFAULT_ARGUMENTS = {image: ["serve", "--config", "/etc/raftgate/node.toml"] for image in ("raftgate", "released")}
 UNVERIFIED = ssl._create_unverified_context()  # The kubelet's probes do not verify either.
 
-# Runs in the pod's namespaces. The mounts exist only there. Arguments: root, address, user, then pairs of source and target, `--`, command.
-START = f"""set -e
-root=$1 address=$2 user=$3; shift 3
+# Runs in the pod's namespaces. The mounts exist only there. Arguments: root, commands for `ip`, user, then pairs of source and target, `--`, command.
+START = """set -e
+root=$1 network=$2 user=$3; shift 3
 echo; read _
-printf '%s\\n' 'link set lo up' "address add $address/32 dev eth0" 'link set eth0 up' \\
-    'route add {NODE_IP} dev eth0' 'route add default via {NODE_IP}' | ip -batch -
+printf '%s\\n' 'link set lo up' 'link set eth0 up' "$network" | ip -batch -
 for folder in usr bin lib lib64; do [ ! -d /$folder ] || mount --mkdir --bind -o ro /$folder "$root/$folder"; done
 mount --mkdir -t proc proc "$root/proc"
 while [ "$1" != -- ]; do
-    if [ -d "$1" ]; then mkdir -p "$root$2"; else mkdir -p "$root${{2%/*}}"; : >> "$root$2"; fi
+    if [ -d "$1" ]; then mkdir -p "$root$2"; else mkdir -p "$root${2%/*}"; : >> "$root$2"; fi
     mount --bind "$1" "$root$2"; shift 2
 done
 shift; exec chroot --userspec="$user" "$root" "$@"
@@ -68,8 +69,9 @@ class Missing(Exception):
 
 
 class Pod:
-    def __init__(self, address):
-        self.address, self.object, self.process, self.lines = address, None, None, []
+    def __init__(self, number):
+        self.number, self.addresses = number, [str(it.pods[number]) for it in NETWORKS]
+        self.address, self.object, self.process, self.lines = self.addresses[0], None, None, []
         # A test sets this to keep the last result of the probe.
         self.is_frozen = False
         self.starts, self.next_start, self.reported, self.kill_at = 0, 0, None, None
@@ -85,7 +87,9 @@ class Pod:
 class Kubelet:
     def __init__(self, kube, images):
         self.kube, self.images, self.pods, self.services, self.events = kube, images, {}, {}, queue.Queue()
-        self.addresses, self.hosts = map(str, itertools.islice(PODS.hosts(), 1, None)), kube.folder / "hosts"
+        self.numbers, self.hosts = itertools.count(2), kube.folder / "hosts"
+        # The seconds for which a pod's name keeps its former address, as in a DNS cache. `names` has each name's address and last use.
+        self.name_seconds, self.names = 0, {}
 
     def __enter__(self):
         room = {"cpu": "64", "memory": "64Gi", "pods": "1000"}
@@ -98,7 +102,7 @@ class Kubelet:
                     "capacity": room,
                     "allocatable": room,
                     "conditions": [{"type": "Ready", "status": "True"}],
-                    "addresses": [{"type": "InternalIP", "address": NODE_IP}],
+                    "addresses": [{"type": "InternalIP", "address": str(it.pods[1])} for it in NETWORKS],
                     "daemonEndpoints": {"kubeletEndpoint": {"Port": LOG_PORT}},
                 },
             },
@@ -141,7 +145,7 @@ class Kubelet:
     def run(self):
         while True:
             time.sleep(0.2)
-            changed = not self.events.empty()
+            changed = self.name_seconds or not self.events.empty()
             while not self.events.empty():
                 self.take(*self.events.get())
             if changed:
@@ -172,7 +176,7 @@ class Kubelet:
             self.services[uid] = item
         else:
             if uid not in self.pods:
-                self.pods[uid] = Pod(next(self.addresses))
+                self.pods[uid] = Pod(next(self.numbers))
             self.pods[uid].object = item
 
     def write_hosts(self):
@@ -182,11 +186,13 @@ class Kubelet:
             for service in self.services.values()
             if service["spec"].get("clusterIP", "None") != "None"
         ]
-        names += [
-            (pod.address, "{hostname}.{subdomain}".format(**pod.object["spec"]), pod.object["metadata"]["namespace"])
-            for pod in self.pods.values()
-            if {"hostname", "subdomain"} <= pod.object["spec"].keys()
-        ]
+        for pod in self.pods.values():
+            if {"hostname", "subdomain"} <= pod.object["spec"].keys():
+                name = "{hostname}.{subdomain}".format(**pod.object["spec"]), pod.object["metadata"]["namespace"]
+                address, used_at = self.names.get(name, (pod.address, 0))
+                if address == pod.address or time.monotonic() >= used_at + self.name_seconds:
+                    self.names[name] = pod.address, time.monotonic()
+                names.append((self.names[name][0], *name))
         text = "127.0.0.1 localhost\n" + "".join(
             f"{ip} {name} {name}.{ns} {name}.{ns}.svc {name}.{ns}.svc.cluster.local\n" for ip, name, ns in names
         )
@@ -195,12 +201,15 @@ class Kubelet:
             file.truncate()
 
     def balance(self, service):
-        """Gives a LoadBalancer Service an address, which kube-proxy serves. `loadBalancerIP` is granted if it is in BALANCERS."""
+        """Gives a LoadBalancer Service an address, which kube-proxy serves. `loadBalancerIP` is granted if it is in the range for balancers."""
         spec = service["spec"]
         if spec["type"] != "LoadBalancer":
             return
-        address = spec.get("loadBalancerIP") or str(BALANCERS[int(ipaddress.ip_address(spec["clusterIP"])) - int(SERVICES[0])])
-        wanted = [address] if ipaddress.ip_address(address) in BALANCERS else []
+        wanted = []
+        for own in map(ipaddress.ip_address, spec["clusterIPs"]):
+            networks = networks_of(own)
+            address = ipaddress.ip_address(spec.get("loadBalancerIP") or networks.balancers[int(own) - int(networks.services[0])])
+            wanted += [str(address)] if address in networks.balancers else []
         if wanted != [entry.get("ip") for entry in service["status"]["loadBalancer"].get("ingress", [])]:
             service["status"]["loadBalancer"] = {"ingress": [{"ip": ip} for ip in wanted]}
             self.kube.call("PATCH", url("services", service["metadata"]) + "/status", {"status": service["status"]})
@@ -248,7 +257,7 @@ class Kubelet:
                     "phase": phase,
                     "hostIP": NODE_IP,
                     "podIP": pod.address,
-                    "podIPs": [{"ip": pod.address}],
+                    "podIPs": [{"ip": it} for it in pod.addresses],
                     "conditions": [{"type": name, "status": str(value), "lastTransitionTime": now()} for name, value in conditions.items()],
                     "containerStatuses": [
                         {
@@ -346,7 +355,7 @@ class Kubelet:
         mounts = [program, "/program", self.hosts, "/etc/hosts", "/dev/null", "/dev/null", "/dev/urandom", "/dev/urandom"]
         for mount in sorted(container.get("volumeMounts", []), key=lambda mount: mount["mountPath"]):
             mounts += [volumes[mount["name"]] / mount.get("subPath", ""), mount["mountPath"]]
-        variables = {"KUBERNETES_SERVICE_HOST": str(SERVICES[1]), "KUBERNETES_SERVICE_PORT": "443", "HOSTNAME": metadata["name"]}
+        variables = {"KUBERNETES_SERVICE_HOST": str(PRIMARY.services[1]), "KUBERNETES_SERVICE_PORT": "443", "HOSTNAME": metadata["name"]}
 
         def expand(text):
             return re.sub(r"\$\((\w+)\)", lambda found: variables.get(found[1], found[0]), text)
@@ -370,7 +379,7 @@ class Kubelet:
                 START,
                 "pod",
                 folder / "root",
-                pod.address,
+                "\n".join(it.commands_for_pod(pod.number) for it in NETWORKS),
                 f"{user}:{user}",
                 *mounts,
                 "--",
@@ -385,7 +394,7 @@ class Kubelet:
         )
         process.stdout.readline()  # Its namespaces exist now.
         # A fixed hardware address, so that the node's neighbour cache stays right when the pod starts again.
-        hardware, link = "02:01:" + ipaddress.ip_address(pod.address).packed.hex(":"), f"v{process.pid}"
+        hardware, link = "02:01:" + pod.number.to_bytes(4, "big").hex(":"), f"v{process.pid}"
         sh(
             "ip",
             "-batch",
@@ -424,7 +433,10 @@ class Kubelet:
                         return self.wfile.write(b"".join(line for at, line in pod.lines if at >= since))
                 self.send_error(404)
 
-        server, tls = http.server.ThreadingHTTPServer((NODE_IP, LOG_PORT), Handler), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        class Server(http.server.ThreadingHTTPServer):
+            address_family = socket.AF_INET6 if ":" in NODE_IP else socket.AF_INET
+
+        server, tls = Server((NODE_IP, LOG_PORT), Handler), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(self.kube.folder / "server.crt", self.kube.folder / "server.key")
         server.socket = tls.wrap_socket(server.socket, server_side=True)
         server.serve_forever()

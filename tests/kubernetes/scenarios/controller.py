@@ -4,7 +4,7 @@ import glob
 import json
 import pathlib
 
-from checks import certificate, fetch, result, run, within
+from checks import OLD_CRDS, certificate, fetch, result, run, within
 from nodes import Nodes, apply, read, revision, start_backend, start_control_plane
 from objects import (
     GATEWAY_API,
@@ -24,7 +24,7 @@ from objects import (
     secret,
 )
 
-kube = start_control_plane()
+kube = start_control_plane(crds=OLD_CRDS / "standard")
 start_backend()
 nodes = Nodes(kube.kubeconfig)
 HOST = {"host": "shop.test", "port": 443, "ca": "shop.test.crt"}

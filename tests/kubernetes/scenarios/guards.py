@@ -18,7 +18,7 @@ from objects import (
     rule,
 )
 
-kube = start_control_plane(crds="../next/experimental")
+kube = start_control_plane(crds="experimental")
 start_backend()
 nodes = Nodes(kube.kubeconfig)
 nodes.control(kube)
