@@ -34,20 +34,24 @@ jobs:
           ln -s /opt/deny/bin/cargo-deny /usr/local/bin
       - run: .ci/run
 
-  release:
+  packages:
     if: github.ref_type == 'tag'
     needs: check
-    runs-on: ubuntu-24.04
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
     permissions:
-      contents: write
+      contents: read
       packages: write
+    env:
+      ARCHITECTURE: ${{ matrix.architecture }}
     steps:
       - uses: actions/checkout@v5
-      - uses: azure/setup-helm@v4
-      - run: |
-          echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
-          echo "CHARTS=oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts" >> "$GITHUB_ENV"
+      - run: echo "IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}" >> "$GITHUB_ENV"
       # Debian 12 sets the oldest C library that the program runs with.
       - run: |
           docker run --rm --volume "$PWD:/source" --workdir /source --env TAG="$GITHUB_REF_NAME" --env IMAGE rust:1.95-bookworm sh -ec '
@@ -59,20 +63,45 @@ jobs:
           sudo chown -R "$(id -u)" target
       # The image gets the program of the packages, so that it is built only once.
       - run: |
+          tag=$IMAGE:${GITHUB_REF_NAME#v}-$ARCHITECTURE
           mkdir -p target/built
           tar -xzf target/packages/*-linux.tar.gz -C target/built --strip-components=1
           install -D /etc/ssl/certs/ca-certificates.crt target/built/etc/ssl/certs/ca-certificates.crt
-          docker buildx build --load --file cluster/Dockerfile --build-context build=target/built --tag "$IMAGE:${GITHUB_REF_NAME#v}" .
-          docker run --rm "$IMAGE:${GITHUB_REF_NAME#v}" --version
+          docker buildx build --load --file cluster/Dockerfile --build-context build=target/built --tag "$tag" .
+          docker run --rm "$tag" --version
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
+          docker push "$tag"
+        env:
+          GH_TOKEN: ${{ github.token }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.architecture }}
+          path: target/packages
+
+  release:
+    needs: packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - uses: azure/setup-helm@v4
+      - uses: actions/download-artifact@v4
       - run: |
+          mkdir packages
+          cp amd64/raftgate* arm64/*.tar.gz arm64/*.deb packages
+          cd packages
+          sha256sum raftgate* > SHA256SUMS
+      - run: |
+          tag=ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
-          docker push "$IMAGE:${GITHUB_REF_NAME#v}"
-          helm push target/packages/raftgate-*.tgz "$CHARTS"
-        env:
-          GH_TOKEN: ${{ github.token }}
+          docker buildx imagetools create --tag "$tag" "$tag-amd64" "$tag-arm64"
+          helm push packages/raftgate-*.tgz "oci://ghcr.io/${GITHUB_REPOSITORY_OWNER,,}/charts"
       - run: >-
-          gh release create "$GITHUB_REF_NAME" target/packages/*
+          gh release create "$GITHUB_REF_NAME" packages/*
           --notes "Read the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md) before you upgrade."
-        env:
-          GH_TOKEN: ${{ github.token }}
