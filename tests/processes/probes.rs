@@ -35,7 +35,6 @@ async fn a_voter_that_no_peer_reaches_serves_but_is_not_ready_as_a_voter() {
     // The others still send to its former socket, as they do while their DNS is out of date.
     let [own, moved] =
         [7081, 7082].map(|port| format!("peer_address = \"{}:{port}\"", cluster.nodes[2].host));
-    let moved = format!("{moved}\nadvertise = \"{}:7081\"", cluster.nodes[2].host);
     cluster.nodes[2].kill();
     edit(&cluster.nodes[2], &own, &moved);
     cluster.nodes[2].start();
