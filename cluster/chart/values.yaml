@@ -14,9 +14,10 @@ ipFamilyPolicy: ""
 voters:
   storage: 5Gi
   storageClassName: ""
-  # The readiness probe waits for the leader. The other voter's DNS may keep the old address for 30 s more.
+  # The pause between two voters in an upgrade. It covers the 30 s for which DNS may keep a restarted voter's old address.
   minReadySeconds: 40
   workers: 2
+  # A limit below one of these requests needs a lower request too.
   resources: {requests: {cpu: 250m, memory: 256Mi}}
   nodeSelector: {}
   tolerations: []
@@ -26,7 +27,7 @@ voters:
   priorityClassName: ""
   podLabels: {}
   podAnnotations: {}
-  # The fields of these two replace those of the chart, and null removes one.
+  # The fields of these two replace those of the chart, and null removes one. Repeat `drop: [ALL]` in your own `capabilities`.
   podSecurityContext: {}
   securityContext: {}
   # `env` is another name for `extraEnv`.

@@ -137,7 +137,7 @@ and the pods' `name`, `values`, node `file`, `secret` with certificates, readine
 metadata:
   labels: {{ merge (dict "app.kubernetes.io/name" .name) (.values.podLabels | default dict) | toJson }}
   # The hash replaces the pods if their file changes.
-  annotations: {{ merge (dict "raftgate.internal/file" (sha256sum .file | trunc 16)) .values.podAnnotations | toJson }}
+  annotations: {{ merge (dict "raftgate.internal/file" (sha256sum .file | trunc 16)) (.values.podAnnotations | default dict) | toJson }}
 spec:
   {{- if $top.Values.discovery.enabled }}
   serviceAccountName: {{ .name }}
@@ -208,6 +208,7 @@ spec:
     {{- end }}
   volumes:
   {{- range .values.extraVolumes }}
+  {{- if has .name (list "config" "data") }}{{ fail "the chart has the volumes config and data; choose another name in extraVolumes" }}{{ end }}
   - {{ toJson . }}
   {{- end }}
   - name: config

@@ -54,6 +54,9 @@ subjects: [{kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .top
 - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses/status], verbs: [patch]}
 {{- end -}}
 
+{{- if and (not .Values.proxies.enabled) (.Values.proxies.serviceAccount).annotations }}
+{{- fail "proxies.serviceAccount.annotations needs proxies.enabled; use voters.serviceAccount.annotations" }}
+{{- end }}
 {{- if not .Values.discovery.enabled }}
 {{- range $group := list "voters" "proxies" }}
 {{- if ((get $.Values $group).serviceAccount).annotations }}

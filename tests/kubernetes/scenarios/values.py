@@ -62,7 +62,12 @@ for kind, name in (("StatefulSet", "raftgate"), ("Deployment", "raftgate-proxies
 assert found["Service/raftgate-proxies"]["spec"]["loadBalancerClass"] == "cloud.test/fast" and "GatewayClass/raftgate" in found
 assert "loadBalancerClass: cloud.test/fast" in found["ConfigMap/raftgate"]["data"]["discovery.yaml"]
 
+assert "raftgate.internal/file" in render({"voters": {"podAnnotations": None}})
+
 for values, problem in (
+    ({"voters": {"podAnnotations": {"scrape": True}}}, "scrape"),
+    ({"voters": {"extraVolumes": [{"name": "data", "emptyDir": {}}]}}, "choose another name"),
+    ({"proxies": {**group, "enabled": False}}, "needs proxies.enabled"),
     ({"service": {"type": "ClusterIP", **balancer}}, "needs the type LoadBalancer"),
     ({"gateway": {"serviceType": "NodePort", **balancer}}, "needs gateway.serviceType"),
     ({"voters": group, "discovery": {"enabled": False}}, "needs discovery.enabled"),

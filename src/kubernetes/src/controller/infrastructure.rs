@@ -189,8 +189,16 @@ impl Infrastructure {
     }
 
     fn copy(&self, slice: &Object, store: &Store) -> Option<Call> {
+        if slice.id.kind != ObjectKind::EndpointSlice {
+            return None;
+        }
         let spec: Value = slice.spec();
-        let endpoints = self.endpoints(store, &spec["addressType"])?;
+        let Some(endpoints) = self.endpoints(store, &spec["addressType"]) else {
+            // The pods have lost this family, and other pods could get their addresses.
+            let has_other_family = self.pod_slices(store).next().is_some();
+            return has_other_family
+                .then(|| Call::delete(store.path(&slice.id), &slice.metadata.uid));
+        };
         let is_same = spec["endpoints"] == endpoints
             || (spec["endpoints"].is_null() && endpoints == json!([]));
         let patch = json!({"metadata": {"resourceVersion": slice.metadata.resource_version}, "endpoints": endpoints});

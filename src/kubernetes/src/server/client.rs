@@ -177,7 +177,7 @@ impl Client {
     /// Sends a request, and returns the body of a successful response.
     pub(super) async fn open(&self, call: Call) -> Result<Body, ApiError> {
         let sent = timeout(TIMEOUT, self.send(call)).await;
-        let result = match sent.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        let result = match sent.unwrap_or_else(|elapsed| Err(too_slow(elapsed).into())) {
             Ok(response) if response.status().is_success() => return Ok(response.into_body()),
             Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS => {
                 let pause = response.headers().get(RETRY_AFTER);
@@ -291,9 +291,16 @@ impl Client {
     }
 }
 
+fn too_slow(_: tokio::time::error::Elapsed) -> String {
+    format!(
+        "the API server did not respond within {} s",
+        TIMEOUT.as_secs()
+    )
+}
+
 async fn read(body: Body) -> Result<Bytes, ApiError> {
     let collected = timeout(TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await;
-    let collected = collected.map_err(|error| ApiError::of(&error))?;
+    let collected = collected.map_err(|elapsed| ApiError::Failed(too_slow(elapsed)))?;
     Ok(collected.map_err(|error| ApiError::of(&*error))?.to_bytes())
 }
 

@@ -115,6 +115,11 @@ fn seal_new(
     if let Some(flaw) = chain.flaw() {
         return Err(format!("tls.crt: {flaw}"));
     }
+    let now = i64::try_from(raftgate_base::clock::now().0 / 1000).unwrap_or(i64::MAX);
+    let previous = stored.and_then(|it| Chain::read(it["certificate"].as_str()?).ok());
+    if chain.not_after < now && previous.is_some_and(|it| it.not_after >= now) {
+        return Err("tls.crt: the certificate has expired".to_owned());
+    }
     chain
         .with_key(private_key.as_bytes())
         .map_err(|error| format!("tls.key: {error}"))?;

@@ -100,8 +100,11 @@ pub(super) fn of(
     let pods = settings.gateway.pods.as_ref();
     let pods = pods
         .and_then(|(namespace, name)| reader.get(&Id::new(ObjectKind::Service, namespace, name)));
-    if pods.is_some_and(|pods| pods.spec::<ServiceSpec>().ip_families.len() > 1) {
-        service["spec"]["ipFamilyPolicy"] = "PreferDualStack".into();
+    // The API server keeps a second family if the policy is only omitted.
+    match pods.map_or(0, |pods| pods.spec::<ServiceSpec>().ip_families.len()) {
+        0 => {}
+        1 => service["spec"]["ipFamilyPolicy"] = "SingleStack".into(),
+        _ => service["spec"]["ipFamilyPolicy"] = "PreferDualStack".into(),
     }
     if let ([address], "LoadBalancer") = (addresses, service_type) {
         service["spec"]["loadBalancerIP"] = json!(address);

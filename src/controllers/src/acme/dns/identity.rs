@@ -50,8 +50,11 @@ pub(super) async fn key(
         AwsIdentity::WebIdentity => key_from_sts(&response),
         AwsIdentity::PodIdentity => Key::of_json(response.body()).ok_or_else(|| {
             let status = response.status();
+            // A successful response may contain a part of a key.
+            let body = String::from_utf8_lossy(response.body());
+            let reason = if status.is_success() { "" } else { body.trim() };
             format!(
-                "the agent responded with {status} and no key; check the pod identity association"
+                "the agent responded with {status} and no key ({reason:.200}); check the pod identity association"
             )
         }),
     }

@@ -221,6 +221,25 @@ fn addresses(view: &View<'_>, parent: &Parent) -> (Vec<String>, Checked) {
                 ),
             )),
         ),
-        None => (assigned.clone().unwrap_or_default(), assigned.map(drop)),
+        None => {
+            let checked = assigned.clone().and_then(|_| check_current(view, parent));
+            (assigned.unwrap_or_default(), checked)
+        }
     }
+}
+
+/// Fails if the Gateway's Service could not be changed, so that it may lack a port.
+fn check_current(view: &View<'_>, parent: &Parent) -> Checked {
+    let id = service_id(&parent.gateway);
+    let Some(error) = view.errors.get(&id).map(ToString::to_string) else {
+        return Ok(());
+    };
+    let remedy = match error.contains("loadBalancerClass") {
+        true => "; delete the Service to apply the new class, which changes its address",
+        false => "",
+    };
+    Err(Fault::new(
+        "Pending",
+        format!("{id} cannot be changed: {error}{remedy}"),
+    ))
 }

@@ -130,6 +130,22 @@
 - Secret tls: {tls.crt: PEM, tls.key: KEY}
 - status Gateway edge == Accepted Programmed ResolvedRefs
 - problems == none
+# An expired certificate does not replace a valid one.
+- Secret tls:
+    tls.key: KEY
+    tls.crt: |
+      -----BEGIN CERTIFICATE-----
+      MIIBYTCCAQegAwIBAgIUOD4Y9oKpxtLxxZ43Szh+tx1V2zUwCgYIKoZIzj0EAwIw
+      FDESMBAGA1UEAwwJc2hvcC50ZXN0MB4XDTI2MTIyOTIxMTczM1oXDTI2MTIyODIx
+      MTczM1owFDESMBAGA1UEAwwJc2hvcC50ZXN0MFkwEwYHKoZIzj0CAQYIKoZIzj0D
+      AQcDQgAEh2aA199IoJLVkAFl7asAMbQNPwnPpuk9U6uUjfjnfg3S1+yby3kqUQpq
+      sOfBmwi+23b3QgeNNtNuGnZ45F7a/aM3MDUwFAYDVR0RBA0wC4IJc2hvcC50ZXN0
+      MB0GA1UdDgQWBBS0Mj6L211iqOqZ2OPPy+VZXxhyrDAKBggqhkjOPQQDAgNIADBF
+      AiBi8m1zQDhhRQuNhoO6H+atKkwBfARQHTbnEVvwCpyVMgIhAMdDI0W4lrhM7MVN
+      g+mlMkOH/FauHH2Pxitzviur8zCu
+      -----END CERTIFICATE-----
+- problems => the certificate has expired; the previous certificate stays in use
+- resource Certificate k8s_shop_tls /certificate == PEM
 ---
 # An Ingress keeps it too.
 - Ingress app: {ingressClassName: x, tls: [{hosts: [shop.test], secretName: tls}], rules: [{host: shop.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}]}

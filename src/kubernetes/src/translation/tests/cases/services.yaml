@@ -112,6 +112,21 @@
 - Service gateway/proxies: {ipFamilies: [IPv6]}
 - Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 80, protocol: HTTP}]}
 - object Service edge-raftgate /spec/loadBalancerClass == cloud.test/fast
-- object Service edge-raftgate /spec/ipFamilyPolicy == absent
+- object Service edge-raftgate /spec/ipFamilyPolicy == SingleStack
 - Service gateway/proxies: {ipFamilies: [IPv6, IPv4]}
 - object Service edge-raftgate /spec/ipFamilyPolicy == PreferDualStack
+# The slice of a family that the pods have lost is deleted, because other pods could get its addresses.
+- EndpointSlice gateway/six: {addressType: IPv6, endpoints: [{addresses: ["fd00::1"]}]}
+  labels: {kubernetes.io/service-name: proxies}
+- EndpointSlice gateway/four: {addressType: IPv4, endpoints: [{addresses: [10.0.0.1]}]}
+  labels: {kubernetes.io/service-name: proxies}
+- object EndpointSlice edge-raftgate-ipv6 /addressType == IPv6
+- delete EndpointSlice gateway/six
+- object EndpointSlice edge-raftgate-ipv6 == absent
+# A Gateway whose Service cannot be changed keeps its address, but is not programmed.
+- patch Service edge-raftgate: {status: {loadBalancer: {ingress: [{ip: 192.0.2.1}]}}}
+- status Gateway edge == Accepted Programmed ResolvedRefs
+- forbid Service edge-raftgate
+- Gateway edge: {gatewayClassName: ours, listeners: [{name: http, port: 81, protocol: HTTP}]}
+- "object Gateway edge /status/conditions/1/message == Service shop/edge-raftgate cannot be changed: 403"
+- object Gateway edge /status/addresses/0/value == 192.0.2.1
