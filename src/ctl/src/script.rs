@@ -69,7 +69,11 @@ fn results(name: &Name, spec: &Value) -> Vec<(String, Result<(), String>)> {
                 .collect();
         }
     };
-    match raftgate_script::check(name, &script) {
+    let checked = raftgate_script::check(name, &script);
+    for mistake in checked.iter().flat_map(|it| &it.warnings) {
+        crate::print::warning(&format!("{name}: {mistake}"));
+    }
+    match checked.map(|it| it.examples) {
         Err(failure) => vec![("loading".to_owned(), Err(failure.to_string()))],
         Ok(results) if results.is_empty() => {
             vec![("the script loads, but has no examples".to_owned(), Ok(()))]

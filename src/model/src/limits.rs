@@ -40,11 +40,15 @@ use std::time::Duration;
 /// | 29 | a redirect's `url`; a rule's `notFound`; `setHeaders` and more placeholders in `externalAuth`; origins of applications; the `ingress` settings `sslPassthrough` and `keepGuardedPrefixes`; hashes other than bcrypt in Secrets |
 /// | 30 | only the leader's ticks advance the state's clock |
 /// | 31 | `retry.attempts: 0`; a `Discovery`'s `gateway.loadBalancerClass` |
+/// | 32 | a login's `renewal`, `forwardAccessToken`, `providerLogout`, `backChannelLogout`, `emailDomains`, `tenants`, `parameters` and `clientAuthentication`; groups with spaces; a script's `cpuLimit`, and `certificate` in its examples |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    32
+    33
 } else {
-    31
+    32
 };
+
+/// The feature level required for logins that keep tokens, and for a script's own CPU limit.
+pub const RENEWAL_LEVEL: u32 = 32;
 
 /// The feature level required for the settings that Gateway API 1.7 and cloud load balancers need.
 pub const CLOUD_LEVEL: u32 = 31;

@@ -35,7 +35,9 @@ pub use super::kinds::policy::jwt::*;
 pub use super::kinds::policy::login::Login;
 pub use super::kinds::policy::modifiers::PolicyOptions;
 pub use super::kinds::policy::networks::{Networks, canonical_network, client_network};
-pub use super::kinds::policy::script::{Example, ExampleMessage, SCRIPT_BODY_BYTES_MAX, Script};
+pub use super::kinds::policy::script::{
+    Example, ExampleMessage, PeerCertificate, SCRIPT_BODY_BYTES_MAX, Script,
+};
 pub use super::kinds::policy::shared_secret::SharedSecret;
 pub use super::kinds::policy::spec::*;
 pub use super::kinds::policy::{parse_policy, parse_policy_settings};

@@ -9,6 +9,18 @@ use rustix::time::{ClockId, clock_gettime};
 const NEGLIGIBLE: Duration = Duration::from_micros(100);
 /// The time for which one reading of the CPU clock serves as the start of further steps.
 const SAMPLE_LIFETIME: Duration = Duration::from_micros(500);
+/// The step of a CPU clock that only counts a scheduler's ticks, as in gVisor.
+const TICK: Duration = Duration::from_millis(10);
+
+/// Returns the least CPU time that a thread has used in `elapsed`, between two readings of its clock.
+///
+/// A reading of whole milliseconds is from a clock that counts ticks. The first of these may have
+/// come right after the start.
+fn used_between(start: Duration, end: Duration, elapsed: Duration) -> Duration {
+    let is_coarse = end.subsec_nanos().is_multiple_of(1_000_000);
+    let doubt = if is_coarse { TICK } else { Duration::ZERO };
+    end.saturating_sub(start).saturating_sub(doubt).min(elapsed)
+}
 
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime)
@@ -55,7 +67,7 @@ impl Budget {
     pub(crate) fn used(&self) -> Duration {
         match self.started.elapsed() {
             elapsed if elapsed < NEGLIGIBLE => elapsed,
-            _ => cpu_time().saturating_sub(self.cpu_at_start),
+            elapsed => used_between(self.cpu_at_start, cpu_time(), elapsed),
         }
     }
 
@@ -69,5 +81,29 @@ impl Budget {
             }
         }
         self.is_spent.get()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_tick_of_a_coarse_clock_is_not_a_script_s_time() {
+        for (start, end, elapsed, used) in [
+            (20_000, 30_000, 150, 0),
+            (20_000, 30_000, 25_000, 0),
+            (20_000, 50_000, 25_000, 20_000),
+            (20_000, 50_000, 12_000, 12_000),
+            (20_001, 30_002, 25_000, 10_001),
+        ] {
+            let [start, end, elapsed, used] =
+                [start, end, elapsed, used].map(Duration::from_micros);
+            assert_eq!(
+                used_between(start, end, elapsed),
+                used,
+                "{start:?} to {end:?}"
+            );
+        }
     }
 }

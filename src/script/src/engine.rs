@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mlua::chunk::ChunkMode;
+use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Thread, VmState};
 
 use crate::api::{self, Current};
@@ -14,8 +14,8 @@ use crate::job::{Failure, Job, Step, printable};
 use crate::message::Start;
 use crate::model::spec::Script;
 
-/// The CPU time of one script for one exchange.
-const CPU_TIME_MAX: Duration = Duration::from_millis(10);
+/// The CPU time of one script for one exchange, unless its policy has `cpuLimit`.
+pub(crate) const CPU_TIME_MAX: Duration = Duration::from_millis(10);
 /// The CPU time of the statements outside the functions, which run once for each state.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(100);
 pub(crate) const MEMORY_MAX: usize = 32 * 1024 * 1024;
@@ -23,6 +23,8 @@ pub(crate) const MEMORY_MAX: usize = 32 * 1024 * 1024;
 /// The name of the source in Luau's messages.
 const CHUNK: &str = "script";
 const FUNCTIONS: [&str; 2] = ["envoy_on_request", "envoy_on_response"];
+/// The libraries to which a script may add functions.
+const OPEN_LIBRARIES: [&str; 2] = ["string", "table"];
 
 /// The limit of the running step.
 #[derive(Default)]
@@ -45,6 +47,8 @@ pub(crate) struct Engine {
     traceback: Function,
     /// The functions for requests and for responses.
     functions: [Option<Function>; 2],
+    /// The CPU time in which the script was compiled, and its outer statements ran.
+    pub(crate) load_time: Duration,
 }
 
 /// Returns the line of the script that is running.
@@ -111,18 +115,20 @@ impl Engine {
                 "this is a file's name, not a program; write `source: {fromFile: PATH}`",
             ));
         }
-        let chunk = engine
-            .lua
-            .load(source)
+        let loading = Budget::new(Duration::ZERO);
+        // Otherwise the compiler would keep calling a function that the script has replaced.
+        let compiler = Compiler::new().set_mutable_globals(OPEN_LIBRARIES);
+        let chunk = engine.lua.load(source).set_compiler(compiler);
+        let chunk = chunk
             .set_name(format!("={CHUNK}"))
             .set_mode(ChunkMode::Text);
-        let chunk = chunk.into_function();
         let thread = chunk
+            .into_function()
             .and_then(|it| engine.lua.create_thread(it))
             .map_err(|error| failure(script, &error))?;
-        engine
-            .resume(&thread, MultiValue::new(), LOAD_TIME_MAX, LOAD_TIME_MAX)
-            .1?;
+        let limit = script.cpu_limit.unwrap_or_default().max(LOAD_TIME_MAX);
+        engine.resume(&thread, MultiValue::new(), limit, limit).1?;
+        engine.load_time = loading.used();
         engine.functions = FUNCTIONS.map(|name| engine.lua.globals().raw_get(name).ok());
         let globals = engine.lua.globals();
         let mut names = globals.pairs::<String, Function>().flatten();
@@ -155,6 +161,9 @@ impl Engine {
         let current = Current::default();
         let handle = api::install(&lua, &current, script)?;
         lua.sandbox(true)?;
+        for name in OPEN_LIBRARIES {
+            lua.globals().get::<Table>(name)?.set_readonly(false);
+        }
         lua.set_memory_limit(MEMORY_MAX)?;
         let watch = Rc::<Watch>::default();
         let watched = Rc::clone(&watch);
@@ -185,7 +194,13 @@ impl Engine {
             handle,
             traceback,
             functions: [None, None],
+            load_time: Duration::ZERO,
         })
+    }
+
+    /// Returns the globals of the loaded script.
+    pub(crate) fn globals(&self) -> Table {
+        self.lua.globals()
     }
 
     /// Returns the memory in use. Above `collect_above`, garbage is freed first.
@@ -215,7 +230,10 @@ impl Engine {
             }),
             _ => Err(Failure {
                 line: self.watch.line.take(),
-                message: format!("it needs more than {} ms of CPU time", total.as_millis()),
+                message: format!(
+                    "it needs more than {} ms of CPU time; an admin can raise `cpuLimit`",
+                    total.as_millis()
+                ),
             }),
         };
         (used, result)
@@ -251,9 +269,10 @@ impl Engine {
                 Err(error) => return (job, Err(failure(&self.script, &error))),
             },
         };
-        let left = CPU_TIME_MAX.saturating_sub(job.used);
+        let limit = self.script.cpu_limit.unwrap_or(CPU_TIME_MAX);
+        let left = limit.saturating_sub(job.used);
         self.current.replace(Some(job));
-        let (used, result) = self.resume(&running, arguments, left, CPU_TIME_MAX);
+        let (used, result) = self.resume(&running, arguments, left, limit);
         let mut job = self
             .current
             .take()
@@ -262,6 +281,9 @@ impl Engine {
         // A response is final, even if the script could not suspend itself and caught that error.
         let step = result.and_then(|()| match (job.pending.take(), running.is_resumable()) {
             (Some(step @ Step::Responds(_)), _) => Ok(step),
+            (None, false) if job.message.has_stated_length && !job.message.has_new_body => Err(Failure::new(
+                "only the gateway can change the header content-length, unless the script calls setBytes",
+            )),
             (None, false) => Ok(Step::Done),
             (Some(step), true) => {
                 *thread = Some(running);

@@ -21,6 +21,8 @@ const TOTAL_MEMORY_MAX: usize = 256 * 1024 * 1024;
 struct Counted {
     engine: Engine,
     memory: Cell<usize>,
+    /// The memory above which the state is replaced: half of the way from its first size to the limit.
+    memory_max: usize,
     total: Rc<Cell<usize>>,
 }
 
@@ -72,10 +74,11 @@ impl Engines {
             Ok(found) => found,
             Err(failure) => return (job, Err(failure)),
         };
+        job.load_time = state.engine.load_time;
         let (mut job, step) = state.engine.step(job, &mut thread);
         // Luau does not collect garbage when it reaches its limit.
-        state.count(state.engine.memory(MEMORY_MAX / 2));
-        if state.memory.get() > MEMORY_MAX / 2 {
+        state.count(state.engine.memory(state.memory_max));
+        if state.memory.get() > state.memory_max {
             // The next exchange gets a new state, so that it does not fail because of earlier ones.
             self.states.remove(&job.policy);
         }
@@ -111,14 +114,21 @@ impl Engines {
             *used_at = Instant::now();
             return Ok(Rc::clone(state));
         }
+        let engine = Engine::new(script)?;
         let state = Rc::new(Counted {
-            engine: Engine::new(script)?,
+            memory_max: engine.memory(MEMORY_MAX / 32).midpoint(MEMORY_MAX),
+            engine,
             memory: Cell::new(0),
             total: Rc::clone(&self.memory),
         });
         self.states
             .insert(policy.clone(), (Rc::clone(&state), Instant::now()));
         Ok(state)
+    }
+
+    /// Frees the state of a policy that has moved to another thread.
+    pub(crate) fn forget(&mut self, policy: &Name) {
+        self.states.remove(policy);
     }
 
     /// Frees the idle states, and the coroutines whose client has left.

@@ -12,7 +12,7 @@ use thiserror::Error;
 
 use crate::message::{Message, Start};
 use crate::model::secret_text::HIDDEN;
-use crate::model::spec::{Script, Secret};
+use crate::model::spec::{PeerCertificate, Script, Secret};
 use crate::model::{Name, is_grpc};
 
 /// The maximum length of a failure's message or a line of the log.
@@ -33,6 +33,8 @@ pub struct Facts {
     pub route: Option<Name>,
     /// The result of `caller()`.
     pub caller: Option<Value>,
+    /// The client's certificate, which the listener has verified.
+    pub certificate: Option<PeerCertificate>,
     /// The request headers that policies and templates use to identify the caller.
     pub identity_headers: Vec<HeaderName>,
     /// Whether the rule rewrites the path or serves files, so that a script must not change it.
@@ -74,6 +76,8 @@ pub struct Job {
     pub(crate) facts: Arc<Facts>,
     pub(crate) has_response_function: bool,
     pub(crate) used: Duration,
+    /// The CPU time in which the state that runs the job was loaded.
+    pub(crate) load_time: Duration,
     pub(crate) calls: usize,
     /// The number of bytes that the script has added to headers and metadata.
     pub(crate) added_bytes: usize,
@@ -143,6 +147,7 @@ impl Job {
             facts,
             has_response_function: false,
             used: Duration::ZERO,
+            load_time: Duration::ZERO,
             calls: 0,
             added_bytes: 0,
             metadata: BTreeMap::new(),

@@ -10,6 +10,7 @@
 //! | `engine`, `budget` | one script's Lua state, and its limits |
 //! | `engines` | the states of one thread |
 //! | `runner` | chooses the thread: the worker's own, or one for a team or a slow script |
+//! | `lint` | finds names that would fail or leak in a request, before a write |
 //! | `rehearsal` | runs examples and explanations, without a network |
 //!
 //! Scripts share no state with each other, and there are no modules, files or streamed bodies.
@@ -19,6 +20,7 @@ mod budget;
 mod engine;
 mod engines;
 mod job;
+mod lint;
 mod message;
 mod rehearsal;
 mod runner;

@@ -50,6 +50,8 @@ pub struct Message {
     pub body: Option<Bytes>,
     /// Whether a script has replaced the body.
     pub has_new_body: bool,
+    /// Whether a script has set `Content-Length`, which is valid only with a new body.
+    pub has_stated_length: bool,
     /// The names of the headers that scripts have changed.
     pub changed: Vec<HeaderName>,
     /// The names of the headers whose values scripts have read.
@@ -210,8 +212,9 @@ impl Message {
             return self.replace_pseudo(name, value, facts);
         }
         let name = header_name(name)?;
-        // Scripts for Envoy often set the length after a body, which the gateway does itself.
-        if name == CONTENT_LENGTH && (self.has_new_body || value.is_none()) {
+        // Scripts for Envoy often set the length of a new body, which the gateway does itself.
+        if name == CONTENT_LENGTH {
+            self.has_stated_length |= value.is_some();
             return Ok(());
         }
         let is_identity = || {

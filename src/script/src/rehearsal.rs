@@ -12,6 +12,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, StatusCode, Version};
 use crate::engine::Engine;
 use crate::engines::Engines;
 use crate::job::{Facts, Failure, Job, Step, printable};
+use crate::lint::mistakes;
 use crate::message::{Message, Start};
 use crate::model::Name;
 use crate::model::client_info::{ClientInfo, set_forwarded};
@@ -22,8 +23,14 @@ use crate::runner::spawn;
 /// The maximum time for all examples of a script.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The result of each example, or the reason why the script cannot be loaded.
-pub type Checked = Result<Vec<Result<(), String>>, Failure>;
+/// The findings about a script that can be loaded.
+#[derive(Debug)]
+pub struct Checked {
+    /// The likely mistakes in its source.
+    pub warnings: Vec<Failure>,
+    /// The result of each example.
+    pub examples: Vec<Result<(), String>>,
+}
 
 /// Runs `work` on a thread with enough stack, and abandons it after a while.
 fn isolated<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
@@ -39,15 +46,18 @@ fn isolated<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Res
 /// # Errors
 ///
 /// Fails if the script has a syntax error, or fails outside its functions.
-pub fn check(policy: &Name, script: &Arc<Script>) -> Checked {
+pub fn check(policy: &Name, script: &Arc<Script>) -> Result<Checked, Failure> {
     let (policy, script) = (policy.clone(), Arc::clone(script));
     isolated(move || {
-        Engine::new(&script)?;
-        Ok(script
+        let warnings = mistakes(&Engine::new(&script)?);
+        let examples = script
             .examples
             .iter()
-            .map(|example| run_example(&policy, &script, example))
-            .collect())
+            .map(|example| run_example(&policy, &script, example));
+        Ok(Checked {
+            warnings,
+            examples: examples.collect(),
+        })
     })?
 }
 
@@ -167,6 +177,7 @@ impl Exchange<'_> {
             client: Some(Ipv4Addr::LOCALHOST.into()),
             peer: Some(Ipv4Addr::LOCALHOST.into()),
             caller: example.caller.clone(),
+            certificate: example.certificate.clone(),
             ..Facts::of(&request)
         };
         let job = Job::new(policy.clone(), Arc::clone(script), Arc::new(facts), request);

@@ -2,7 +2,8 @@
 //!
 //! Luau can be interrupted only at calls and loops, so a limit cannot guarantee a short step. Each
 //! team's scripts therefore have their own thread, with a lower priority. Other scripts run on the
-//! worker, which is faster, and get such a thread for a while after a slow step.
+//! worker, which is faster, and get such a thread for a while after a slow step. A script that loads
+//! slowly keeps its thread while it is in use, and one with a raised CPU limit always has its own.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -12,6 +13,7 @@ use std::{fmt, io, thread};
 
 use tokio::sync::oneshot;
 
+use crate::engine::CPU_TIME_MAX;
 use crate::engines::{Engines, IDLE_TIMEOUT};
 use crate::job::{Failure, Job, Step};
 use crate::model::Name;
@@ -73,7 +75,10 @@ impl Runner {
                     .contains_key(&job.policy)
                     .then(|| Lane::SlowPolicy(job.policy.clone()))
             };
-            job.lane = team.cloned().map(Lane::Team).or_else(slow);
+            job.lane = match job.script.cpu_limit > Some(CPU_TIME_MAX) {
+                true => Some(Lane::SlowPolicy(job.policy.clone())),
+                false => team.cloned().map(Lane::Team).or_else(slow),
+            };
         }
         let before = job.used;
         let (mut job, step) = match job.lane.clone() {
@@ -81,7 +86,9 @@ impl Runner {
             None => self.engines.borrow_mut().step(job),
         };
         // A script that cannot be loaded would be compiled for each request.
-        if job.used.saturating_sub(before) >= SLOW_STEP || (step.is_err() && job.used.is_zero()) {
+        let longest = job.used.saturating_sub(before).max(job.load_time);
+        if longest >= SLOW_STEP || (step.is_err() && job.used.is_zero()) {
+            self.engines.borrow_mut().forget(&job.policy);
             self.slow
                 .borrow_mut()
                 .insert(job.policy.clone(), Instant::now());

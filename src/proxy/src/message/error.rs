@@ -175,6 +175,15 @@ impl ProxyError {
         )
     }
 
+    /// Returns 504 for a script that has used up the time of its request.
+    pub(crate) fn script_timeout(policy: &Name) -> ProxyError {
+        ProxyError::new(
+            StatusCode::GATEWAY_TIMEOUT,
+            "proxy_internal_error",
+            format!("the script of policy {policy} did not end within the rule's timeout"),
+        )
+    }
+
     /// Returns 503 for a body that exceeds the memory for scripts.
     pub(crate) fn scripts_busy() -> ProxyError {
         ProxyError::new(

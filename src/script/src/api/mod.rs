@@ -6,6 +6,7 @@
 mod calls;
 mod crypto;
 mod json;
+mod url;
 
 use std::cell::RefCell;
 use std::net::{IpAddr, SocketAddr};
@@ -30,6 +31,50 @@ const ADDED_BYTES_MAX: usize = 64 * 1024;
 const ENTRY_BYTES: usize = 32;
 /// The number of lines that one step can log.
 const LOGS_MAX: usize = 16;
+
+/// The methods of the handle and of its objects.
+pub(crate) const METHODS: [&str; 40] = [
+    "add",
+    "base64Escape",
+    "body",
+    "caller",
+    "connection",
+    "cookie",
+    "dnsSansPeerCertificate",
+    "downstreamDirectRemoteAddress",
+    "downstreamRemoteAddress",
+    "downstreamSslConnection",
+    "dynamicMetadata",
+    "get",
+    "getAtIndex",
+    "getBytes",
+    "getNumValues",
+    "headers",
+    "httpCall",
+    "length",
+    "logCritical",
+    "logDebug",
+    "logErr",
+    "logInfo",
+    "logTrace",
+    "logWarn",
+    "peerCertificatePresented",
+    "peerCertificateValidated",
+    "protocol",
+    "query",
+    "remove",
+    "replace",
+    "respond",
+    "routeName",
+    "set",
+    "setBytes",
+    "sha256PeerCertificateDigest",
+    "ssl",
+    "streamInfo",
+    "subjectPeerCertificate",
+    "timestamp",
+    "uriSanPeerCertificate",
+];
 
 /// The job that is running.
 pub(crate) type Current = Rc<RefCell<Option<Box<Job>>>>;
@@ -76,6 +121,7 @@ pub(crate) fn install(lua: &Lua, current: &Current, script: &Script) -> Result<T
     let globals = lua.globals();
     globals.raw_set("json", json::install(lua)?)?;
     globals.raw_set("crypto", crypto::library(lua)?)?;
+    globals.raw_set("url", url::library(lua)?)?;
     let config = script
         .config
         .iter()
@@ -110,8 +156,13 @@ pub(crate) fn install(lua: &Lua, current: &Current, script: &Script) -> Result<T
     handle.add("base64Escape", |_, _, (_, text): (This, LuaString)| {
         Ok(STANDARD.encode(text.as_bytes()))
     })?;
+    url::install(&handle)?;
 
     let private = object()?;
+    private.table.raw_set("ssl", certificate(object()?)?)?;
+    private.add("isSecured", |_, job, ()| {
+        Ok(job.facts.is_https || job.facts.certificate.is_some())
+    })?;
     private.table.raw_set("headers", headers(object()?)?)?;
     private.table.raw_set("buffer", buffer(object()?)?)?;
     private
@@ -305,16 +356,41 @@ fn stream_info(object: Object<'_>) -> Result<Table> {
     Ok(object.table)
 }
 
+/// Defines the methods of Envoy's SSL connection that describe the client's certificate.
+fn certificate(object: Object<'_>) -> Result<Table> {
+    let own = |job: &Job| job.facts.certificate.clone().unwrap_or_default();
+    for name in ["peerCertificatePresented", "peerCertificateValidated"] {
+        object.add(name, |_, job, ()| Ok(job.facts.certificate.is_some()))?;
+    }
+    object.add("subjectPeerCertificate", move |_, job, ()| {
+        Ok(own(job).subject)
+    })?;
+    object.add("sha256PeerCertificateDigest", move |_, job, ()| {
+        Ok(own(job).sha256)
+    })?;
+    object.add("uriSanPeerCertificate", move |_, job, ()| Ok(own(job).uris))?;
+    object.add("dnsSansPeerCertificate", move |_, job, ()| {
+        Ok(own(job).hosts)
+    })?;
+    Ok(object.table)
+}
+
 fn metadata(object: Object<'_>) -> Result<Table> {
     object.add(
         "set",
         |lua, job, (_, namespace, key, value): (This, String, String, Value)| {
-            let value = json::encode(lua, &value)?;
-            count(job, namespace.len() + key.len() + value.len())?;
-            job.metadata
-                .entry(namespace)
-                .or_default()
-                .insert(key, value);
+            let value = (!value.is_nil())
+                .then(|| json::encode(lua, &value))
+                .transpose()?;
+            count(
+                job,
+                namespace.len() + key.len() + value.as_ref().map_or(0, Vec::len),
+            )?;
+            let entries = job.metadata.entry(namespace).or_default();
+            match value {
+                Some(value) => entries.insert(key, value),
+                None => entries.remove(&key),
+            };
             Ok(())
         },
     )?;

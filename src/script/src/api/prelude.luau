@@ -54,6 +54,12 @@ function _G.pairs(value)
 	return pairs(value)
 end
 
+local ssl = table.freeze(private.ssl)
+local function sslConnection()
+	return if private.isSecured() then ssl else nil
+end
+handle.connection = constant(table.freeze({ ssl = sslConnection }))
+private.streamInfo.downstreamSslConnection = sslConnection
 private.streamInfo.dynamicMetadata = constant(table.freeze(private.metadata))
 handle.streamInfo = constant(table.freeze(private.streamInfo))
 table.freeze(buffer)
@@ -68,7 +74,7 @@ function _G.print(...)
 end
 
 function _G.require()
-	error("there are no modules; use the globals json and crypto", 2)
+	error("there are no modules; use the globals json, crypto and url", 2)
 end
 
 -- One search takes time in proportion to the product of both lengths.
@@ -80,6 +86,23 @@ for _, name in { "find", "gmatch", "gsub", "match", "split" } do
 		end
 		return search(text, pattern, ...)
 	end
+end
+
+-- Envoy's LuaJIT formats any value with %s.
+local format, pack, select, tostring, unpack = string.format, table.pack, select, tostring, table.unpack
+function string.format(text, ...)
+	local values
+	for index = 1, select("#", ...) do
+		local value = select(index, ...)
+		if type(value) ~= "string" and type(value) ~= "number" then
+			values = values or pack(...)
+			values[index] = tostring(value)
+		end
+	end
+	if values then
+		return format(text, unpack(values, 1, values.n))
+	end
+	return format(text, ...)
 end
 
 local move, sort = table.move, table.sort

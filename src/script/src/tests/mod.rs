@@ -1,6 +1,7 @@
 //! Runs scripts through their examples.
 
 mod interface;
+mod lint;
 mod steps;
 
 use serde_json::{Value, json};
@@ -19,7 +20,7 @@ fn run(source: &str, example: &str) -> String {
         .unwrap()
         .spec;
     match crate::check(&Name::new("p").unwrap(), &modifiers.script.unwrap()) {
-        Ok(mut results) => results.remove(0).err().unwrap_or_default(),
+        Ok(mut checked) => checked.examples.remove(0).err().unwrap_or_default(),
         Err(failure) => failure.to_string(),
     }
 }
@@ -87,7 +88,7 @@ fn a_failure_names_its_line_and_cause() {
         ),
         (
             "h:headers():replace('Content-Length', 1)",
-            "line 2: only the gateway can change",
+            "only the gateway can change the header content-length",
         ),
         (
             "h:headers():add('transfer-encoding', 'chunked')",
@@ -114,7 +115,7 @@ fn a_failure_names_its_line_and_cause() {
             "the script calls tenants /a",
         ),
         (
-            "string.rep = nil",
+            "math.abs = nil",
             "line 2: attempt to modify a readonly table",
         ),
         ("require('./x')", "line 2: there are no modules"),

@@ -5,19 +5,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::engines::Engines;
 use crate::model::Name;
 use crate::model::spec::parse_policy_settings;
-use crate::{Facts, Job, Step, explain, rehearsed_request};
+use crate::{Facts, Job, Runner, Step, explain, rehearsed_request};
 
 const CALL: &str = "h:httpCall('tenants', {[':method'] = 'GET', [':path'] = '/a'}";
 
 /// Returns a job whose `envoy_on_request` has these statements.
 fn job(statements: &str) -> Box<Job> {
     let source = format!("function envoy_on_request(h) {statements} end");
-    let policy = json!({"script": {"source": source, "services": ["tenants"]}});
+    job_of(&json!({"source": source, "services": ["tenants"]}))
+}
+
+fn job_of(script: &Value) -> Box<Job> {
+    let policy = json!({"script": script});
     let (_, modifiers) = parse_policy_settings(&policy).unwrap().spec;
     let headers = HeaderMap::from_iter([(http::header::ACCEPT, "*/*".parse().unwrap())]);
     let request = rehearsed_request(Method::GET, "/".parse().unwrap(), headers);
@@ -109,4 +113,42 @@ fn an_explanation_describes_the_changes_up_to_the_first_call() {
         assert!(text.starts_with(expected), "{statements}: {text}");
         assert_eq!(request.is_some(), passes, "{statements}");
     }
+}
+
+/// Runs a script for three requests. Returns whether each ran off the worker, and its header `x-run`.
+async fn run_thrice(script: &Value) -> Vec<(bool, String)> {
+    let (runner, first) = (Runner::default(), job_of(script));
+    let mut runs = Vec::new();
+    for _ in 0..3 {
+        let mut job = job_of(script);
+        job.script = Arc::clone(&first.script);
+        let (job, _) = runner.step(job, None).await.unwrap();
+        runs.push((
+            job.lane.is_some(),
+            job.message.headers["x-run"].to_str().unwrap().to_owned(),
+        ));
+    }
+    runs
+}
+
+#[tokio::test]
+async fn a_raised_limit_applies_off_the_worker() {
+    let source = "function envoy_on_request(h)
+        local start = os.clock() while os.clock() - start < 0.05 do end h:headers():add('x-run', 1) end";
+    let runs = run_thrice(&json!({"source": source, "cpuLimit": "1s"})).await;
+    assert!(runs.iter().all(|(has_lane, _)| *has_lane));
+    let endless =
+        json!({"source": "function envoy_on_request(h) while true do end end", "cpuLimit": "20ms"});
+    let failure = Engines::default().step(job_of(&endless)).1.unwrap_err();
+    assert!(failure.message.contains("more than 20 ms"), "{failure}");
+}
+
+#[tokio::test]
+async fn a_large_script_leaves_the_worker_and_stays_loaded() {
+    let source = "local kept, runs = ('x'):rep(20 * 2 ^ 20), 0
+        for _ = 1, 200000 do end
+        function envoy_on_request(h) runs += 1 h:headers():add('x-run', kept:sub(1, runs)) end";
+    let expected =
+        [(false, "x"), (true, "x"), (true, "xx")].map(|(has_lane, run)| (has_lane, run.to_owned()));
+    assert_eq!(run_thrice(&json!({"source": source})).await, expected);
 }

@@ -218,12 +218,13 @@ fn admit(
     document.bytes = canonical(protected.as_ref().unwrap_or(spec)).map_err(|error| vec![error])?;
     check_unmasked(key.kind, &borrowed, &document.bytes)?;
     if key.kind == Kind::Policy && spec["script"].is_object() {
-        scripts::check_script(
+        let warnings = scripts::check_script(
             &key.name,
             protected.as_ref().unwrap_or(spec),
             &sealer.keyring,
             &sealer.script_micros,
         )?;
+        document.warnings.extend(warnings);
     }
     document.references = references(key.kind, &borrowed);
     for reference in &mut document.references {

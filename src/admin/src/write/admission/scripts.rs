@@ -22,18 +22,19 @@ pub(crate) fn may_have_script(body: &[u8]) -> bool {
         .any(|marker| memchr::memmem::find(body, marker).is_some())
 }
 
-/// Checks the script of a valid policy whose secrets are sealed. `spent_micros` is the write's total.
+/// Checks the script of a valid policy whose secrets are sealed, and returns its warnings.
+/// `spent_micros` is the write's total.
 pub(super) fn check_script(
     name: &Name,
     policy: &Value,
     keyring: &Keyring,
     spent_micros: &AtomicU64,
-) -> Result<(), Vec<FieldError>> {
+) -> Result<Vec<String>, Vec<FieldError>> {
     let mut parsed = parse_policy_settings(policy)?.spec;
     // The script reports its own secrets that stay sealed.
     drop(open_policy_secrets(name, &mut parsed, keyring));
     let Some(script) = &parsed.1.script else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     if Duration::from_micros(spent_micros.load(Ordering::Relaxed)) > WRITE_TIME_MAX {
         return Err(vec![at(
@@ -44,8 +45,13 @@ pub(super) fn check_script(
     let started = Instant::now();
     let checked = crate::script::check(name, script);
     spent_micros.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
-    let results = checked.map_err(|failure| vec![at("/script/source", failure.to_string())])?;
-    let errors = results
+    let checked = checked.map_err(|failure| vec![at("/script/source", failure.to_string())])?;
+    let warnings = checked
+        .warnings
+        .iter()
+        .map(|it| format!("/script/source: {it}"));
+    let errors = checked
+        .examples
         .into_iter()
         .zip(&script.examples)
         .enumerate()
@@ -61,7 +67,7 @@ pub(super) fn check_script(
             ))
         });
     match errors.collect::<Vec<_>>() {
-        errors if errors.is_empty() => Ok(()),
+        errors if errors.is_empty() => Ok(warnings.collect()),
         errors => Err(errors),
     }
 }

@@ -1,6 +1,7 @@
 //! The section `script`: a user's own logic, and the examples that check it.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::uri::PathAndQuery;
@@ -8,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::SCRIPT_LEVEL;
+use crate::limits::{RENEWAL_LEVEL, SCRIPT_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -28,6 +29,8 @@ pub struct Script {
     pub source: String,
     /// The maximum size of a body that the script can read, or 0 if it cannot read any.
     pub body_bytes_max: usize,
+    /// The CPU time for one exchange, unless it is the default.
+    pub cpu_limit: Option<Duration>,
     /// The values of the global `config`.
     pub config: BTreeMap<String, Value>,
     /// The values of the global `secrets`.
@@ -47,6 +50,8 @@ pub struct Example {
     pub request: ExampleMessage,
     /// The result of `caller()`.
     pub caller: Option<Value>,
+    /// The client's certificate.
+    pub certificate: Option<PeerCertificate>,
     /// The values that replace the script's secrets.
     pub secrets: BTreeMap<String, String>,
     /// The responses to the script's calls, in order.
@@ -59,6 +64,19 @@ pub struct Example {
     pub sent: Option<ExampleMessage>,
     /// The expected parts of the client's response.
     pub received: Option<ExampleMessage>,
+}
+
+/// The parts of a client's verified certificate that a script can read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PeerCertificate {
+    /// The SHA-256 of the whole certificate in hexadecimal.
+    pub sha256: String,
+    /// The subject, in RFC 4514 format.
+    pub subject: String,
+    /// The URIs in `subjectAltName`.
+    pub uris: Vec<String>,
+    /// The DNS names in `subjectAltName`.
+    pub hosts: Vec<String>,
 }
 
 /// The parts of a request or a response that an example states.
@@ -88,6 +106,27 @@ fn message_type(own: impl IntoIterator<Item = Field>) -> Type {
     Type::object(own.into_iter().chain(common))
 }
 
+fn certificate_type() -> Type {
+    Type::object([
+        harmless(
+            "subject",
+            Type::text(1024),
+            "The subject, such as `CN=shop`.",
+        ),
+        harmless(
+            "uris",
+            Type::text(1024).list(16),
+            "The URIs in `subjectAltName`.",
+        ),
+        harmless(
+            "dnsNames",
+            Type::text(253).list(16),
+            "The DNS names in `subjectAltName`.",
+        ),
+        harmless("sha256", Type::text(64), "The hash of the certificate."),
+    ])
+}
+
 fn example_type() -> Type {
     let request = || {
         message_type([
@@ -106,6 +145,12 @@ fn example_type() -> Type {
         )
         .or(json!({})),
         harmless("caller", Type::Json, "The result of `caller()`."),
+        harmless(
+            "certificate",
+            certificate_type(),
+            "The client's certificate. Defaults to none.",
+        )
+        .since(RENEWAL_LEVEL),
         harmless(
             "secrets",
             Type::text(16 * 1024).map(64),
@@ -145,6 +190,7 @@ pub(super) fn field() -> Field {
     let fields = [
         Field::required("source", Type::text(TEXT_BYTES_MAX), "The program, up to 64 KiB. In a file for `raftgate apply`, `{fromFile: PATH}` inserts it.").or_file().reach(Reach::PastGuards),
         harmless("maxBody", Type::Size, "The size of the largest body that the script can read, up to 8 MiB. With 0, it cannot read any.").or(0),
+        Field::new("cpuLimit", Type::duration("1ms", "1s"), "The CPU time for one request and its response. Defaults to 10 ms. Only an account without a scope can set it.").reach(Reach::Cluster("the script would take CPU time from all teams; ask an admin for a shared policy")).since(RENEWAL_LEVEL),
         harmless("config", Type::Json.map(64), "The values of the global `config`."),
         harmless("secrets", Type::Secret(Protection::Sealed).map(64), "The values of the global `secrets`."),
         Field::new("services", service.list(16), "The services that `httpCall` may name."),
@@ -173,6 +219,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Script> 
                 .ok_or("must be at most 8MiB"),
         )
     });
+    let cpu_limit = object.optional("cpuLimit", |field| field.duration(report));
     let config = members(&object, "config", |field, _| json_of(field), report);
     let secrets = members(&object, "secrets", secret, report);
     let services = object.each("services", Cursor::name, report);
@@ -185,6 +232,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Script> 
     Some(Script {
         source: source?.to_owned(),
         body_bytes_max: body_bytes_max?,
+        cpu_limit: cpu_limit?,
         config,
         secrets,
         services,
@@ -218,12 +266,25 @@ fn example(cursor: &Cursor<'_>, report: &mut Report) -> Option<Example> {
         name: object.get("name").and_then(|field| text(&field, report)),
         request: request.unwrap_or_default(),
         caller: object.get("caller").as_ref().and_then(json_of),
+        certificate: object.optional("certificate", |field| certificate(field, report))?,
         secrets: members(&object, "secrets", text, report),
         calls: object.each("calls", message, report),
         response: response.unwrap_or_default(),
         status: status(&object.require("status", report)?, report)?,
         sent,
         received,
+    })
+}
+
+fn certificate(cursor: &Cursor<'_>, report: &mut Report) -> Option<PeerCertificate> {
+    let object = cursor.object(report)?;
+    let text = |field: &Cursor<'_>, report: &mut Report| field.string(report).map(str::to_owned);
+    let [sha256, subject] = ["sha256", "subject"].map(|name| text(&object.get(name)?, report));
+    Some(PeerCertificate {
+        sha256: sha256.unwrap_or_default(),
+        subject: subject.unwrap_or_default(),
+        uris: object.each("uris", text, report),
+        hosts: object.each("dnsNames", text, report),
     })
 }
 

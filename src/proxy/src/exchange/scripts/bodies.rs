@@ -17,7 +17,7 @@ use crate::exchange::forward::within;
 const MEMORY_DIVISOR: u64 = 8;
 
 /// The reason why a body is not available.
-pub(super) enum ReadError {
+pub(in crate::exchange) enum ReadError {
     TooLarge,
     OverBudget,
     Broken,
@@ -26,7 +26,7 @@ pub(super) enum ReadError {
 
 /// A part of an owner's budget, which is returned on drop.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(in crate::exchange) struct Share {
     total: Rc<Cell<usize>>,
     own: usize,
 }
@@ -38,7 +38,7 @@ impl Drop for Share {
 }
 
 impl Share {
-    pub(super) fn of(total: Rc<Cell<usize>>) -> Share {
+    pub(in crate::exchange) fn of(total: Rc<Cell<usize>>) -> Share {
         Share { total, own: 0 }
     }
 
@@ -52,7 +52,7 @@ impl Share {
     }
 
     /// Reads `body` to its end, and drops its trailers.
-    pub(super) async fn read(
+    pub(in crate::exchange) async fn read(
         &mut self,
         connection: &ClientConnection,
         mut body: Pin<&mut impl Body<Data = Bytes>>,

@@ -1,11 +1,12 @@
 //! The script phases of an exchange: after the other policies for the request, and in the opposite order
 //! for the response. This module provides the bodies and calls that the scripts wait for.
 
-mod bodies;
+pub(super) mod bodies;
 
 use std::mem::{replace, take};
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::{
@@ -32,8 +33,8 @@ use crate::message::header_set::HeaderSet;
 use crate::model::Name;
 use crate::model::client_info::is_spelled_like;
 use crate::model::overrides::remove_where;
-use crate::model::spec::Script;
-use crate::policy::client_address;
+use crate::model::spec::{PeerCertificate, Script};
+use crate::policy::{ClientCertificate, client_address};
 use crate::script::{Call, Facts, Job, Message, Start, Step};
 use crate::table::{AttachedPolicy, Attachment, Snapshot};
 use crate::upstream::{ClientBody, RequestBody};
@@ -228,6 +229,15 @@ impl Scripts {
         let policy = job.policy.clone();
         let team = table.team_of(&policy);
         let share = || Share::of(worker.script_bytes(team.unwrap_or(&policy)));
+        let deadline = request_deadline(routed, record);
+        let time_left = || deadline.map(|it| it.saturating_duration_since(Instant::now()));
+        let check_time = |record: &mut ExchangeRecord| match time_left() {
+            Some(Duration::ZERO) => {
+                record.note_script(&policy, || "it has used up `timeouts.request`".to_owned());
+                Err(ProxyError::script_timeout(&policy))
+            }
+            _ => Ok(()),
+        };
         loop {
             let step;
             (job, step) = worker.scripts.step(job, team).await.map_err(|failure| {
@@ -242,6 +252,9 @@ impl Scripts {
             })?;
             match step {
                 Step::Done => {
+                    if matches!(unread, Unread::Request(_)) {
+                        check_time(record)?;
+                    }
                     if let Some(body) = job
                         .message
                         .body
@@ -265,12 +278,15 @@ impl Scripts {
                         record.note_script(&policy, || error.detail().to_owned())
                     })?);
                 }
-                Step::Calls(call) => {
+                Step::Calls(mut call) => {
+                    check_time(record)?;
+                    call.timeout = call.timeout.min(time_left().unwrap_or(Duration::MAX));
                     let mut share = share();
                     share
                         .grow(call.request.body().len())
                         .map_err(|_| ProxyError::scripts_busy())?;
                     job.call_response = Some(Box::pin(send(routed, &job.script, *call)).await);
+                    check_time(record)?;
                 }
             }
         }
@@ -293,13 +309,7 @@ impl Unread<'_> {
                 let body =
                     RequestBody::new(replace(body, ClientBody::Empty), || Trailers::OfHead, None);
                 connection.follow(body.progress(), || false);
-                let deadline = routed
-                    .matched
-                    .rule
-                    .rule
-                    .timeouts()
-                    .request
-                    .map(|it| record.started() + it);
+                let deadline = request_deadline(routed, record);
                 let read = share
                     .read(
                         connection,
@@ -365,6 +375,12 @@ impl Unread<'_> {
     }
 }
 
+/// Returns the end of the rule's `timeouts.request`.
+fn request_deadline(routed: Routed<'_>, record: &ExchangeRecord) -> Option<Instant> {
+    let timeout = routed.matched.rule.rule.timeouts().request?;
+    record.started().checked_add(timeout)
+}
+
 fn has_no_body(status: StatusCode) -> bool {
     status.is_informational() || matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED)
 }
@@ -395,6 +411,23 @@ fn facts(
         peer: Some(connection.peer()),
         route: Some(matched.rule.route.clone()),
         caller: caller.callers().first().map(|it| it.for_scripts()),
+        certificate: connection
+            .secured()
+            .and_then(|it| it.client.as_ref())
+            .map(|client| {
+                let ClientCertificate {
+                    sha256,
+                    subject,
+                    uris,
+                    hosts,
+                } = client.certificate.clone();
+                PeerCertificate {
+                    sha256,
+                    subject,
+                    uris,
+                    hosts,
+                }
+            }),
         identity_headers: caller.reserved.names.clone(),
         is_path_fixed: backend.is_some_and(|it| {
             it.files().is_some() || it.all_filters().into_iter().any(rewrites_path)
