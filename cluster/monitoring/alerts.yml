@@ -133,6 +133,13 @@ groups:
         annotations:
           summary: "The script of policy {{ $labels.policy }} fails"
           remedy: docs/scripts.md#failures-and-limits
+      - alert: RaftgateLoginFailing
+        expr: sum by (job, policy) (rate(raftgate_login_failures_total[1m])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The renewals or logouts of policy {{ $labels.policy }} fail"
+          remedy: docs/login.md#errors
       - alert: RaftgateListenerFailed
         expr: raftgate_listener_failed > 0
         for: 1m

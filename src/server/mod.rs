@@ -64,6 +64,7 @@ use raftgate_proxy::{self as proxy, BoundListener, Proxy, ProxyHandle, ProxyOpti
 use raftgate_raft::controller::{ControllerThread, SessionKey};
 use raftgate_raft::raft::{Node, NodeOptions, RaftSettings};
 use raftgate_table::policy::IssuerKeys;
+use raftgate_table::policy::LogoutQueue;
 use raftgate_table::table::Live;
 use raftgate_table::table::impact::Shapes;
 use raftgate_upstream::upstream::EndpointRegistry;
@@ -151,6 +152,7 @@ struct Server {
     metrics: Metrics,
     endpoints: Arc<EndpointRegistry>,
     issuer_keys: Arc<IssuerKeys>,
+    logouts: LogoutQueue,
     limits: Arc<Limits>,
     phase: watch::Sender<Phase>,
     admin: AdminThreads,
@@ -285,6 +287,12 @@ impl Server {
             metrics: metrics.clone(),
         };
         tasks.spawn(issuers.follow(config.data_dir.join("issuer-keys.json")));
+        let (logouts, queued) = LogoutQueue::new();
+        tasks.spawn(raftgate_controllers::logouts::write_all(
+            node.clone(),
+            queued,
+            metrics.clone(),
+        ));
         let admin_listeners = watch::Sender::new(config.listeners.iter().map(explain).collect());
         let shapes = Arc::new(Shapes::default());
         shapes.set_enabled(config.shapes, std::time::Instant::now());
@@ -326,6 +334,7 @@ impl Server {
             metrics,
             endpoints,
             issuer_keys,
+            logouts,
             limits,
             phase,
             admin,
@@ -413,6 +422,7 @@ impl Server {
             sinks,
             endpoints: Arc::clone(&self.endpoints),
             issuer_keys: Arc::clone(&self.issuer_keys),
+            logouts: self.logouts.clone(),
             limits: Arc::clone(&self.limits),
             settings: self.settings.clone(),
             membership: self.node.membership_lease(),

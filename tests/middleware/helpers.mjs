@@ -74,7 +74,8 @@ export async function addEphemeral(id) {
 }
 
 // Starts oidc-provider, at which any name can log in. Its ID tokens have only `sub`, unless `isComplete` is set.
-export async function startProvider(clients, isComplete = false) {
+// `settings` receives the state, and returns further settings.
+export async function startProvider(clients, isComplete = false, settings = () => ({})) {
   // It warns of each default that is not for production.
   console.warn = console.info = () => {};
   const { default: Provider } = await import(pathToFileURL(require.resolve('oidc-provider')));
@@ -94,7 +95,9 @@ export async function startProvider(clients, isComplete = false) {
       return grant;
     },
     expiresWithSession: () => false,
+    ...settings(state),
   });
+  state.provider = provider;
   state.handle = provider.callback();
   return state;
 }

@@ -1,5 +1,7 @@
 //! Tests logins and logouts on three nodes.
 
+use std::time::{Duration, Instant};
+
 use axum::Router;
 use http::HeaderMap;
 use raftgate_testing::wait::until;
@@ -187,8 +189,7 @@ async fn a_providers_logout_is_an_error_and_its_token_grants_nothing() {
     let logout = || site.request(0, Method::POST, "/.raftgate/logout");
     let form = format!("logout_token={}", site.provider.sign("logout+jwt", event));
     assert_eq!(logout().body(form).send().await.unwrap().status(), 400);
-    site.await_log(0, "back-channel logout is not supported")
-        .await;
+    site.await_log(0, "no policy has `backChannelLogout`").await;
     let from_page = logout()
         .header("origin", "http://localhost")
         .send()
@@ -211,6 +212,13 @@ async fn a_providers_logout_is_an_error_and_its_token_grants_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_provider_causes_no_session_and_a_refusal_is_logged() {
     let site = Site::start().await;
+    site.provider.fail_user_info_once(503);
+    assert_eq!(site.log_in("ada").await.status(), 302);
+    // Only UserInfo has the groups that this policy needs.
+    let access = json!({"access": {"allow": [{"groups": ["staff"]}]}});
+    site.cluster
+        .put(0, "/v1/policies/members?wait=live", &access)
+        .await;
     for status in [429, 408, 302, 503] {
         site.provider.fail_user_info_once(status);
         let response = site.log_in("ada").await;
@@ -224,4 +232,58 @@ async fn a_busy_provider_causes_no_session_and_a_refusal_is_logged() {
     site.provider.fail_user_info_once(401);
     assert_eq!(site.log_in("ada").await.status(), 302);
     site.await_log(1, "UserInfo cannot be used").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_providers_logout_waits_for_a_quorum_and_is_written_once() {
+    let mut site = Site::start().await;
+    let login = json!({"issuer": site.provider.issuer(), "clientId": "wiki", "claimHeaders": {"X-User": "sub"}, "backChannelLogout": true});
+    let policy = json!({"listeners": ["*"], "authentication": {"oidc": login}});
+    site.cluster
+        .put(0, "/v1/policies/staff?wait=live", &policy)
+        .await;
+    let ada = cookies(&site.log_in("ada").await);
+    let bob = cookies(&site.log_in("bob").await);
+    let log_out = async |site: &Site, user: &str| {
+        let events = json!({"http://schemas.openid.net/event/backchannel-logout": {}});
+        let token = site.provider.sign(
+            "logout+jwt",
+            json!({"sub": user, "iat": 1000, "events": events}),
+        );
+        let request = site.request(2, Method::POST, "/.raftgate/logout");
+        request
+            .body(format!("logout_token={token}"))
+            .send()
+            .await
+            .unwrap()
+            .status()
+    };
+    let await_end = async |site: &Site, session: &str| {
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while site.pages("cookie", session).await != ["401"; 3] {
+            assert!(Instant::now() < deadline, "the session has not ended");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    assert_eq!(log_out(&site, "id-ada").await, 200);
+    await_end(&site, &ada).await;
+    assert_eq!(site.pages("cookie", &bob).await, ["id-bob"; 3]);
+
+    site.cluster.nodes[0].kill();
+    site.cluster.nodes[1].kill();
+    assert_eq!(log_out(&site, "id-ada").await, 200);
+    assert_eq!(log_out(&site, "id-bob").await, 400);
+    site.await_log(2, "waits for a quorum").await;
+    let (_, text) = site.cluster.command(2, "status").await;
+    assert!(
+        text.contains("The login of policy staff has failed"),
+        "{text}"
+    );
+    for node in [0, 1] {
+        site.cluster.nodes[node].start();
+    }
+    for node in [0, 1] {
+        site.cluster.wait_ready(node).await;
+    }
+    await_end(&site, &bob).await;
 }

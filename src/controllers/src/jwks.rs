@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::model::spec::KeySource;
+use crate::model::spec::{KeySource, issuer_of_tenant};
 use crate::observe::Metrics;
 use crate::policy::{IssuerKeys, KeySet, Provider};
 use crate::table::Live;
@@ -218,7 +218,10 @@ async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Fetched {
         return Ok((document, None));
     };
     // Without this check, one issuer could impersonate another (OpenID Connect Discovery 4.3).
-    if document.get("issuer").and_then(Value::as_str) != Some(issuer) {
+    // Entra ID's document for several tenants has a placeholder, which no token's issuer equals.
+    let described = document.get("issuer").and_then(Value::as_str);
+    let template = issuer_of_tenant(issuer, "{tenantid}");
+    if described.is_none_or(|it| it != issuer && Some(it) != template.as_deref()) {
         return Err(format!(
             "{url} describes the issuer {}, not {issuer}",
             document.get("issuer").unwrap_or(&Value::Null)

@@ -6,6 +6,7 @@ pub mod acme;
 pub mod discovery;
 pub mod jwks;
 pub mod login_key;
+pub mod logouts;
 pub mod slow_start;
 
 // Other crates appear as modules, so that all paths start with `crate::`.

@@ -32,7 +32,7 @@ pub use super::kinds::policy::compression::{Compression, ContentCoding};
 pub use super::kinds::policy::error_pages::ErrorPage;
 pub use super::kinds::policy::jwk::{Jwk, JwkError, KeyMaterial};
 pub use super::kinds::policy::jwt::*;
-pub use super::kinds::policy::login::Login;
+pub use super::kinds::policy::login::{ClientAuthentication, Login, Renewal, issuer_of_tenant};
 pub use super::kinds::policy::modifiers::PolicyOptions;
 pub use super::kinds::policy::networks::{Networks, canonical_network, client_network};
 pub use super::kinds::policy::script::{

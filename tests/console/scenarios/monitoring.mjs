@@ -34,6 +34,7 @@ const CASES = {
   EndpointExcluded: [['raftgate_endpoint_excluded_timestamp_seconds{reason="ejected"}', '1 stale', '1+0x20']],
   BreakerOpen: [['raftgate_limit_exceeded_total{limit="breaker"}', '5+0x20', '5+9x20']],
   ScriptFailing: [['raftgate_script_failures_total{policy="a"}', '5+0x20', '5+9x20']],
+  LoginFailing: [['raftgate_login_failures_total{policy="a"}', '5+0x20', '5+9x20']],
   ListenerFailed: [['raftgate_listener_failed', '0+0x20', '1+0x20']],
   ResourceNotServed: [['raftgate_table_not_compiled', '0+0x20', '1+0x20']],
   RegistryFailing: [['raftgate_discovery_errors_total', '3+0x20', '3+4x20']],

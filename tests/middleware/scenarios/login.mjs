@@ -24,6 +24,7 @@ const nodes = await startCluster();
 nodes.set(4, await addEphemeral(4));
 const [staff] = resourcesIn('login.md');
 staff.spec.authentication.oidc.issuer = provider.issuer;
+staff.spec.access = { allow: [{ groups: ['staff'] }] };
 const second = { issuer: await startSecondProvider(), clientId: 'other', clientSecret: secret, claimHeaders: { 'X-User': 'sub' } };
 apply(
   [service('wiki', await startEcho()), staff, route('wiki', ['staff'], 'wiki'), route('open', [], 'wiki'), policy('second', { authentication: { oidc: second } }), route('other', ['second'], 'wiki')],
@@ -62,7 +63,7 @@ await ada.goto(`${site}/wiki`);
 assert.match(await text(ada), /ada@example.com/);
 
 assert.match(await text(await logIn('guest')), /^Forbidden/);
-assert.match(await text(await logIn('many')), /exceed a cookie/);
+assert.equal(JSON.parse(await text(await logIn('many'))).headers['x-consumer-groups'], 'staff');
 
 // Ten tabs wait at the provider, and then finish.
 await ada.goto(`${site}/.raftgate/logout`);

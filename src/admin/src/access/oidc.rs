@@ -88,7 +88,9 @@ impl Provider {
 
     /// Verifies a token and returns its identity.
     pub(super) async fn verify(&self, token: &str, checks: &Checks) -> Result<Identity, Problem> {
-        let verified = checks.verify_token(token, &self.method).await;
+        let verified = checks
+            .verify_token(token, &self.method, crate::policy::Purpose::Request)
+            .await;
         let claims = verified.map_err(|error| match error {
             TokenError::Refused(reason) => Problem::unauthorized(reason),
             TokenError::NoKeys => Problem::unavailable(

@@ -1,32 +1,36 @@
 //! Signs a user of the console in at the provider of `admin.oidc`.
 //!
 //! The page keeps the login's verifier, and finally gets the ID token, which the admin API accepts like
-//! any other token of that provider. The node stores nothing.
+//! any other token of that provider. It also keeps the refresh token, with which it renews the ID token.
+//! The node stores nothing.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, LazyLock};
+use std::time::Instant;
 
 use axum::extract::{DefaultBodyLimit, State};
 use axum::routing::get;
 use axum::{Json, Router};
-use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::Shared;
 use crate::config::ConsoleLogin;
 use crate::model::spec::JwtMethod;
+use crate::observe::LogThrottle;
 use crate::protocol::problem::Problem;
-use crate::upstream::{CodeFlow, LoginError};
+use crate::upstream::{CodeFlow, LoginError, OpenIdClient, token_lifetime};
 
 const BODY_BYTES_MAX: usize = 16 * 1024;
 
-/// The body of both steps. The first has only `redirect_uri`.
+/// The body of each step. The first has only `redirect_uri`.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Step {
     redirect_uri: String,
     verifier: Option<String>,
     code: Option<String>,
+    refresh_token: Option<String>,
 }
 
 pub(super) fn routes() -> Router<Arc<Shared>> {
@@ -46,7 +50,7 @@ async fn offer(State(shared): State<Arc<Shared>>) -> Json<Value> {
     Json(json!({"issuer": settings(&shared).map(|(_, tokens)| &tokens.issuer)}))
 }
 
-/// `POST /console/login`: starts a login, or finishes one if the body has a code.
+/// `POST /console/login`: starts a login, finishes one if the body has a code, or renews its token.
 async fn step(
     State(shared): State<Arc<Shared>>,
     Json(step): Json<Step>,
@@ -56,19 +60,6 @@ async fn step(
     let verifier = step.verifier.or_else(CodeFlow::new_verifier);
     let verifier =
         verifier.ok_or_else(|| Problem::internal("the system provides no random numbers"))?;
-    let flow = CodeFlow {
-        live: &shared.admin.live,
-        checks: &shared.checks,
-        tokens,
-        redirect_uri: &step.redirect_uri,
-        verifier: &verifier,
-    };
-    let Some(code) = step.code else {
-        let url = flow.url(&login.scopes).await.map_err(problem)?;
-        return Ok(Json(
-            json!({"url": url, "state": flow.state(), "verifier": verifier}),
-        ));
-    };
     let secret = login
         .client_secret_file
         .map(std::fs::read_to_string)
@@ -78,16 +69,58 @@ async fn step(
             "cannot read `admin.oidc.console.client_secret_file`: {error}"
         ))
     })?;
-    let secret = secret
-        .as_deref()
-        .map(|it| it.trim_start_matches('\u{feff}').trim());
-    let tokens = flow.redeem(&code, secret).await.map_err(problem)?;
-    Ok(Json(json!({"token": tokens.id_token})))
+    let client = OpenIdClient {
+        live: &shared.admin.live,
+        checks: &shared.checks,
+        tokens,
+        tenants: &BTreeMap::new(),
+        secret: secret
+            .as_deref()
+            .map(|it| it.trim_start_matches('\u{feff}').trim()),
+        authentication: None,
+    };
+    let flow = CodeFlow {
+        client,
+        redirect_uri: &step.redirect_uri,
+        verifier: &verifier,
+    };
+    let tokens = match (&step.code, &step.refresh_token) {
+        (Some(code), _) => flow.redeem(code).await,
+        (None, Some(token)) => client.refresh(token).await,
+        (None, None) => {
+            let url = flow
+                .url(&login.scopes, &BTreeMap::new())
+                .await
+                .map_err(problem)?;
+            return Ok(Json(
+                json!({"url": url, "state": flow.state(), "verifier": verifier}),
+            ));
+        }
+    };
+    let tokens = tokens.map_err(problem)?;
+    let token = tokens
+        .id_token
+        .ok_or_else(|| problem(LoginError::Invalid("it has no ID token")))?;
+    Ok(Json(json!({
+        "seconds": token_lifetime(&token).map(|it| it.as_secs()),
+        "token": token,
+        "refreshToken": tokens.refresh_token.or(step.refresh_token),
+    })))
 }
 
 fn problem(error: LoginError) -> Problem {
-    match error.status() {
-        StatusCode::FORBIDDEN => Problem::forbidden(error.to_string()),
-        _ => Problem::unavailable(error.to_string()),
+    static LOGGED: LazyLock<LogThrottle<String>> = LazyLock::new(LogThrottle::default);
+    let reason = error.to_string();
+    if let Some(times) = LOGGED.note(reason.clone(), Instant::now()) {
+        tracing::warn!(
+            reason,
+            cause = error.cause(),
+            times,
+            "a login at the console failed"
+        );
+    }
+    match error.is_temporary() {
+        true => Problem::unavailable(reason),
+        false => Problem::forbidden(reason),
     }
 }

@@ -12,8 +12,8 @@ use prometheus::{
 };
 
 use super::counted_routes::CountedRoutes;
+use super::policy_failures::FailingPolicies;
 use super::route_series::NamedRoutes;
-use super::script_failures::FailingScripts;
 use super::tail::Tails;
 use super::traffic::Traffic;
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -62,7 +62,8 @@ macro_rules! families {
             pub(super) traffic: Arc<Mutex<Traffic>>,
             /// The clients that follow this node's requests.
             pub tails: Arc<Tails>,
-            pub(super) failing_scripts: Arc<FailingScripts>,
+            pub(super) failing_scripts: Arc<FailingPolicies>,
+            pub(super) failing_logins: Arc<FailingPolicies>,
             pub(super) recent_errors: Arc<super::recent_errors::RecentErrors>,
             pub(super) consumer_uses: Arc<super::consumer_use::ConsumerUses>,
             sampling: Arc<Mutex<()>>,
@@ -75,7 +76,7 @@ macro_rules! families {
                 let registry = Arc::new(Registry::new());
                 $( let $field = make::$type(&registry, $name, concat!($($doc),+).trim(), &[$($($label),+)?]); )+
                 let [timed_routes, counted_consumers] = [TIMED_ROUTES_MAX; 2].map(CountedRoutes::with_names);
-                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), failing_scripts: Arc::default(), recent_errors: Arc::default(), consumer_uses: Arc::default(), sampling: Arc::default(), $($field),+ }
+                Metrics { registry, counted_routes: CountedRoutes::default(), timed_routes, counted_consumers, named_routes: Arc::default(), traffic: Arc::default(), tails: Arc::default(), failing_scripts: Arc::default(), failing_logins: Arc::default(), recent_errors: Arc::default(), consumer_uses: Arc::default(), sampling: Arc::default(), $($field),+ }
             }
         }
     };
@@ -189,6 +190,8 @@ families! {
     cache_bytes: Gauge = "raftgate_cache_bytes";
     /// Requests that got 500 because a script failed.
     script_failures: CounterVec = "raftgate_script_failures_total" ["policy"];
+    /// Renewals and logouts that failed for another reason than the provider's refusal.
+    login_failures: CounterVec = "raftgate_login_failures_total" ["policy"];
     /// Rate limit keys that this node has seen and whose bucket is not full.
     rate_limit_keys: GaugeVec = "raftgate_rate_limit_keys" ["policy"];
     /// Rate limit keys that have no requests left.

@@ -19,7 +19,7 @@ mod find_rule;
 mod finish;
 pub(crate) mod forward;
 mod phases;
-mod policies;
+pub(crate) mod policies;
 pub(super) mod prepare;
 pub(super) mod respond;
 mod scripts;

@@ -57,7 +57,13 @@ impl<'c> Exchange<'c> {
         let (connection, head) = (self.connection, &mut request.head);
         Early::with(before_routes::respond(connection, head, admitted)?)?;
         if login::applies(connection, admitted.path.of(&head.uri)) {
-            let reply = Box::pin(login::respond(connection.worker(), head, admitted)).await?;
+            let reply = Box::pin(login::respond(
+                connection,
+                head,
+                &mut request.body,
+                admitted,
+            ))
+            .await?;
             return Err(reply.into());
         }
         Ok(())

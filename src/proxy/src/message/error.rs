@@ -43,6 +43,8 @@ pub(crate) struct ProxyError {
     violated_policy: Option<Name>,
     /// Whether a browser shows the detail too.
     is_for_people: bool,
+    /// The URL at which a browser can log in as another user.
+    other_user: Option<Box<str>>,
 }
 
 impl ProxyError {
@@ -60,6 +62,7 @@ impl ProxyError {
             help: Vec::new(),
             violated_policy: None,
             is_for_people: false,
+            other_user: None,
         }
     }
 
@@ -600,7 +603,19 @@ impl ProxyError {
     }
 
     pub(crate) fn hint(&self) -> Option<Hint> {
-        self.is_for_people.then(|| Hint(self.detail.to_string()))
+        (self.is_for_people || self.other_user.is_some()).then(|| Hint {
+            cause: self.is_for_people.then(|| self.detail.to_string()),
+            other_user: self.other_user.clone(),
+        })
+    }
+
+    /// Lets the page of a 403 link to `url`, which starts a login as another user.
+    pub(crate) fn offering_other_user(self, url: Option<String>) -> ProxyError {
+        let url = url.filter(|_| self.status == StatusCode::FORBIDDEN);
+        ProxyError {
+            other_user: url.map(Box::from),
+            ..self
+        }
     }
 
     pub(crate) fn is_http_only(&self) -> bool {

@@ -45,9 +45,13 @@ const OF_BODY: [HeaderName; 18] = [
     HeaderName::from_static("x-content-security-policy"),
 ];
 
-/// A cause that the built-in page shows, because the person can act on it. It is a response's extension.
+/// The help that the built-in page shows, because the person can act on it. It is a response's extension.
 #[derive(Debug, Clone)]
-pub(crate) struct Hint(pub(crate) String);
+pub(crate) struct Hint {
+    pub(crate) cause: Option<String>,
+    /// The URL at which the person can log in as another user.
+    pub(crate) other_user: Option<Box<str>>,
+}
 
 /// The source of an error response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,9 +146,24 @@ fn render(
     let body = page.body.replace("{status}", status.as_str());
     let body = body.replace("{reason}", status.canonical_reason().unwrap_or("Error"));
     let mut body = body.replace("{requestId}", &request_id);
-    if let Some(Hint(hint)) = hint {
-        let hint = hint.replace('&', "&amp;").replace('<', "&lt;");
-        body = body.replacen("</h1>", &format!("</h1>\n<p>The cause: {hint}.</p>"), 1);
+    let as_text = |text: &str| {
+        text.replace('&', "&amp;")
+            .replace('<', "&lt;")
+            .replace('"', "&quot;")
+    };
+    if let Some(cause) = hint.and_then(|it| it.cause.as_deref()) {
+        body = body.replacen(
+            "</h1>",
+            &format!("</h1>\n<p>The cause: {}.</p>", as_text(cause)),
+            1,
+        );
+    }
+    if let Some(url) = hint.and_then(|it| it.other_user.as_deref()) {
+        let link = format!(
+            "<p><a href=\"{}\">Log in as another user</a></p>\n</main>",
+            as_text(url)
+        );
+        body = body.replacen("</main>", &link, 1);
     }
     body.into()
 }

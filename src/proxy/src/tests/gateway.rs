@@ -19,7 +19,7 @@ use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
 };
 use crate::observe::{AccessLog, Metrics, RequestSinks};
-use crate::policy::IssuerKeys;
+use crate::policy::{IssuerKeys, LogoutQueue, QueuedLogout};
 use crate::table::Live;
 use crate::upstream::EndpointRegistry;
 use crate::{BoundListener, ListenerOptions, Proxy, ProxyHandle, ProxyOptions, bind};
@@ -68,6 +68,7 @@ pub(super) struct Gateway {
     pub(super) live: Arc<Live>,
     pub(super) metrics: Metrics,
     pub(super) endpoints: Arc<EndpointRegistry>,
+    pub(super) queued_logouts: tokio::sync::mpsc::Receiver<QueuedLogout>,
     pub(super) issuer_keys: Arc<IssuerKeys>,
     pub(super) settings: LocalSettings,
     pub(super) membership: MembershipLease,
@@ -144,6 +145,7 @@ impl Gateway {
         let metrics = Metrics::new();
         let endpoints = Arc::default();
         let issuer_keys = Arc::default();
+        let (logouts, queued_logouts) = LogoutQueue::new();
         let settings = LocalSettings::default();
         let membership = MembershipLease::default();
         let options = ProxyOptions {
@@ -154,6 +156,7 @@ impl Gateway {
             endpoints: Arc::clone(&endpoints),
             issuer_keys: Arc::clone(&issuer_keys),
             limits: Arc::default(),
+            logouts,
             settings: settings.clone(),
             membership: membership.clone(),
             shapes: Arc::default(),
@@ -162,6 +165,7 @@ impl Gateway {
         let handle = Some(Proxy::start(options).unwrap());
         let mut gateway = Gateway {
             state: State::default(),
+            queued_logouts,
             live,
             metrics,
             endpoints,

@@ -1,5 +1,6 @@
 //! The inputs that a real node's configuration, cluster and controllers provide to the proxy.
 
+use std::io::{Read as _, Write as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -137,6 +138,29 @@ impl Gateway {
         let policy = Name::new(policy).unwrap();
         let changes = Logout::changes(self.state.status(), &policy, user, Timestamp(1));
         self.change_status(changes);
+    }
+
+    /// Sends a raw request while the logouts in the queue are committed. Returns the response, and their
+    /// number.
+    pub(super) fn with_logouts_written(&mut self, request: String) -> (String, usize) {
+        let mut stream = std::net::TcpStream::connect(self.address).unwrap();
+        let client = std::thread::spawn(move || {
+            stream.write_all(request.as_bytes()).unwrap();
+            let mut response = Vec::new();
+            // An unread request can reset the connection after the response.
+            drop(stream.read_to_end(&mut response));
+            String::from_utf8(response).unwrap()
+        });
+        let mut written = 0;
+        super::gateway::block_until("the response", || {
+            if let Ok((logout, confirm)) = self.queued_logouts.try_recv() {
+                self.change_status(logout.changes(self.state.status(), Timestamp(1)));
+                confirm.send(()).unwrap();
+                written += 1;
+            }
+            client.is_finished()
+        });
+        (client.join().unwrap(), written)
     }
 
     /// Creates the account of a team, whose scope is in YAML.

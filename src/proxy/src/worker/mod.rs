@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use super::connection::{ClientConnection, Protocol};
 use super::exchange::admit::min_revision::RevisionWaiters;
 use super::exchange::exchange_record::counters::Counters;
+use super::exchange::policies::login::renewal::Renewals;
 use super::exchange::prepare::mirror::Mirrors;
 use super::listener::slot::ListenerSlot;
 use super::listener::{HandedOver, Listener, ListenerOptions, accept_all, take_over};
@@ -29,7 +30,7 @@ use crate::config::LocalSettings;
 use crate::membership::MembershipLease;
 use crate::model::Name;
 use crate::observe::{Metrics, RequestSinks};
-use crate::policy::Checks;
+use crate::policy::{Checks, LogoutQueue};
 use crate::script::{Runner, STACK_BYTES};
 use crate::table::{Live, OpenListener};
 use crate::upstream::balance::Points;
@@ -66,6 +67,8 @@ pub(super) struct Setup {
     pub(super) settings: LocalSettings,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
+    pub(super) renewals: Arc<Renewals>,
+    pub(super) logouts: LogoutQueue,
     pub(super) cache: Arc<SharedStore>,
     pub(super) shapes: Arc<crate::table::impact::Shapes>,
     pub(super) draining: watch::Receiver<bool>,
@@ -138,6 +141,8 @@ pub(super) struct Worker {
     pub(super) settings: LocalSettings,
     pub(super) membership: MembershipLease,
     pub(super) checks: Arc<Checks>,
+    pub(super) renewals: Arc<Renewals>,
+    pub(super) logouts: LogoutQueue,
     pub(super) revision_waiters: RevisionWaiters,
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
@@ -181,6 +186,8 @@ impl Worker {
             settings: setup.settings.clone(),
             membership: setup.membership.clone(),
             checks: Arc::clone(&setup.checks),
+            renewals: Arc::clone(&setup.renewals),
+            logouts: setup.logouts.clone(),
             points: RefCell::new(Points::new(fastrand::u64(..))),
             random: RefCell::new(fastrand::Rng::new()),
             now: Cell::new(Instant::now()),

@@ -14,7 +14,7 @@ use crate::limits::Limits;
 use crate::listener::{BindError, BoundListener, ListenerOptions};
 use crate::membership::MembershipLease;
 use crate::observe::{Metrics, RequestSinks};
-use crate::policy::{Checks, IssuerKeys};
+use crate::policy::{Checks, IssuerKeys, LogoutQueue};
 use crate::table::impact::Shapes;
 use crate::table::{Live, OpenListener};
 use crate::upstream::{EndpointMonitor, EndpointRegistry, TlsClients};
@@ -34,6 +34,8 @@ pub struct ProxyOptions {
     pub endpoints: Arc<EndpointRegistry>,
     /// The keys for verifying callers' tokens.
     pub issuer_keys: Arc<IssuerKeys>,
+    /// The queue for the logouts that providers send.
+    pub logouts: LogoutQueue,
     /// The rate limit buckets.
     pub limits: Arc<Limits>,
     /// The node's directories, and the size of its cache.
@@ -95,6 +97,7 @@ impl Proxy {
         let monitor = monitor.map_err(StartError::Monitor)?;
         let checks = Arc::new(Checks::new(options.issuer_keys, options.limits));
         let cache = Arc::default();
+        let renewals = Arc::default();
         let mut ended = Vec::new();
         for (index, commands) in commands.into_iter().enumerate() {
             let setup = Setup {
@@ -112,6 +115,8 @@ impl Proxy {
                 membership: options.membership.clone(),
                 checks: Arc::clone(&checks),
                 cache: Arc::clone(&cache),
+                renewals: Arc::clone(&renewals),
+                logouts: options.logouts.clone(),
                 shapes: Arc::clone(&options.shapes),
                 draining: draining.subscribe(),
                 commands,

@@ -14,12 +14,12 @@ use zeroize::Zeroizing;
 
 use super::credentials::{Lookup, in_cookie, in_header, in_query};
 use super::passwords::{Login, PasswordError, Passwords};
-use super::tokens::{Claims, TOKEN_BYTES_MAX, TokenError, claimed_issuer};
+use super::tokens::{Claims, Purpose, TOKEN_BYTES_MAX, TokenError, claimed_issuer};
 use super::{
     Caller, Checks, ClientCertificate, Hidden, Passed, Question, Reason, Sessions, Verdict,
     replace_headers,
 };
-use crate::model::spec::is_group;
+use crate::model::spec::is_claimed_group;
 use crate::model::spec::{
     AccessRule, ApiKeyMethod, Authentication, BasicMethod, CertificateName, HashedSecret,
     JwtMethod, TokenSubject,
@@ -355,7 +355,11 @@ async fn token<'m>(
             continue;
         }
         error = Some(
-            match checks.tokens.verify(&token, method, &checks.issuers).await {
+            match checks
+                .tokens
+                .verify(&token, method, &checks.issuers, Purpose::Request)
+                .await
+            {
                 Ok(claims) => {
                     let caller = token_caller(method, claims, question.consumers)?;
                     return Ok(Some(Verified {
@@ -432,13 +436,12 @@ fn token_caller(
         ));
     }
     let mut caller = Caller::of(consumer.cloned(), credential);
-    // Apply the same rules as for consumer groups, because all groups share one comma-separated
-    // header.
+    // All groups share one comma-separated header.
     let claimed = method
         .groups_claim
         .entries(&claims.0)
         .into_iter()
-        .filter(|group| is_group(group))
+        .filter(|group| is_claimed_group(group))
         .map(Box::from);
     caller.groups = caller.groups.iter().cloned().chain(claimed).collect();
     caller.claims = Some(claims);

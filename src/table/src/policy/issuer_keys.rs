@@ -20,7 +20,9 @@ pub const KEPT: Duration = Duration::from_secs(24 * 3600);
 /// The minimum interval between fetches triggered by unknown keys.
 const REFETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum time that a request waits for keys to be fetched.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a login, which a failure would send back to its start.
+pub(super) const LOGIN_FETCH_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// The keys of all issuers.
 #[derive(Debug, Default)]
@@ -57,6 +59,10 @@ pub struct Provider {
     pub token_endpoint: String,
     /// The URL of the claims that the ID token lacks.
     pub userinfo_endpoint: Option<String>,
+    /// The URL at which a browser logs out.
+    pub end_session_endpoint: Option<String>,
+    /// The URL at which a token is revoked (RFC 7009).
+    pub revocation_endpoint: Option<String>,
     /// The ways in which a client can present its secret.
     pub token_endpoint_auth_methods_supported: Option<Vec<String>>,
 }
@@ -89,7 +95,7 @@ impl KeySet {
             .collect();
         match keys.is_empty() {
             true => Err(format!(
-                "none of the {} keys in the JWKS can verify a token",
+                "none of the {} keys in the JWKS can verify a token; supported are RSA, P-256, P-384 and Ed25519",
                 listed.len()
             )),
             false => Ok(KeySet {
@@ -167,7 +173,11 @@ impl IssuerKeys {
     pub(super) async fn provider(&self, source: &KeySource) -> Option<Arc<Provider>> {
         match self.get(source) {
             Some(set) if set.provider.is_some() => set.provider.clone(),
-            known => self.newer(source, known.as_ref()).await?.provider.clone(),
+            known => self
+                .newer(source, known.as_ref(), LOGIN_FETCH_TIMEOUT)
+                .await?
+                .provider
+                .clone(),
         }
     }
 
@@ -238,6 +248,7 @@ impl IssuerKeys {
         &self,
         source: &KeySource,
         known: Option<&Arc<KeySet>>,
+        timeout: Duration,
     ) -> Option<Arc<KeySet>> {
         source.url()?;
         let mut changes = self.changes.subscribe();
@@ -251,6 +262,7 @@ impl IssuerKeys {
         match last {
             // Another request has just triggered a fetch.
             Some(since) if since < FETCH_TIMEOUT => {}
+            Some(since) if known.is_some() && since < timeout => {}
             // Limit the number of fetches that a client can trigger with made-up key ids.
             Some(since) if known.is_some() && since < REFETCH_INTERVAL => return None,
             _ => self.request_fetch(reason),
@@ -264,9 +276,6 @@ impl IssuerKeys {
                 changes.changed().await.ok()?;
             }
         };
-        tokio::time::timeout(FETCH_TIMEOUT, wait)
-            .await
-            .ok()
-            .flatten()
+        tokio::time::timeout(timeout, wait).await.ok().flatten()
     }
 }

@@ -32,10 +32,12 @@ mod explanation;
 mod guesses;
 mod hashes;
 mod issuer_keys;
+mod logouts;
 mod passwords;
 mod preflight;
 mod rate_limits;
 mod refusal;
+mod session_claims;
 mod sessions;
 mod token_cache;
 mod tokens;
@@ -59,16 +61,18 @@ pub use self::credentials::{cookie_value, cookie_values, parameter_value};
 pub use self::explanation::{Step, explain};
 pub use self::explanation::{explain_passed, explain_with};
 pub use self::issuer_keys::{IssuerKeys, KEPT, KeySet, Provider};
+pub use self::logouts::{LogoutQueue, QueuedLogout};
 use self::passwords::Passwords;
 pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
 pub use self::refusal::{Reason, Refusal};
+pub use self::session_claims::User;
 pub use self::sessions::{
-    CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, SessionError, Sessions, is_cross_origin, login_cookie,
-    login_cookies,
+    CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, Session, SessionCookies, SessionError, SessionTokens,
+    Sessions, is_cross_origin, login_cookie, login_cookies,
 };
 pub use self::tokens::Claims;
 use self::tokens::Tokens;
-pub use self::tokens::{TokenError, denies_email};
+pub use self::tokens::{Purpose, TokenError, UNKNOWN_KEY, denies_email, unverified_claims};
 pub use self::withheld::{IdentityHeaders, hide};
 use crate::limits::Limits;
 use crate::model::Name;

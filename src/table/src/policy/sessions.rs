@@ -1,19 +1,22 @@
 //! The cookies of logins. An encrypted cookie is the whole session, so every node accepts it and a
 //! login writes nothing.
+//!
+//! The provider's tokens are in further cookies, which open only together with their session.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::header::{COOKIE, ORIGIN, SEC_WEBSOCKET_VERSION};
 use http::{HeaderMap, HeaderValue};
 use raftgate_base::clock;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use thiserror::Error;
 
-use super::{Claims, Question, cookie_values, denies_email};
-use crate::model::login::{Logout, SUBJECT_CLAIMS};
+use super::{Claims, Question, User, cookie_values};
+use crate::model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS};
 use crate::model::redirect::ClientOrigin;
-use crate::model::spec::Login;
+use crate::model::spec::{Login, Renewal};
 use crate::model::{Digest, Name, Timestamp};
 use crate::table::Snapshot;
 
@@ -25,15 +28,29 @@ pub const CROSS_ORIGIN: &str = "the request has a session, but comes from a page
 
 /// The size of a cookie's name and value that browsers accept (RFC 6265 §6.1).
 const COOKIE_BYTES_MAX: usize = 4096;
+/// The size of the value of each cookie with tokens, and the maximum number of these.
+const PART_BYTES: usize = 4000;
+const PARTS_MAX: usize = 3;
+/// The maximum length of [`Session::home`].
+const HOME_BYTES_MAX: usize = 200;
 
 /// The reason why a user gets no session.
 #[derive(Debug, Error)]
 pub enum SessionError {
     /// The claims exceed a cookie.
     #[error(
-        "the user's groups and claims exceed a cookie; list the necessary groups in `authentication.oidc.groups`"
+        "the user's groups and claims exceed a cookie; name fewer of them in the policy's `groups` and `claims`"
     )]
     TooLarge,
+    /// The tokens exceed their cookies.
+    #[error("the provider's tokens exceed 8,900 bytes; remove claims from its access tokens")]
+    TokensTooLarge,
+    /// The user's address is not in an allowed domain.
+    #[error("the user's email address is not in an allowed domain")]
+    OtherDomain,
+    /// The provider does not vouch for the address whose domain would decide.
+    #[error("the provider does not state that it has verified the user's email address")]
+    UnconfirmedEmail,
     /// The policy relies on an address that anyone may have entered.
     #[error(
         "the provider has not verified the user's email address; verify it, or set `allowUnverifiedEmail`"
@@ -44,16 +61,106 @@ pub enum SessionError {
     NoKey,
 }
 
-#[derive(Serialize, Deserialize)]
-struct Session {
+/// The content of a session's cookie.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Session {
     start: Timestamp,
     end: Timestamp,
     /// The status version of the node that created the session.
     version: u64,
-    claims: Value,
+    pub(super) claims: Value,
     /// The user's names that `claims` lacks. They are not verified, so only a logout may use them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    names: Vec<String>,
+    pub(super) names: Vec<String>,
+    /// The time at which the provider has last confirmed the claims, if that was after the login.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    renewed: Option<Timestamp>,
+    /// The provider's name for its own session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sid: Option<String>,
+    /// The path at which the login started, for a browser that returns to a finished login.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub home: Option<String>,
+    /// A description of the provider's claims, if a needed one is absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) note: Option<String>,
+    /// A digest of the groups that policies named, if the session keeps only those.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) named_groups: Option<String>,
+}
+
+impl Session {
+    /// Returns the user's `sub`.
+    pub fn subject(&self) -> &str {
+        self.claims["sub"].as_str().unwrap_or_default()
+    }
+
+    /// Returns true if the user's groups did not fit, so that only some are kept.
+    pub fn has_dropped_groups(&self) -> bool {
+        self.named_groups.is_some()
+    }
+
+    fn confirmed_until(&self, validity: Duration) -> Timestamp {
+        let confirmed = self.renewed.unwrap_or(self.start);
+        confirmed.plus_millis(validity.as_millis() as u64)
+    }
+}
+
+/// The provider's tokens for a session. The type has no `Debug`, so that no log can show them.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct SessionTokens {
+    /// The refresh token.
+    pub refresh: Option<String>,
+    /// The access token, and the time until which it may be forwarded.
+    pub access: Option<(String, Timestamp)>,
+}
+
+impl SessionTokens {
+    /// Returns the access token, unless it is about to expire.
+    pub fn current_access(&self) -> Option<&str> {
+        let (token, until) = self.access.as_ref()?;
+        (clock::now() < *until).then_some(token)
+    }
+}
+
+/// The cookies that store a session and its tokens.
+#[derive(Debug, Clone)]
+pub struct SessionCookies {
+    /// The names and values. The session's own cookie is the first.
+    pairs: Vec<(String, String)>,
+    end: Timestamp,
+}
+
+impl SessionCookies {
+    /// Returns the value of the session's own cookie.
+    pub fn session(&self) -> Option<&str> {
+        self.pairs.first().map(|(_, value)| value.as_str())
+    }
+
+    /// Returns true if a cookie with this name belongs to the session, or did before.
+    fn replace(&self, name: &str) -> bool {
+        self.pairs
+            .first()
+            .is_some_and(|(own, _)| name.starts_with(own))
+    }
+
+    /// Returns the `Set-Cookie` values, which also delete the parts that a request has in excess.
+    pub fn for_response(&self, request: &HeaderMap) -> Vec<HeaderValue> {
+        let seconds = self.end.0.saturating_sub(clock::now().0).div_ceil(1000);
+        let is_excess =
+            |name: &&str| self.replace(name) && self.pairs.iter().all(|it| it.0 != *name);
+        let excess = login_cookies(request)
+            .map(|(name, _)| name)
+            .filter(is_excess);
+        let deletions = excess
+            .take(PARTS_MAX)
+            .filter_map(|name| login_cookie(name, "", 0));
+        let own = self
+            .pairs
+            .iter()
+            .filter_map(|(name, value)| login_cookie(name, value, seconds));
+        deletions.chain(own).collect()
+    }
 }
 
 /// The sessions of one policy on one host.
@@ -100,9 +207,15 @@ pub fn is_cross_origin(headers: &HeaderMap) -> bool {
 }
 
 impl Sessions<'_> {
-    fn cookie_name(self) -> String {
+    /// Returns a name for the policy that browsers may see.
+    pub fn id(self) -> String {
         let digest = Digest::of_parts([self.policy.as_str().as_bytes()]).to_string();
-        format!("{LOGIN_COOKIE_PREFIX}{digest:.12}")
+        format!("{digest:.12}")
+    }
+
+    /// Returns the name of the session's cookie, with which the names of its other cookies start.
+    pub fn cookie_name(self) -> String {
+        format!("{LOGIN_COOKIE_PREFIX}{}", self.id())
     }
 
     /// Returns the facts to which a session is bound. They include the kept claims and groups, so that
@@ -124,62 +237,165 @@ impl Sessions<'_> {
         ];
         let claims = login.claims.iter().map(String::as_str);
         let groups = login.groups.iter().map(|it| &**it);
+        // Each of these parts is absent by default, so that older sessions stay valid. No group can
+        // be like them.
+        let domains = login.email_domains.iter().flat_map(|it| [",domain", it]);
+        let tenants = login.tenants.keys().flat_map(|it| [",tenant", it]);
+        let sid = login.has_back_channel.then_some(",sid");
+        let parts = fixed.into_iter().chain(claims).chain([""]).chain(groups);
         Digest::of_parts(
-            fixed
-                .into_iter()
-                .chain(claims)
-                .chain([""])
-                .chain(groups)
+            parts
+                .chain(domains)
+                .chain(tenants)
+                .chain(sid)
                 .map(str::as_bytes),
         )
     }
 
-    /// Returns the `Set-Cookie` value that starts a session for the user with these verified claims.
+    fn tokens_context(self, session: &Session) -> Digest {
+        let start = session.start.0.to_be_bytes();
+        Digest::of_parts([&self.context().0[..], &start, session.subject().as_bytes()])
+    }
+
+    /// Starts a session for a verified user, who has requested the path `home`.
     ///
     /// # Errors
     ///
-    /// Fails if the claims cannot be used.
-    pub fn begin(self, mut claims: Map<String, Value>) -> Result<HeaderValue, SessionError> {
-        let login = self.login;
-        let names = SUBJECT_CLAIMS.map(|name| Some((name, claims.get(name)?.as_str()?.to_owned())));
-        if denies_email(&claims) && !login.allows_unverified_email {
-            if login.needs_verified_email {
-                return Err(SessionError::UnverifiedEmail);
-            }
-            claims.remove("email");
-        }
-        claims.retain(|name, _| login.claims.contains(name));
-        let names = names
-            .into_iter()
-            .flatten()
-            .filter(|(name, _)| !claims.contains_key(*name));
-        let names = names.map(|(_, text)| text).collect();
-        let mut claims = Value::Object(claims);
-        let groups = match &*login.tokens.groups_claim.0 {
-            pointer if pointer.starts_with('/') => claims.pointer_mut(pointer),
-            name => claims.get_mut(name),
-        };
-        if let Some(Value::Array(groups)) = groups.filter(|_| !login.groups.is_empty()) {
-            groups.retain(|group| login.groups.iter().any(|kept| *group == **kept));
-        }
+    /// Fails if the user's claims cannot be used.
+    pub fn begin(self, user: User, home: &str) -> Result<Session, SessionError> {
         let start = clock::now();
+        let sid = user.claims.get("sid").and_then(Value::as_str);
         let session = Session {
             start,
-            end: start.plus_millis(login.session_lifetime.as_secs() * 1000),
+            end: start.plus_millis(self.login.session_lifetime.as_secs() * 1000),
             version: self.table.status().version(),
-            claims,
-            names,
+            claims: Value::Null,
+            names: Vec::new(),
+            renewed: None,
+            sid: sid
+                .filter(|_| self.login.has_back_channel)
+                .map(str::to_owned),
+            home: (home != "/" && home.len() <= HOME_BYTES_MAX).then(|| home.to_owned()),
+            note: None,
+            named_groups: None,
         };
-        let plain = serde_json::to_vec(&session).unwrap_or_default();
+        self.with_user(session, user)
+    }
+
+    /// Marks a session as confirmed, and replaces its claims if the provider has sent any. Its start,
+    /// end and version stay, so that a renewal neither extends it nor undoes a logout.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the user's claims cannot be used.
+    pub fn renew(self, mut session: Session, user: Option<User>) -> Result<Session, SessionError> {
+        session.renewed = Some(clock::now());
+        match user {
+            Some(user) => self.with_user(session, user),
+            None => Ok(session),
+        }
+    }
+
+    /// Stores as much of the user's claims as fits into the cookie.
+    fn with_user(self, mut session: Session, user: User) -> Result<Session, SessionError> {
+        self.store_claims(&mut session, user)?;
+        if self.sealed(&session).is_err() {
+            (session.home, session.note) = (None, None);
+        }
+        if self.sealed(&session).is_err() {
+            self.keep_named_groups(&mut session);
+        }
+        Ok(session)
+    }
+
+    fn seal(self, context: Digest, content: &impl Serialize) -> Result<String, SessionError> {
+        let plain = serde_json::to_vec(content).unwrap_or_default();
         let value = self
             .table
             .login_key()
-            .and_then(|key| key.seal(&self.context().0, plain));
-        let (name, value) = (self.cookie_name(), value.ok_or(SessionError::NoKey)?);
-        let cookie = login_cookie(&name, &value, login.session_lifetime.as_secs());
-        cookie
-            .filter(|_| name.len() + value.len() < COOKIE_BYTES_MAX)
-            .ok_or(SessionError::TooLarge)
+            .and_then(|key| key.seal(&context.0, plain));
+        value.ok_or(SessionError::NoKey)
+    }
+
+    fn sealed(self, session: &Session) -> Result<(String, String), SessionError> {
+        let (name, value) = (self.cookie_name(), self.seal(self.context(), session)?);
+        match name.len() + value.len() < COOKIE_BYTES_MAX {
+            true => Ok((name, value)),
+            false => Err(SessionError::TooLarge),
+        }
+    }
+
+    /// Returns the cookies for a session, and for those of its tokens that the policy needs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they would be too large.
+    pub fn cookies(
+        self,
+        session: &Session,
+        tokens: &SessionTokens,
+    ) -> Result<SessionCookies, SessionError> {
+        let login = self.login;
+        let mut pairs = vec![self.sealed(session)?];
+        let mut kept = tokens.clone();
+        kept.refresh
+            .take_if(|_| login.renewal.is_none() && !login.has_provider_logout);
+        kept.access.take_if(|_| !login.forwards_access_token);
+        if kept.refresh.is_some() || kept.access.is_some() {
+            // The dot marks the end, so that a part of earlier tokens is never appended.
+            let value = self.seal(self.tokens_context(session), &kept)? + ".";
+            if value.len() > PARTS_MAX * PART_BYTES {
+                return Err(SessionError::TokensTooLarge);
+            }
+            let parts = value.as_bytes().chunks(PART_BYTES).enumerate();
+            pairs.extend(parts.map(|(index, part)| {
+                (
+                    self.part_name(index),
+                    String::from_utf8_lossy(part).into_owned(),
+                )
+            }));
+        }
+        Ok(SessionCookies {
+            pairs,
+            end: session.end,
+        })
+    }
+
+    fn part_name(self, index: usize) -> String {
+        format!("{}-{index}", self.cookie_name())
+    }
+
+    /// Returns the tokens of a request's session. Tokens that cannot be opened count as absent.
+    pub fn tokens(self, session: &Session, headers: &HeaderMap) -> SessionTokens {
+        let mut value = Vec::new();
+        let opened = (0..PARTS_MAX).find_map(|index| {
+            value.extend_from_slice(cookie_values(headers, &self.part_name(index)).next()?);
+            let whole = value.strip_suffix(b".")?;
+            self.table
+                .login_key()?
+                .open(&self.tokens_context(session).0, whole)
+        });
+        opened
+            .and_then(|plain| serde_json::from_slice(&plain).ok())
+            .unwrap_or_default()
+    }
+
+    /// Returns true if the provider has to confirm the session, or to replace its access token.
+    pub fn is_due(self, session: &Session, tokens: &SessionTokens) -> bool {
+        let is_old = |it: Renewal| session.confirmed_until(it.interval) <= clock::now();
+        self.login.renewal.is_some_and(is_old) || self.lacks_access_token(tokens)
+    }
+
+    /// Returns true if a backend needs an access token, but there is no current one.
+    pub fn lacks_access_token(self, tokens: &SessionTokens) -> bool {
+        self.login.forwards_access_token && tokens.current_access().is_none()
+    }
+
+    /// Returns true if not even an outage of the provider extends the session any further.
+    pub fn is_overdue(self, session: &Session) -> bool {
+        let is_over =
+            |it: Renewal| session.confirmed_until(it.interval + it.outage_grace) <= clock::now();
+        self.login.renewal.is_some_and(is_over)
     }
 
     /// Returns the claims of the request's session. A session that is not valid counts as absent, so
@@ -187,31 +403,39 @@ impl Sessions<'_> {
     pub(super) fn find(self, question: &Question<'_>) -> Result<Option<Claims>, &'static str> {
         let headers = question.headers;
         let may_change = !question.method.is_safe() || headers.contains_key(SEC_WEBSOCKET_VERSION);
-        match self.open(headers) {
+        match self.open(headers).filter(|it| !self.is_overdue(it)) {
             Some(_) if may_change && is_cross_origin(headers) => Err(CROSS_ORIGIN),
-            claims => Ok(claims),
+            session => Ok(session.map(|it| Claims(Arc::new(it.claims)))),
         }
     }
 
-    fn open(self, headers: &HeaderMap) -> Option<Claims> {
-        let name = self.cookie_name();
-        let value = cookie_values(headers, &name).next()?;
-        let plain = self.table.login_key()?.open(&self.context().0, value)?;
-        let Session {
-            start,
-            end,
-            version,
-            claims,
-            names,
-        } = serde_json::from_slice(&plain).ok()?;
+    /// Returns the request's session, unless it has expired or a logout has ended it. It may still
+    /// need a renewal.
+    pub fn open(self, headers: &HeaderMap) -> Option<Session> {
+        let session = self.decrypt(headers)?;
         // A shorter `sessionLifetime` also applies to existing sessions.
-        let end = end.min(start.plus_millis(self.login.session_lifetime.as_secs() * 1000));
+        let lifetime = self.login.session_lifetime.as_secs() * 1000;
+        let end = session.end.min(session.start.plus_millis(lifetime));
+        (clock::now() < end && !self.is_logged_out(&session)).then_some(session)
+    }
+
+    /// Returns the request's session, even if it has ended.
+    pub fn decrypt(self, headers: &HeaderMap) -> Option<Session> {
+        let value = cookie_values(headers, &self.cookie_name()).next()?;
+        let plain = self.table.login_key()?.open(&self.context().0, value)?;
+        serde_json::from_slice(&plain).ok()
+    }
+
+    fn is_logged_out(self, session: &Session) -> bool {
+        let mut at_provider = Vec::new();
+        if self.login.has_back_channel {
+            at_provider.push(ProviderLogout::user("sub", session.subject()));
+            at_provider.extend(session.sid.iter().map(|it| ProviderLogout::user("sid", it)));
+        }
         let kept = SUBJECT_CLAIMS
             .into_iter()
-            .filter_map(|name| claims[name].as_str());
-        let names = kept.chain(names.iter().map(String::as_str));
-        let is_valid = clock::now() < end
-            && !Logout::has_ended(self.table.status(), self.policy, names, version);
-        is_valid.then(|| Claims(Arc::new(claims)))
+            .filter_map(|name| session.claims[name].as_str());
+        let names = kept.chain(session.names.iter().chain(&at_provider).map(String::as_str));
+        Logout::has_ended(self.table.status(), self.policy, names, session.version)
     }
 }

@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::{hmac, signature as crypto};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{ErrorKind, new_error};
 use jsonwebtoken::signature::{self, Verifier};
@@ -17,12 +19,28 @@ use jsonwebtoken::{
 use serde_json::{Map, Value};
 
 use super::Checks;
-use super::issuer_keys::{IssuerKeys, KeySet, Provider};
+use super::issuer_keys::{FETCH_TIMEOUT, IssuerKeys, KeySet, LOGIN_FETCH_TIMEOUT, Provider};
 use super::token_cache::{TokenCache, Verified};
 use crate::model::spec::{AccessRule, ClaimRule, JwtMethod, SharedSecret, SignatureAlgorithm};
 
 /// The maximum token size. Longer tokens are rejected without being parsed.
 pub(super) const TOKEN_BYTES_MAX: usize = 32 * 1024;
+
+/// The event of a logout token.
+const LOGOUT_EVENT: &str = "http://schemas.openid.net/event/backchannel-logout";
+/// The reason for refusing a token whose key may only be too new for this node.
+pub const UNKNOWN_KEY: &str = "the token is signed with an unknown key";
+
+/// The use of a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// The token authenticates one request.
+    Request,
+    /// The token is an ID token from the provider's own response.
+    Login,
+    /// The token reports a logout.
+    Logout,
+}
 
 /// The reason that a token is not accepted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,11 +85,14 @@ impl Checks {
         &self,
         token: &str,
         method: &Arc<JwtMethod>,
+        purpose: Purpose,
     ) -> Result<Claims, TokenError> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(TokenError::Refused("the token is too long"));
         }
-        self.tokens.verify(token, method, &self.issuers).await
+        self.tokens
+            .verify(token, method, &self.issuers, purpose)
+            .await
     }
 
     /// Returns the endpoints of the issuer of `method`, if it has any and they could be fetched.
@@ -88,18 +109,24 @@ impl Tokens {
         token: &str,
         method: &Arc<JwtMethod>,
         issuers: &IssuerKeys,
+        purpose: Purpose,
     ) -> Result<Claims, TokenError> {
+        let timeout = match purpose {
+            Purpose::Login => LOGIN_FETCH_TIMEOUT,
+            Purpose::Request | Purpose::Logout => FETCH_TIMEOUT,
+        };
         if let Some(secret) = &method.secret {
             return verify_with_secret(token, secret, method);
         }
         let mut keys = issuers.get(&method.keys);
         if let Some(keys) = &keys
+            && purpose == Purpose::Request
             && let Some(claims) = self.recall(token, method, keys)
         {
             return Ok(claims);
         }
         if keys.is_none() {
-            keys = issuers.newer(&method.keys, None).await;
+            keys = issuers.newer(&method.keys, None, timeout).await;
         }
         let present = keys.ok_or(TokenError::NoKeys)?;
         let header = allowed_header(token, method)?;
@@ -110,22 +137,22 @@ impl Tokens {
         let keys = match has_key(&present) {
             true => present,
             false => issuers
-                .newer(&method.keys, Some(&present))
+                .newer(&method.keys, Some(&present), timeout)
                 .await
                 .filter(|newer| has_key(newer))
                 .unwrap_or(present),
         };
-        let mut outcome = Err(TokenError::Refused(
-            "the token is signed with an unknown key",
-        ));
+        let mut outcome = Err(TokenError::Refused(UNKNOWN_KEY));
         for key in keys.find(id, algorithm) {
-            outcome = verify_with(token, algorithm, &key.key, method);
+            outcome = verify_with(token, algorithm, &key.key, method, purpose);
             if outcome.is_ok() {
                 break;
             }
         }
         let claims = outcome?;
-        self.remember(token, method, &keys, &claims);
+        if purpose == Purpose::Request {
+            self.remember(token, method, &keys, &claims);
+        }
         Ok(claims)
     }
 
@@ -162,16 +189,39 @@ fn now() -> u64 {
         .as_secs()
 }
 
+/// Returns the claims of a token without any check, to select a method or to explain a refusal.
+pub fn unverified_claims(token: &str) -> Option<Map<String, Value>> {
+    jsonwebtoken::dangerous::insecure_decode_claims(token).ok()
+}
+
 /// Returns the unverified issuer of a token, for selecting the method that verifies it.
 pub(super) fn claimed_issuer(token: &str) -> Option<String> {
-    let claims: Value = jsonwebtoken::dangerous::insecure_decode_claims(token).ok()?;
+    let claims = unverified_claims(token)?;
     claims.get("iss")?.as_str().map(str::to_owned)
+}
+
+/// Returns the reason why the library cannot read a token's header.
+fn header_error(token: &str) -> TokenError {
+    let header = token
+        .split('.')
+        .next()
+        .and_then(|it| URL_SAFE_NO_PAD.decode(it).ok());
+    let header: Option<Value> = header.and_then(|it| serde_json::from_slice(&it).ok());
+    TokenError::Refused(match header.as_ref().and_then(|it| it["alg"].as_str()) {
+        Some("ES512") => {
+            "the token's algorithm ES512 is not supported; let the issuer sign with ES256, ES384 or RS256"
+        }
+        _ if header.as_ref().is_some_and(|it| it["enc"].is_string()) => {
+            "the token is encrypted, which is not supported; let the issuer only sign it"
+        }
+        _ => "malformed token",
+    })
 }
 
 /// Returns the token's header if `method` allows its algorithm. The kind of key decides between
 /// HMAC and signatures, so a token cannot make a public key serve as a secret (RFC 8725 §2.1).
 fn allowed_header(token: &str, method: &JwtMethod) -> Result<Header, TokenError> {
-    let header = decode_header(token).map_err(|_| TokenError::Refused("malformed token"))?;
+    let header = decode_header(token).map_err(|_| header_error(token))?;
     let mut listed = method.algorithms.iter().copied().map(library_algorithm);
     let is_listed = method.algorithms.is_empty() || listed.any(|allowed| allowed == header.alg);
     if is_listed && hmac_of(header.alg).is_some() == method.secret.is_some() {
@@ -200,7 +250,13 @@ fn verify_with_secret(
     let key = secret
         .key()
         .and_then(|key| DecodingKey::from_secret(&key).ok());
-    verify_with(token, header.alg, &key.ok_or(TokenError::NoKeys)?, method)
+    verify_with(
+        token,
+        header.alg,
+        &key.ok_or(TokenError::NoKeys)?,
+        method,
+        Purpose::Request,
+    )
 }
 
 fn verify_with(
@@ -208,6 +264,7 @@ fn verify_with(
     algorithm: Algorithm,
     key: &DecodingKey,
     method: &JwtMethod,
+    purpose: Purpose,
 ) -> Result<Claims, TokenError> {
     static PROVIDER: Once = Once::new();
     PROVIDER.call_once(|| {
@@ -245,7 +302,9 @@ fn verify_with(
             _ => "malformed token",
         })
     })?;
-    if reports_event(claims.header.typ.as_deref(), &claims.claims) {
+    if purpose == Purpose::Logout {
+        check_logout(&claims.claims).map_err(TokenError::Refused)?;
+    } else if reports_event(claims.header.typ.as_deref(), &claims.claims) {
         return Err(TokenError::Refused(
             "the token reports a logout or another event, and grants no access",
         ));
@@ -262,9 +321,26 @@ fn reports_event(media_type: Option<&str>, claims: &Value) -> bool {
     ["logout+jwt", "secevent+jwt"]
         .iter()
         .any(|it| subtype.eq_ignore_ascii_case(it))
-        || claims["events"]
-            .get("http://schemas.openid.net/event/backchannel-logout")
-            .is_some()
+        || claims["events"].get(LOGOUT_EVENT).is_some()
+}
+
+/// Checks the claims that only a logout token has (OpenID Connect Back-Channel Logout §2.6).
+fn check_logout(claims: &Value) -> Result<(), &'static str> {
+    let has = |name| claims[name].as_str().is_some_and(|it: &str| !it.is_empty());
+    if !claims["events"][LOGOUT_EVENT].is_object() {
+        Err("the token reports no logout")
+    } else if claims.get("nonce").is_some() {
+        Err("a logout token must not have a nonce")
+    } else if !has("sid") && !has("sub") {
+        Err("the token has neither sid nor sub")
+    } else if !claims["iat"]
+        .as_f64()
+        .is_some_and(|it| it <= now() as f64 + 60.0)
+    {
+        Err("the token has no iat, or one in the future")
+    } else {
+        Ok(())
+    }
 }
 
 pub(super) fn library_algorithm(algorithm: SignatureAlgorithm) -> Algorithm {

@@ -58,7 +58,7 @@ pub use monitor::{EndpointMonitor, EndpointRegistry, EndpointStatus};
 pub use overload::{Admission, Refused, ServiceLoad};
 pub use servers::{
     CodeFlow, Connection as ServerConnection, Connector, HttpClient, HttpError, IssuerClient,
-    LoginError, Tokens,
+    LoginError, OpenIdClient, Tokens, token_lifetime,
 };
 pub use service::InFlight;
 pub use service::{NoEndpoint, Upstreams};

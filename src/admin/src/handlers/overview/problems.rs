@@ -31,6 +31,7 @@ pub(crate) enum Rule {
     EndpointExcluded,
     BreakerOpen,
     ScriptFailing,
+    LoginFailing,
     ResourceNotServed,
     ListenerFailed,
     RegistryFailing,

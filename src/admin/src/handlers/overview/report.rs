@@ -182,10 +182,20 @@ fn serving_problems(shared: &Shared, table: &Snapshot) -> Vec<Alert> {
                 .warning(text, cause)
                 .about(Kind::Policy, policy.as_str())
         });
+    let logins = shared.admin.metrics.failing_logins().into_iter();
+    let logins = logins
+        .filter(|(policy, _)| table.login(policy).is_some())
+        .map(|(policy, cause)| {
+            let text = format!("The login of policy {policy} has failed in the last minute");
+            Rule::LoginFailing
+                .warning(text, cause)
+                .about(Kind::Policy, policy.as_str())
+        });
     not_served
         .take(LISTED_MAX)
         .chain(breakers)
         .chain(scripts.take(LISTED_MAX))
+        .chain(logins.take(LISTED_MAX))
         .collect()
 }
 

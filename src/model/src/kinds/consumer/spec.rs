@@ -39,6 +39,11 @@ pub fn is_group(text: &str) -> bool {
             .all(|byte| byte.is_ascii_graphic() && byte != b',')
 }
 
+/// Returns true if `text` is valid as a group in a token, where it may have inner spaces.
+pub fn is_claimed_group(text: &str) -> bool {
+    text.split(' ').all(is_group)
+}
+
 /// An API key, with a name that identifies it in logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiKey {

@@ -4,13 +4,16 @@ use serde_json::json;
 
 use super::jwt::SignatureAlgorithm;
 use super::parse::CODINGS;
+use super::parse::has_spaced_group;
 use super::parse::jwt::ENCODINGS;
 use super::{error_pages, modifiers};
 use crate::Kind;
 use crate::kinds::route::fields::{backend, cors, method};
 use crate::kinds::route::parse::matches::METHODS;
 use crate::kinds::service::fields::tls;
-use crate::limits::{LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, SHARED_SECRET_LEVEL};
+use crate::limits::{
+    LOGIN_OPTIONS_LEVEL, POLICY_LEVEL, RATE_LIMIT_LEVEL, RENEWAL_LEVEL, SHARED_SECRET_LEVEL,
+};
 use crate::schema::{Field, Protection, Reach, Type};
 
 /// The maximum number of entries in a list, except in lists of networks.
@@ -427,6 +430,7 @@ fn access() -> Type {
             TEXT.list(ENTRIES_MAX),
             "The caller must be in one of these groups.",
         )
+        .since_if((has_spaced_group, "groups"), RENEWAL_LEVEL)
         .harmless(),
         Field::new(
             "consumers",

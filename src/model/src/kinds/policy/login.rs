@@ -1,17 +1,17 @@
 //! The field `authentication.oidc`: a login with OpenID Connect.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::AUTHORIZATION;
 use serde_json::json;
 
-use super::parse::group;
 use super::parse::jwt::{claim_headers, safe_url, with_tls};
+use super::parse::{claimed_group, has_spaced_group};
 use crate::kinds::service::fields::tls;
-use crate::limits::LOGIN_LEVEL;
-use crate::schema::cursor::Cursor;
+use crate::limits::{LOGIN_LEVEL, RENEWAL_LEVEL};
+use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
 use crate::schema::{Field, Protection, Reach, Type};
@@ -19,6 +19,51 @@ use crate::spec::{AccessRule, ClaimPath, JwtMethod, KeySource, Secret};
 
 /// The tolerated clock skew when an ID token is verified.
 const LEEWAY: Duration = Duration::from_secs(60);
+
+/// The parts of Entra ID's issuers that stand for several tenants.
+const ANY_TENANT: [&str; 2] = ["/organizations/", "/common/"];
+/// The parameters of the redirect to the provider that the gateway sets, or that would replace them.
+const OWN_PARAMETERS: [&str; 11] = [
+    "client_id",
+    "code_challenge",
+    "code_challenge_method",
+    "nonce",
+    "redirect_uri",
+    "request",
+    "request_uri",
+    "response_mode",
+    "response_type",
+    "scope",
+    "state",
+];
+const CLIENT_AUTHENTICATIONS: [(&str, ClientAuthentication); 2] = [
+    ("client_secret_basic", ClientAuthentication::Basic),
+    ("client_secret_post", ClientAuthentication::Post),
+];
+
+/// A way to present the client's secret to the provider.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientAuthentication {
+    /// The `Authorization` header.
+    Basic,
+    /// The form in the body.
+    Post,
+}
+
+/// The times at which sessions are confirmed by the provider.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Renewal {
+    /// The time between two renewals.
+    pub interval: Duration,
+    /// The further time for which a session is valid while the provider is unreachable.
+    pub outage_grace: Duration,
+}
+
+/// Returns the issuer of one tenant, if `issuer` stands for several.
+pub fn issuer_of_tenant(issuer: &str, tenant: &str) -> Option<String> {
+    let any = ANY_TENANT.into_iter().find(|it| issuer.contains(it))?;
+    Some(issuer.replacen(any, &format!("/{tenant}/"), 1))
+}
 
 /// The settings of a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,6 +86,87 @@ pub struct Login {
     pub needs_verified_email: bool,
     /// Whether `email` is kept although it is not verified.
     pub allows_unverified_email: bool,
+    /// The subset of `claims` that this policy uses, and so cannot do without.
+    pub needed_claims: BTreeSet<String>,
+    /// The domains of which a user needs a verified address, in lower case. An empty list allows all.
+    pub email_domains: Vec<String>,
+    /// The checks of ID tokens for each allowed tenant, which replace `tokens` if there are any.
+    pub tenants: BTreeMap<String, Arc<JwtMethod>>,
+    /// The further parameters of the redirect to the provider.
+    pub parameters: BTreeMap<String, String>,
+    /// The way to present `client_secret`, or `None` to follow the provider's metadata.
+    pub client_authentication: Option<ClientAuthentication>,
+    /// The renewal of sessions, if they are renewed.
+    pub renewal: Option<Renewal>,
+    /// Whether backends get the user's access token.
+    pub forwards_access_token: bool,
+    /// Whether a browser's logout also ends the session at the provider.
+    pub has_provider_logout: bool,
+    /// Whether the provider can end sessions.
+    pub has_back_channel: bool,
+}
+
+fn renewal_type() -> Type {
+    Type::object([
+        Field::new(
+            "interval",
+            Type::duration("1s", "24h"),
+            "The time after which the next request renews the session.",
+        )
+        .or("5m"),
+        Field::new(
+            "outageGrace",
+            Type::duration("0s", "24h"),
+            "The further time for which a session is valid if the provider is unreachable.",
+        )
+        .or("1h"),
+    ])
+}
+
+fn later_fields() -> impl Iterator<Item = Field> {
+    let fields = [
+        Field::new(
+            "renewal",
+            renewal_type(),
+            "Renews sessions with a refresh token, so that changes at the provider apply. `{}` has the defaults.",
+        ),
+        Field::new(
+            "forwardAccessToken",
+            Type::Bool,
+            "Whether backends get the user's access token in `Authorization`. It needs `renewal`.",
+        ),
+        Field::new(
+            "providerLogout",
+            Type::Bool,
+            "Whether a logout also revokes the refresh token and ends the session at the provider.",
+        ),
+        Field::new(
+            "backChannelLogout",
+            Type::Bool,
+            "Whether the provider can end sessions, by a POST to `https://HOST/.raftgate/logout`.",
+        ),
+        Field::new(
+            "emailDomains",
+            Type::text(253).list(64),
+            "The domains of which a user needs a verified email address. Defaults to all.",
+        ),
+        Field::new(
+            "tenants",
+            Type::text(64).list(256),
+            "The IDs of the allowed tenants, for an issuer of Entra ID with `/organizations/` or `/common/`.",
+        ),
+        Field::new(
+            "parameters",
+            Type::text(1024).map(16),
+            "Further parameters of the redirect to the provider, such as `prompt` and `hd`.",
+        ),
+        Field::new(
+            "clientAuthentication",
+            Type::choice(&CLIENT_AUTHENTICATIONS),
+            "The way to send the secret. Defaults to the first of these that the provider lists.",
+        ),
+    ];
+    fields.into_iter().map(|field| field.since(RENEWAL_LEVEL))
 }
 
 pub(super) fn field() -> Field {
@@ -53,17 +179,21 @@ pub(super) fn field() -> Field {
         Field::new("sessionLifetime", Type::duration("1s", "720h"), "The time after which a user is sent to the provider again.").or("8h"),
         Field::new("claimHeaders", Type::Text(0..=1024).map(64), "Headers that pass claims to the backend, such as `{X-User: email}`. Values that the client sends in these headers are removed.").or(json!({})),
         Field::new("groupsClaim", text(), "The claim that lists the user's groups.").or("groups"),
-        Field::new("groups", Type::text(256).list(64), "The only groups that a session keeps, for users whose groups exceed a cookie. Defaults to all."),
+        Field::new("groups", Type::text(256).list(64), "The only groups that a session keeps. Defaults to all, or to those that policies name if all would exceed a cookie.").since_if((has_spaced_group, "groups"), RENEWAL_LEVEL),
         Field::new("claims", text().list(64), "Further claims that a session keeps, for other policies, templates and scripts. It always keeps `sub`, `email`, and those that this policy's `claimHeaders` and `access` name."),
         Field::new("allowUnverifiedEmail", Type::Bool, "Whether `email` is used although the provider sends `email_verified: false`.").or(false),
         Field::new("tls", tls("no login succeeds until it does"), "The TLS settings for the provider, such as `caCertificates` for a private CA."),
     ];
     let doc = "Sends browsers to an OpenID provider, and accepts the session cookie that they get afterwards.";
-    Field::new("oidc", Type::object(fields), doc)
-        .reach(Reach::Cluster(
-            "the provider's users would pass the `access` rules of all teams; refer to a shared policy",
-        ))
-        .since(LOGIN_LEVEL)
+    Field::new(
+        "oidc",
+        Type::object(fields.into_iter().chain(later_fields())),
+        doc,
+    )
+    .reach(Reach::Cluster(
+        "the provider's users would pass the `access` rules of all teams; refer to a shared policy",
+    ))
+    .since(LOGIN_LEVEL)
 }
 
 /// Parses the field. The session keeps the claims that `access` needs.
@@ -87,9 +217,32 @@ pub(super) fn parse(
     let session_lifetime = object.duration("sessionLifetime", report);
     let claim_headers = claim_headers(&object, report);
     let groups_claim = object.string("groupsClaim", report);
-    let groups = object.each("groups", |field, report| field.read(group, report), report);
+    let groups: Vec<_> = object.each(
+        "groups",
+        |field, report| field.read(claimed_group, report),
+        report,
+    );
+    check_named_groups(&object, &groups, access, report);
     let listed: Vec<&str> = object.each("claims", Cursor::string, report);
     let allows_unverified_email = object.boolean("allowUnverifiedEmail", report)?;
+    let mut flag = |name| object.get(name).and_then(|it| it.boolean(report)) == Some(true);
+    let forwards_access_token = flag("forwardAccessToken");
+    let has_provider_logout = flag("providerLogout");
+    let has_back_channel = flag("backChannelLogout");
+    let renewal = object.optional("renewal", |field| renewal(field, report));
+    if forwards_access_token && renewal == Some(None) {
+        let message = "needs `renewal`, because access tokens expire; add `renewal: {}`";
+        object.get("forwardAccessToken")?.fail(report, message);
+    }
+    let email_domains = nonempty(&object, "emailDomains", email_domain, report);
+    let tenants = nonempty(&object, "tenants", tenant, report);
+    let parameters = object.optional("parameters", |field| parameters(field, report));
+    let client_authentication = object.optional("clientAuthentication", |field| {
+        if object.get("clientSecret").is_none() {
+            field.fail(report, "needs `clientSecret`; omit it for a public client");
+        }
+        field.choice(&CLIENT_AUTHENTICATIONS, report)
+    });
 
     let claim_headers = claim_headers?;
     let of_headers = claim_headers.iter().map(|(_, claim)| &*claim.0);
@@ -100,6 +253,10 @@ pub(super) fn parse(
     let named = of_headers.chain(of_access).chain(listed);
     let mut claims: BTreeSet<String> = named.map(top_level).collect();
     let needs_verified_email = claims.contains("email") && !allows_unverified_email;
+    let mut needed_claims = claims.clone();
+    if !groups.is_empty() || access.iter().any(|rule| !rule.groups.is_empty()) {
+        needed_claims.insert(top_level(groups_claim?));
+    }
     claims.extend(["sub", "email", groups_claim?].map(top_level));
     let tokens = JwtMethod {
         issuer: issuer?.into(),
@@ -116,6 +273,7 @@ pub(super) fn parse(
         forward: false,
     };
     Some(Login {
+        tenants: tenant_methods(&object, &tokens, tenants, report)?,
         tokens: Arc::new(tokens),
         client_id: client_id?.to_owned(),
         client_secret: client_secret?,
@@ -125,7 +283,123 @@ pub(super) fn parse(
         groups,
         needs_verified_email,
         allows_unverified_email,
+        needed_claims,
+        email_domains,
+        parameters: parameters?.unwrap_or_default(),
+        client_authentication: client_authentication?,
+        renewal: renewal?,
+        forwards_access_token,
+        has_provider_logout,
+        has_back_channel,
     })
+}
+
+/// Warns of the groups that `access` names, but that no session can have.
+fn check_named_groups(
+    login: &Object<'_>,
+    kept: &[Box<str>],
+    access: &[AccessRule],
+    report: &mut Report,
+) {
+    let named = access.iter().flat_map(|rule| &rule.groups);
+    for group in named.filter(|it| !kept.is_empty() && !kept.contains(it)) {
+        let message = format!(
+            "omits the group {group:?}, which `access` names, so its members get 403; add it here"
+        );
+        report.warn(format!("{}/groups", login.path()), &message);
+    }
+}
+
+fn renewal(cursor: &Cursor<'_>, report: &mut Report) -> Option<Renewal> {
+    let object = cursor.object(report)?;
+    let interval = object.duration("interval", report);
+    let outage_grace = object.duration("outageGrace", report);
+    Some(Renewal {
+        interval: interval?,
+        outage_grace: outage_grace?,
+    })
+}
+
+/// Parses a list that limits the users. An empty one would seem to allow nobody, but allow all.
+fn nonempty(
+    object: &Object<'_>,
+    name: &'static str,
+    read: fn(&str) -> Result<String, &'static str>,
+    report: &mut Report,
+) -> Vec<String> {
+    if let Some(field) = object.get(name).filter(Cursor::is_empty_list) {
+        field.fail(report, "must not be empty; list a value, or omit the field");
+    }
+    object.each(name, |field, report| field.read(read, report), report)
+}
+
+fn email_domain(text: &str) -> Result<String, &'static str> {
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || it == b'-')
+    };
+    let is_valid = text.split('.').all(is_label);
+    is_valid
+        .then(|| text.to_ascii_lowercase())
+        .ok_or("must be one domain in ASCII such as example.com, without @ or *")
+}
+
+fn tenant(text: &str) -> Result<String, &'static str> {
+    let is_valid = text.len() == 36 && text.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
+    is_valid
+        .then(|| text.to_ascii_lowercase())
+        .ok_or("must be a tenant's ID, which is a GUID, and not its domain")
+}
+
+fn tenant_methods(
+    login: &Object<'_>,
+    tokens: &JwtMethod,
+    tenants: Vec<String>,
+    report: &mut Report,
+) -> Option<BTreeMap<String, Arc<JwtMethod>>> {
+    let Some(field) = login.get("tenants") else {
+        if tokens.issuer.contains("login.microsoftonline.")
+            && issuer_of_tenant(&tokens.issuer, "").is_some()
+        {
+            let message = "stands for all tenants, so no login succeeds until `tenants` lists the allowed ones";
+            report.warn(format!("{}/issuer", login.path()), message);
+        }
+        return Some(BTreeMap::new());
+    };
+    let method = |tenant: String| {
+        let issuer = issuer_of_tenant(&tokens.issuer, &tenant)?.into();
+        Some((
+            tenant,
+            Arc::new(JwtMethod {
+                issuer,
+                ..tokens.clone()
+            }),
+        ))
+    };
+    let methods = tenants.into_iter().map(method).collect::<Option<_>>();
+    let message = "needs an `issuer` for several tenants, such as https://login.microsoftonline.com/organizations/v2.0";
+    field.check(report, methods.ok_or(message))
+}
+
+fn parameters(cursor: &Cursor<'_>, report: &mut Report) -> Option<BTreeMap<String, String>> {
+    let parameters = cursor.texts(report)?;
+    for name in parameters.keys() {
+        let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+        if OWN_PARAMETERS.contains(&name.as_str()) {
+            cursor.fail(
+                report,
+                format!("the gateway decides the parameter {name:?}; remove it"),
+            );
+        } else if name.is_empty() || !name.bytes().all(is_word) {
+            cursor.fail(
+                report,
+                "a parameter's name must consist of letters, digits, _, - and .",
+            );
+        }
+    }
+    Some(parameters)
 }
 
 /// Returns the name of the top-level claim that contains the claim `path`.

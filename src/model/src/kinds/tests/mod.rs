@@ -9,6 +9,7 @@ mod filters;
 mod health_check;
 mod levels;
 mod limits;
+mod logins;
 mod manual;
 mod matches;
 mod mirror;

@@ -123,7 +123,7 @@ fn invalid_policies_are_reported() {
         (
             json!({"access": {"allow": [{"groups": ["a,b"]}]}}),
             "/access/allow/0/groups/0",
-            "without spaces or commas",
+            "without commas",
         ),
         (
             json!({"securityHeaders": {"strictTransportSecurity": "1y"}}),

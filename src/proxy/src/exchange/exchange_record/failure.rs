@@ -20,6 +20,8 @@ pub(super) struct FailureFacts {
     pub(super) detail: String,
     /// Whether the status is the backend's.
     pub(super) is_of_backend: bool,
+    /// Whether `detail` is a cause for admins, which the client's response must not replace.
+    pub(super) has_cause: bool,
 }
 
 impl FailureFacts {
@@ -30,6 +32,7 @@ impl FailureFacts {
             endpoint: None,
             detail: String::new(),
             is_of_backend: false,
+            has_cause: false,
         }
     }
 

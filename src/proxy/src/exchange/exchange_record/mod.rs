@@ -366,9 +366,19 @@ impl ExchangeRecord {
         self.error.is_some()
     }
 
+    /// Records why a policy has refused the request, in more detail than its client may see.
+    pub(crate) fn note_refusal_cause(&mut self, cause: String) {
+        if let Some(log) = &mut self.log {
+            log.refusal = Some(cause.clone());
+        }
+        (self.failure.detail, self.failure.has_cause) = (cause, true);
+    }
+
     /// Records a human-readable cause for the gateway's error.
     pub(crate) fn note_error_detail(&mut self, detail: &str) {
-        detail.clone_into(&mut self.failure.detail);
+        if !self.failure.has_cause {
+            detail.clone_into(&mut self.failure.detail);
+        }
         if let Some(log) = &mut self.log {
             log.error_detail = Some(detail.to_owned());
         }

@@ -95,6 +95,10 @@ impl CallerHeaders {
         filters: &[Filter],
         headers: &mut HeaderMap,
     ) {
+        // A user's access token is only for the rule's own backend.
+        for (name, _) in self.claims.iter().filter(|(_, value)| value.is_sensitive()) {
+            headers.remove(name);
+        }
         let foreign = self.of_service.iter();
         let foreign = foreign.filter(|policy| !mirror.spec.policies.contains(&policy.name));
         if foreign.clone().next().is_some() {

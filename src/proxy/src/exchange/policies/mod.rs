@@ -4,7 +4,7 @@
 mod auth_options;
 mod external_auth;
 pub(crate) mod identity;
-pub(super) mod login;
+pub(crate) mod login;
 pub(super) mod service_call;
 
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode, request};
 
 use self::external_auth::AuthServices;
 use self::identity::CallerHeaders;
+use self::login::renewal::{self, Renewed};
 use super::cached::lookup::Lookup;
 use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
@@ -42,7 +43,7 @@ pub(super) struct ResponseHeaders {
     is_shared_by_rule: bool,
     security: Option<Box<SecurityAdvice>>,
     compression: Option<Box<CompressionOffer>>,
-    /// The cookies set by authorization services.
+    /// The cookies set by authorization services, and by the renewal of a session.
     cookies: Vec<HeaderValue>,
     limits: Vec<LimitState>,
     /// The error pages, or `None` if no policies were looked up.
@@ -57,6 +58,7 @@ impl ResponseHeaders {
             sharing.write(headers);
         }
         for cookie in self.cookies {
+            renewal::forbid_storing(&cookie, headers);
             headers.append(SET_COOKIE, cookie);
         }
         rate_limit::write(&self.limits, headers);
@@ -187,6 +189,11 @@ impl Exchange<'_> {
         {
             remove_where(&mut head.headers, overrides_method);
         }
+        let mut renewed = Renewed::default();
+        if renewal::applies(&matched.snapshot, &chain) {
+            renewed = Box::pin(renewal::renew(routed, &chain, &mut head.headers)).await;
+            response_headers.cookies = std::mem::take(&mut renewed.cookies);
+        }
         let client = match connection.is_trusted() {
             true => client_address(&head.headers, &admitted.options.trusted_proxies),
             false => Some(connection.peer()),
@@ -216,7 +223,7 @@ impl Exchange<'_> {
         let Passed {
             callers,
             hidden,
-            claim_headers,
+            mut claim_headers,
             cookies,
             limits,
         } = match decided {
@@ -224,12 +231,14 @@ impl Exchange<'_> {
             Err(mut refusal) => {
                 record.note_refusal(&refusal);
                 response_headers.limits = std::mem::take(&mut refusal.limits);
-                if let Some((policy, login)) =
-                    login::wanted(&matched.snapshot, &chain, &refusal, head)
-                {
-                    return Err(Box::pin(login::begin(routed, head, policy, login))
-                        .await?
-                        .into());
+                if matched.snapshot.has_logins() {
+                    let refused = login::refusals::Refused {
+                        routed,
+                        chain: &chain,
+                        refusal: &refusal,
+                        head,
+                    };
+                    Box::pin(refused.respond(renewed.is_unavailable, record)).await?;
                 }
                 // gRPC calls get a gRPC status instead of the policy's response.
                 let is_grpc = is_grpc(&head.method, &head.headers);
@@ -242,7 +251,8 @@ impl Exchange<'_> {
                 });
             }
         };
-        response_headers.cookies = cookies;
+        response_headers.cookies.extend(cookies);
+        renewed.add_access_token(&mut claim_headers);
         response_headers.limits = limits;
         if let Some(caller) = callers.first() {
             record.note_caller(caller);

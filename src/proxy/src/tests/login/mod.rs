@@ -1,7 +1,11 @@
 //! Tests a browser's way through a login, by docs/login.md.
 
+mod logouts;
+mod renewals;
 mod sessions;
 mod site;
+
+use std::time::Duration;
 
 use aws_lc_rs::signature::Ed25519KeyPair;
 use base64::Engine as _;
@@ -9,8 +13,8 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use self::site::{Attempt, BROWSER, Site, cookies, form};
-use super::gateway::{Backend, Gateway, OK};
+use self::site::{Attempt, BROWSER, Site, cookies, form, jar};
+use super::gateway::{Backend, Gateway, OK, block_until};
 use super::notation::{body, check, values};
 
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Lax";
@@ -88,6 +92,11 @@ fn only_navigations_are_redirected() {
             "GET / | Accept: text/html | Sec-Fetch-Mode: cors",
             "401 | -set-cookie",
         ),
+        (
+            "GET / | Accept: text/html | Sec-Fetch-Mode: same-origin",
+            "302",
+        ),
+        ("GET / | Accept: */* | Sec-Fetch-Mode: same-origin", "401"),
         ("GET / | Accept: application/json", "401"),
         ("GET /", "401"),
         ("POST / | Accept: text/html", "401"),
@@ -133,6 +142,18 @@ fn the_client_secret_is_sent_as_the_provider_supports() {
     let request = site.request_for("/token");
     check(&request, "-authorization");
     assert_eq!(form(&body(&request))["client_secret"], "other");
+
+    site.endpoints.token_endpoint_auth_methods_supported = None;
+    site.configure(
+        "staff",
+        "{clientSecret: third, clientAuthentication: client_secret_post}",
+        "{}",
+    );
+    site.session("{}");
+    assert_eq!(
+        form(&body(&site.request_for("/token")))["client_secret"],
+        "third"
+    );
 }
 
 #[test]
@@ -312,9 +333,136 @@ fn userinfo_adds_the_claims_that_the_token_lacks() {
     );
     site.set_response("/user", 503, "{}");
     check(&site.log_in("{}"), "503");
+    site.session("team: a");
     site.set_response("/user", 200, r#"{"sub": "eve"}"#);
     check(&site.log_in("{}"), r#"403 | "*another user*""#);
     let unverified = r#"{"sub": "ada", "email": "boss@example.com", "email_verified": false}"#;
     site.set_response("/user", 200, unverified);
     check(&site.log_in("{email: null, email_verified: true}"), "403");
+}
+
+#[test]
+fn the_provider_gets_further_parameters() {
+    let site = Site::start("parameters: {prompt: select_account consent, hd: 'a&b'}");
+    let parameters = site.begin("/").parameters;
+    assert_eq!(
+        [&parameters["prompt"], &parameters["hd"]],
+        ["select_account consent", "a&b"]
+    );
+}
+
+#[test]
+fn a_finished_login_leads_to_the_application() {
+    let site = Site::start("{}");
+    let [attempt, mut other_tab] = [site.begin("/wiki/a?b"), site.begin("/c")];
+    site.issue(&attempt, "{}");
+    let session = jar(&site.call_back(&attempt, "code=c"));
+    let back = format!("GET /.raftgate/callback?code=c&state=old | {BROWSER} | Cookie: {session}");
+    site.gateway
+        .expect(&back, "302 | location: http://localhost/wiki/a");
+    other_tab.cookie = format!("{session}; {}", other_tab.cookie);
+    check(
+        &site.call_back(&other_tab, "error=temporarily_unavailable"),
+        "302 | location: http://localhost/c",
+    );
+    assert_eq!(site.calls("/token"), 1);
+}
+
+#[test]
+fn a_domain_needs_an_address_that_the_provider_has_verified() {
+    let mut site = Site::start("{}");
+    let earlier = site.session("email: eve@other.example");
+    site.configure("staff", "emailDomains: [Example.com]", "{}");
+    check(&site.visit(&earlier), "401");
+    for (claims, user_info, expected) in [
+        ("email_verified: true", "", "302"),
+        ("{email_verified: true, email: ada@EXAMPLE.com}", "", "302"),
+        (
+            "{}",
+            r#", "email": "ada@example.com", "email_verified": true"#,
+            "302",
+        ),
+        (
+            "{}",
+            r#", "email": "ada@other.example", "email_verified": true"#,
+            "403",
+        ),
+        ("{}", "", r#"403 | "*does not state*""#),
+        ("email_verified: false", "", "403"),
+        ("{email_verified: true, email: null}", "", "403"),
+        (
+            "{email_verified: true, email: ada@sub.example.com}",
+            "",
+            r#"403 | "*domain*""#,
+        ),
+        (
+            "{email_verified: true, email: ada@example.com.other.example}",
+            "",
+            "403",
+        ),
+        (
+            "{email_verified: true, email: ada@other.example@example.com}",
+            "",
+            "403",
+        ),
+    ] {
+        site.set_response("/user", 200, &format!(r#"{{"sub": "ada"{user_info}}}"#));
+        check(&site.log_in(claims), expected);
+    }
+}
+
+#[test]
+fn an_issuer_for_all_tenants_admits_only_the_listed_ones() {
+    let mut site = Site::start("{}");
+    let [own, other] = ["1", "2"].map(|it| format!("{}-aaaa-aaaa-aaaa-aaaaaaaaaaaa", it.repeat(8)));
+    let base = site.issuer.clone();
+    let settings = format!("{{issuer: {base}/organizations/v2.0, tenants: [{own}]}}");
+    site.configure("staff", &settings, "{}");
+    for (issuer, tenant, expected) in [
+        (&*own, &*own, "302"),
+        (&other, &other, r#"403 | "*`tenants`*""#),
+        (&other, &own, r#"403 | "*another issuer*""#),
+        ("organizations", "null", "403"),
+    ] {
+        check(
+            &site.log_in(&format!("{{iss: {base}/{issuer}/v2.0, tid: {tenant}}}")),
+            expected,
+        );
+    }
+}
+
+#[test]
+fn a_login_waits_for_keys_that_arrive_slowly() {
+    let mut site = Site::start("{}");
+    let attempt = site.begin("/");
+    site.key = Ed25519KeyPair::generate().unwrap();
+    site.issue(&attempt, "{}");
+    let table = site.gateway.live.load();
+    let source = &table.logins().next().unwrap().1.tokens.keys;
+    site.gateway.issuer_keys.retain(|_| false);
+    std::thread::scope(|scope| {
+        let response = scope.spawn(|| site.call_back(&attempt, "code=c"));
+        block_until("the request for keys", || {
+            site.gateway.issuer_keys.take_asked().contains(source)
+        });
+        std::thread::sleep(Duration::from_millis(1500));
+        site.provide_keys();
+        check(&response.join().unwrap(), "302");
+    });
+}
+
+#[test]
+fn an_unsupported_algorithm_is_named() {
+    let site = Site::start("{}");
+    let attempt = site.begin("/");
+    let header = URL_SAFE_NO_PAD.encode(r#"{"alg":"ES512"}"#);
+    site.set_response(
+        "/token",
+        200,
+        &format!(r#"{{"id_token": "{header}.e30.e30"}}"#),
+    );
+    check(
+        &site.call_back(&attempt, "code=c"),
+        r#"403 | "*ES512 is not supported*""#,
+    );
 }

@@ -1,6 +1,8 @@
 //! Tests what a session allows, and how it ends.
 
-use super::site::{BROWSER, Site, cookies};
+use std::time::Instant;
+
+use super::site::{Attempt, BROWSER, Site, cookies, jar};
 use super::{ATTRIBUTES, USER_HEADER};
 use crate::model::Kind::Route;
 use crate::tests::gateway::{block_until, status};
@@ -128,7 +130,13 @@ fn a_session_keeps_only_the_listed_claims_and_groups() {
     let mut site = Site::start("{}");
     let groups = Vec::from_iter((0..300).map(|number| format!("department-{number}")));
     let claims = format!("{{groups: {groups:?}, team: blue, phone: '555'}}");
-    check(&site.log_in(&claims), r#"403 | "*exceed a cookie*""#);
+    check(
+        &site.forwarded(&site.session(&claims)),
+        "-x-consumer-groups",
+    );
+    site.configure("staff", "claims: [team]", "{}");
+    let long = format!("team: {}", "a".repeat(3000));
+    check(&site.log_in(&long), r#"403 | "*exceed a cookie*""#);
     site.configure(
         "staff",
         "{groups: [department-7], claims: [team]}",
@@ -213,4 +221,64 @@ fn an_admin_ends_the_earlier_sessions_of_one_user_or_of_all() {
     check(&site.visit(&bob), "401");
     check(&site.visit(&latest), "401");
     check(&site.visit(&site.session("{}")), "200");
+}
+
+#[test]
+fn groups_that_exceed_a_cookie_shrink_to_those_that_policies_name() {
+    let mut site = Site::start("{}");
+    let groups = Vec::from_iter((0..300).map(|number| format!("Department {number}")));
+    let claims = format!("groups: {groups:?}");
+    site.configure(
+        "staff",
+        "{}",
+        "access: {allow: [{groups: [Department 7, other]}]}",
+    );
+    let cookie = site.session(&claims);
+    check(&site.forwarded(&cookie), "x-consumer-groups: Department 7");
+
+    // The session has dropped a group that now matters, so a login replaces it.
+    site.configure("staff", "{}", "access: {allow: [{groups: [Department 8]}]}");
+    check(&site.visit(&cookie), "403");
+    site.gateway
+        .expect(&format!("GET / | {BROWSER} | Cookie: {cookie}"), "302");
+    site.configure("staff", "{}", "access: {allow: [{groups: [other]}]}");
+    let response = site
+        .gateway
+        .expect(&format!("GET / | {BROWSER} | Cookie: {cookie}"), "302");
+    site.issue(&Attempt::of(&response), &claims);
+    let cookie = jar(&site.call_back(&Attempt::of(&response), "code=c"));
+    site.gateway
+        .expect(&format!("GET / | {BROWSER} | Cookie: {cookie}"), "403");
+}
+
+#[test]
+fn only_admins_see_why_a_user_is_not_allowed() {
+    for (claims, cause) in [
+        (
+            "groups: [/staff]",
+            r#"expects staff in the claim `groups`, but the token has ["/staff"]"#,
+        ),
+        (
+            "{}",
+            "lacks it; only the access token has realm_access; the ID token has sub, email",
+        ),
+    ] {
+        let mut site = Site::start("{}");
+        site.configure("staff", "{}", "access: {allow: [{groups: [staff]}]}");
+        site.tokens = format!(
+            "access_token: {}",
+            site.token(None, "realm_access: {roles: [staff]}")
+        );
+        let response = site.visit(&site.session(claims));
+        check(&response, "403");
+        assert!(!response.contains("groups"), "{response}");
+        let recent = || {
+            site.gateway
+                .metrics
+                .error_groups(&Default::default(), Instant::now())
+        };
+        block_until("the record", || !recent().is_empty());
+        let detail = &recent()[0].examples[0].detail;
+        assert!(detail.ends_with(cause), "{detail}");
+    }
 }

@@ -29,6 +29,8 @@ pub(super) struct Site {
     pub(super) endpoints: Provider,
     /// The key that signs ID tokens.
     pub(super) key: Ed25519KeyPair,
+    /// The further fields of the response to a code, in YAML.
+    pub(super) tokens: String,
     provider: Backend,
     /// The status and the body of the provider's response, by path.
     responses: Arc<Mutex<BTreeMap<String, (u16, String)>>>,
@@ -68,10 +70,13 @@ impl Site {
                 authorization_endpoint: format!("{issuer}/start?realm=1"),
                 token_endpoint: format!("{issuer}/token"),
                 userinfo_endpoint: Some(format!("{issuer}/user")),
+                end_session_endpoint: Some(format!("{issuer}/end")),
+                revocation_endpoint: Some(format!("{issuer}/revoke")),
                 token_endpoint_auth_methods_supported: None,
             },
             issuer,
             key: Ed25519KeyPair::generate().unwrap(),
+            tokens: "{refresh_token: first-refresh}".to_owned(),
             provider,
             responses,
         };
@@ -104,6 +109,11 @@ impl Site {
         let mut policy = yaml(sections);
         policy["authentication"]["oidc"] = oidc;
         self.gateway.put(&[(Policy, name, policy)]);
+        self.provide_keys();
+    }
+
+    /// Provides the issuer's keys and endpoints, as the task that fetches them does.
+    pub(super) fn provide_keys(&self) {
         let point = URL_SAFE_NO_PAD.encode(self.key.public_key());
         let keys = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": point}]}).to_string();
         for (_, login) in self.gateway.live.load().logins() {
@@ -131,10 +141,17 @@ impl Site {
         Attempt::of(&self.gateway.expect(&request, "302"))
     }
 
-    /// Lets the provider issue an ID token for `ada`, with these changes of its claims.
-    pub(super) fn issue(&self, attempt: &Attempt, changes: &str) {
+    /// Returns the number of the provider's requests for `path`.
+    pub(super) fn calls(&self, path: &str) -> usize {
+        let seen = self.provider.seen().into_iter();
+        seen.filter(|seen| seen.bytes.split(' ').nth(1) == Some(path))
+            .count()
+    }
+
+    /// Returns a token of the provider for `ada`, with these changes of its claims.
+    pub(super) fn token(&self, nonce: Option<&str>, changes: &str) -> String {
         let claims = json!({
-            "iss": self.issuer, "aud": "wiki", "exp": 9_999_999_999_u64, "nonce": attempt.parameters["nonce"],
+            "iss": self.issuer, "aud": "wiki", "exp": 9_999_999_999_u64, "nonce": nonce,
             "sub": "ada", "email": "ada@example.com",
         });
         let parts = [json!({"alg": "EdDSA"}), merged(claims, changes)];
@@ -142,8 +159,20 @@ impl Site {
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()))
             .join(".");
         let signature = URL_SAFE_NO_PAD.encode(self.key.sign(signed.as_bytes()));
-        let tokens = json!({"access_token": "access", "id_token": format!("{signed}.{signature}")});
-        self.set_response("/token", 200, &tokens.to_string());
+        format!("{signed}.{signature}")
+    }
+
+    /// Lets the provider issue an ID token with these changes, and the other `tokens` of the site.
+    pub(super) fn issue(&self, attempt: &Attempt, changes: &str) {
+        let id_token = self.token(Some(&attempt.parameters["nonce"]), changes);
+        let tokens = json!({"access_token": "access", "id_token": id_token});
+        self.set_response("/token", 200, &merged(tokens, &self.tokens).to_string());
+    }
+
+    /// Lets the provider renew a session, with these changes of the claims and of the other tokens.
+    pub(super) fn renew_with(&self, changes: &str, tokens: &str) {
+        let defaults = json!({"access_token": "renewed", "id_token": self.token(None, changes)});
+        self.set_response("/token", 200, &merged(defaults, tokens).to_string());
     }
 
     /// Returns from the provider with `query` and the attempt's state.
@@ -162,12 +191,12 @@ impl Site {
         self.call_back(&attempt, "code=c")
     }
 
-    /// Logs in, and returns the session's cookie.
+    /// Logs in, and returns the session's cookies.
     #[track_caller]
     pub(super) fn session(&self, changes: &str) -> String {
         let response = self.log_in(changes);
         check(&response, "302");
-        cookies(&response).pop().unwrap()
+        jar(&response)
     }
 
     /// Sends a GET with `cookie`, and returns the response.
@@ -221,4 +250,11 @@ pub(super) fn cookies(response: &str) -> Vec<String> {
     lines
         .map(|line| line.split(';').next().unwrap().to_owned())
         .collect()
+}
+
+/// Returns the `Cookie` value for the cookies that a response sets, and does not delete.
+pub(super) fn jar(response: &str) -> String {
+    let mut cookies = cookies(response);
+    cookies.retain(|cookie| !cookie.ends_with('='));
+    cookies.join("; ")
 }

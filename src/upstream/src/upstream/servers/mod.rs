@@ -4,9 +4,11 @@ mod code_flow;
 mod connector;
 mod http;
 mod issuer;
+mod openid_client;
 mod tunnel;
 
-pub use self::code_flow::{CodeFlow, LoginError, Tokens};
+pub use self::code_flow::CodeFlow;
 pub use self::connector::{Connection, Connector};
 pub use self::http::{HttpClient, HttpError};
 pub use self::issuer::IssuerClient;
+pub use self::openid_client::{LoginError, OpenIdClient, Tokens, token_lifetime};

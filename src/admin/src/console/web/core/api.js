@@ -16,6 +16,7 @@
 const TIMEOUT_MS = 10_000;
 // Several clusters can share an origin under different prefixes.
 const TOKEN_KEY = `raftgate token ${location.pathname}`;
+export const RENEWAL_KEY = `raftgate renewal ${location.pathname}`;
 
 /** A failed call. Its status is 0 if no response arrived. */
 export class ApiError extends Error {
@@ -36,8 +37,12 @@ export const asApiError = (error) => (error instanceof ApiError ? error : new Ap
 
 export const hasToken = () => sessionStorage.getItem(TOKEN_KEY) !== null;
 
+/** The function that runs before each call, and renews a token that is about to expire. */
+export const hooks = { beforeCall: async () => {} };
+
 /** @param {string | null} token */
 export function setToken(token) {
+  sessionStorage.removeItem(RENEWAL_KEY);
   if (token === null) sessionStorage.removeItem(TOKEN_KEY);
   else sessionStorage.setItem(TOKEN_KEY, token);
 }
@@ -59,6 +64,7 @@ export function pathOf(segments, parameters = {}) {
  * @param {Options} options
  */
 export async function send(path, { method = 'GET', json, yaml, message, headers: given, signal } = {}) {
+  await hooks.beforeCall();
   const headers = new Headers(given);
   const token = sessionStorage.getItem(TOKEN_KEY);
   if (token) headers.set('authorization', `Bearer ${token}`);

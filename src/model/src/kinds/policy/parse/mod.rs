@@ -16,14 +16,15 @@ use crate::Name;
 use crate::kinds::route::parse::matches::{METHODS, header_name};
 use crate::kinds::route::parse::{backend, cors};
 use crate::schema::cursor::{Cursor, Object};
+use crate::schema::document::Document;
 use crate::schema::report::Report;
 use crate::spec::ClaimPath;
-use crate::spec::is_group;
 use crate::spec::{
     ALL_LISTENERS, AccessRule, AddressRules, ApiKeyMethod, Authentication, BasicMethod, ClaimRule,
     ExternalAuth, FixedResponse, PolicyRef, PolicySpec, SecurityHeaders,
 };
 use crate::spec::{Compression, ContentCoding};
+use crate::spec::{is_claimed_group, is_group};
 
 pub(super) const CODINGS: [(&str, ContentCoding); 2] =
     [("zstd", ContentCoding::Zstd), ("gzip", ContentCoding::Gzip)];
@@ -312,7 +313,11 @@ fn access(cursor: &Cursor<'_>, report: &mut Report) -> Option<Box<[AccessRule]>>
 
 fn access_rule(cursor: &Cursor<'_>, report: &mut Report) -> Option<AccessRule> {
     let object = cursor.object(report)?;
-    let groups = object.each("groups", |field, report| field.read(group, report), report);
+    let groups = object.each(
+        "groups",
+        |field, report| field.read(claimed_group, report),
+        report,
+    );
     let consumers = object.each("consumers", Cursor::name, report);
     let methods = object.list("methods", report);
     let methods = methods
@@ -370,6 +375,20 @@ pub(crate) fn group(text: &str) -> Result<Box<str>, String> {
                 .to_owned(),
         ),
     }
+}
+
+/// Parses the name of a group that only tokens can have if it contains a space.
+pub(super) fn claimed_group(text: &str) -> Result<Box<str>, &'static str> {
+    is_claimed_group(text).then(|| text.into()).ok_or(
+        "a group name must consist of visible ASCII characters and inner spaces, without commas; `access` can match other names through `claims`",
+    )
+}
+
+/// Returns true if a list of groups has a name with a space.
+pub(super) fn has_spaced_group(groups: &Document<'_>) -> bool {
+    let groups = groups.to_json();
+    let mut names = groups.as_array().into_iter().flatten();
+    names.any(|it| it.as_str().is_some_and(|it| it.contains(' ')))
 }
 
 fn security_headers(cursor: &Cursor<'_>, report: &mut Report) -> Option<SecurityHeaders> {
