@@ -10,6 +10,17 @@ const COPY: u64 = 10;
 
 impl Cluster {
     async fn revert(&mut self, id: NodeId) {
+        // A follower can apply an entry before it acknowledges it, and losing that entry is no fault.
+        let awaits_it = |running: &Running| {
+            let tiers = &running.node.shared().tiers;
+            tiers
+                .matched(id)
+                .is_some_and(|it| it.index < tiers.last_log_index())
+        };
+        until("the leader has all acknowledgements", || {
+            !self.running.values().any(awaits_it)
+        })
+        .await;
         self.stop_node(id).await;
         copy_directory(&self.data_dir(id + COPY), &self.data_dir(id));
     }
