@@ -290,6 +290,7 @@ impl Server {
         let (logouts, queued) = LogoutQueue::new();
         tasks.spawn(raftgate_controllers::logouts::write_all(
             node.clone(),
+            Arc::clone(&live),
             queued,
             metrics.clone(),
         ));

@@ -2,6 +2,7 @@
 //!
 //! Providers do not repeat a logout, so one that finds no quorum waits in the queue until there is one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftgate_base::clock;
@@ -9,10 +10,11 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::model::login::ProviderLogout;
-use crate::model::{Command, CommandBody, StatusChanges};
+use crate::model::{Command, CommandBody, Name, StatusChanges};
 use crate::observe::Metrics;
 use crate::policy::QueuedLogout;
 use crate::raft::Node;
+use crate::table::Live;
 
 /// The minimum time between two writes of one node.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -20,18 +22,32 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Writes the logouts of `queue` in order, until it is closed.
-pub async fn write_all(node: Node, mut queue: mpsc::Receiver<QueuedLogout>, metrics: Metrics) {
-    while let Some((logout, confirm)) = queue.recv().await {
+pub async fn write_all(
+    node: Node,
+    live: Arc<Live>,
+    mut queue: mpsc::Receiver<QueuedLogout>,
+    metrics: Metrics,
+) {
+    'queue: while let Some((logout, confirm)) = queue.recv().await {
         while let Err(cause) = write(&node, &logout).await {
             let problem =
                 "a provider's logout waits for a quorum, so its sessions have not ended yet";
-            metrics.note_login_failure(&logout.policy, problem, &cause);
+            let Some(policy) = logout.policy().filter(|it| accepts_logouts(&live, it)) else {
+                continue 'queue;
+            };
+            metrics.note_login_failure(&policy, problem, &cause);
             sleep(RETRY_INTERVAL).await;
         }
         // The provider may have stopped waiting.
         let _ = confirm.send(());
         sleep(PAUSE).await;
     }
+}
+
+fn accepts_logouts(live: &Live, policy: &Name) -> bool {
+    live.load()
+        .login(policy)
+        .is_some_and(|it| it.has_back_channel)
 }
 
 /// Writes a logout unless it is stored already, and checks that it is.
@@ -43,9 +59,13 @@ async fn write(node: &Node, logout: &ProviderLogout) -> Result<(), String> {
         return Ok(());
     }
     let now = clock::now();
+    let documents = match node.is_ephemeral() {
+        true => vec![logout.request()],
+        false => logout.changes(state.status(), now),
+    };
     let changes = StatusChanges {
         term: None,
-        documents: logout.changes(state.status(), now),
+        documents,
     };
     let command = Command {
         proposed_at: now,

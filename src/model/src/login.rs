@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::Stored;
 use super::acme::SealedCopies;
-use super::{Digest, Name, Status, Timestamp};
+use super::{CommandBody, Digest, Kind, Name, ResourceKey, State, Status, Timestamp};
 
 /// The ID of the only [`LoginKey`].
 pub const KEY_ID: &str = "key";
@@ -51,25 +52,98 @@ pub struct Logout {
     /// The `iat` of the provider's token, unless an admin has requested the logout.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     issued: Option<u64>,
+    /// A digest of that token's `jti`, which tells two logouts of one second apart.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
     /// The time from which a provider's logout is outdated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     until: Option<Timestamp>,
 }
 
 /// A verified logout that a provider has sent (OpenID Connect Back-Channel Logout).
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProviderLogout {
-    /// The policy whose sessions end.
-    pub policy: Name,
-    /// The sessions that end, as [`ProviderLogout::user`] names them.
-    pub user: String,
+    policy: String,
+    /// The digests of the names of the sessions that end. The first is the one that the token means.
+    users: [Option<String>; 2],
     /// The token's `iat`.
-    pub issued: u64,
-    /// The policy's `sessionLifetime`.
-    pub session_lifetime: Duration,
+    issued: u64,
+    token: Option<String>,
+    /// The policy's `sessionLifetime` in seconds.
+    lifetime: u64,
 }
 
+/// The key of the document with which an ephemeral node asks the leader to write a logout.
+const REQUEST_KEY: &str = "request/logout";
+/// The claim in the name of a user's sessions for which the provider has sent no `sid`.
+pub const WITHOUT_SID: &str = "sub without sid";
+
 impl ProviderLogout {
+    /// Returns the logout that the verified claims of a logout token describe.
+    pub fn of(policy: &Name, session_lifetime: Duration, claims: &Value) -> ProviderLogout {
+        let text = |claim| claims[claim].as_str().filter(|it: &&str| !it.is_empty());
+        let user = |claim, value: Option<&str>| Some(user_id(&ProviderLogout::user(claim, value?)));
+        ProviderLogout {
+            policy: policy.to_string(),
+            users: match text("sid") {
+                None => [user("sub", text("sub")), None],
+                sid => [user("sid", sid), user(WITHOUT_SID, text("sub"))],
+            },
+            issued: claims["iat"].as_f64().unwrap_or_default() as u64,
+            token: text("jti")
+                .map(|it| format!("{:.16}", Digest::of_parts([it.as_bytes()]).to_string())),
+            lifetime: session_lifetime.as_secs(),
+        }
+    }
+
+    /// Returns the policy whose sessions end.
+    pub fn policy(&self) -> Option<Name> {
+        Name::in_effect(&self.policy).ok()
+    }
+
+    /// Returns the document with which an ephemeral node, which cannot write, passes the logout to the leader.
+    pub fn request(&self) -> (String, Option<Bytes>) {
+        (
+            REQUEST_KEY.to_owned(),
+            serde_json::to_vec(self).ok().map(Bytes::from),
+        )
+    }
+
+    /// Returns the logout that `body` requests, if it can do no more than end sessions of a policy that
+    /// accepts logouts.
+    pub fn requested(body: &CommandBody, state: &State, now: Timestamp) -> Option<ProviderLogout> {
+        let CommandBody::ChangeStatus(changes) = body else {
+            return None;
+        };
+        let [(key, Some(document))] = &changes.documents[..] else {
+            return None;
+        };
+        let mut logout: ProviderLogout = serde_json::from_slice(document)
+            .ok()
+            .filter(|_| key == REQUEST_KEY)?;
+        // A time in the future would make later logouts count as repeated.
+        logout.issued = logout.issued.min(now.0 / 1000 + 60);
+        logout.lifetime = logout.lifetime.min(LOGOUT_KEPT_MILLIS / 1000);
+        let policy = state.get(&ResourceKey::new(Kind::Policy, logout.policy()?))?;
+        let spec: Value = serde_json::from_slice(&policy.spec).ok()?;
+        let is_digest = |it: &String| it.len() <= 64 && it.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_valid = logout.users[0].is_some()
+            && logout
+                .users
+                .iter()
+                .chain([&logout.token])
+                .flatten()
+                .all(is_digest);
+        (is_valid && spec["authentication"]["oidc"]["backChannelLogout"] == true).then_some(logout)
+    }
+
+    fn prefixes(&self) -> Vec<String> {
+        let users = self.users.iter().flatten();
+        users
+            .map(|user| format!("{}/{user}/", self.policy))
+            .collect()
+    }
+
     /// Returns the name for the sessions whose `claim` has this value. No person's name starts like it.
     pub fn user(claim: &str, value: &str) -> String {
         format!("\0{claim} {value}")
@@ -77,21 +151,25 @@ impl ProviderLogout {
 
     /// Returns true if this logout or a later one is stored. Writing it again would end newer sessions.
     pub fn is_recorded(&self, status: &Status) -> bool {
-        let prefix = Logout::key(&id_prefix(&self.policy, Some(&self.user)));
+        let prefix = Logout::key(&self.prefixes().into_iter().next().unwrap_or_default());
         let mut known =
             (status.under(&prefix)).filter_map(|(_, it)| serde_json::from_slice::<Logout>(it).ok());
-        known.any(|it| it.issued >= Some(self.issued))
+        known.any(|it| {
+            it.issued > Some(self.issued)
+                || (it.issued == Some(self.issued) && it.token == self.token)
+        })
     }
 
     /// Returns the changes that end the sessions, like [`Logout::changes`].
     pub fn changes(&self, status: &Status, now: Timestamp) -> Vec<(String, Option<Bytes>)> {
-        let kept = self.session_lifetime + PROVIDER_LOGOUT_MARGIN;
+        let kept = Duration::from_secs(self.lifetime) + PROVIDER_LOGOUT_MARGIN;
         let logout = Logout {
             at: now,
             issued: Some(self.issued),
+            token: self.token.clone(),
             until: Some(now.plus_millis(kept.as_secs() * 1000)),
         };
-        logout.changes_for(status, &self.policy, Some(&self.user))
+        logout.changes_for(status, &self.policy, &self.prefixes())
     }
 }
 
@@ -99,9 +177,13 @@ impl Stored for Logout {
     const PREFIX: &'static str = "transient/logout/";
 }
 
+fn user_id(name: &str) -> String {
+    Digest::of_parts([name.to_lowercase().as_bytes()]).to_string()
+}
+
 /// Returns the start of the IDs of a user's logouts. `None` stands for all users.
 fn id_prefix(policy: &Name, user: Option<&str>) -> String {
-    let user = user.map(|it| Digest::of_parts([it.to_lowercase().as_bytes()]).to_string());
+    let user = user.map(user_id);
     format!("{policy}/{}/", user.as_deref().unwrap_or(ALL))
 }
 
@@ -124,24 +206,25 @@ impl Logout {
         user: Option<&str>,
         now: Timestamp,
     ) -> Vec<(String, Option<Bytes>)> {
-        Logout::at(now).changes_for(status, policy, user)
+        Logout::at(now).changes_for(status, policy.as_str(), &[id_prefix(policy, user)])
     }
 
     fn at(at: Timestamp) -> Logout {
         Logout {
             at,
             issued: None,
+            token: None,
             until: None,
         }
     }
 
+    /// Returns the changes that store this logout under each of the starts of IDs in `prefixes`.
     fn changes_for(
         self,
         status: &Status,
-        policy: &Name,
-        user: Option<&str>,
+        policy: &str,
+        prefixes: &[String],
     ) -> Vec<(String, Option<Bytes>)> {
-        let prefix = id_prefix(policy, user);
         let mut changes = Vec::new();
         let mut outdated = Vec::new();
         let mut of_provider = Vec::new();
@@ -152,17 +235,17 @@ impl Logout {
             let until = logout
                 .until
                 .unwrap_or(logout.at.plus_millis(LOGOUT_KEPT_MILLIS));
-            if id.starts_with(&prefix) {
+            if prefixes.iter().any(|it| id.starts_with(it)) {
                 changes.push(Logout::remove(id));
             } else if user != ALL && until < self.at {
                 outdated.push((version, owner, id));
-            } else if logout.issued.is_some() && owner == policy.as_str() {
+            } else if logout.issued.is_some() && owner == policy {
                 of_provider.push((version, owner, id));
             }
         }
         outdated.truncate(REMOVALS_MAX);
         of_provider.sort_unstable();
-        let excess = (of_provider.len() + 1).saturating_sub(PROVIDER_LOGOUTS_MAX);
+        let excess = (of_provider.len() + prefixes.len()).saturating_sub(PROVIDER_LOGOUTS_MAX);
         outdated.extend(of_provider.into_iter().take(excess.min(REMOVALS_MAX)));
         let mut floors = BTreeMap::<&str, u64>::new();
         for (version, owner, id) in outdated {
@@ -178,7 +261,11 @@ impl Logout {
             }
             changes.push(Logout::at(self.at).put(&format!("{all}{floor}")));
         }
-        changes.push(self.put(&format!("{prefix}{}", status.version())));
+        changes.extend(
+            prefixes
+                .iter()
+                .map(|it| self.put(&format!("{it}{}", status.version()))),
+        );
         changes
     }
 
@@ -203,16 +290,14 @@ impl Logout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Command, CommandBody, State, StatusChanges};
+    use crate::{Command, StatusChanges};
 
     #[test]
     fn the_providers_logouts_are_bounded_and_none_is_forgotten() {
         let policy = Name::new("staff").unwrap();
-        let logout = |number: usize| ProviderLogout {
-            policy: policy.clone(),
-            user: ProviderLogout::user("sid", &number.to_string()),
-            issued: 1,
-            session_lifetime: Duration::from_secs(3600),
+        let logout = |number: usize| {
+            let claims = serde_json::json!({"sid": number.to_string(), "iat": 1});
+            ProviderLogout::of(&policy, Duration::from_secs(3600), &claims)
         };
         let mut state = State::default();
         let write = |state: &mut State, documents| {
@@ -241,7 +326,10 @@ mod tests {
             let has_ended = |user: &str, version| {
                 Logout::has_ended(state.status(), &policy, [user].into_iter(), version)
             };
-            assert!((0..PROVIDER_LOGOUTS_MAX).all(|it| has_ended(&logout(it).user, 0)));
+            assert!(
+                (0..PROVIDER_LOGOUTS_MAX)
+                    .all(|it| has_ended(&ProviderLogout::user("sid", &it.to_string()), 0))
+            );
             assert!(!has_ended("a later session", state.status().version()));
         }
     }

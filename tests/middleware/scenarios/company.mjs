@@ -8,7 +8,7 @@ import { setTimeout } from 'node:timers/promises';
 
 import { browser } from '../../console/browser.mjs';
 import { admin, inProject, proxy, startNode, until, writeNode } from '../../console/cluster.mjs';
-import { apply, command, resourcesIn, route, send, service, startEcho, succeeds } from '../helpers.mjs';
+import { addEphemeral, apply, command, resourcesIn, route, send, service, startEcho, succeeds } from '../helpers.mjs';
 import { startKeycloak, startOidcProvider } from '../providers.mjs';
 
 const [host, secret, ids] = ['wiki.localhost:8443', 'a-client-secret', [1, 2, 3]];
@@ -17,7 +17,7 @@ const key = '-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout site.key
 execFileSync('openssl', `req -x509 ${key} -out site.pem -subj /CN=wiki.localhost -addext subjectAltName=DNS:wiki.localhost`.split(' '), { stdio: 'ignore' });
 const client = JSON.parse(/```json\n(.*?)```/s.exec(readFileSync(inProject('docs/login.md'), 'utf8'))[1].replaceAll('wiki.example.com', host));
 const start = process.env.PROVIDER === 'keycloak' ? startKeycloak : startOidcProvider;
-const provider = await start({ client, secret, consoleUrl: `${admin(1)}/`, plainUrl: proxy(3) });
+const provider = await start({ client, secret, consoleUrl: `${admin(1)}/`, plainUrl: proxy(4) });
 
 writeFileSync('secret', secret);
 for (const id of ids) {
@@ -27,6 +27,8 @@ for (const id of ids) {
   startNode(id);
 }
 for (const id of ids) await until(`node ${id} is ready`, async () => (await fetch(`${admin(id)}/readyz/control`)).ok);
+// oidc-provider sends its logouts to this node, which cannot write.
+await addEphemeral(4);
 // Each connection goes to the next node.
 let connections = 0;
 net.createServer((socket) => {
@@ -101,7 +103,8 @@ assert.equal((await seenBy(guest))['x-user'], 'bob');
 // A logout returns to the application, and ends the session at the provider.
 await ada.goto(`${site}/.raftgate/logout?rd=/open`);
 await confirmLogout(ada);
-assert.deepEqual([ada.url(), await cookieOf(ada)], [`${site}/open`, '']);
+assert.equal(ada.url(), `${site}/open`);
+assert.match(await cookieOf(ada), /^__Host-raftgate-login-out-\w+=\d+$/);
 await ada.goto(`${site}/wiki`);
 await isAtLogin(ada);
 

@@ -15,7 +15,7 @@ const others = await serve((request, response) => {
 });
 const recipes = resourcesIn('scripts.md');
 const env = { HOOK_KEY: 'a key for hooks' };
-assert.equal(succeeds('script test -', { input: JSON.stringify(recipes), env }).match(/^ok /gm).length, 9);
+assert.equal(succeeds('script test -', { input: JSON.stringify(recipes), env }).match(/^ok /gm).length, 11);
 const routes = recipes.map(({ name }) => route(name, [name, 'gzip'], name === 'hide-cost' ? 'tenants' : 'echo'));
 apply([service('echo', echo), service('tenants', others), service('firewall', others), policy('gzip', { compression: {} }), ...recipes, ...routes], env);
 

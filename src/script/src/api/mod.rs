@@ -20,6 +20,7 @@ use bytes::Bytes;
 use mlua::chunk::{ChunkMode, Compiler};
 use mlua::{Error, FromLuaMulti, IntoLuaMulti, Lua, LuaString, Result, Table, Value};
 
+use crate::engine::CPU_TIME_MAX;
 use crate::job::{Job, Step, printable};
 use crate::message::Start;
 use crate::model::Timestamp;
@@ -169,6 +170,13 @@ pub(crate) fn install(lua: &Lua, current: &Current, script: &Script) -> Result<T
         .table
         .raw_set("streamInfo", stream_info(object()?)?)?;
     private.table.raw_set("metadata", metadata(object()?)?)?;
+    // A script with a raised limit has its own thread, so a long search stalls no other.
+    let search_max = if script.cpu_limit > Some(CPU_TIME_MAX) {
+        2_u32.pow(31)
+    } else {
+        2_u32.pow(28)
+    };
+    private.table.raw_set("searchMax", f64::from(search_max))?;
     private.add("needBody", |_, job, ()| need_body(job))?;
     private.add("headerList", |lua, job, ()| header_list(lua, job))?;
     private.add("log", |_, job, (level, text): (String, LuaString)| {

@@ -78,10 +78,11 @@ function _G.require()
 end
 
 -- One search takes time in proportion to the product of both lengths.
+local searchMax = private.searchMax
 for _, name in { "find", "gmatch", "gsub", "match", "split" } do
 	local search = string[name]
 	string[name] = function(text, pattern, ...)
-		if type(text) == "string" and type(pattern) == "string" and #text * #pattern > 2 ^ 28 then
+		if type(text) == "string" and type(pattern) == "string" and #text * #pattern > searchMax then
 			error("the pattern is too long for a text of this size", 2)
 		end
 		return search(text, pattern, ...)

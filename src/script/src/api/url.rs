@@ -67,7 +67,8 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
 /// Returns the first value of each name.
 fn parse_query(lua: &Lua, text: LuaString) -> Result<Table> {
     let table = lua.create_table()?;
-    for (name, value) in pairs(bounded(&text.as_bytes())?, b'&') {
+    let text = text.as_bytes();
+    for (name, value) in pairs(bounded(text.strip_prefix(b"?").unwrap_or(&text))?, b'&') {
         let name = lua.create_string(decoded(name))?;
         if !table.contains_key(&name)? {
             table.raw_set(name, lua.create_string(decoded(value))?)?;

@@ -67,8 +67,8 @@ pub use self::rate_limits::{LimitState, LimitUsage, limit_usage};
 pub use self::refusal::{Reason, Refusal};
 pub use self::session_claims::User;
 pub use self::sessions::{
-    CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, Session, SessionCookies, SessionError, SessionTokens,
-    Sessions, is_cross_origin, login_cookie, login_cookies,
+    CROSS_ORIGIN, LOGIN_COOKIE_PREFIX, LOGOUT_MARK_PREFIX, Session, SessionCookies, SessionError,
+    SessionTokens, Sessions, is_cross_origin, login_cookie, login_cookies,
 };
 pub use self::tokens::Claims;
 use self::tokens::Tokens;

@@ -11,7 +11,8 @@ use crate::model::login::SUBJECT_CLAIMS;
 use crate::model::spec::{AccessRule, ClaimPath, PolicySpec};
 
 /// The claims that describe a token rather than its user.
-const OF_TOKEN: [&str; 15] = [
+const OF_TOKEN: [&str; 16] = [
+    "allowed-origins",
     "acr",
     "amr",
     "at_hash",
@@ -30,6 +31,15 @@ const OF_TOKEN: [&str; 15] = [
 ];
 /// The maximum length of a list of names in an explanation.
 const LIST_BYTES_MAX: usize = 80;
+
+/// The policies whose groups a session keeps. If those exceed a cookie too, fewer policies count, so
+/// that no team can lock users out.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Namers {
+    All,
+    Admins,
+    Own,
+}
 
 /// A provider's description of a user.
 #[derive(Debug, Default)]
@@ -77,9 +87,14 @@ fn digest(groups: &BTreeSet<&str>) -> String {
 }
 
 impl<'a> Sessions<'a> {
-    fn named_groups(self) -> BTreeSet<&'a str> {
+    fn named_groups(self, namers: Namers) -> BTreeSet<&'a str> {
         let claim = &self.login.tokens.groups_claim;
-        let policies = self.table.all_policies();
+        let policies = self.table.all_policies().filter(|it| match namers {
+            _ if it.name == *self.policy => true,
+            Namers::All => true,
+            Namers::Admins => self.table.team_of(&it.name).is_none(),
+            Namers::Own => false,
+        });
         policies.flat_map(|it| groups_of(&it.spec, claim)).collect()
     }
 
@@ -98,10 +113,9 @@ impl<'a> Sessions<'a> {
         }
         // A policy that authenticates nobody judges the callers of other policies.
         let claim = &login.tokens.groups_claim;
-        let mut others = self
-            .table
-            .all_policies()
-            .filter(|it| it.spec.authentication.is_none());
+        let mut others = self.table.all_policies().filter(|it| {
+            it.spec.authentication.is_none() && self.table.team_of(&it.name).is_none()
+        });
         claim.of(&Value::Object(claims.clone())).is_none()
             && others.any(|it| groups_of(&it.spec, claim).next().is_some())
     }
@@ -158,18 +172,18 @@ impl<'a> Sessions<'a> {
         }
     }
 
-    /// Removes the groups that no policy names.
-    pub(super) fn keep_named_groups(self, session: &mut Session) {
-        let named = self.named_groups();
+    /// Removes the groups that none of `namers` names.
+    pub(super) fn keep_named_groups(self, session: &mut Session, namers: Namers) {
+        let named = self.named_groups(namers);
         let claim = &self.login.tokens.groups_claim;
         retain_groups(&mut session.claims, claim, |group| named.contains(group));
-        session.named_groups = Some(digest(&named));
+        session.named_groups = Some(digest(&self.named_groups(Namers::All)));
     }
 
     /// Returns true if the session may have dropped a group that a policy has named since.
     pub fn may_lack_named_group(self, session: &Session) -> bool {
         let named = session.named_groups.as_ref();
-        named.is_some_and(|it| *it != digest(&self.named_groups()))
+        named.is_some_and(|it| *it != digest(&self.named_groups(Namers::All)))
     }
 
     /// Names the first claim that `rules` expect in vain, and what the provider has sent instead.

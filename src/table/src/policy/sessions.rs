@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
 
+use super::session_claims::Namers;
 use super::{Claims, Question, User, cookie_values};
-use crate::model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS};
+use crate::model::login::{Logout, ProviderLogout, SUBJECT_CLAIMS, WITHOUT_SID};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Login, Renewal};
 use crate::model::{Digest, Name, Timestamp};
@@ -22,6 +23,9 @@ use crate::table::Snapshot;
 
 /// The start of the names of all login cookies. Backends never get them.
 pub const LOGIN_COOKIE_PREFIX: &str = "__Host-raftgate-login-";
+
+/// The start of the names of [`Sessions::logout_mark`].
+pub const LOGOUT_MARK_PREFIX: &str = "__Host-raftgate-login-out-";
 
 /// The reason for refusing a valid session.
 pub const CROSS_ORIGIN: &str = "the request has a session, but comes from a page of another origin";
@@ -31,6 +35,9 @@ const COOKIE_BYTES_MAX: usize = 4096;
 /// The size of the value of each cookie with tokens, and the maximum number of these.
 const PART_BYTES: usize = 4000;
 const PARTS_MAX: usize = 3;
+/// The time for which the cookies outlive a session with `providerLogout`, so that a late logout still
+/// finds the provider.
+const LINGER_MILLIS: u64 = 7 * 24 * 3_600_000;
 /// The maximum length of [`Session::home`].
 const HOME_BYTES_MAX: usize = 200;
 
@@ -302,8 +309,10 @@ impl Sessions<'_> {
         if self.sealed(&session).is_err() {
             (session.home, session.note) = (None, None);
         }
-        if self.sealed(&session).is_err() {
-            self.keep_named_groups(&mut session);
+        for namers in [Namers::All, Namers::Admins, Namers::Own] {
+            if self.sealed(&session).is_err() {
+                self.keep_named_groups(&mut session, namers);
+            }
         }
         Ok(session)
     }
@@ -357,7 +366,11 @@ impl Sessions<'_> {
         }
         Ok(SessionCookies {
             pairs,
-            end: session.end,
+            end: session.end.plus_millis(if login.has_provider_logout {
+                LINGER_MILLIS
+            } else {
+                0
+            }),
         })
     }
 
@@ -416,7 +429,23 @@ impl Sessions<'_> {
         // A shorter `sessionLifetime` also applies to existing sessions.
         let lifetime = self.login.session_lifetime.as_secs() * 1000;
         let end = session.end.min(session.start.plus_millis(lifetime));
-        (clock::now() < end && !self.is_logged_out(&session)).then_some(session)
+        let is_marked = self.login.renewal.is_some() && {
+            let start = session.start.0.to_string();
+            cookie_values(headers, &self.mark_name()).any(|it| it == start.as_bytes())
+        };
+        (clock::now() < end && !is_marked && !self.is_logged_out(&session)).then_some(session)
+    }
+
+    fn mark_name(self) -> String {
+        format!("{LOGOUT_MARK_PREFIX}{}", self.id())
+    }
+
+    /// Returns the cookie that marks a session as ended in its browser. Without it, a slow response with
+    /// renewed cookies would bring the session back.
+    pub fn logout_mark(self, session: &Session) -> Option<HeaderValue> {
+        let seconds = session.end.0.saturating_sub(clock::now().0).div_ceil(1000);
+        login_cookie(&self.mark_name(), &session.start.0.to_string(), seconds)
+            .filter(|_| self.login.renewal.is_some())
     }
 
     /// Returns the request's session, even if it has ended.
@@ -430,7 +459,10 @@ impl Sessions<'_> {
         let mut at_provider = Vec::new();
         if self.login.has_back_channel {
             at_provider.push(ProviderLogout::user("sub", session.subject()));
-            at_provider.extend(session.sid.iter().map(|it| ProviderLogout::user("sid", it)));
+            at_provider.push(match &session.sid {
+                Some(sid) => ProviderLogout::user("sid", sid),
+                None => ProviderLogout::user(WITHOUT_SID, session.subject()),
+            });
         }
         let kept = SUBJECT_CLAIMS
             .into_iter()

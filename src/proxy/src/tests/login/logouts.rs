@@ -149,6 +149,15 @@ fn a_provider_ends_one_session_or_all_of_a_user() {
             check(&site.visit(cookie), expected);
         }
     }
+    // A token with a `sid` also ends the sessions that have none, and each token counts.
+    for token in ["one", "two"] {
+        let session = site.session("sub: eve");
+        send_logout(
+            &mut site,
+            &format!("{{sub: eve, sid: tablet, jti: {token}, {EVENT}}}"),
+        );
+        check(&site.visit(&session), "401");
+    }
     // A repeated token does not end a later session.
     let later = site.session("{}");
     assert_eq!(send_logout(&mut site, &format!("{{{EVENT}}}")).1, 0);

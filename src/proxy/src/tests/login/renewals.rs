@@ -263,3 +263,35 @@ fn the_cache_stores_no_cookie_of_a_renewal() {
         "200 | cache-status: *hit* | -set-cookie | cache-control: public*",
     );
 }
+
+#[test]
+fn a_slow_response_does_not_bring_back_a_session_after_its_logout() {
+    let site = Site::start(RENEWAL);
+    let cookie = site.session("{}");
+    site.renew_with("{}", "{}");
+    let late = jar(&visit_until_renewal(&site, &cookie));
+    let mark = jar(&site.gateway.expect(
+        &format!("GET /.raftgate/logout | Host: localhost | Cookie: {cookie}"),
+        "200",
+    ));
+    check(&site.visit(&format!("{mark}; {late}")), "401");
+    check(
+        &site.forwarded(&format!("{mark}; {}", site.session("{}"))),
+        "-cookie",
+    );
+}
+
+#[test]
+fn a_token_without_a_stated_lifetime_ends_with_its_own_expiry() {
+    let mut site = Site::start(FORWARDING);
+    let end = raftgate_base::clock::now().0 / 1000 + 3;
+    site.tokens = format!(
+        "{{refresh_token: r, access_token: {}}}",
+        site.token(None, &format!("exp: {end}"))
+    );
+    let cookie = site.session("{}");
+    site.set_response("/token", 400, r#"{"error": "temporarily_unavailable"}"#);
+    check(&visit_until_renewal(&site, &cookie), "503");
+    site.set_response("/token", 403, "<html>");
+    check(&visit_until_renewal(&site, &cookie), "503");
+}

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::site::{Attempt, BROWSER, Site, cookies, jar};
 use super::{ATTRIBUTES, USER_HEADER};
-use crate::model::Kind::Route;
+use crate::model::Kind::{Policy, Route};
 use crate::tests::gateway::{block_until, status};
 use crate::tests::notation::check;
 
@@ -235,6 +235,18 @@ fn groups_that_exceed_a_cookie_shrink_to_those_that_policies_name() {
     );
     let cookie = site.session(&claims);
     check(&site.forwarded(&cookie), "x-consumer-groups: Department 7");
+
+    // A policy that names too many of them locks nobody out.
+    let all = Vec::from_iter(groups.chunks(50).map(|it| format!("{{groups: {it:?}}}")));
+    site.gateway.put_yaml(
+        Policy,
+        "greedy",
+        &format!("access: {{allow: [{}]}}", all.join(", ")),
+    );
+    check(
+        &site.forwarded(&site.session(&claims)),
+        "x-consumer-groups: Department 7",
+    );
 
     // The session has dropped a group that now matters, so a login replaces it.
     site.configure("staff", "{}", "access: {allow: [{groups: [Department 8]}]}");

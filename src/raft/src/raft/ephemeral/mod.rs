@@ -5,6 +5,7 @@
 //! and store, and joins again. The rest of the process does not notice, because it sees the state
 //! through [`Ephemeral`], which never goes back within one cluster (invariant I3).
 
+pub(super) mod logouts;
 pub(super) mod roster;
 
 use std::fmt;

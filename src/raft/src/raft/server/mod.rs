@@ -16,8 +16,8 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::snapshots::{install_durably, next_part};
-use super::ephemeral::LEAVE_TIMEOUT;
 use super::ephemeral::roster::Change;
+use super::ephemeral::{LEAVE_TIMEOUT, logouts};
 use super::membership::join;
 use super::peers::transport::{Connection, Proved, Transport};
 use super::peers::wire::{self, WireError};
@@ -308,10 +308,19 @@ impl Peer for PeerService {
         &self,
         request: Request<pb::ProposeRequest>,
     ) -> Result<Response<pb::ProposeResponse>, Status> {
-        let (request, sender) = split_request(request);
-        self.shared
-            .identity
-            .admit(request.header.as_ref(), sender)?;
+        let (mut request, sender) = split_request(request);
+        let (identity, header) = (&self.shared.identity, request.header.as_ref());
+        let state = self.shared.applied.borrow().state.clone();
+        match (
+            logouts::requested(&request.proposals, &state),
+            request.proposals.first_mut(),
+        ) {
+            (Some(logout), Some(only)) => {
+                identity.admit_any(header, sender)?;
+                only.command = logouts::command(&logout, &state);
+            }
+            _ => identity.admit(header, sender)?,
+        }
         if request.proposals.len() > BATCH_COUNT_MAX {
             return Err(refused(format!(
                 "a call may contain at most {BATCH_COUNT_MAX} proposals (got {})",

@@ -66,6 +66,9 @@ impl LoginError {
             "invalid_client" | "unauthorized_client" => {
                 format!("{code}; check the client's ID and secret")
             }
+            "server_error" | "temporarily_unavailable" => {
+                return LoginError::Unavailable(code.to_owned());
+            }
             _ if is_word => code.to_owned(),
             _ => "unknown error".to_owned(),
         };
@@ -252,6 +255,13 @@ impl<'a> OpenIdClient<'a> {
         let seconds = body
             .get("expires_in")
             .and_then(|it| it.as_u64().or_else(|| it.as_str()?.parse().ok()));
+        let until_expiry = || {
+            let end = unverified_claims(access_token.as_ref()?)?
+                .get("exp")?
+                .as_u64()?;
+            Some(end.saturating_sub(raftgate_base::clock::now().0 / 1000))
+        };
+        let seconds = seconds.or_else(until_expiry);
         let of_token = access_token.as_deref().and_then(token_lifetime);
         Ok(Tokens {
             id_token,
@@ -397,14 +407,14 @@ impl<'a> OpenIdClient<'a> {
         if response.status().is_success() {
             return Ok(response.into_body());
         }
-        // A proxy in front of an absent provider responds with 404 and a page.
-        let body: Value =
-            serde_json::from_slice(response.body()).map_err(|_| match response.status() {
-                StatusCode::NOT_FOUND if is_post => {
-                    LoginError::Unavailable("the endpoint responds with 404".to_owned())
-                }
-                _ => LoginError::Invalid("it is not JSON"),
-            })?;
+        // A page instead of a token is from a proxy or a firewall in front of the provider.
+        let body: Value = serde_json::from_slice(response.body()).map_err(|_| match is_post {
+            true => LoginError::Unavailable(format!(
+                "the endpoint responds with {} and no JSON",
+                response.status()
+            )),
+            false => LoginError::Invalid("it is not JSON"),
+        })?;
         let mut description = body["error_description"]
             .as_str()
             .unwrap_or_default()

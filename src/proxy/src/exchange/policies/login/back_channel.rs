@@ -93,16 +93,7 @@ async fn log_out(worker: &Worker, token: &str) -> Result<(), String> {
             .verify(token, Purpose::Logout)
             .await
             .map_err(|error| error.to_string())?;
-        let user = ["sid", "sub"].into_iter().find_map(|claim| {
-            let value = claims.0[claim].as_str().filter(|it| !it.is_empty())?;
-            Some(ProviderLogout::user(claim, value))
-        });
-        let logout = ProviderLogout {
-            policy: policy.clone(),
-            user: user.unwrap_or_default(),
-            issued: claims.0["iat"].as_f64().unwrap_or_default() as u64,
-            session_lifetime: login.session_lifetime,
-        };
+        let logout = ProviderLogout::of(policy, login.session_lifetime, &claims.0);
         result = Ok(());
         if logout.is_recorded(table.status()) {
             continue;
@@ -121,7 +112,7 @@ async fn log_out(worker: &Worker, token: &str) -> Result<(), String> {
         let confirmed = tokio::time::timeout_at(deadline, confirmed).await;
         if !matches!(confirmed, Ok(Ok(()))) {
             return Err(
-                "it is not committed yet; this node writes it as soon as there is a quorum"
+                "it is not committed yet, because there is no quorum or other logouts came first; this node will still write it"
                     .to_owned(),
             );
         }

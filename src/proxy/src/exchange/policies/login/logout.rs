@@ -16,7 +16,7 @@ use crate::exchange::respond::{Content, Reply};
 use crate::message::error::ProxyError;
 use crate::model::login::CALLBACK_PATH;
 use crate::model::redirect::ClientOrigin;
-use crate::policy::{Sessions, is_cross_origin, login_cookies};
+use crate::policy::{LOGOUT_MARK_PREFIX, Sessions, is_cross_origin, login_cookies};
 use crate::upstream::LoginError;
 use crate::worker::Worker;
 
@@ -93,11 +93,14 @@ pub(super) async fn respond(
             Err(error) => report("a session was not ended at the provider", error),
         }
     }
-    let names = login_cookies(&head.headers).take(4 * ATTEMPTS_MAX);
-    Ok(with_cookies(
-        reply,
-        names.filter_map(|(name, _)| deletion(name)),
-    ))
+    let names =
+        login_cookies(&head.headers).filter(|(name, _)| !name.starts_with(LOGOUT_MARK_PREFIX));
+    let deletions = names
+        .take(4 * ATTEMPTS_MAX)
+        .filter_map(|(name, _)| deletion(name));
+    let marks =
+        all_sessions(&table, host).filter_map(|it| it.logout_mark(&it.decrypt(&head.headers)?));
+    Ok(with_cookies(reply, deletions.chain(marks)))
 }
 
 /// Responds to a callback with this `state`, if it is the provider's return from a logout.

@@ -183,14 +183,22 @@ pub(crate) async fn respond(
         login,
         host,
     };
-    let cookies = match parameter(head, "code") {
-        // Keycloak sends an error to a tab that has waited too long, if another one has logged in.
-        None if sessions.open(&head.headers).is_some() => Vec::new(),
-        code => finish(worker, head, sessions, &attempt, code)
-            .await
-            .map_err(|error| {
+    let cookies = match finish(worker, head, sessions, &attempt).await {
+        Ok(cookies) => cookies,
+        // A provider refuses a tab that has waited too long, although another one has logged in.
+        Err(_)
+            if sessions.open(&head.headers).is_some_and(|it| {
+                !sessions.is_due(&it, &sessions.tokens(&it, &head.headers))
+                    && !sessions.may_lack_named_group(&it)
+            }) =>
+        {
+            Vec::new()
+        }
+        Err(error) => {
+            return Err(
                 error.offering_other_user(logout::other_user_url(sessions, &attempt.target))
-            })?,
+            );
+        }
     };
     // With the origin, a path that starts with two slashes cannot name another host.
     let reply = Reply::redirect(StatusCode::FOUND, attempt.origin + &attempt.target)?;
@@ -234,7 +242,6 @@ async fn finish(
     head: &request::Parts,
     sessions: Sessions<'_>,
     attempt: &Attempt,
-    code: Option<String>,
 ) -> Result<Vec<HeaderValue>, ProxyError> {
     let Sessions { policy, login, .. } = sessions;
     let fail = |error| failed(policy, &error);
@@ -243,7 +250,7 @@ async fn finish(
     if parameter(head, "iss").is_some_and(|issuer| !client.has_issuer(&issuer)) {
         return Err(fail(LoginError::Invalid("it is from another issuer")));
     }
-    let code = code.ok_or_else(|| {
+    let code = parameter(head, "code").ok_or_else(|| {
         let [code, description] =
             ["error", "error_description"].map(|it| parameter(head, it).unwrap_or_default());
         fail(LoginError::refused(&code, &description.replace('+', " ")))

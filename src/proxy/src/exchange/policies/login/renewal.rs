@@ -359,6 +359,12 @@ impl Caller {
         }
         current.cookies = Some(sessions.cookies(&current.session, &current.tokens)?);
         let user = user_of(client, sessions, &mut tokens).await?;
+        if tokens.id_token.is_none() && sessions.lacks_needed_claim(&user.claims) {
+            return Err(LoginError::Invalid(
+                "it has no ID token, and UserInfo lacks a claim that the policy uses",
+            )
+            .into());
+        }
         let is_described = tokens.id_token.is_some() || user.claims.len() > 1;
         current.session = sessions.renew(current.session.clone(), is_described.then_some(user))?;
         log_dropped_groups(sessions.policy, &current.session);

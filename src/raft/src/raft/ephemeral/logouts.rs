@@ -1,0 +1,44 @@
+//! Lets an ephemeral node have a provider's logout written, although it may not write itself.
+//!
+//! The node only describes the logout. The leader builds the write, which can end sessions but not revive any.
+
+use bytes::Bytes;
+
+use crate::model::login::ProviderLogout;
+use crate::model::{Command, CommandBody, State, StatusChanges};
+use crate::pb::peer as pb;
+use crate::store::{decode_command, encode_command};
+
+/// The size above which a command is no such request.
+const REQUEST_BYTES_MAX: usize = 1024;
+
+/// Returns the logout, if that is all that `proposals` request.
+pub(in crate::raft) fn requested(
+    proposals: &[pb::Proposal],
+    state: &State,
+) -> Option<ProviderLogout> {
+    let [only] = proposals else {
+        return None;
+    };
+    let bytes = Some(&only.command).filter(|it| it.len() <= REQUEST_BYTES_MAX)?;
+    ProviderLogout::requested(
+        &decode_command(bytes).ok()?.body,
+        state,
+        crate::clock::now(),
+    )
+}
+
+/// Returns the command that writes a logout, or bytes that are refused as no command.
+pub(in crate::raft) fn command(logout: &ProviderLogout, state: &State) -> Bytes {
+    let now = crate::clock::now();
+    let changes = StatusChanges {
+        term: None,
+        documents: logout.changes(state.status(), now),
+    };
+    let command = Command {
+        proposed_at: now,
+        actor: "provider".to_owned(),
+        body: CommandBody::ChangeStatus(changes),
+    };
+    encode_command(&command).unwrap_or_default()
+}
