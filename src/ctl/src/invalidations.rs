@@ -39,7 +39,9 @@ pub(super) async fn purge(client: &Client, command: &CacheCommand) -> anyhow::Re
         route: route.clone(),
         url: url.clone(),
         prefix: prefix.clone(),
-        tag: tag.clone(),
+        // An older node knows only `tag`.
+        tag: tag.first().filter(|_| tag.len() == 1).cloned(),
+        tags: (tag.len() > 1).then(|| tag.clone()),
     };
     send(
         client,

@@ -41,11 +41,15 @@ use std::time::Duration;
 /// | 30 | only the leader's ticks advance the state's clock |
 /// | 31 | `retry.attempts: 0`; a `Discovery`'s `gateway.loadBalancerClass` |
 /// | 32 | a login's `renewal`, `forwardAccessToken`, `providerLogout`, `backChannelLogout`, `emailDomains`, `tenants`, `parameters` and `clientAuthentication`; groups with spaces; a script's `cpuLimit`, and `certificate` in its examples |
+/// | 33 | a cache's `cookies`, `query`, `ignoreHeaders`, `key`, `ttlByStatus`, `forceTtl` and `useCdnCacheControl`; purges by `Surrogate-Key`; `extensions` and a fallback's `status` and `skipAssets` in `files`; a service's `closeWhenDown` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    33
+    34
 } else {
-    32
+    33
 };
+
+/// The feature level required for a cache's key and lifetimes, and the later settings of files and TCP services.
+pub const SITES_LEVEL: u32 = 33;
 
 /// The feature level required for logins that keep tokens, and for a script's own CPU limit.
 pub const RENEWAL_LEVEL: u32 = 32;

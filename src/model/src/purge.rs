@@ -6,9 +6,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
 use super::Stored;
+use super::spec::KeySettings;
 use super::{Digest, Status};
 
 /// The number of purges that are kept for one route, and for all routes.
@@ -34,7 +36,7 @@ pub enum Selector {
     Url(Option<String>, String),
     /// Like [`Selector::Url`], but for the start of the path and query.
     Prefix(Option<String>, String),
-    /// The responses that list this tag in `Cache-Tag`.
+    /// The responses that list this tag in `Cache-Tag` or `Surrogate-Key`.
     Tag(String),
 }
 
@@ -43,13 +45,33 @@ impl Stored for Purge {
 }
 
 impl Selector {
-    /// Returns true if the set contains a response.
-    pub fn covers(&self, host: &str, target: &str, has_tag: impl Fn(&str) -> bool) -> bool {
+    /// Returns true if the set contains a response, whose key has `target` by the rules of `settings`.
+    /// Escapes do not count, because clients differ in what they escape.
+    pub fn covers(
+        &self,
+        host: &str,
+        target: &str,
+        settings: &KeySettings,
+        has_tag: impl Fn(&str) -> bool,
+    ) -> bool {
         let is_host = |own: &Option<String>| own.as_deref().is_none_or(|own| own == host);
+        let plain = |text: &str| Vec::from_iter(percent_decode_str(&text.replace('+', " ")));
         match self {
             Selector::All => true,
-            Selector::Url(own, whole) => is_host(own) && target == whole,
-            Selector::Prefix(own, start) => is_host(own) && target.starts_with(start),
+            Selector::Url(own, whole) => {
+                is_host(own) && plain(target) == plain(&settings.target(whole))
+            }
+            Selector::Prefix(own, start) => {
+                // Sorting may have moved the parameters that the prefix names.
+                let moves = settings.sorts_query && start.contains('?');
+                let start = if moves {
+                    start.split('?').next().unwrap_or_default().into()
+                } else {
+                    settings.target(start)
+                };
+                is_host(own)
+                    && (target.starts_with(&*start) || plain(target).starts_with(&plain(&start)))
+            }
             Selector::Tag(tag) => has_tag(tag),
         }
     }
@@ -78,12 +100,12 @@ impl Purge {
         self.put(&format!("{route}/{:020}/{digest:.32}", self.version))
     }
 
-    /// Returns the changes that add a purge. Above the limits, the older half of the longest list
+    /// Returns the changes that add a purge for each selector. Above the limits, the older half of the longest list
     /// becomes one purge of its whole route, so that no route pays for another's purges.
     pub fn changes(
         status: &Status,
         route: &str,
-        selector: Selector,
+        selectors: Vec<Selector>,
         exists: impl Fn(&str) -> bool,
     ) -> Vec<(String, Option<Bytes>)> {
         let mut lists: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -94,7 +116,7 @@ impl Purge {
                 .push(id);
         }
         let outdated = lists.extract_if(.., |name, _| {
-            !exists(name) || (*name == route && selector == Selector::All)
+            !exists(name) || (*name == route && selectors.contains(&Selector::All))
         });
         let mut changes = Vec::from_iter(
             outdated
@@ -117,12 +139,11 @@ impl Purge {
                 .change(name),
             );
         }
-        changes.push(
-            Purge {
-                version: status.version(),
-                selector,
-            }
-            .change(route),
+        let version = status.version();
+        changes.extend(
+            selectors
+                .into_iter()
+                .map(|selector| Purge { version, selector }.change(route)),
         );
         changes
     }
@@ -142,7 +163,7 @@ mod tests {
     use crate::StatusChanges;
 
     fn purge(status: &mut Status, route: &str, selector: Selector) {
-        let documents = Purge::changes(status, route, selector, |name| name != "deleted");
+        let documents = Purge::changes(status, route, vec![selector], |name| name != "deleted");
         status.apply(&StatusChanges {
             term: None,
             documents,
@@ -161,7 +182,9 @@ mod tests {
         for version in 2..1100 {
             let covers = |it: &Purge| {
                 it.selector
-                    .covers("h", "/", |tag| tag == version.to_string())
+                    .covers("h", "/", &KeySettings::default(), |tag| {
+                        tag == version.to_string()
+                    })
             };
             assert!(
                 kept.iter().any(|it| it.version >= version && covers(it)),

@@ -20,7 +20,7 @@ const origin = await serve(async (request, response) => {
   if (headers.etag && request.headers['if-none-match'] === headers.etag) return response.writeHead(304, headers).end();
   response.writeHead(Number(status), headers);
   if (endless) return state.streams.push(response), response.write('first');
-  response.end(JSON.stringify({ count, ...request.headers }));
+  response.end(JSON.stringify({ count, ...request.headers, asked: headers.who }));
 });
 const authorizer = await serve((request, response) => response.writeHead(200, { 'x-who': request.headers['x-name'] }).end());
 const names = ['ada', 'bob', 'eve'];
@@ -43,7 +43,8 @@ const identities = {
 };
 const madeFor = (response) => names.filter((name) => new RegExp(`\\b${name}\\b`).test(response.text)).join();
 apply([
-  ...resourcesIn('cache.md'),
+  resourcesIn('cache.md').find((it) => it.kind === 'Route'),
+  policy('cached', { cache: { defaultTtl: '30s', staleWhileRevalidate: '10s', staleIfError: '1h' } }),
   service('catalog', origin),
   service('authorizer', authorizer),
   ...names.map((name) => ({ kind: 'Consumer', name, spec: { apiKeys: [{ name: 'a', key: name.repeat(8) }], passwords: [{ username: name, password: name.repeat(4) }] } })),
@@ -101,6 +102,33 @@ for (let round = 0; round < 300; round++) {
   for (let step = 0; step < 2; step++) await Promise.all([pick(names), pick(names), pick(names)].map(check));
 }
 assert.ok(reused > 0);
+
+// The same holds for any mix of the settings for keys and lifetimes. A backend that gets no identity names nobody.
+const settings = [
+  [{}, { defaultTtl: '1h' }, { forceTtl: '1h' }, { forceTtl: '1h' }],
+  [{}, { ttlByStatus: { 200: '1h', 404: '1h' } }],
+  [{}, { useCdnCacheControl: true }],
+  [{}, { perCaller: true }],
+  [{}, { cookies: { ignore: ['_ga*'] } }, { cookies: { ignore: ['i*'] } }, { cookies: { only: ['id'] } }, { cookies: { only: [] } }],
+  [{}, { query: { ignore: ['who'], sort: true } }, { query: { only: ['cache-control', 'cdn-*', 'who'] } }],
+  [{}, {}, { ignoreHeaders: ['x-filled', 'x-computed', 'x-name'] }, { ignoreHeaders: ['authorization'] }, { key: { headers: ['x-filled', 'x-session-id'], cookies: ['id'] } }, { key: { cookies: ['_ga'] } }],
+];
+const mixes = Array.from({ length: 120 }, (_, index) => ({ name: `mix${index}`, identity: pick(Object.keys(identities)), cache: Object.assign({}, ...settings.map(pick)) }));
+apply(mixes.flatMap(({ name, identity, cache }) => [policy(name, { cache }), route(name, [identity, name], 'catalog')]));
+let hits = 0;
+for (const { name, identity, cache } of [...mixes, ...mixes, ...mixes]) {
+  const [control, forCdns] = [pick(directives), pick(['', '', 'max-age=600', 'private'])];
+  const path = url(name, { 'cache-control': control, 'cdn-cache-control': forCdns, status: pick([200, 200, 404]) });
+  const suffix = pick([() => '', (caller) => `&who=${caller}`]);
+  const isShared = /^(public|s-maxage)/.test(control);
+  for (const caller of [...names, ...names]) {
+    const own = identities[identity][1](caller);
+    const response = await get(path + suffix(caller), { ...own, ...pick([{}, { cookie: `_ga=${caller}; ${own.cookie ?? ''}` }]) });
+    hits += /hit/.test(response.headers['cache-status']);
+    assert.ok(isShared || [caller, ''].includes(madeFor(response)), `${path} with ${identity} and ${JSON.stringify(cache)} for ${caller}: ${response.text}`);
+  }
+}
+assert.ok(hits > 100);
 
 // An endless body streams, and delays no other client for long.
 const endless = url('open', { ...fresh, endless: 1 });

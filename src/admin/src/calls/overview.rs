@@ -10,7 +10,7 @@ use crate::handlers::overview::{audit, recent, status, tail, traffic};
 use crate::handlers::reads::PAGE_ITEMS_MAX;
 use crate::handlers::{route_path, search};
 use crate::model::Kind;
-use crate::observe::{AccessEntry, AuditRecord};
+use crate::observe::{AccessEntry, AuditRecord, WithCache};
 
 const ROUTE_FILTERS: [Parameter; 2] = [
     query(
@@ -163,7 +163,7 @@ pub(super) fn entries() -> Vec<Entry> {
             )
             .content(
                 "application/x-ndjson",
-                Body::of::<api::TailLine<AccessEntry>>(),
+                Body::of::<api::TailLine<WithCache<AccessEntry>>>(),
             )
             .header(UNBUFFERED),
         group

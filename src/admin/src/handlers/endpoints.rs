@@ -127,7 +127,7 @@ pub(super) fn view(
 pub(super) fn files(table: &Snapshot, service: &Name) -> Option<String> {
     let files = table.service_options(service)?.files.as_ref()?;
     let fallback = match &files.fallback {
-        Some(Fallback::File(path)) => format!(", or else /{path}"),
+        Some(Fallback::File(file)) => format!(", or else /{}", file.path),
         Some(Fallback::Service(name)) => format!(", or else service {name}"),
         None => String::new(),
     };

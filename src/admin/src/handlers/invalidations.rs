@@ -19,12 +19,13 @@ use super::target::Segments;
 use crate::Shared;
 use crate::access::accounts;
 use crate::api::{self, field_names};
-use crate::model::limits::{CACHE_LEVEL, SUBJECTS_LEVEL};
+use crate::model::limits::{CACHE_LEVEL, SITES_LEVEL, SUBJECTS_LEVEL};
 use crate::model::login::Logout;
 use crate::model::path::{EscapedSlashes, escaped_for_clients, normalize};
 use crate::model::purge::{Purge, Selector};
 use crate::model::spec::FieldError;
 use crate::model::{CommandBody, Kind, Name, ResourceKey, State, StatusChanges, hostname};
+use crate::observe::NOT_STORED;
 use crate::protocol::body::Received;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
@@ -35,6 +36,7 @@ use crate::write::write_result::Served;
 use crate::write::{Shape, propose, result_of};
 
 const URL_BYTES_MAX: usize = 2048;
+const TAGS_MAX: usize = 100;
 
 /// `POST /v1/logouts`
 pub(crate) async fn log_out(
@@ -88,7 +90,7 @@ pub(crate) async fn purge(
 ) -> Result<Response, Problem> {
     let body: api::Purge = read(&shared, &call, request).await?;
     call.principal.check_name(Kind::Route, &body.route)?;
-    let selector = selector(&body).map_err(|error| Problem::invalid(vec![error]))?;
+    let selectors = selectors(&body).map_err(|error| Problem::invalid(vec![error]))?;
     let state = current_state(&shared, &call).await?;
     if state.feature_level() < CACHE_LEVEL {
         return Err(Problem::conflict(format!(
@@ -101,8 +103,12 @@ pub(crate) async fn purge(
         return Err(no_route(&body.route));
     }
     call.trail.resource(Kind::Route, &body.route);
-    let warnings = Vec::from_iter(purge_warning(&shared, &table, &body.route, &selector));
-    let changes = Purge::changes(state.status(), &body.route, selector, exists);
+    let first = selectors.first().unwrap_or(&Selector::All);
+    let mut warnings = Vec::from_iter(purge_warning(&shared, &table, &body.route, first));
+    if matches!(first, Selector::Tag(_)) && state.feature_level() < SITES_LEVEL {
+        warnings.push(format!("nodes of version 0.3.0 find tags only in Cache-Tag, not in Surrogate-Key; upgrade all nodes, and raise the feature level to {SITES_LEVEL}"));
+    }
+    let changes = Purge::changes(state.status(), &body.route, selectors, exists);
     commit(&shared, &call, changes, warnings).await
 }
 
@@ -166,7 +172,10 @@ pub(crate) async fn cache_use(
         ..api::CacheUse::default()
     };
     for (result, count) in reports.received.into_iter().flat_map(|(_, counts)| counts) {
-        *body.requests.entry(result).or_default() += count;
+        match result.strip_prefix(NOT_STORED) {
+            Some(reason) => *body.not_stored.entry(reason.to_owned()).or_default() += count,
+            None => *body.requests.entry(result).or_default() += count,
+        }
     }
     Ok(json_at(StatusCode::OK, table.revision, &body))
 }
@@ -185,26 +194,37 @@ fn no_route(name: &str) -> Problem {
     ))
 }
 
-fn selector(body: &api::Purge) -> Result<Selector, FieldError> {
-    match (&body.url, &body.prefix, &body.tag) {
-        (None, None, None) => Ok(Selector::All),
-        (Some(url), None, None) => {
-            host_and_target(url, "/url").map(|(host, target)| Selector::Url(host, target))
-        }
-        (None, Some(url), None) => {
-            host_and_target(url, "/prefix").map(|(host, target)| Selector::Prefix(host, target))
-        }
-        (None, None, Some(tag))
-            if (1..=256).contains(&tag.len()) && !tag.contains([',', ' ', '\t']) =>
-        {
-            Ok(Selector::Tag(tag.clone()))
-        }
-        (None, None, Some(_)) => Err(at(
-            "/tag",
+fn selectors(body: &api::Purge) -> Result<Vec<Selector>, FieldError> {
+    let tag = |tag: &String, field: &str| match (1..=256).contains(&tag.len())
+        && !tag.contains([',', ' ', '\t'])
+    {
+        true => Ok(Selector::Tag(tag.clone())),
+        false => Err(at(
+            field,
             "must be one tag of up to 256 bytes, without commas or spaces",
         )),
-        _ => Err(at("", "set only one of `url`, `prefix` and `tag`")),
-    }
+    };
+    let one = match (&body.url, &body.prefix, &body.tag, &body.tags) {
+        (None, None, None, None) => Ok(Selector::All),
+        (Some(url), None, None, None) => {
+            host_and_target(url, "/url").map(|(host, target)| Selector::Url(host, target))
+        }
+        (None, Some(url), None, None) => {
+            host_and_target(url, "/prefix").map(|(host, target)| Selector::Prefix(host, target))
+        }
+        (None, None, Some(only), None) => tag(only, "/tag"),
+        (None, None, None, Some(tags)) if (1..=TAGS_MAX).contains(&tags.len()) => {
+            let tags = tags.iter().enumerate().unique_by(|it| it.1);
+            return tags
+                .map(|(index, it)| tag(it, &format!("/tags/{index}")))
+                .collect();
+        }
+        (None, None, None, Some(_)) => {
+            Err(at("/tags", format!("must have from 1 to {TAGS_MAX} tags")))
+        }
+        _ => Err(at("", "set only one of `url`, `prefix`, `tag` and `tags`")),
+    };
+    one.map(|it| vec![it])
 }
 
 /// Converts a URL or a path to the form in which the proxy sees it.

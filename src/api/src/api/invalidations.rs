@@ -20,7 +20,7 @@ pub struct Logout {
     pub all: bool,
 }
 
-/// A request to remove cached responses. Without `url`, `prefix` or `tag`, it covers the whole route.
+/// A request to remove cached responses. Without `url`, `prefix`, `tag` or `tags`, it covers the whole route.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Purge {
@@ -32,9 +32,12 @@ pub struct Purge {
     /// The start of such a URL or path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefix: Option<String>,
-    /// A tag from the responses' `Cache-Tag`.
+    /// A tag from the responses' `Cache-Tag` or `Surrogate-Key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tag: Option<String>,
+    /// Up to 100 such tags, of which a response needs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tags: Option<Vec<String>>,
 }
 
 /// The use of the cache by a route's requests, since the nodes started.
@@ -43,6 +46,8 @@ pub struct Purge {
 pub struct CacheUse {
     /// The number of requests by result: hit, stale, revalidated, miss or bypass.
     pub requests: std::collections::BTreeMap<String, u64>,
+    /// The number of responses that were not stored, by the `detail` of their `Cache-Status`.
+    pub not_stored: std::collections::BTreeMap<String, u64>,
     /// The members that have not reported.
     pub missing: Vec<super::MissingNode>,
 }

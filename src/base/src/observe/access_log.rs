@@ -88,6 +88,30 @@ pub struct AccessEntry {
     pub refusal: Option<String>,
 }
 
+/// The fields of a request whose rule has a cache, which the released [`AccessEntry`] lacks.
+#[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CacheFields {
+    /// The cache's result: hit, stale, revalidated, miss or bypass.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache: Option<&'static str>,
+    /// The reason why the response was not stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cache_detail: Option<&'static str>,
+}
+
+/// A completed request.
+#[derive(Debug, Clone, Serialize, JsonSchema)]
+#[schemars(rename = "AccessEntry")]
+pub struct WithCache<E> {
+    /// The fields of every request.
+    #[serde(flatten)]
+    pub entry: E,
+    /// The fields of the cache.
+    #[serde(flatten)]
+    pub cache: CacheFields,
+}
+
 impl LogEntry for AccessEntry {
     const LOG: &'static str = "access log";
 }

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 use serde::Serialize;
 
+use super::access_log::{CacheFields, WithCache};
 use super::log_throttle::LogThrottle;
 use super::metrics::Counter;
 use super::whole_lines::WholeLines;
@@ -41,7 +42,7 @@ pub trait LogEntry: Serialize + Send + 'static {
 #[derive(Debug)]
 pub struct LineLog<E> {
     /// The writer's queue. Sending `None` only wakes the writer.
-    entries: SyncSender<Option<E>>,
+    entries: SyncSender<Option<WithCache<E>>>,
     is_rotated: Arc<AtomicBool>,
     dropped: Counter,
 }
@@ -116,7 +117,17 @@ impl<E: LogEntry> LineLog<E> {
 
     /// Queues an entry, or counts it as dropped if the queue is full.
     pub fn record(&self, entry: E) {
-        if self.entries.try_send(Some(entry)).is_err() {
+        self.record_with(entry, CacheFields::default());
+    }
+
+    /// Works like [`LineLog::record`], and adds fields to the entry's line.
+    #[doc(hidden)]
+    pub fn record_with(&self, entry: E, cache: CacheFields) {
+        if self
+            .entries
+            .try_send(Some(WithCache { entry, cache }))
+            .is_err()
+        {
             self.dropped.inc();
         }
     }
@@ -165,7 +176,7 @@ fn ends_within_line(path: &Path) -> bool {
 
 /// Writes queued entries in batches until the channel closes. Calls `prepare` before each write.
 fn write_all<W: Write, E: LogEntry>(
-    queue: &Receiver<Option<E>>,
+    queue: &Receiver<Option<WithCache<E>>>,
     mut target: WholeLines<W>,
     prepare: impl Fn(&mut WholeLines<W>),
     dropped: &Counter,
@@ -177,7 +188,11 @@ fn write_all<W: Write, E: LogEntry>(
         let mut next = Some(first);
         while let Some(entry) = next {
             let begin = lines.len();
-            match entry.map(|entry| serde_json::to_writer(&mut lines, &entry)) {
+            let written = entry.map(|line| match line.cache.cache {
+                Some(_) => serde_json::to_writer(&mut lines, &line),
+                None => serde_json::to_writer(&mut lines, &line.entry),
+            });
+            match written {
                 Some(Ok(())) => lines.push(b'\n'),
                 Some(Err(_)) | None => lines.truncate(begin),
             }

@@ -106,7 +106,7 @@ families! {
     /// port), library (rejected by the HTTP library) or body_size (body too large).
     requests_refused: CounterVec = "raftgate_requests_refused_total" ["reason"];
     /// Ended connections of TCP and TLS listeners. `result` is closed (normally), no_route,
-    /// refused (by a policy), no_backend, limited, connect_failed, broken, idle or drained.
+    /// refused (by a policy), no_backend, limited, connect_failed, broken, endpoint_down, idle or drained.
     streams: CounterVec = "raftgate_streams_total" ["kind", "route", "service", "result"];
     /// Open connections of TCP and TLS routes.
     streams_active: Gauge = "raftgate_streams_active";
@@ -186,6 +186,8 @@ families! {
     policy_refusals: CounterVec = "raftgate_policy_refusals_total" ["policy", "section", "consumer"];
     /// Requests of rules with a cache. `result` is hit, stale, revalidated, miss or bypass.
     cache_requests: CounterVec = "raftgate_cache_requests_total" ["route", "result"];
+    /// Responses that a cache did not store. `reason` is the `detail` of their `Cache-Status`.
+    cache_not_stored: CounterVec = "raftgate_cache_not_stored_total" ["route", "reason"];
     /// The memory that cached responses use.
     cache_bytes: Gauge = "raftgate_cache_bytes";
     /// Requests that got 500 because a script failed.

@@ -27,7 +27,7 @@ mod whole_lines;
 
 pub use self::log_throttle::LogThrottle;
 pub use self::scheduling_monitor::{SchedulingGap, SchedulingMonitor};
-pub use access_log::{AccessEntry, AccessLog};
+pub use access_log::{AccessEntry, AccessLog, CacheFields, WithCache};
 pub use audit_log::{AuditEntry, AuditLog, AuditRecord};
 pub use background::{Background, within_patience};
 pub use consumer_use::{CredentialUses, PendingUses};
@@ -39,6 +39,7 @@ pub use machine::Machine;
 pub use metrics::{Counter, CounterVec, Gauge, GaugeVec, Histogram, HistogramVec, Metrics};
 pub use recent_errors::{ErrorExample, ErrorGroup, ErrorKind, ErrorOrigins};
 pub use request_metrics::RequestMetrics;
+pub use route_series::NOT_STORED;
 pub use route_series::RouteSeries;
 pub use tail::{Completed, POLL_TIMEOUT, TailFilter};
 pub use traces::{Span, Trace, TraceOptions, Traces, TracesError};

@@ -155,6 +155,9 @@ impl NamedRoute {
     }
 }
 
+/// The start of the keys in [`Metrics::cache_results`] that count a reason for not storing.
+pub const NOT_STORED: &str = "not stored: ";
+
 impl Metrics {
     /// Returns the requests of each pair since the previous call.
     pub(super) fn take_increases(&self) -> Vec<(Pair, Counts)> {
@@ -188,9 +191,11 @@ impl Metrics {
     /// Frees the series of deleted routes. If all labels are in use, also frees the series of idle
     /// routes.
     pub fn free_routes(&self, now: Instant, exists: impl Fn(&str) -> bool) {
-        remove_where(&self.cache_requests, "route", |name| {
-            name != OTHER_ROUTES && !exists(name)
-        });
+        for counters in [&self.cache_requests, &self.cache_not_stored] {
+            remove_where(counters, "route", |name| {
+                name != OTHER_ROUTES && !exists(name)
+            });
+        }
         let lacks_counters = self.counted_routes.is_full();
         let lacks_histograms = self.timed_routes.is_full();
         // The lock is acquired separately for each route, so that workers never wait for a whole
@@ -249,10 +254,14 @@ impl Metrics {
         });
     }
 
-    /// Returns a route's counts of cached requests, by result.
+    /// Returns a route's counts of cached requests by result, and by reason after [`NOT_STORED`].
     #[doc(hidden)]
     pub fn cache_results(&self, route: &str) -> HashMap<String, u64> {
-        let families = self.cache_requests.collect();
+        let families = [
+            self.cache_requests.collect(),
+            self.cache_not_stored.collect(),
+        ]
+        .concat();
         let counts = families
             .iter()
             .flat_map(|it| it.get_metric())
@@ -267,7 +276,9 @@ impl Metrics {
                     )
                 };
                 (label("route")? == route).then_some((
-                    label("result")?.to_owned(),
+                    label("result")
+                        .map(str::to_owned)
+                        .or_else(|| Some([NOT_STORED, label("reason")?].concat()))?,
                     series.get_counter().get_value() as u64,
                 ))
             });

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{AccessEntry, RouteFilter};
+use super::{AccessEntry, CacheFields, RouteFilter, WithCache};
 
 /// The maximum number of tails on a node.
 const TAILS_MAX: usize = 8;
@@ -99,20 +99,20 @@ pub struct Tail {
     /// The number of entries that may be added before the next poll.
     room: AtomicU64,
     skipped: AtomicU64,
-    entries: Mutex<Vec<AccessEntry>>,
+    entries: Mutex<Vec<WithCache<AccessEntry>>>,
     polled_at: Mutex<Instant>,
 }
 
 impl Tail {
     /// Adds an entry for which [`Tails::reserve`] has returned this tail.
-    pub fn push(&self, entry: &AccessEntry) {
+    pub fn push(&self, entry: &AccessEntry, cache: CacheFields) {
         let entry = AccessEntry {
             user_agent: None,
             referer: None,
             ..entry.clone()
         };
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.push(entry);
+        entries.push(WithCache { entry, cache });
     }
 
     /// The host is one of the details, so a tail that filters by it needs them even to count.
@@ -129,7 +129,7 @@ impl Tail {
         taken.is_ok()
     }
 
-    fn take(&self, now: Instant) -> (Vec<AccessEntry>, u64) {
+    fn take(&self, now: Instant) -> (Vec<WithCache<AccessEntry>>, u64) {
         let mut polled_at = (self.polled_at.lock()).unwrap_or_else(PoisonError::into_inner);
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut polled_at, now));
         let earned = (elapsed.as_secs_f64() * LINES_PER_SECOND as f64) as u64;
@@ -196,7 +196,7 @@ impl Tails {
         id: u64,
         filter: TailFilter,
         now: Instant,
-    ) -> Result<(Vec<AccessEntry>, u64), TailError> {
+    ) -> Result<(Vec<WithCache<AccessEntry>>, u64), TailError> {
         self.change(|tails| {
             tails.retain(|tail| tail.id == id || !tail.is_expired(now));
             if tails.iter().all(|tail| tail.id != id) {
@@ -273,7 +273,7 @@ mod tests {
                     continue;
                 }
                 for tail in tails.reserve(&request) {
-                    tail.push(&AccessEntry::default());
+                    tail.push(&AccessEntry::default(), CacheFields::default());
                 }
             }
         };

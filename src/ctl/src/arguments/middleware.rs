@@ -17,9 +17,9 @@ pub enum CacheCommand {
         /// Only those whose URL or path starts with this text
         #[arg(long, group = "selector", value_name = "URL")]
         prefix: Option<String>,
-        /// Only those with this tag in Cache-Tag
+        /// Only those with this tag in Cache-Tag or Surrogate-Key; repeat it for several
         #[arg(long, group = "selector")]
-        tag: Option<String>,
+        tag: Vec<String>,
         /// Wait for all nodes, and fail unless each confirms
         #[arg(long)]
         wait: bool,

@@ -91,6 +91,10 @@ fn narrow_lines(request: &Value) -> Vec<String> {
 fn row(request: &Value) -> Vec<String> {
     let text = |field: &str| request[field].as_str().filter(|text| !text.is_empty());
     let or_empty = |field| text(field).unwrap_or_default();
+    let cache = match (text("cache"), text("cacheDetail")) {
+        (Some(result), Some(detail)) => format!("cache {result}, not stored: {detail}"),
+        (result, _) => result.map(|it| format!("cache {it}")).unwrap_or_default(),
+    };
     let cells = [
         or_empty("time").get(11..23).unwrap_or_default(),
         &request["node"].to_string(),
@@ -104,7 +108,7 @@ fn row(request: &Value) -> Vec<String> {
             or_empty("host"),
             or_empty("path")
         ),
-        text("refusal").or(text("error")).unwrap_or_default(),
+        text("refusal").or(text("error")).unwrap_or(&cache),
     ];
     cells.map(printable).into()
 }

@@ -8,7 +8,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, Version};
 use smol_str::SmolStr;
 
 use super::rules::{Terms, elements};
+use super::store::Owner;
 use crate::model::Name;
+use crate::model::spec::KeySettings;
 use crate::table::Snapshot;
 
 pub(crate) const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
@@ -20,6 +22,8 @@ pub(crate) struct Key {
     pub(crate) host: SmolStr,
     /// The normalised path and the query.
     pub(crate) target: SmolStr,
+    /// The digest of the headers and cookies that the policy adds to the key, if it adds any.
+    pub(crate) parts: Option<[u8; 32]>,
     /// The digest of the caller's identity, for the entries that are not shared.
     pub(crate) caller: Option<[u8; 32]>,
 }
@@ -44,6 +48,7 @@ pub(crate) fn selecting(names: &[HeaderName], request: &HeaderMap) -> Vec<u8> {
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) terms: Terms,
+    pub(crate) owner: Owner,
     /// The other facts that the response may depend on, such as the service.
     pub(crate) context: Box<[u8]>,
     selecting: Box<[u8]>,
@@ -60,6 +65,7 @@ pub(crate) struct Entry {
 
 /// The facts about the request that has fetched an entry.
 pub(crate) struct Origin<'a> {
+    pub(crate) owner: &'a Owner,
     pub(crate) context: &'a [u8],
     pub(crate) headers: &'a HeaderMap,
     pub(crate) requested_at: Instant,
@@ -81,6 +87,7 @@ impl Entry {
         Entry {
             selecting: selecting(&terms.vary, origin.headers).into(),
             terms,
+            owner: origin.owner.clone(),
             context: origin.context.into(),
             status: response.status(),
             version: response.version(),
@@ -144,21 +151,25 @@ impl Entry {
             && (self.terms.vary != other.terms.vary || self.selecting == other.selecting)
     }
 
-    pub(crate) fn is_purged(&self, key: &Key, table: &Snapshot) -> bool {
+    pub(crate) fn is_purged(&self, key: &Key, settings: &KeySettings, table: &Snapshot) -> bool {
         let version = table.status().version();
         if version <= self.checked_version.load(Ordering::Relaxed) {
             return false;
         }
         let has_tag = |tag: &str| {
-            let lines = self.headers.iter().filter(|(name, _)| name == CACHE_TAG);
+            let lines = self
+                .headers
+                .iter()
+                .filter(|(name, _)| name == CACHE_TAG || name == "surrogate-key");
             lines
                 .flat_map(|(_, line)| line.as_bytes().split(|it| b", \t".contains(it)))
                 .any(|own| own.eq_ignore_ascii_case(tag.as_bytes()))
         };
         let purges = table.purges_since(&key.route, self.status_version);
-        let is_purged = purges
-            .iter()
-            .any(|it| it.selector.covers(&key.host, &key.target, has_tag));
+        let is_purged = purges.iter().any(|it| {
+            it.selector
+                .covers(&key.host, &key.target, settings, has_tag)
+        });
         if !is_purged {
             self.checked_version.fetch_max(version, Ordering::Relaxed);
         }

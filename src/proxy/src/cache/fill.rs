@@ -74,7 +74,8 @@ pub(crate) fn fill(
             // The client may have left.
             drop(last.take().map(|part| sender.send(part)));
         };
-        // The client's next request must find the entry.
+        // The entry takes over the memory, and the client's next request must find it.
+        let _kept = (!is_complete).then_some(memory);
         finish(is_complete.then(|| whole.into_boxed_slice().into()));
         let rest = (!is_complete).then(|| Part::Rest(Box::new(body)));
         last.into_iter()

@@ -107,7 +107,7 @@ impl Waiter {
 }
 
 impl Flight {
-    /// Stores an entry, and passes it to the waiters, because the store may not admit it.
+    /// Stores an entry, and passes it to the waiters, because it may be evicted before they wake.
     pub(crate) fn finish(self, key: Key, entry: Arc<Entry>) {
         self.store.insert(key.clone(), &entry);
         if !entry.is_within(entry.terms.stale_while_revalidate) {

@@ -8,12 +8,13 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, StatusCode};
 
-use crate::model::spec::CacheSettings;
+use crate::model::spec::{CacheSettings, is_never_cached};
 use crate::policy::Audience;
 
 /// The value for a number of seconds that is too large (RFC 9111 §1.2.2).
 const SECONDS_MAX: u64 = 1 << 31;
 const VARY_NAMES_MAX: usize = 16;
+const CDN_CACHE_CONTROL: HeaderName = HeaderName::from_static("cdn-cache-control");
 
 /// The requests for which a response may be used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,6 +192,28 @@ fn sharing(
     }
 }
 
+/// Returns the lifetime of a response, and whether `forceTtl` has made it longer than the stated one.
+fn lifetime(
+    stated: Option<Duration>,
+    status: StatusCode,
+    audience: Audience,
+    settings: &CacheSettings,
+) -> Result<(Duration, bool), &'static str> {
+    let own = settings.ttl_for(status.as_u16());
+    match (stated, own) {
+        (_, Some(forced)) if settings.forced_ttl.is_some() && audience == Audience::Anonymous => {
+            Ok((forced, forced > stated.unwrap_or_default()))
+        }
+        (Some(stated), Some(forced)) if settings.forced_ttl.is_some() => {
+            Ok((stated.min(forced), false))
+        }
+        (Some(stated), _) => Ok((stated, false)),
+        (None, None | Some(Duration::ZERO)) => Err("no-lifetime"),
+        (None, Some(_)) if audience == Audience::WithCookies => Err("cookie"),
+        (None, Some(default)) => Ok((default, false)),
+    }
+}
+
 impl Terms {
     /// Returns the terms for the response to a GET, or a word that says why it is not stored.
     pub(crate) fn of(
@@ -200,16 +223,24 @@ impl Terms {
         settings: &CacheSettings,
         now: SystemTime,
     ) -> Result<Terms, &'static str> {
-        let directives = Directives::of(headers, &CACHE_CONTROL);
-        let is_unknown = status.canonical_reason().is_none() && directives.has("must-understand");
-        // These describe the request or its client, and not the resource.
-        if is_unknown
-            || matches!(
-                status.as_u16(),
-                ..200 | 206 | 304 | 401 | 407 | 408 | 412 | 416 | 429 | 431
-            )
+        let for_cdns = Directives::of(headers, &CDN_CACHE_CONTROL);
+        let forbidden = ["no-store", "private"]
+            .into_iter()
+            .find(|it| for_cdns.has(it));
+        let is_unsure_for_cdns = for_cdns.has("no-cache");
+        // Such a header replaces `Cache-Control` and `Expires` as a whole (RFC 9213 §2.2).
+        let directives = match settings.uses_cdn_control
+            && (for_cdns.has("max-age") || for_cdns.has("s-maxage"))
         {
+            true => for_cdns,
+            false => Directives::of(headers, &CACHE_CONTROL),
+        };
+        let is_unknown = status.canonical_reason().is_none() && directives.has("must-understand");
+        if is_unknown || is_never_cached(status.as_u16()) {
             return Err("status");
+        }
+        if let Some(reason) = forbidden {
+            return Err(reason);
         }
         if directives.has("no-store")
             || Directives::of(headers, &HeaderName::from_static("surrogate-control"))
@@ -238,19 +269,21 @@ impl Terms {
             })
         };
         let is_unsure = directives.has("no-cache")
-            || (!headers.contains_key(CACHE_CONTROL)
+            || is_unsure_for_cdns
+            || (directives.0.is_empty()
+                && !headers.contains_key(CACHE_CONTROL)
                 && headers.get("pragma").is_some_and(|it| it == "no-cache"));
         let stated = is_unsure.then_some(Duration::ZERO);
         let stated = stated
             .or_else(|| directives.time("s-maxage"))
             .or_else(|| directives.time("max-age"))
             .or_else(by_dates);
-        let has_default = matches!(status.as_u16(), 200 | 203 | 204 | 300 | 301 | 308 | 410)
-            && audience != Audience::WithCookies
-            && !settings.default_ttl.is_zero();
-        let lifetime = stated
-            .or(has_default.then_some(settings.default_ttl))
-            .ok_or("no-lifetime")?;
+        let (lifetime, is_extended) = lifetime(stated, status, audience, settings)?;
+        // Only the backend can vouch that a response suits requests with cookies or an identity.
+        let sharing = match sharing(&directives, stated.is_some(), audience, settings)? {
+            _ if is_extended => Sharing::Anonymous,
+            sharing => sharing,
+        };
         let stale = |name, default| match is_unsure
             || directives.has("must-revalidate")
             || directives.has("proxy-revalidate")
@@ -266,9 +299,13 @@ impl Terms {
             ),
         };
         let terms = Terms {
-            sharing: sharing(&directives, stated.is_some(), audience, settings)?,
+            sharing,
             lifetime,
-            initial_age: age(headers),
+            initial_age: if is_extended {
+                Duration::ZERO
+            } else {
+                age(headers)
+            },
             stale_while_revalidate: stale(
                 "stale-while-revalidate",
                 settings.stale_while_revalidate,
@@ -303,7 +340,7 @@ mod tests {
         };
         for (lines, audience, expected) in [
             ("", Anonymous, "Anonymous 30s"),
-            ("", WithCookies, "no-lifetime"),
+            ("", WithCookies, "cookie"),
             ("", named, "identity"),
             ("cache-control: max-age=5", Anonymous, "Unidentified 5s"),
             ("cache-control: max-age=5", WithCookies, "cookie"),

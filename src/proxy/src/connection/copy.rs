@@ -39,9 +39,17 @@ struct Direction {
     written: usize,
     /// The error after which the receiver gets nothing more.
     error: Option<io::Error>,
+    /// Whether a write to the sender has found it reset. Reading then reports only an end.
+    is_sender_reset: bool,
 }
 
 impl Direction {
+    fn is_receiver_reset(&self) -> bool {
+        self.error
+            .as_ref()
+            .is_some_and(|it| it.kind() == io::ErrorKind::ConnectionReset)
+    }
+
     /// Copies until the sender has closed its side. Fails only if reading fails, because a receiver
     /// that has stopped reading may still have sent its last words.
     fn poll(
@@ -62,6 +70,9 @@ impl Direction {
                 }
                 sent
             } else if self.has_read_all {
+                if self.is_sender_reset {
+                    return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+                }
                 let closed = ready!(Pin::new(&mut *to).poll_shutdown(cx));
                 self.is_done = true;
                 closed
@@ -134,7 +145,10 @@ impl ClientConnection {
         let mut down = Direction::default();
         self.worker().note_rest(self.worker().now());
         poll_fn(|cx| {
-            let polled = [down.poll(cx, backend, client), up.poll(cx, client, backend)];
+            down.is_sender_reset = up.is_receiver_reset();
+            let polled_down = down.poll(cx, backend, client);
+            up.is_sender_reset = down.is_receiver_reset();
+            let polled = [polled_down, up.poll(cx, client, backend)];
             if up.written + down.written > 0 {
                 self.since.set(self.worker().now());
                 self.is_stalled.set(false);

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use http::header::{
-    ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG,
+    ACCEPT, ACCEPT_RANGES, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG,
     LAST_MODIFIED, RANGE, VARY,
 };
 use http::{HeaderValue, Method, Request, StatusCode, Uri, request};
@@ -20,7 +20,7 @@ use crate::files::tags;
 use crate::message::compression::accepted;
 use crate::message::error::ProxyError;
 use crate::message::filter;
-use crate::model::spec::Files;
+use crate::model::spec::{Fallback, Files};
 use crate::table::RequestView;
 
 fn reads(method: &Method) -> bool {
@@ -110,7 +110,12 @@ pub(super) async fn serve_file(
         lookup.codings = accepted(&CODINGS, |(name, _)| name, request.headers());
     }
     let path = routed.admitted.path.of(target);
-    check_index(routed, backend, &request, path, &files.index)?;
+    check_aliases(routed, backend, &request, path, files)?;
+    let accept = request
+        .headers()
+        .get(ACCEPT)
+        .and_then(|it| it.to_str().ok());
+    lookup.accepts_html = accept.is_some_and(|it| it.contains("text/html"));
     let mut reply = match from_disk(routed, backend, lookup.run()).await? {
         Found::Directory(_) if !path.ends_with('/') => {
             // Browsers would read a second slash as the start of another host.
@@ -123,6 +128,8 @@ pub(super) async fn serve_file(
             let tag = from_disk(routed, backend, tag).await?;
             reply(&request, file, &tag)?
         }
+        // Filters skip errors, so that a long `Cache-Control` does not apply to a missing file.
+        Found::ErrorPage(file) => return error_page(&request, file),
         Found::Directory(None) | Found::Nothing => {
             return Err(ProxyError::of_file(
                 StatusCode::NOT_FOUND,
@@ -130,6 +137,15 @@ pub(super) async fn serve_file(
             ));
         }
     };
+    if matches!(&files.fallback, Some(Fallback::File(it)) if it.skips_assets)
+        && lookup.accepts_html
+        && lookup.has_extension()
+    {
+        reply
+            .head
+            .headers_mut()
+            .append(VARY, HeaderValue::from_static("Accept"));
+    }
     for filters in backend.all_filters() {
         filter::modify_response(filters, reply.head.headers_mut());
     }
@@ -137,34 +153,62 @@ pub(super) async fn serve_file(
     Ok(reply)
 }
 
-/// Refuses a directory or its index if only the other one is guarded.
-fn check_index(
+/// Responds with a file and the status 404, regardless of the request's conditions.
+fn error_page(request: &Request<()>, file: Opened) -> Result<Reply, ProxyError> {
+    let mut plain = Request::new(());
+    plain.method_mut().clone_from(request.method());
+    let mut reply = reply(&plain, file, "")?;
+    *reply.head.status_mut() = StatusCode::NOT_FOUND;
+    for name in [ACCEPT_RANGES, ETAG, LAST_MODIFIED] {
+        reply.head.headers_mut().remove(name);
+    }
+    Ok(reply)
+}
+
+/// Refuses a path if only another path of the same file is guarded. Those are a directory and its
+/// index, and a name with and without one of the `extensions`.
+fn check_aliases(
     routed: Routed<'_>,
     backend: &Backend<'_>,
     request: &Request<()>,
     path: &str,
-    index: &str,
+    files: &Files,
 ) -> Result<(), ProxyError> {
-    let host = routed.admitted.authority.host();
-    if !routed.matched.is_on_guarded_host(host) {
+    let (matched, host) = (routed.matched, routed.admitted.authority.host());
+    if !matched.is_on_guarded_host(host) {
         return Ok(());
     }
-    let alias = match path.strip_suffix(index) {
-        Some(directory) if directory.ends_with('/') => directory.to_owned(),
-        _ if path.ends_with('/') => [path, index].concat(),
-        _ => return Ok(()),
+    let of_index = match path.strip_suffix(&files.index) {
+        Some(directory) if directory.ends_with('/') => Some(directory.to_owned()),
+        _ => path.ends_with('/').then(|| [path, &files.index].concat()),
     };
-    let alias = RequestView {
+    let suffixes = files.extensions.iter().filter(|_| !path.ends_with('/'));
+    let twins = Vec::from_iter(suffixes.map(|it| {
+        path.strip_suffix(it)
+            .map_or_else(|| [path, it].concat(), str::to_owned)
+    }));
+    // With extensions, the index has a third path.
+    let stem = files
+        .extensions
+        .iter()
+        .find_map(|it| files.index.strip_suffix(it));
+    let directory = stem
+        .and_then(|it| path.strip_suffix(it))
+        .filter(|it| it.ends_with('/'));
+    let view = |path| RequestView {
         listener: &routed.admitted.options.name,
         host,
-        path: &alias,
+        path,
         query: request.uri().query(),
         method: request.method(),
         headers: request.headers(),
     };
-    match routed
-        .matched
-        .has_guarded_alias(&alias, &backend.service.id.name)
+    let service = &backend.service.id.name;
+    let mut of_index = of_index.as_deref().into_iter().chain(directory);
+    match of_index.any(|it| matched.has_guarded_alias(&view(it), service))
+        || twins
+            .iter()
+            .any(|it| matched.has_guarded_twin(&view(it), service))
     {
         true => Err(ProxyError::ambiguous_path()),
         false => Ok(()),

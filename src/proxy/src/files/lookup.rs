@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
@@ -34,6 +34,8 @@ pub(crate) struct Lookup {
     is_hidden: bool,
     /// Whether the path ends with a slash, so that it cannot be a file's.
     is_directory: bool,
+    /// Whether the client accepts HTML, so that it has not requested an asset.
+    pub(crate) accepts_html: bool,
     /// The entries of [`CODINGS`] that the client accepts, best first.
     pub(crate) codings: Vec<(&'static str, &'static str)>,
 }
@@ -43,6 +45,8 @@ pub(crate) struct Lookup {
 pub(crate) enum Found {
     /// A file, or the fallback file.
     File(Opened),
+    /// The fallback file, which is an error page.
+    ErrorPage(Opened),
     /// A directory, with its index if it has one.
     Directory(Option<Opened>),
     Nothing,
@@ -113,8 +117,18 @@ impl Lookup {
             files: files.clone(),
             path: decoded(path),
             is_directory: path.ends_with('/'),
+            accepts_html: false,
             codings: Vec::new(),
         })
+    }
+
+    /// Returns true if the last part of the path has a dot.
+    pub(crate) fn has_extension(&self) -> bool {
+        let name = self
+            .path
+            .as_deref()
+            .and_then(|it| it.rsplit(|byte| *byte == b'/').next());
+        !self.is_directory && name.is_some_and(|it| it.contains(&b'.'))
     }
 
     pub(crate) async fn run(&self) -> Result<Found, LookupError> {
@@ -146,11 +160,8 @@ impl Lookup {
         } else {
             ResolveFlags::CACHED
         };
-        self.search(
-            directory,
-            ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | cached,
-            Some(known.disk),
-        )
+        let below = ResolveFlags::BENEATH | ResolveFlags::NO_XDEV | cached;
+        self.search(self.descend(directory, below)?, below, Some(known.disk))
     }
 
     /// Checks the directory to which the root leads, and searches it.
@@ -171,15 +182,31 @@ impl Lookup {
             Disk::of(&directory),
             &fstat(&directory).map_err(LookupError::Directory)?,
         );
+        let directory = match self.descend(directory, ResolveFlags::BENEATH) {
+            Err(LookupError::Escapes) => self.follow_links(&real)?,
+            other => other?,
+        };
         Ok((self.search(directory, ResolveFlags::BENEATH, None)?, root))
     }
 
-    fn search(
-        &self,
-        mut directory: OwnedFd,
-        below: ResolveFlags,
-        known: Option<Disk>,
-    ) -> Result<Found, LookupError> {
+    /// Opens the service's directory through absolute links, which the kernel does not confine. It must
+    /// end up inside the team's part of `root`, which has no links.
+    fn follow_links(&self, root: &Path) -> Result<OwnedFd, LookupError> {
+        let path = &self.files.path;
+        match [&path[..self.confined], path].map(|it| root.join(it).canonicalize()) {
+            [Ok(outer), Ok(inner)] if outer.starts_with(root) && inner.starts_with(&outer) => {
+                open_directory(
+                    CWD,
+                    inner.as_os_str().as_encoded_bytes(),
+                    ResolveFlags::NO_SYMLINKS,
+                )
+            }
+            _ => Err(LookupError::Escapes),
+        }
+    }
+
+    /// Opens the service's directory below the root.
+    fn descend(&self, mut directory: OwnedFd, below: ResolveFlags) -> Result<OwnedFd, LookupError> {
         let (outer, inner) = self.files.path.split_at(self.confined);
         for path in [outer, inner.trim_start_matches('/')]
             .into_iter()
@@ -187,6 +214,15 @@ impl Lookup {
         {
             directory = open_directory(&directory, path.as_bytes(), below)?;
         }
+        Ok(directory)
+    }
+
+    fn search(
+        &self,
+        directory: OwnedFd,
+        below: ResolveFlags,
+        known: Option<Disk>,
+    ) -> Result<Found, LookupError> {
         let search = Search {
             lookup: self,
             directory,
@@ -227,6 +263,15 @@ fn open(
         .unwrap_or_else(attempt)
 }
 
+/// Returns true if a precompressed copy may predate an edit of its file. Some compressors copy the
+/// file's time in whole seconds.
+fn is_older(copy: &Stat, file: &Stat) -> bool {
+    match copy.st_mtime_nsec {
+        0 => copy.st_mtime < file.st_mtime,
+        nanoseconds => (copy.st_mtime, nanoseconds) < (file.st_mtime, file.st_mtime_nsec),
+    }
+}
+
 struct Search<'a> {
     lookup: &'a Lookup,
     directory: OwnedFd,
@@ -245,26 +290,46 @@ impl Search<'_> {
             return self.fallback();
         };
         let name = if path.is_empty() { b"." } else { path };
-        match self.open(name)? {
+        let is_named_directory = match self.open(name)? {
             Some(entry @ (_, _, FileType::RegularFile)) if !is_directory => {
                 return self.best(path, entry).map(Found::File);
             }
-            Some((_, _, FileType::Directory)) => {
-                let index = self.file(&[name, b"/", files.index.as_bytes()].concat())?;
-                if index.is_some() || files.fallback.is_none() {
-                    return Ok(Found::Directory(index));
-                }
+            entry => entry.is_some_and(|it| it.2 == FileType::Directory),
+        };
+        for suffix in files
+            .extensions
+            .iter()
+            .filter(|_| !is_directory && !path.is_empty())
+        {
+            if let Some(file) = self.file(&[path, suffix.as_bytes()].concat())? {
+                return Ok(Found::File(file));
             }
-            _ => {}
+        }
+        if is_named_directory {
+            let index = self.file(&[name, b"/", files.index.as_bytes()].concat())?;
+            if index.is_some() || files.fallback.is_none() {
+                return Ok(Found::Directory(index));
+            }
         }
         self.fallback()
     }
 
     fn fallback(&self) -> Result<Found, Errno> {
-        match &self.lookup.files.fallback {
-            Some(Fallback::File(path)) if !self.lookup.is_hidden => Ok(self
-                .file(path.as_bytes())?
-                .map_or(Found::Nothing, Found::File)),
+        let lookup = self.lookup;
+        let is_asset = || lookup.has_extension() && !lookup.accepts_html;
+        match &lookup.files.fallback {
+            Some(Fallback::File(file))
+                if !(lookup.is_hidden || (file.skips_assets && is_asset())) =>
+            {
+                let found = if file.is_error {
+                    Found::ErrorPage
+                } else {
+                    Found::File
+                };
+                Ok(self
+                    .file(file.path.as_bytes())?
+                    .map_or(Found::Nothing, found))
+            }
             _ => Ok(Found::Nothing),
         }
     }
@@ -296,7 +361,7 @@ impl Search<'_> {
         let mut coding = None;
         for (name, suffix) in &self.lookup.codings {
             match self.open(&[path, suffix.as_bytes()].concat()) {
-                Ok(Some(copy @ (_, _, FileType::RegularFile))) => {
+                Ok(Some(copy @ (_, _, FileType::RegularFile))) if !is_older(&copy.1, &entry.1) => {
                     (entry, coding) = (copy, Some(*name));
                     break;
                 }
@@ -368,6 +433,7 @@ mod tests {
             root: Name::new("root").unwrap(),
             path: "site".to_owned(),
             index: "index.html".to_owned(),
+            extensions: vec![".gz".to_owned()],
             fallback: None,
         };
         let config = Arc::new(LocalConfig {

@@ -7,6 +7,7 @@ use super::Client;
 use super::record::{Ending, StreamRecord};
 use crate::exchange::forward::overload::{admit, note_outcome};
 use crate::exchange::prepare::first_report::await_first_report;
+use crate::model::Name;
 use crate::model::spec::{StreamMode, Variable};
 use crate::policy;
 use crate::table::{Matched, Service, Snapshot};
@@ -22,6 +23,8 @@ const ATTEMPTS_MAX: usize = 3;
 /// A connection to an endpoint, which counts against the service's limits until it is dropped.
 pub(super) struct Backend {
     pub(super) stream: Switched,
+    /// The service and the hash of the endpoint, if the connection ends when that is down.
+    pub(super) watched: Option<(Name, u64)>,
     _in_flight: Option<InFlight>,
     _admission: Option<Box<Admission>>,
 }
@@ -77,10 +80,14 @@ pub(super) async fn connect(
     {
         note_outcome(admission, &service, opened.is_err());
     }
-    let (stream, in_flight) = opened?;
+    let (stream, endpoint, in_flight) = opened?;
+    let options = table.service_options(&service.id.name);
     record.add_bytes(client.early.len(), 0);
     Ok(Backend {
         stream,
+        watched: options
+            .filter(|it| it.closes_when_down)
+            .map(|_| (service.id.name.clone(), endpoint)),
         _in_flight: in_flight,
         _admission: admission.map(Box::new),
     })
@@ -96,13 +103,14 @@ fn choose_service(worker: &Worker, matched: &Matched) -> Result<Arc<Service>, En
 }
 
 /// Tries the service's endpoints, and sends the PROXY header and the early bytes to the first that accepts.
+/// Also returns that endpoint's hash.
 async fn open(
     worker: &Worker,
     table: &Snapshot,
     service: &Arc<Service>,
     client: &Client<'_>,
     record: &mut StreamRecord,
-) -> Result<(Switched, Option<InFlight>), Ending> {
+) -> Result<(Switched, u64, Option<InFlight>), Ending> {
     let upstreams = &worker.upstreams;
     let certificate = table.client_certificate(service);
     let certificate = certificate
@@ -138,7 +146,7 @@ async fn open(
         match opened {
             Ok(stream) => {
                 in_flight.iter().for_each(InFlight::note_response);
-                return Ok((stream, in_flight));
+                return Ok((stream, endpoint.hash(), in_flight));
             }
             Err(SendFailure::ConnectionLimit { .. }) => {
                 let labels = [service.id.name.as_str(), "connections"];

@@ -4,12 +4,14 @@
 //! route -> backend by weight -> policies -> limits -> connect (with retries) -> copy
 //! ```
 //!
-//! A connection drops the table once it has a backend, so it survives all changes of routes. UDP,
+//! A connection drops the table once it has a backend, so it survives all changes of routes. If one side
+//! resets it, the other is reset too, so that a cut transfer does not look complete. UDP,
 //! STARTTLS and routing by ALPN are deliberately unsupported.
 
 mod connect;
 mod record;
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
@@ -24,6 +26,7 @@ use crate::connection::Arrival;
 use crate::connection::copy::End;
 use crate::listener::Listener;
 use crate::listener::proxy_protocol::Ends;
+use crate::model::Name;
 use crate::model::spec::StreamMode;
 use crate::table::OpenListener;
 use crate::worker::Worker;
@@ -32,6 +35,26 @@ use crate::worker::Worker;
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(60))
     .with_interval(Duration::from_secs(15));
+
+/// The interval at which a connection checks its endpoint, if its service has `closeWhenDown`.
+const DOWN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A client's connection, with or without TLS.
+pub(crate) trait ClientEnd: End {
+    fn socket(&self) -> &TcpStream;
+}
+
+impl ClientEnd for TcpStream {
+    fn socket(&self) -> &TcpStream {
+        self
+    }
+}
+
+impl ClientEnd for tokio_rustls::server::TlsStream<TcpStream> {
+    fn socket(&self) -> &TcpStream {
+        self.get_ref().0
+    }
+}
 
 /// The facts about a connection that decide where it goes.
 #[derive(Debug)]
@@ -89,7 +112,7 @@ pub(crate) async fn serve_tcp(
 pub(crate) async fn serve(
     worker: &Rc<Worker>,
     listener: &Rc<Listener>,
-    io: &mut dyn End,
+    io: &mut dyn ClientEnd,
     client: Client<'_>,
 ) {
     let options = listener.options_of(client.listener);
@@ -111,19 +134,64 @@ pub(crate) async fn serve(
         };
         // This fails for a Unix socket, which needs no probes.
         let _ = SockRef::from(backend.stream.socket()).set_tcp_keepalive(&KEEPALIVE);
-        match arrival
-            .copy(io, &mut backend.stream, &mut |up, down| {
-                record.add_bytes(up, down)
-            })
-            .await
-        {
-            Some(Ok(())) => Ending::Closed,
-            // Many TLS clients close without an alert.
-            Some(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ending::Closed,
-            Some(Err(error)) => Ending::Broken(error),
-            None => Ending::Idle,
+        let watched = backend.watched.take();
+        let mut progress = |up, down| record.add_bytes(up, down);
+        let ending = tokio::select! {
+            biased;
+            copied = arrival.copy(io, &mut backend.stream, &mut progress) => match copied {
+                Some(Ok(())) => Ending::Closed,
+                // Many TLS clients close without an alert.
+                Some(Err(error)) if error.kind() == ErrorKind::UnexpectedEof => Ending::Closed,
+                Some(Err(error)) => Ending::Broken(error),
+                None => Ending::Idle,
+            },
+            () = until_down(worker, watched) => Ending::EndpointDown,
+        };
+        if needs_reset(&ending) {
+            for socket in [io.socket(), backend.stream.socket()] {
+                // This fails only for a socket that is gone.
+                let _ = SockRef::from(socket).set_linger(Some(Duration::ZERO));
+            }
         }
+        ending
     };
     let ending = arrival.in_time(pin!(passing)).await;
     record.ending = ending.unwrap_or(Ending::Drained);
+}
+
+/// Returns true if a connection was cut. A peer that has closed in order and then refuses further bytes
+/// causes no reset, which could discard the end of what it has sent.
+fn needs_reset(ending: &Ending) -> bool {
+    match ending {
+        Ending::Broken(error) => !matches!(
+            error.kind(),
+            ErrorKind::BrokenPipe | ErrorKind::NotConnected
+        ),
+        other => matches!(other, Ending::EndpointDown),
+    }
+}
+
+/// Returns when the endpoint with this hash no longer gets the service's connections.
+async fn until_down(worker: &Worker, watched: Option<(Name, u64)>) {
+    let Some((name, endpoint)) = watched else {
+        return std::future::pending().await;
+    };
+    let is_down = || {
+        let table = worker.live.load();
+        let Some(service) = table.service(&name) else {
+            return true;
+        };
+        let certificate = table.client_certificate(service).ok().flatten();
+        table
+            .service_options(&name)
+            .is_some_and(|it| it.closes_when_down)
+            && worker
+                .upstreams
+                .pinned(service, certificate, endpoint)
+                .is_none()
+    };
+    while !is_down() {
+        // Boxed, so that other connections do not keep the memory of a timer.
+        Box::pin(tokio::time::sleep(DOWN_CHECK_INTERVAL)).await;
+    }
 }

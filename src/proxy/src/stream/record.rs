@@ -11,7 +11,7 @@ use http::{Method, StatusCode};
 use super::Client;
 use crate::model::spec::StreamMode;
 use crate::model::{Kind, Name, Revision};
-use crate::observe::{AccessEntry, Completed, Counter, Pair};
+use crate::observe::{AccessEntry, CacheFields, Completed, Counter, Pair};
 use crate::policy::{Closed, Section};
 use crate::table::impact::Shape;
 use crate::table::{CompiledRule, Matched};
@@ -28,6 +28,7 @@ pub(super) enum Ending {
     Limited,
     ConnectFailed(String),
     Broken(std::io::Error),
+    EndpointDown,
     Idle,
     Drained,
 }
@@ -43,6 +44,7 @@ impl Ending {
             Ending::Limited => ("limited", None),
             Ending::ConnectFailed(cause) => ("connect_failed", Some(cause.clone())),
             Ending::Broken(error) => ("broken", Some(error.to_string())),
+            Ending::EndpointDown => ("endpoint_down", None),
             Ending::Idle => ("idle", None),
             Ending::Drained => ("drained", None),
         }
@@ -216,7 +218,7 @@ impl Drop for StreamRecord {
                 .inc();
         }
         for tail in metrics.tails.reserve(&completed) {
-            tail.push(&self.entry(&completed));
+            tail.push(&self.entry(&completed), CacheFields::default());
         }
         if let Some(log) = &sinks.access_log {
             log.record(self.entry(&completed));

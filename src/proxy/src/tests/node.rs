@@ -121,7 +121,7 @@ impl Gateway {
     }
 
     pub(super) fn purge(&mut self, route: &str, selector: Selector) {
-        let changes = Purge::changes(self.state.status(), route, selector, |_| true);
+        let changes = Purge::changes(self.state.status(), route, vec![selector], |_| true);
         self.change_status(changes);
     }
 

@@ -236,3 +236,21 @@ fn sessions_stay_if_other_rules_move_and_across_the_raise_of_the_level() {
         }
     }
 }
+
+#[test]
+fn a_hit_of_the_cache_starts_a_session_whose_cookie_is_ignored() {
+    let addresses = numbered(2);
+    let backends = json!([{"name": "s", "weight": 9}, {"name": "canary", "weight": 1}]);
+    let rules = json!([{"sessionPersistence": {}, "backendRefs": backends}]);
+    let mut gateway = gateway(ListenerOptions::default(), &addresses[..1], &rules);
+    gateway.put(&[(Service, "canary", service(&addresses[1..]))]);
+    let policy = "{listeners: ['*'], cache: {defaultTtl: 1h, cookies: {ignore: [a]}}}";
+    gateway.put_yaml(crate::model::Kind::Policy, "cached", policy);
+    for _ in 0..30 {
+        let (version, cookie) = begin(&gateway, "/");
+        for _ in 0..5 {
+            assert_eq!(visit(&gateway, "/", &cookie), (version.clone(), None));
+        }
+    }
+    assert!(gateway.has_metric(r#"raftgate_cache_requests_total{result="miss",route="r"} 2"#));
+}

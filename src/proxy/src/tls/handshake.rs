@@ -26,11 +26,10 @@ use super::super::worker::Worker;
 use super::client::{certificate_of, element};
 use super::settings::ALPN_HTTP2;
 use super::{Secured, SecuredClient, hello};
-use crate::connection::copy::End;
 use crate::listener::proxy_protocol::Ends;
 use crate::model::spec::StreamMode;
 use crate::observe::LogThrottle;
-use crate::stream::{self, Client};
+use crate::stream::{self, Client, ClientEnd};
 use crate::table::Snapshot;
 
 /// The server names for which a handshake has failed because there is no certificate.
@@ -106,7 +105,7 @@ type Failed = (Failure, Option<TcpStream>);
 /// A connection whose listener is known.
 enum Opened<'a> {
     Https(Box<TlsStream<TcpStream>>, Secured),
-    Stream(Box<dyn End>, Client<'a>),
+    Stream(Box<dyn ClientEnd>, Client<'a>),
     /// An ACME challenge, or a connection that is already gone.
     Done,
 }
@@ -163,10 +162,10 @@ async fn run_handshake<'a>(
         Ok(_) => return Err((Failure::NotTls, Some(stream))),
         Err(error) => return Err((Failure::Closed(error), None)),
     }
-    let mut early = Vec::new();
+    let mut early = hello::Kept::default();
     let start = match hello::read(&mut stream, listener.has_streams.then_some(&mut early)).await {
         Ok(accepted) => StartHandshake::from_parts(accepted, stream),
-        Err(error) => return Err((Failure::of(error), Some(stream))),
+        Err(error) => return pass_refused(worker, listener, stream, ends, early, error).await,
     };
     let name = start
         .client_hello()
@@ -191,7 +190,7 @@ async fn run_handshake<'a>(
         };
         host.clone_into(&mut client.host);
         if role.role.stream == Some(StreamMode::Passthrough) {
-            client.early = early;
+            client.early = early.received;
             return Ok(Opened::Stream(Box::new(start.io), client));
         }
         let (stream, _) = terminate(worker, listener.options_of(role), start, name).await?;
@@ -212,6 +211,28 @@ async fn run_handshake<'a>(
     );
     secured.client.take_if(|_| !is_verified);
     Ok(Opened::Https(Box::new(stream), secured))
+}
+
+/// Passes on a ClientHello that rustls has refused with `error`, if a backend runs the handshake for its name.
+async fn pass_refused<'a>(
+    worker: &Worker,
+    listener: &'a Listener,
+    mut stream: TcpStream,
+    ends: Ends,
+    early: hello::Kept,
+    error: io::Error,
+) -> Result<Opened<'a>, Failed> {
+    if let Some(host) = hello::server_name(&early.received)
+        && let Some(role) = worker.live.load().stream_listener(&listener.roles, &host)
+        && role.role.stream == Some(StreamMode::Passthrough)
+        && let Some(mut client) = Client::new(role, &stream, ends)
+    {
+        (client.host, client.early) = (host, early.received);
+        return Ok(Opened::Stream(Box::new(stream), client));
+    }
+    // The connection closes whether or not the alert is delivered.
+    let _ = stream.write_all(&early.alert).await;
+    Err((Failure::of(error), Some(stream)))
 }
 
 /// Returns the client's application protocol, if it offers exactly one.

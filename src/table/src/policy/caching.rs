@@ -1,9 +1,9 @@
 //! Decides how a request may use the cache. The proxy and `explain` share these rules.
 
 use http::header::{AUTHORIZATION, COOKIE, IF_MATCH, IF_UNMODIFIED_SINCE, UPGRADE};
-use http::{HeaderMap, HeaderName, Method};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
-use crate::model::spec::Filter;
+use crate::model::spec::{Filter, KeySettings, NameFilter};
 use crate::table::AttachedPolicy;
 
 /// The parts of header names that suggest a credential, which the backend may check itself.
@@ -58,6 +58,7 @@ pub fn cache_bypass(method: &Method, headers: &HeaderMap, has_body: bool) -> Opt
 pub fn identity_by_rule<'a>(
     has_caller: bool,
     chain: &[AttachedPolicy],
+    key: &KeySettings,
     mut filters: impl Iterator<Item = &'a Filter>,
 ) -> Option<&'static str> {
     let mut specs = chain.iter().filter_map(AttachedPolicy::spec);
@@ -66,12 +67,71 @@ pub fn identity_by_rule<'a>(
     } else if specs.any(|spec| spec.external_auth.is_some()) {
         Some("a service has authorized it")
     } else if filters
-        .any(|it| matches!(it, Filter::RequestHeaderModifier(it) if !it.templates.is_empty()))
+        .any(|it| matches!(it, Filter::RequestHeaderModifier(it) if it.templates.iter().any(|it| !key.covers(&it.name))))
     {
         Some("a template sets a header")
     } else {
         None
     }
+}
+
+/// Returns a request's cookies, each with its name.
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let lines = headers.get_all(COOKIE).into_iter();
+    let cookies = lines
+        .flat_map(|line| line.as_bytes().split(|it| *it == b';'))
+        .map(<[u8]>::trim_ascii);
+    cookies.filter(|it| !it.is_empty()).map(|cookie| {
+        (
+            cookie
+                .split(|it| *it == b'=')
+                .next()
+                .unwrap_or_default()
+                .trim_ascii(),
+            cookie,
+        )
+    })
+}
+
+fn is_keyed(key: &KeySettings, cookie: &[u8]) -> bool {
+    key.keyed_cookies.iter().any(|it| it.matches(cookie))
+}
+
+/// Returns the cookies whose values are in the key.
+pub fn keyed_cookies<'a>(
+    key: &'a KeySettings,
+    headers: &'a HeaderMap,
+) -> impl Iterator<Item = &'a [u8]> {
+    cookies(headers)
+        .filter(|(name, _)| is_keyed(key, name))
+        .map(|it| it.1)
+}
+
+/// Removes the headers and cookies that a cache ignores. `own` is the cookie of `sessionPersistence`,
+/// which is ignored with the others.
+pub fn remove_ignored(key: &KeySettings, own: Option<&str>, headers: &mut HeaderMap) {
+    for name in &key.ignored_headers {
+        headers.remove(name);
+    }
+    let Some(filter) = &key.cookies else {
+        return;
+    };
+    let own = own
+        .filter(|_| matches!(filter, NameFilter::Ignore(_)))
+        .map(str::as_bytes);
+    let is_kept = |name| is_keyed(key, name) || (filter.keeps(name) && Some(name) != own);
+    let kept =
+        Vec::from_iter(cookies(headers).filter(|it| is_kept(it.0)).map(|it| it.1)).join(&b"; "[..]);
+    headers.remove(COOKIE);
+    if let Some(kept) = HeaderValue::try_from(kept).ok().filter(|it| !it.is_empty()) {
+        headers.insert(COOKIE, kept);
+    }
+}
+
+/// Returns true if a request has a cookie whose value is not in the key.
+pub fn has_unkeyed_cookie(key: &KeySettings, headers: &HeaderMap) -> bool {
+    headers.contains_key(COOKIE)
+        && (key.keyed_cookies.is_empty() || cookies(headers).any(|(name, _)| !is_keyed(key, name)))
 }
 
 /// Returns true for the headers that most requests have, and that do not identify a client.
@@ -134,16 +194,16 @@ pub fn withheld_headers<'a>(
 impl Audience {
     /// Classifies a request by the headers that the backend gets. `known` is an identity that they may
     /// not show.
-    pub fn of(known: Option<&'static str>, headers: &HeaderMap) -> Audience {
+    pub fn of(known: Option<&'static str>, key: &KeySettings, headers: &HeaderMap) -> Audience {
         let by_name = || {
             headers
                 .keys()
-                .any(may_be_credential)
+                .any(|name| may_be_credential(name) && !key.covers(name))
                 .then_some("a header may be a credential")
         };
         match known.or_else(by_name) {
             Some(reason) => Audience::Identified(reason),
-            None if headers.contains_key(COOKIE) => Audience::WithCookies,
+            None if has_unkeyed_cookie(key, headers) => Audience::WithCookies,
             None => Audience::Anonymous,
         }
     }

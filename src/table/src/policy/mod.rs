@@ -53,7 +53,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response};
 pub use self::authentication::NO_CREDENTIAL;
 use self::authentication::{authenticate, query_credentials};
 pub use self::caching::{
-    Audience, cache_bypass, identity_by_rule, is_impersonal, may_be_credential, withheld_headers,
+    Audience, cache_bypass, has_unkeyed_cookie, identity_by_rule, is_impersonal, keyed_cookies,
+    may_be_credential, remove_ignored, withheld_headers,
 };
 pub use self::client::{ClientCertificate, client_address};
 pub use self::connections::{Closed, Connection, section_for_requests};

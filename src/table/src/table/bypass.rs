@@ -157,6 +157,25 @@ impl Matched {
             })
     }
 
+    /// Works like [`Matched::has_guarded_alias`], for an alias with or without a file's extension. A
+    /// prefix counts too if it names the alias itself, and so does an expression.
+    #[doc(hidden)]
+    pub fn has_guarded_twin(&self, alias: &RequestView<'_>, service: &Name) -> bool {
+        self.snapshot
+            .winner(self.routes, alias)
+            .is_some_and(|other| {
+                let (kind, pattern) = other.pattern();
+                (kind != PathMatchType::PathPrefix || pattern.trim_end_matches('/') == alias.path)
+                    && other
+                        .rule
+                        .rule
+                        .backend_refs
+                        .iter()
+                        .any(|it| it.name == *service)
+                    && self.lacking_guard(&other.rule, alias.listener).is_some()
+            })
+    }
+
     /// Returns a guard that applies to at least one request for `other`, but not to every request
     /// for this rule.
     pub(super) fn lacking_guard(&self, other: &CompiledRule, listener: &str) -> Option<Name> {

@@ -45,11 +45,11 @@ impl Snapshot {
 
     /// Returns the closest policy of `chain` that has a cache, with its index.
     #[doc(hidden)]
-    pub fn cache_of(&self, chain: &[AttachedPolicy]) -> Option<(usize, CacheSettings)> {
+    pub fn cache_of(&self, chain: &[AttachedPolicy]) -> Option<(usize, &Arc<CacheSettings>)> {
         chain
             .iter()
             .enumerate()
-            .find_map(|(index, it)| Some((index, self.modifiers_of(it)?.cache?)))
+            .find_map(|(index, it)| Some((index, self.modifiers_of(it)?.cache.as_ref()?)))
     }
 
     /// Returns true if a policy has a cache, whether or not it is enabled.

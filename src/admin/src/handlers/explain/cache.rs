@@ -1,10 +1,13 @@
 //! Describes how an explained request would use the cache.
 
-use http::header::{CONTENT_LENGTH, COOKIE, TRANSFER_ENCODING};
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 
 use super::Question;
 use crate::model::spec::Filter;
-use crate::policy::{Passed, Step, cache_bypass, identity_by_rule, may_be_credential};
+use crate::policy::{
+    Passed, Step, cache_bypass, has_unkeyed_cookie, identity_by_rule, may_be_credential,
+    remove_ignored,
+};
 use crate::table::{AttachedPolicy, Matched, Service};
 
 /// Returns the step of the policy whose cache applies. `passed` is `None` if a guard refuses the request.
@@ -17,7 +20,18 @@ pub(super) fn step(
 ) -> Option<Step> {
     let table = &matched.snapshot;
     let (policy, settings) = table.cache_of(chain)?;
-    let headers = &question.headers;
+    let mut headers = question.headers.clone();
+    let persistence = matched.rule.rule.session_persistence();
+    let by_match = persistence.and_then(|it| {
+        it.name_by_match(
+            &matched.rule.route,
+            &matched.rule.rule,
+            matched.rule.rule_index,
+        )
+    });
+    let own_cookie = by_match.as_deref().or(persistence.map(|it| it.name()));
+    remove_ignored(&settings.key, own_cookie, &mut headers);
+    let headers = &headers;
     let has_body = headers.contains_key(TRANSFER_ENCODING)
         || headers.get(CONTENT_LENGTH).is_some_and(|it| it != "0");
     let options = service.and_then(|it| table.service_options(&it.id.name));
@@ -37,6 +51,7 @@ pub(super) fn step(
     let identity = identity_by_rule(
         passed.is_some_and(|it| !it.callers.is_empty()),
         chain,
+        &settings.key,
         filters.clone(),
     );
     let set = filters.filter_map(|filter| match filter {
@@ -46,7 +61,7 @@ pub(super) fn step(
     let credential = headers
         .keys()
         .chain(set.flatten())
-        .find(|it| may_be_credential(it));
+        .find(|it| may_be_credential(it) && !settings.key.covers(it));
     let credential = credential.map(|name| format!("{name} may be a credential"));
     let identity = identity.or(credential.as_deref());
     let otherwise = if settings.is_per_caller {
@@ -63,10 +78,10 @@ pub(super) fn step(
         (_, Some(reason)) => format!(
             "passes: shares only responses with `public` or `s-maxage`, because {reason}{otherwise}"
         ),
-        _ if headers.contains_key(COOKIE) => format!(
+        _ if has_unkeyed_cookie(&settings.key, headers) => format!(
             "passes: stores only responses with `public` or `s-maxage`, because the request has cookies{otherwise}"
         ),
-        _ if settings.default_ttl.is_zero() => {
+        _ if settings.ttl_for(200).is_none_or(|it| it.is_zero()) => {
             "passes: uses the cache for responses that state a lifetime".to_owned()
         }
         _ => "passes: uses the cache".to_owned(),

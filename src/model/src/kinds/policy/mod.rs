@@ -2,6 +2,7 @@
 
 pub(crate) mod auth_options;
 pub(crate) mod cache;
+pub(crate) mod cache_key;
 pub(crate) mod compression;
 pub(crate) mod error_pages;
 pub(super) mod fields;

@@ -29,7 +29,7 @@ pub struct PolicyOptions {
     /// The section `script`.
     pub script: Option<Arc<Script>>,
     /// The section `cache`.
-    pub cache: Option<CacheSettings>,
+    pub cache: Option<Arc<CacheSettings>>,
 }
 
 pub(super) fn request_field() -> Field {
@@ -76,7 +76,7 @@ pub(super) fn parse(
     let login = login.map(|field| login::parse(&field, access, report));
     modifiers.cache = policy
         .peek("cache")
-        .and_then(|field| cache::parse(&field, report));
+        .and_then(|field| cache::parse(&field, report).map(Arc::new));
     if let Some(field) = policy.peek("script") {
         modifiers.script = Some(Arc::new(script::parse(&field, report)?));
     }

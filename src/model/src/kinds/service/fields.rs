@@ -61,6 +61,7 @@ pub(crate) fn spec() -> Type {
         .harmless()
         .since(TLS_LEVEL),
         options::proxy_protocol_field(),
+        options::close_when_down_field(),
         options::host_header_field(),
         options::files_field(),
         Field::new(

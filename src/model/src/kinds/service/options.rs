@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::limits::{APPLICATIONS_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL};
+use crate::limits::{APPLICATIONS_LEVEL, KUBERNETES_LEVEL, LISTENERS_LEVEL, SITES_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::document::Document;
 use crate::schema::report::Report;
@@ -44,6 +44,8 @@ pub struct ServiceOptions {
     pub is_tcp: bool,
     /// The header with which each connection starts.
     pub proxy_protocol: Option<ProxyVersion>,
+    /// Whether a connection ends when its endpoint stops getting new ones.
+    pub closes_when_down: bool,
     /// The hostnames and URIs of which an endpoint's certificate must have one.
     pub alt_names: Vec<String>,
 }
@@ -66,6 +68,8 @@ pub struct Files {
     pub path: String,
     /// The file that stands for its directory, or an empty string.
     pub index: String,
+    /// The suffixes, each with its dot, that are tried for a path without its own file.
+    pub extensions: Vec<String>,
     /// The response if a file does not exist.
     pub fallback: Option<Fallback>,
 }
@@ -73,10 +77,21 @@ pub struct Files {
 /// The response for a file that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fallback {
-    /// Another file, relative to the service's directory.
-    File(String),
+    /// Another file.
+    File(FallbackFile),
     /// The response of another service.
     Service(Name),
+}
+
+/// A file that is served in place of a missing one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FallbackFile {
+    /// The path, relative to the service's directory.
+    pub path: String,
+    /// Whether the response has the status 404.
+    pub is_error: bool,
+    /// Whether a missing script, image or other asset does not get the file.
+    pub skips_assets: bool,
 }
 
 impl ServiceOptions {
@@ -135,6 +150,13 @@ pub(super) fn proxy_protocol_field() -> Field {
     .since(LISTENERS_LEVEL)
 }
 
+pub(super) fn close_when_down_field() -> Field {
+    let doc = "For `tcp`. Whether open connections are reset if their endpoint is removed or stops being healthy.";
+    Field::new("closeWhenDown", Type::Bool, doc)
+        .harmless()
+        .since(SITES_LEVEL)
+}
+
 pub(super) fn alt_names_field() -> Field {
     Field::new(
         "subjectAltNames",
@@ -185,6 +207,8 @@ pub(super) fn files_field() -> Field {
     let fallback = Type::object([
         path("file", "The file to serve, such as `/index.html`."),
         Field::new("service", service, "The service that gets the request."),
+        Field::new("status", Type::Integer(200..=404), "The file's status, 200 or 404. Defaults to 200.").harmless().since(SITES_LEVEL),
+        Field::new("skipAssets", Type::Bool, "Whether a missing name with an extension gets 404 instead of the file, unless the client accepts HTML.").harmless().since(SITES_LEVEL),
     ])
     .shorthand("file")
     .respelled_by(name_service);
@@ -199,6 +223,7 @@ pub(super) fn files_field() -> Field {
             "The file that stands for its directory. An empty string means none.",
         )
         .or("index.html"),
+        Field::new("extensions", Type::text(16).list(4), "The extensions to try for a path without one. With `[html]`, `/about` serves `about.html`.").harmless().since(SITES_LEVEL),
         Field::new(
             "fallback",
             fallback,
@@ -253,6 +278,15 @@ pub(crate) fn parse(
     if let Some(field) = object.get(stray) {
         field.fail(report, problem);
     }
+    let closes_when_down = object.optional("closeWhenDown", |field| {
+        if !is_tcp {
+            field.fail(
+                report,
+                "needs `protocol: tcp`, because each HTTP request chooses its own endpoint",
+            );
+        }
+        field.boolean(report)
+    });
     let active = object.get("healthCheck").and_then(|it| it.peek("active"));
     if let Some(check) = active.filter(|it| is_tcp && it.peek("type").is_none()) {
         report.warn(check.path(), "sends HTTP requests to the endpoints; set `type: TCP`, or `type: HTTP` if that is intended");
@@ -291,6 +325,7 @@ pub(crate) fn parse(
         has_sockets,
         is_tcp,
         proxy_protocol: proxy_protocol?,
+        closes_when_down: closes_when_down?.unwrap_or_default(),
     })
 }
 
@@ -307,7 +342,18 @@ fn files(object: &Object<'_>, report: &mut Report) -> Option<Files> {
     };
     let index = object.read("index", name, report);
     let fallback = object.optional("fallback", |field| fallback(field, report));
+    let extension = |text: &str| match text.strip_prefix('.').unwrap_or(text) {
+        name if !name.is_empty() && name.bytes().all(|it| it.is_ascii_alphanumeric()) => {
+            Ok(format!(".{name}"))
+        }
+        _ => Err("must be one extension of letters and digits, such as html"),
+    };
     Some(Files {
+        extensions: object.each(
+            "extensions",
+            |field, report| field.read(extension, report),
+            report,
+        ),
         root: root?,
         path: path?.unwrap_or_default(),
         index: index?,
@@ -322,8 +368,32 @@ fn fallback(cursor: &Cursor<'_>, report: &mut Report) -> Option<Fallback> {
         false => Err("must be a file's path that starts with `/`, such as /index.html"),
     };
     match (object.get("file"), object.get("service")) {
-        (Some(field), None) => field.read(file, report).map(Fallback::File),
-        (None, Some(field)) => field.name(report).map(Fallback::Service),
+        (Some(field), None) => {
+            let status = object.optional("status", |field| {
+                let status = field.short(report)?;
+                field.check(
+                    report,
+                    matches!(status, 200 | 404)
+                        .then_some(status)
+                        .ok_or("must be 200 or 404"),
+                )
+            });
+            let skips_assets = object.optional("skipAssets", |field| field.boolean(report));
+            Some(Fallback::File(FallbackFile {
+                path: field.read(file, report)?,
+                is_error: status? == Some(404),
+                skips_assets: skips_assets?.unwrap_or_default(),
+            }))
+        }
+        (None, Some(field)) => {
+            for stray in ["status", "skipAssets"]
+                .into_iter()
+                .filter_map(|name| object.get(name))
+            {
+                stray.fail(report, "applies only to a `file`; remove it");
+            }
+            field.name(report).map(Fallback::Service)
+        }
         _ => {
             cursor.fail(report, "must have either `file` or `service`");
             None

@@ -18,6 +18,7 @@ mod policies;
 mod reach;
 mod retry;
 mod services;
+mod sites;
 mod spellings;
 mod tls;
 

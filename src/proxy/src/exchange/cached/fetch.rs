@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use http::header::{
-    AGE, CACHE_CONTROL, DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE, LAST_MODIFIED,
-    RANGE,
+    AGE, CACHE_CONTROL, CONTENT_RANGE, DATE, ETAG, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
+    LAST_MODIFIED, RANGE,
 };
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Body as _;
@@ -81,7 +81,13 @@ impl Fetch<'_> {
         let headers = request.headers().clone();
         let may_store = request.method() == Method::GET
             && !Directives::of(&headers, &CACHE_CONTROL).has("no-store");
+        let owner = self
+            .matched
+            .snapshot
+            .team_of(&self.lookup.key.route)
+            .cloned();
         let origin = Origin {
+            owner: &owner,
             context: &self.lookup.context,
             headers: &headers,
             requested_at: Instant::now(),
@@ -134,7 +140,7 @@ impl Fetch<'_> {
             .object_bytes_max
             .min(self.store.object_bytes_max());
         let size = usize::try_from(response.body().size_hint().lower()).unwrap_or(usize::MAX);
-        let mut memory = Reservation::new(self.store);
+        let mut memory = Reservation::new(self.store, owner.clone());
         let mut head = Response::new(());
         (*head.status_mut(), *head.version_mut(), *head.headers_mut()) = (
             response.status(),
@@ -143,12 +149,21 @@ impl Fetch<'_> {
         );
         remove_hop_by_hop(head.headers_mut(), present);
         head.headers_mut().entry(DATE).or_insert_with(now);
+        // A part that is the whole body, as players request it first, is as good as a 200.
+        let whole = response.body().size_hint().exact().and_then(whole_range);
+        if head.status() == StatusCode::PARTIAL_CONTENT
+            && whole.is_some()
+            && head.headers().get(CONTENT_RANGE) == whole.as_ref()
+        {
+            *head.status_mut() = StatusCode::OK;
+            head.headers_mut().remove(CONTENT_RANGE);
+        }
         let is_lost =
             |name| response.headers().contains_key(name) && !head.headers().contains_key(name);
         let entry = match self.entry_for(&head, &origin) {
             // `Connection` has removed a header that may restrict the response.
             Ok(_)
-                if ["cache-control", "set-cookie", "vary"]
+                if ["cache-control", "cdn-cache-control", "set-cookie", "vary"]
                     .into_iter()
                     .any(is_lost) =>
             {
@@ -297,6 +312,13 @@ impl Fetch<'_> {
 pub(super) fn remove_conditions(headers: &mut http::HeaderMap) {
     headers.remove(IF_NONE_MATCH);
     headers.remove(IF_MODIFIED_SINCE);
+}
+
+/// Returns the `Content-Range` for all of a body of `size` bytes.
+pub(super) fn whole_range(size: u64) -> Option<HeaderValue> {
+    format!("bytes 0-{}/{size}", size.checked_sub(1)?)
+        .try_into()
+        .ok()
 }
 
 fn now() -> HeaderValue {

@@ -3,8 +3,8 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
-use http::header::{FORWARDED, HOST};
-use http::{HeaderMap, HeaderName, Request, request};
+use http::header::{COOKIE, FORWARDED, HOST};
+use http::{HeaderMap, HeaderName, Request, Uri, request};
 use sha2::{Digest as _, Sha256};
 use smol_str::{SmolStr, format_smolstr};
 
@@ -14,16 +14,18 @@ use crate::cache::store::Store;
 use crate::exchange::Routed;
 use crate::exchange::policies::identity::CallerHeaders;
 use crate::exchange::prepare::backend::Backend;
+use crate::message::error::ProxyError;
 use crate::model::client_info::{is_claim, is_consumer_claim, is_spelled_like};
 use crate::model::overrides::{describes_target, overrides_method, overrides_path};
-use crate::model::spec::{CacheSettings, Filter};
+use crate::model::spec::{CacheSettings, Filter, KeySettings};
 use crate::policy::{
-    Audience, Caller, IdentityHeaders, identity_by_rule, is_impersonal, withheld_headers,
+    Audience, Caller, IdentityHeaders, identity_by_rule, is_impersonal, keyed_cookies,
+    remove_ignored, withheld_headers,
 };
 use crate::table::AttachedPolicy;
 
 /// The headers that differ between one caller's requests, and do not say who the caller is.
-const NOT_OF_CALLER: [&str; 14] = [
+const NOT_OF_CALLER: [&str; 12] = [
     "accept",
     "accept-encoding",
     "cache-control",
@@ -34,16 +36,47 @@ const NOT_OF_CALLER: [&str; 14] = [
     "priority",
     "range",
     "referer",
-    "traceparent",
-    "tracestate",
     "via",
     "x-request-id",
 ];
 
+/// The headers in which tracers and CDNs identify one request. `baggage` may name a user.
+const OF_TRACES: [&str; 25] = [
+    "b3",
+    "cf-ray",
+    "elastic-apm-traceparent",
+    "grpc-trace-bin",
+    "newrelic",
+    "request-id",
+    "sentry-trace",
+    "sw8",
+    "traceparent",
+    "tracestate",
+    "uber-trace-id",
+    "x-amz-cf-id",
+    "x-amzn-trace-id",
+    "x-azure-ref",
+    "x-b3-flags",
+    "x-b3-parentspanid",
+    "x-b3-sampled",
+    "x-b3-spanid",
+    "x-b3-traceid",
+    "x-cloud-trace-context",
+    "x-correlation-id",
+    "x-datadog-parent-id",
+    "x-datadog-tags",
+    "x-datadog-trace-id",
+    "x-request-start",
+];
+
+fn may_be_of_caller(name: &HeaderName) -> bool {
+    !NOT_OF_CALLER.contains(&name.as_str()) && !OF_TRACES.contains(&name.as_str())
+}
+
 /// A request's view of the cache.
 #[derive(Debug, Clone)]
 pub(crate) struct Lookup {
-    pub(super) settings: CacheSettings,
+    pub(super) settings: Arc<CacheSettings>,
     /// The key of the shared entries.
     pub(super) key: Key,
     pub(super) context: Vec<u8>,
@@ -107,14 +140,9 @@ impl Lookup {
             matched.snapshot.route_revision(&rule.route).0,
             rule.rule_index.into(),
             backend.service.id.created_revision.0,
+            settings.fingerprint,
         ];
         context.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
-        let times = [
-            settings.default_ttl,
-            settings.stale_while_revalidate,
-            settings.stale_if_error,
-        ];
-        context.extend(times.into_iter().flat_map(|it| it.as_secs().to_le_bytes()));
         append(&mut context, backend.service.id.name.as_str().as_bytes());
         append(&mut context, admitted.options.name.as_bytes());
         let filters = backend.all_filters().into_iter().flatten();
@@ -130,15 +158,21 @@ impl Lookup {
         let path = admitted.path.of(&head.uri);
         let target = head.uri.query().map_or_else(
             || SmolStr::new(path),
-            |query| format_smolstr!("{path}?{query}"),
+            |query| {
+                settings
+                    .key
+                    .target(&format_smolstr!("{path}?{query}"))
+                    .into()
+            },
         );
         let callers = caller.callers();
         Some(Box::new(Lookup {
-            settings,
+            settings: Arc::clone(settings),
             key: Key {
                 route: rule.route.clone(),
                 host: admitted.authority.host().into(),
                 target,
+                parts: None,
                 caller: None,
             },
             context,
@@ -147,25 +181,49 @@ impl Lookup {
             caller: OnceCell::new(),
             identity_headers: caller.reserved.clone(),
             withheld: withheld_headers(chain, filters.clone()),
-            identity: identity_by_rule(!callers.is_empty(), chain, filters),
+            identity: identity_by_rule(!callers.is_empty(), chain, &settings.key, filters),
         }))
     }
 
     /// Records the headers that a script has read or changed, because they may identify the caller.
     pub(crate) fn note_script(&mut self, read: &[HeaderName], changed: &[HeaderName]) {
-        let is_personal =
-            |name: &HeaderName| !is_impersonal(name) && !NOT_OF_CALLER.contains(&name.as_str());
-        if !changed.is_empty() || read.iter().any(is_personal) {
+        let is_personal = |name: &HeaderName| !is_impersonal(name) && may_be_of_caller(name);
+        if changed.iter().any(|it| !self.settings.key.covers(it)) || read.iter().any(is_personal) {
             self.identity
                 .get_or_insert("a script has read or changed a header");
         }
         self.withheld.extend_from_slice(changed);
     }
 
+    /// Removes the parts of a request that the policy ignores, so that no stored response depends on them.
+    pub(super) fn remove_ignored<B>(
+        &self,
+        request: &mut Request<B>,
+        own_cookie: Option<&str>,
+    ) -> Result<(), ProxyError> {
+        let settings = &self.settings.key;
+        remove_ignored(settings, own_cookie, request.headers_mut());
+        if let Some(target) = request
+            .uri()
+            .path_and_query()
+            .filter(|_| settings.query.is_some())
+        {
+            let mut parts = request.uri().clone().into_parts();
+            parts.path_and_query = settings.target(target.as_str()).parse().ok();
+            let uri = Uri::from_parts(parts)
+                .ok()
+                .filter(|it| it.path_and_query().is_some());
+            *request.uri_mut() =
+                uri.ok_or_else(|| ProxyError::bad_request("the query is not valid"))?;
+        }
+        Ok(())
+    }
+
     /// Adds the facts of the request that the backend would get.
     pub(super) fn complete<B>(&mut self, request: &Request<B>) {
         let headers = request.headers();
-        self.audience = Audience::of(self.identity, headers);
+        self.audience = Audience::of(self.identity, &self.settings.key, headers);
+        self.key.parts = keyed_parts(&self.settings.key, headers);
         let target = request.uri().path_and_query().map_or("", |it| it.as_str());
         append(
             &mut self.context,
@@ -206,7 +264,7 @@ impl Lookup {
                 &serde_json::to_vec(&Vec::from_iter(described)).unwrap_or_default(),
             );
             // Any header may identify the caller to the backend or to an authorization service.
-            for (name, value) in sorted(headers, |name| !NOT_OF_CALLER.contains(&name.as_str())) {
+            for (name, value) in sorted(headers, may_be_of_caller) {
                 append(&mut identity, name.as_bytes());
                 append(&mut identity, value);
             }
@@ -274,6 +332,23 @@ impl Lookup {
         };
         found.unwrap_or(Found::Nothing(selected))
     }
+}
+
+/// Returns the digest of the headers and cookies that a policy adds to the key, if it adds any.
+fn keyed_parts(settings: &KeySettings, headers: &HeaderMap) -> Option<[u8; 32]> {
+    if settings.keyed_headers.is_empty() && settings.keyed_cookies.is_empty() {
+        return None;
+    }
+    let mut parts = Vec::new();
+    for (name, value) in sorted(headers, |name| settings.keyed_headers.contains(name)) {
+        append(&mut parts, name.as_bytes());
+        append(&mut parts, value);
+    }
+    for cookie in keyed_cookies(settings, headers) {
+        append(&mut parts, COOKIE.as_ref());
+        append(&mut parts, cookie);
+    }
+    Some(Sha256::digest(parts).into())
 }
 
 /// Returns the wanted headers by name, because clients send them in any order.

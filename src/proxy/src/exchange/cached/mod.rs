@@ -4,6 +4,7 @@
 mod fetch;
 pub(super) mod lookup;
 
+use std::cell::Cell;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,8 +16,9 @@ use http::header::{
     IF_NONE_MATCH, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
+use hyper::body::Body as _;
 
-use self::fetch::{Fetch, Fetched, is_outage, remove_conditions};
+use self::fetch::{Fetch, Fetched, is_outage, remove_conditions, whole_range};
 use self::lookup::{Found, Lookup};
 use super::Routed;
 use super::exchange_record::ExchangeRecord;
@@ -32,6 +34,7 @@ use crate::cache::store::Store;
 use crate::connection::ClientConnection;
 use crate::files::conditions::{Selection, Version};
 use crate::message::error::ProxyError;
+use crate::observe::CacheFields;
 use crate::policy::cache_bypass;
 use crate::table::Matched;
 use crate::upstream::RequestBody;
@@ -50,6 +53,8 @@ struct Cached<'a> {
     takes_trailers: bool,
     /// The client's conditions and range.
     conditions: HeaderMap,
+    /// The result, for the access log.
+    result: Cell<CacheFields>,
 }
 
 /// Sends a request to the backend, within the service's limits.
@@ -82,11 +87,16 @@ pub(super) async fn forward_cached(
     record: &mut ExchangeRecord,
 ) -> Result<Reply, ProxyError> {
     let Prepared {
-        request,
+        mut request,
         options,
         takes_trailers,
         ..
     } = prepared;
+    let has_body = !matches!(request.body(), RequestBody::Empty);
+    let bypasses = cache_bypass(request.method(), request.headers(), has_body).is_some();
+    if !bypasses {
+        lookup.remove_ignored(&mut request, backend.session.as_ref().map(|it| it.name()))?;
+    }
     lookup.complete(&request);
     let headers = request.headers();
     let conditions = [IF_NONE_MATCH, IF_MODIFIED_SINCE, RANGE, IF_RANGE].into_iter();
@@ -97,6 +107,7 @@ pub(super) async fn forward_cached(
         store: &routed.connection.worker().cache(),
         is_get: request.method() == Method::GET,
         takes_trailers,
+        result: Cell::default(),
         conditions: conditions
             .flat_map(|name| {
                 headers
@@ -106,16 +117,15 @@ pub(super) async fn forward_cached(
             })
             .collect(),
     };
-    let has_body = !matches!(request.body(), RequestBody::Empty);
-    if cache_bypass(request.method(), headers, has_body).is_some() {
-        return Box::pin(cached.bypass(request, &options, record)).await;
-    }
-    match cached.find(headers) {
-        Found::Entry(_, entry) if entry.is_within(Duration::ZERO) => {
+    let reply = match (!bypasses).then(|| cached.find(headers)) {
+        None => Box::pin(cached.bypass(request, &options, record)).await,
+        Some(Found::Entry(_, entry)) if entry.is_within(Duration::ZERO) => {
             Ok(cached.reuse(&entry, "hit", "hit"))
         }
-        found => Box::pin(cached.miss(found, request, &options, record)).await,
-    }
+        Some(found) => Box::pin(cached.miss(found, request, &options, record)).await,
+    };
+    record.note_cache(cached.result.get());
+    reply
 }
 
 impl Cached<'_> {
@@ -127,8 +137,11 @@ impl Cached<'_> {
     /// Returns true if a purge covers an entry, or may have succeeded without this node.
     fn is_purged(&self, key: &Key, entry: &Entry) -> bool {
         let membership = &self.routed.connection.worker().membership;
-        entry.is_purged(key, &self.routed.matched.snapshot)
-            || membership.may_have_been_removed(entry.requested_at)
+        entry.is_purged(
+            key,
+            &self.lookup.settings.key,
+            &self.routed.matched.snapshot,
+        ) || membership.may_have_been_removed(entry.requested_at)
     }
 
     /// Forwards a request that cannot use the cache. A change invalidates its URLs (RFC 9111 §4.4).
@@ -144,9 +157,6 @@ impl Cached<'_> {
             ..
         } = self.routed;
         let is_safe = request.method().is_safe();
-        let caller = (!is_safe)
-            .then(|| self.lookup.caller(request.headers()))
-            .flatten();
         self.count("bypass");
         let forwarded = send(connection, matched, self.backend, request, options, record).await?;
         let reply = respond(
@@ -169,13 +179,11 @@ impl Cached<'_> {
                 .map(|it| it.as_str())
                 .chain([&*own.target])
             {
-                for caller in [None].into_iter().chain(caller.map(Some)) {
-                    self.store.remove_all(&Key {
-                        target: target.into(),
-                        caller,
-                        ..own.clone()
-                    });
-                }
+                let target = self.lookup.settings.key.target(target).into();
+                self.store.remove_url(&Key {
+                    target,
+                    ..own.clone()
+                });
             }
         }
         Ok(with_status(
@@ -228,7 +236,8 @@ impl Cached<'_> {
                 .as_ref()
                 .map(|(_, entry)| entry)
                 .filter(|it| it.is_within(it.terms.stale_while_revalidate));
-            let is_whole = self.is_get && !self.conditions.contains_key(RANGE);
+            let is_whole =
+                self.is_get && self.conditions.get(RANGE).is_none_or(|it| it == "bytes=0-");
             let is_per_caller = lookup.settings.is_per_caller
                 || stale.as_ref().is_some_and(|(key, _)| key.caller.is_some());
             let group = (
@@ -306,7 +315,16 @@ impl Cached<'_> {
             }
             Ok(Fetched::Filling(mut head, body, deadline)) => {
                 self.count("miss");
-                let content = match self.selection(&head, 0) {
+                let size = body.size_hint().exact().unwrap_or_default();
+                let selection = self.selection(&head, size as usize);
+                if let Selection::Part(part) = &selection
+                    && *part == (0..size)
+                    && let Some(range) = whole_range(size)
+                {
+                    *head.status_mut() = StatusCode::PARTIAL_CONTENT;
+                    head.headers_mut().insert(CONTENT_RANGE, range);
+                }
+                let content = match selection {
                     Selection::NotModified => not_modified(&mut head),
                     _ => Content::Filling {
                         body: Box::new(body),
@@ -319,13 +337,8 @@ impl Cached<'_> {
                 ))
             }
             Ok(Fetched::Unstored(forwarded, reason)) => {
-                let reply = respond(
-                    self.routed.connection,
-                    self.backend,
-                    forwarded,
-                    self.takes_trailers,
-                    None,
-                );
+                self.count_reason(reason);
+                let reply = self.relay_unstored(forwarded);
                 self.or_stale(
                     stale,
                     reply.map(|it| with_status(it, &format!("fwd={cause}; detail={reason}"))),
@@ -333,6 +346,26 @@ impl Cached<'_> {
             }
             Err(error) => self.or_stale(stale, Err(error)),
         }
+    }
+
+    /// Passes on a response that is not stored. The backend may not have seen the client's conditions.
+    fn relay_unstored(&self, forwarded: Forwarded) -> Result<Reply, ProxyError> {
+        let response = &forwarded.0;
+        let has_validator = [ETAG, LAST_MODIFIED]
+            .iter()
+            .any(|it| response.headers().contains_key(it));
+        if has_validator && matches!(self.selection(response, 0), Selection::NotModified) {
+            let mut head = forwarded.0.map(drop);
+            let content = not_modified(&mut head);
+            return Ok(respond_with(self.backend, head, content));
+        }
+        respond(
+            self.routed.connection,
+            self.backend,
+            forwarded,
+            self.takes_trailers,
+            None,
+        )
     }
 
     /// Replaces an outage with the stale entry, if that is allowed.
@@ -357,8 +390,11 @@ impl Cached<'_> {
         result
     }
 
-    fn reuse(&self, entry: &Entry, result: &str, status: &str) -> Reply {
+    fn reuse(&self, entry: &Entry, result: &'static str, status: &str) -> Reply {
         self.count(result);
+        if let Some(session) = &self.backend.session {
+            session.start_without_request(self.routed.connection, self.backend);
+        }
         let age = entry.age().as_secs();
         let mut head = entry.head();
         head.headers_mut().insert(AGE, age.into());
@@ -370,7 +406,7 @@ impl Cached<'_> {
         )
     }
 
-    fn selection(&self, head: &Response<()>, size: usize) -> Selection {
+    fn selection<B>(&self, head: &Response<B>, size: usize) -> Selection {
         if self.conditions.is_empty() || head.status() != StatusCode::OK {
             return Selection::Whole;
         }
@@ -425,7 +461,24 @@ impl Cached<'_> {
         )
     }
 
-    fn count(&self, result: &str) {
+    fn count_reason(&self, reason: &'static str) {
+        self.result.update(|it| CacheFields {
+            cache_detail: Some(reason),
+            ..it
+        });
+        let metrics = &self.routed.connection.worker().metrics;
+        let route = metrics.counted_routes.label(self.lookup.key.route.as_str());
+        metrics
+            .cache_not_stored
+            .with_label_values(&[route, reason])
+            .inc();
+    }
+
+    fn count(&self, result: &'static str) {
+        self.result.update(|it| CacheFields {
+            cache: Some(result),
+            ..it
+        });
         let metrics = &self.routed.connection.worker().metrics;
         let route = metrics.counted_routes.label(self.lookup.key.route.as_str());
         metrics

@@ -23,7 +23,7 @@ use crate::connection::ClientConnection;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
 use crate::model::{Name, Revision, client_info};
-use crate::observe::{AccessEntry, Completed, LogThrottle, Span, Trace};
+use crate::observe::{AccessEntry, CacheFields, Completed, LogThrottle, Span, Trace};
 use crate::policy::{Caller, Refusal, Section, client_address};
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
 use crate::upstream::{Admission, ClientBody, Endpoint, InFlight};
@@ -87,6 +87,7 @@ struct LogFields {
     credential: Option<String>,
     policy: Option<String>,
     refusal: Option<String>,
+    cache: CacheFields,
 }
 
 impl ExchangeRecord {
@@ -266,6 +267,13 @@ impl ExchangeRecord {
         }
     }
 
+    /// Records the cache's result.
+    pub(crate) fn note_cache(&mut self, cache: CacheFields) {
+        if let Some(log) = &mut self.log {
+            log.cache = cache;
+        }
+    }
+
     /// Records that a script has sent its own response.
     pub(crate) fn note_script_refusal(&mut self, policy: &Name, status: StatusCode) {
         let refusals = &self.connection.worker().metrics.policy_refusals;
@@ -442,8 +450,9 @@ impl ExchangeRecord {
         let pattern = fields.pattern.take();
         let method = std::mem::take(&mut fields.method);
         let state = std::mem::take(&mut fields.trace_state);
+        let cache = fields.cache;
         let entry = self.entry(*fields, duration);
-        tails.iter().for_each(|tail| tail.push(&entry));
+        tails.iter().for_each(|tail| tail.push(&entry, cache));
         let sinks = &self.connection.worker().sinks;
         if let (Some(traces), Some(trace)) =
             (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
@@ -463,7 +472,7 @@ impl ExchangeRecord {
             });
         }
         if let Some(log) = &sinks.access_log {
-            log.record(entry);
+            log.record_with(entry, cache);
         }
     }
 

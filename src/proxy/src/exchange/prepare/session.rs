@@ -18,6 +18,7 @@ use http::header::SET_COOKIE;
 use http::{HeaderMap, HeaderValue};
 use siphasher::sip::SipHasher24;
 
+use super::backend::Backend;
 use crate::connection::ClientConnection;
 use crate::model::client_info::X_FORWARDED_PROTO;
 use crate::model::limits::SHARES_LEVEL;
@@ -115,6 +116,33 @@ impl<'a> Session<'a> {
 
     pub(crate) fn endpoint(&self) -> Option<Rc<Endpoint>> {
         self.pin.as_ref().map(|pin| Rc::clone(&pin.endpoint))
+    }
+
+    /// Returns the name of the cookie or header.
+    pub(crate) fn name(&self) -> &str {
+        &self.signer.name
+    }
+
+    /// Gives a client whose response is from the cache an endpoint, and so a version of the application.
+    pub(crate) fn start_without_request(
+        &self,
+        connection: &ClientConnection,
+        backend: &Backend<'_>,
+    ) {
+        let upstreams = &connection.worker().upstreams;
+        let choose = || {
+            upstreams
+                .endpoint_for(
+                    &backend.service,
+                    backend.certificate.as_ref(),
+                    backend.key,
+                    &[],
+                )
+                .ok()
+        };
+        if let Some(endpoint) = self.endpoint().or_else(choose) {
+            self.note_responder(&endpoint);
+        }
     }
 
     pub(crate) fn note_responder(&self, endpoint: &Endpoint) {

@@ -57,6 +57,11 @@ fn the_cache_keeps_requests_apart() {
 }
 
 #[test]
+fn a_policy_chooses_the_key_and_the_lifetimes() {
+    run(include_str!("cache_keys.script"));
+}
+
+#[test]
 fn scripts_change_requests_and_responses() {
     run(include_str!("scripts.script"));
 }

@@ -2,7 +2,7 @@
 
 mod tls;
 
-use std::io::{Read as _, Write as _};
+use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
@@ -391,4 +391,75 @@ fn closing_the_listener_ends_its_connections() {
     runtime.block_on(gateway.handle.as_mut().unwrap().close(gateway.address));
     gateway.await_ended("one", "drained", 1);
     assert!(client.is_closed());
+}
+
+#[test]
+fn a_reset_of_either_side_resets_the_other() {
+    let (sender, accepted) = std::sync::mpsc::channel();
+    let backend = Backend::raw(move |stream| drop(sender.send(stream)));
+    let mut gateway = Gateway::tcp(ListenerOptions::default());
+    gateway.put_tcp_service("s", &[backend.address], "{}");
+    gateway.put_tcp_route("r", "[{name: s}]", &[]);
+    for is_by_client in [true, false] {
+        let (mut first, mut second) = (gateway.connect().stream, accepted.recv().unwrap());
+        if !is_by_client {
+            std::mem::swap(&mut first, &mut second);
+        }
+        first.write_all(b"a part").unwrap();
+        second.read_exact(&mut [0; 6]).unwrap();
+        socket2::SockRef::from(&first)
+            .set_linger(Some(Duration::ZERO))
+            .unwrap();
+        drop(first);
+        assert_eq!(
+            second.read(&mut [0]).unwrap_err().kind(),
+            ErrorKind::ConnectionReset
+        );
+    }
+}
+
+#[test]
+fn an_option_ends_the_connections_of_an_endpoint_that_is_removed_or_unhealthy() {
+    let mut gateway = Gateway::tcp(ListenerOptions::default());
+    let [primary, replica] = [greeting("primary"), greeting("replica")];
+    gateway.put_tcp_route("r", "[{name: s}]", &[]);
+    gateway.put_tcp_service("s", &[primary.address], "{}");
+    let mut kept = gateway.connect();
+    assert_eq!(kept.until(";"), "primary;");
+    gateway.put_tcp_service("s", &[primary.address], "closeWhenDown: true");
+    let mut closed = gateway.connect();
+    assert_eq!(closed.until(";"), "primary;");
+    gateway.put_tcp_service("s", &[replica.address], "closeWhenDown: true");
+    assert_eq!(
+        closed.stream.read(&mut [0]).unwrap_err().kind(),
+        ErrorKind::ConnectionReset
+    );
+    assert_eq!(converse(kept, "still"), "still.");
+
+    // This endpoint fails its check once it accepts no further connections.
+    let failing = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let check = "healthCheck: {active: {type: TCP, interval: 100ms, timeout: 100ms}}";
+    let addresses = [failing.local_addr().unwrap(), replica.address];
+    gateway.put_tcp_service(
+        "s",
+        &addresses,
+        &format!("{{closeWhenDown: true, {check}}}"),
+    );
+    let mut clients = Vec::new();
+    block_until("connections to both", || {
+        clients.push(gateway.connect());
+        let attempts = gateway
+            .metrics
+            .upstream_connects
+            .with_label_values(&["s", "opened"]);
+        clients.len() >= 4 && attempts.get() > 8
+    });
+    failing.set_nonblocking(true).unwrap();
+    let _open = Vec::from_iter(std::iter::from_fn(|| failing.accept().ok()));
+    drop(failing);
+    let ended = gateway
+        .metrics
+        .streams
+        .with_label_values(&["TCPRoute", "r", "s", "endpoint_down"]);
+    block_until("the end", || ended.get() > 1);
 }

@@ -222,3 +222,43 @@ fn only_a_terminated_connection_is_encrypted_for_an_https_service() {
     let _client = gateway.handshake("db.end.test", &[]);
     assert_eq!(next()[..2], hello[..2]);
 }
+
+/// Returns a ClientHello of TLS 1.0, which has no signature algorithms.
+fn old_hello(name: &str) -> Vec<u8> {
+    let sized = |bytes: &[u8]| [&(bytes.len() as u16).to_be_bytes(), bytes].concat();
+    let names = sized(&[&[0][..], &sized(name.as_bytes())].concat());
+    let extensions = sized(&[&[0, 0][..], &sized(&names)].concat());
+    let body = [&[3, 1][..], &[7; 32], &[0, 0, 2, 0, 47, 1, 0], &extensions].concat();
+    [
+        &[22, 3, 1][..],
+        &sized(&[&[1, 0][..], &sized(&body)].concat()),
+    ]
+    .concat()
+}
+
+#[test]
+fn a_hello_that_only_the_backend_understands_is_passed_on() {
+    let mut gateway = start(&[
+        ("tls", None, Some(Passthrough)),
+        ("end", Some("*.end.test"), Some(Terminate)),
+    ]);
+    gateway.put_tls_route("db", &["db.a.test"], &["tls"]);
+    gateway.put_tls_route("ours", &["db.end.test"], &["end"]);
+    let old = old_hello("db.a.test");
+    for sent in [
+        old.clone(),
+        in_records(&old, 9),
+        old_hello("DB.a.test:5432"),
+    ] {
+        assert_eq!(gateway.pass(&sent), [b"db;", &sent[..], b"."].concat());
+    }
+    // The gateway's own handshake still ends with an alert.
+    assert_eq!(gateway.pass(&old_hello("db.end.test"))[0], 21);
+    // No damaged byte causes a panic, which would end the worker.
+    for (index, byte) in (0..old.len()).flat_map(|it| [(it, 0), (it, 255)]) {
+        let mut damaged = old.clone();
+        damaged[index] = byte;
+        gateway.pass(&damaged);
+    }
+    assert_eq!(gateway.backend_for("db.a.test"), "db");
+}

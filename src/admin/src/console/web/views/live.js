@@ -66,9 +66,9 @@ async function read(target, signal) {
 }
 
 /** @param {Request} request */
-function requestCell({ method, host, path, errorDetail, error, policy, refusal }) {
+function requestCell({ method, host, path, errorDetail, error, policy, refusal, cache, cacheDetail }) {
   const text = h('code', { title: host + path }, h('span.muted', `${method} ${host}`), path);
-  const reason = policy ? `${policy}: ${refusal ?? 'refused'}` : (errorDetail ?? error);
+  const reason = policy ? `${policy}: ${refusal ?? 'refused'}` : (errorDetail ?? error ?? (cache && `cache ${cache}${cacheDetail ? `, not stored: ${cacheDetail}` : ''}`));
   return [host ? h('a', { href: href(['explain'], { url: host + path, method }) }, text) : text, reason && h('span.small', { title: reason }, reason)];
 }
 
