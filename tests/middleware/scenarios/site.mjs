@@ -64,6 +64,7 @@ function deploy(version) {
   writeFileSync(`www/shop/assets/app-${version}.js`, `document.querySelector("h1").innerText = ${version}`);
   utimesSync('www/shop/index.html', 1e9 + version, 1e9 + version);
 }
+assert.match(succeeds('status'), /Service site lacks its fallback file \/index.html/);
 const page = await newPage();
 for (const version of [1, 2]) {
   deploy(version);

@@ -228,13 +228,16 @@ impl Terms {
             .into_iter()
             .find(|it| for_cdns.has(it));
         let is_unsure_for_cdns = for_cdns.has("no-cache");
-        // Such a header replaces `Cache-Control` and `Expires` as a whole (RFC 9213 §2.2).
-        let directives = match settings.uses_cdn_control
-            && (for_cdns.has("max-age") || for_cdns.has("s-maxage"))
+        // Such a header replaces `Cache-Control` and `Expires` (RFC 9213 §2.2), except for a prohibition.
+        let mut directives = Directives::of(headers, &CACHE_CONTROL);
+        let has_cdn_lifetime = for_cdns.has("max-age") || for_cdns.has("s-maxage");
+        if settings.uses_cdn_control
+            && has_cdn_lifetime
+            && !directives.has("private")
+            && !directives.has("no-store")
         {
-            true => for_cdns,
-            false => Directives::of(headers, &CACHE_CONTROL),
-        };
+            directives = for_cdns;
+        }
         let is_unknown = status.canonical_reason().is_none() && directives.has("must-understand");
         if is_unknown || is_never_cached(status.as_u16()) {
             return Err("status");

@@ -16,7 +16,7 @@ use super::respond::{Content, Reply, edit_response};
 use crate::files::body::FileBody;
 use crate::files::conditions::{Selection, Version};
 use crate::files::lookup::{CODINGS, Found, Lookup, LookupError, Opened};
-use crate::files::tags;
+use crate::files::{aliases, tags};
 use crate::message::compression::accepted;
 use crate::message::error::ProxyError;
 use crate::message::filter;
@@ -165,8 +165,7 @@ fn error_page(request: &Request<()>, file: Opened) -> Result<Reply, ProxyError> 
     Ok(reply)
 }
 
-/// Refuses a path if only another path of the same file is guarded. Those are a directory and its
-/// index, and a name with and without one of the `extensions`.
+/// Refuses a path if only another path of the same file is guarded.
 fn check_aliases(
     routed: Routed<'_>,
     backend: &Backend<'_>,
@@ -178,38 +177,29 @@ fn check_aliases(
     if !matched.is_on_guarded_host(host) {
         return Ok(());
     }
-    let of_index = match path.strip_suffix(&files.index) {
-        Some(directory) if directory.ends_with('/') => Some(directory.to_owned()),
-        _ => path.ends_with('/').then(|| [path, &files.index].concat()),
-    };
-    let suffixes = files.extensions.iter().filter(|_| !path.ends_with('/'));
-    let twins = Vec::from_iter(suffixes.map(|it| {
-        path.strip_suffix(it)
-            .map_or_else(|| [path, it].concat(), str::to_owned)
-    }));
-    // With extensions, the index has a third path.
-    let stem = files
-        .extensions
-        .iter()
-        .find_map(|it| files.index.strip_suffix(it));
-    let directory = stem
-        .and_then(|it| path.strip_suffix(it))
-        .filter(|it| it.ends_with('/'));
-    let view = |path| RequestView {
-        listener: &routed.admitted.options.name,
-        host,
-        path,
-        query: request.uri().query(),
-        method: request.method(),
-        headers: request.headers(),
-    };
-    let service = &backend.service.id.name;
-    let mut of_index = of_index.as_deref().into_iter().chain(directory);
-    match of_index.any(|it| matched.has_guarded_alias(&view(it), service))
-        || twins
+    // A rule names the first service of a chain of fallbacks.
+    let services = || {
+        backend
+            .passed()
             .iter()
-            .any(|it| matched.has_guarded_twin(&view(it), service))
-    {
+            .chain([&backend.service])
+            .map(|it| &it.id.name)
+    };
+    let is_guarded = |path: &String| {
+        let alias = RequestView {
+            listener: &routed.admitted.options.name,
+            host,
+            path,
+            query: request.uri().query(),
+            method: request.method(),
+            headers: request.headers(),
+        };
+        services().any(|service| match files.extensions.is_empty() {
+            true => matched.has_guarded_alias(&alias, service),
+            false => matched.has_guarded_twin(&alias, service),
+        })
+    };
+    match aliases::of(path, files).iter().any(is_guarded) {
         true => Err(ProxyError::ambiguous_path()),
         false => Ok(()),
     }

@@ -165,7 +165,8 @@ impl Matched {
             .winner(self.routes, alias)
             .is_some_and(|other| {
                 let (kind, pattern) = other.pattern();
-                (kind != PathMatchType::PathPrefix || pattern.trim_end_matches('/') == alias.path)
+                (kind != PathMatchType::PathPrefix
+                    || pattern.trim_end_matches('/') == alias.path.trim_end_matches('/'))
                     && other
                         .rule
                         .rule

@@ -8,11 +8,12 @@ use std::time::Duration;
 use super::problems::Rule;
 use crate::api::Alert;
 use crate::config::LocalConfig;
-use crate::model::spec::{Files, socket_path};
+use crate::model::spec::{Fallback, Files, socket_path};
 use crate::model::{Kind, Name};
 use crate::table::Snapshot;
 
 const DISK_TIMEOUT: Duration = Duration::from_millis(200);
+const LACKS_FALLBACK: &str = "lacks its fallback file";
 
 /// Whether a thread is still waiting for a disk.
 static IS_CHECKING: AtomicBool = AtomicBool::new(false);
@@ -22,7 +23,11 @@ type Need = (Name, Box<dyn FnOnce() -> Option<String> + Send>);
 
 fn alert(service: &Name, problem: &str) -> Alert {
     let text = format!("Service {service} {problem}");
-    let alert = Rule::ResourceNotServed.warning(text, "Its requests get 503.");
+    let effect = match problem.starts_with(LACKS_FALLBACK) {
+        true => "Requests for missing files get the gateway's own 404.",
+        false => "Its requests get 503.",
+    };
+    let alert = Rule::ResourceNotServed.warning(text, effect);
     alert.about(Kind::Service, service.as_str())
 }
 
@@ -85,7 +90,12 @@ fn problem_of(config: &LocalConfig, files: &Files, confinement: &str) -> Option<
         [Ok(root), Ok(outer), Ok(inner)]
             if outer.starts_with(&root) && inner.starts_with(&outer) =>
         {
-            None
+            match &files.fallback {
+                Some(Fallback::File(file)) if !inner.join(&file.path).is_file() => {
+                    Some(format!("{LACKS_FALLBACK} /{}", file.path))
+                }
+                _ => None,
+            }
         }
         [_, _, Ok(_)] => Some(format!(
             "is not served, because its directory is a link that leaves {key} or its team's part of it"

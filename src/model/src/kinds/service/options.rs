@@ -223,7 +223,7 @@ pub(super) fn files_field() -> Field {
             "The file that stands for its directory. An empty string means none.",
         )
         .or("index.html"),
-        Field::new("extensions", Type::text(16).list(4), "The extensions to try for a path without one. With `[html]`, `/about` serves `about.html`.").harmless().since(SITES_LEVEL),
+        Field::new("extensions", Type::text(16).list(4), "The extensions to try for a path that names no file. With `[html]`, `/about` serves `about.html`.").harmless().since(SITES_LEVEL),
         Field::new(
             "fallback",
             fallback,
