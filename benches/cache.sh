@@ -41,11 +41,13 @@ awk 'BEGIN {
     for (id = 1; id <= 40000; id++) { draw = rand(); size[id] = draw < .5 ? 2 : draw < .8 ? 10 : draw < .95 ? 50 : draw < .99 ? 200 : 900 }
     for (count = 0; count < 150000; count++) { id = int((rand() * (40001 ^ .1 - 1) + 1) ^ 10); print size[id] "/" id }
 }' > trace
-for index in 0 1 2; do
+# Usage: replay PORT SUFFIX. Prints the hit ratio, and notes the size of nginx's entries after each 5,000 requests.
+replay() {
     : > fetches.log
-    sed "s|^|output = /dev/null\nurl = http://127.0.0.1:${ports[index]}/trace/|" trace | split -l 20000 --filter "curl -fs --noproxy '*' -K -"
-    awk "END {printf \"hits on the trace with ${names[index]}: %.1f %%\\n\", 100 - NR / 1500}" fetches.log
-done
+    sed "s|.*|output = /dev/null\nurl = http://127.0.0.1:$1/trace/&$2|" trace | split -l 10000 --filter "curl -fs --noproxy '*' -K - && du -sm entries 2> /dev/null | cut -f 1" > "sizes-$1"
+    awk 'END {printf "%.1f %%", 100 - NR / 1500}' fetches.log
+}
+for index in 0 1 2; do echo "hits on the trace with ${names[index]}: $(replay "${ports[index]}" '')"; done
 
 memory() { awk '/^RssAnon/ {print int($2 / 1024)}' "/proc/${node_pids[1]}/status"; }
 misses() { curl -fs --noproxy '*' "$RAFTGATE_SERVER/metrics" | awk '/^raftgate_cache_requests_total.*miss/ {print $2}'; }
@@ -56,3 +58,10 @@ while count=$(misses) && ((count < urls)); do
     peak=$(($(memory) > peak ? $(memory) : peak))
 done
 echo "$count distinct URLs leave the node with at most $peak MiB, with a cache.memory of 128 MiB"
+
+# nginx enforces max_size only every few seconds, so raftgate gets as much memory as nginx has used on average.
+mean=$(awk '{sum += $1} END {printf "%d", sum / NR}' sizes-18572)
+printf '[cache]\nmemory = "%sMiB"\n' "$mean" >> node1.toml
+kill -HUP "${node_pids[1]}"
+within 10 prints 'raftgate_cache_bytes 0' curl -fs --noproxy '*' "$RAFTGATE_SERVER/metrics"
+echo "nginx has used $mean MiB on average; hits with raftgate and as much: $(replay "$PROXY_PORT" -again)"
