@@ -121,7 +121,7 @@ async fn a_tail_is_filtered_censored_and_audited() {
             tails
                 .reserve(&request)
                 .iter()
-                .for_each(|it| it.push(&entry, Default::default()));
+                .for_each(|it| it.push(&entry));
         }
     };
     let call = "GET /v1/tail?status=4XX&host=Shop.Example:80&limit=1";

@@ -105,7 +105,13 @@ pub struct Tail {
 
 impl Tail {
     /// Adds an entry for which [`Tails::reserve`] has returned this tail.
-    pub fn push(&self, entry: &AccessEntry, cache: CacheFields) {
+    pub fn push(&self, entry: &AccessEntry) {
+        self.push_with(entry, CacheFields::default());
+    }
+
+    /// Works like [`Tail::push`], and adds the fields of the cache.
+    #[doc(hidden)]
+    pub fn push_with(&self, entry: &AccessEntry, cache: CacheFields) {
         let entry = AccessEntry {
             user_agent: None,
             referer: None,
@@ -196,6 +202,18 @@ impl Tails {
         id: u64,
         filter: TailFilter,
         now: Instant,
+    ) -> Result<(Vec<AccessEntry>, u64), TailError> {
+        let (lines, skipped) = self.poll_with_cache(id, filter, now)?;
+        Ok((lines.into_iter().map(|it| it.entry).collect(), skipped))
+    }
+
+    /// Works like [`Tails::poll`], and also returns the fields of the cache.
+    #[doc(hidden)]
+    pub fn poll_with_cache(
+        &self,
+        id: u64,
+        filter: TailFilter,
+        now: Instant,
     ) -> Result<(Vec<WithCache<AccessEntry>>, u64), TailError> {
         self.change(|tails| {
             tails.retain(|tail| tail.id == id || !tail.is_expired(now));
@@ -273,7 +291,7 @@ mod tests {
                     continue;
                 }
                 for tail in tails.reserve(&request) {
-                    tail.push(&AccessEntry::default(), CacheFields::default());
+                    tail.push(&AccessEntry::default());
                 }
             }
         };

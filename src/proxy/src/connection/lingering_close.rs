@@ -19,7 +19,7 @@ use super::{ClientConnection, Phase};
 use crate::exchange::exchange_record::counters::Labels;
 use crate::message::error::ProxyError;
 use crate::message::headers::{RAFTGATE_REVISION, RequestId, X_REQUEST_ID};
-use crate::observe::{AccessEntry, CacheFields, Completed};
+use crate::observe::{AccessEntry, Completed};
 
 /// The timeout for writing the last bytes, and for each read after that.
 const LINGER: Duration = Duration::from_secs(2);
@@ -175,9 +175,7 @@ impl ClientConnection {
                 error_detail: Some(error.detail().to_owned()),
                 ..AccessEntry::default()
             };
-            tails
-                .iter()
-                .for_each(|tail| tail.push(&entry, CacheFields::default()));
+            tails.iter().for_each(|tail| tail.push(&entry));
             if let Some(log) = log {
                 log.record(entry);
             }

@@ -11,7 +11,7 @@ use http::{Method, StatusCode};
 use super::Client;
 use crate::model::spec::StreamMode;
 use crate::model::{Kind, Name, Revision};
-use crate::observe::{AccessEntry, CacheFields, Completed, Counter, Pair};
+use crate::observe::{AccessEntry, Completed, Counter, Pair};
 use crate::policy::{Closed, Section};
 use crate::table::impact::Shape;
 use crate::table::{CompiledRule, Matched};
@@ -218,7 +218,7 @@ impl Drop for StreamRecord {
                 .inc();
         }
         for tail in metrics.tails.reserve(&completed) {
-            tail.push(&self.entry(&completed), CacheFields::default());
+            tail.push(&self.entry(&completed));
         }
         if let Some(log) = &sinks.access_log {
             log.record(self.entry(&completed));

@@ -84,7 +84,7 @@ impl Query {
             Query::Roots => text(&Vec::from_iter(shared.admin.settings.get().roots.keys())),
             Query::AuditGap => text(&shared.audit.gap()),
             Query::PollTail(id, filter) => {
-                let polled = metrics.tails.poll(id, filter, Instant::now());
+                let polled = metrics.tails.poll_with_cache(id, filter, Instant::now());
                 text(&polled.map_err(|error| error.to_string())?)
             }
             Query::EndTail(id) => {

@@ -452,7 +452,7 @@ impl ExchangeRecord {
         let state = std::mem::take(&mut fields.trace_state);
         let cache = fields.cache;
         let entry = self.entry(*fields, duration);
-        tails.iter().for_each(|tail| tail.push(&entry, cache));
+        tails.iter().for_each(|tail| tail.push_with(&entry, cache));
         let sinks = &self.connection.worker().sinks;
         if let (Some(traces), Some(trace)) =
             (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
