@@ -111,7 +111,7 @@ impl<'a> Sessions<'a> {
         if needed.any(|name| !claims.contains_key(name)) {
             return true;
         }
-        // A policy that authenticates nobody judges the callers of other policies.
+        // A policy without `authentication` judges the callers of other policies.
         let claim = &login.tokens.groups_claim;
         let mut others = self.table.all_policies().filter(|it| {
             it.spec.authentication.is_none() && self.table.team_of(&it.name).is_none()

@@ -320,7 +320,7 @@ fn renewal(cursor: &Cursor<'_>, report: &mut Report) -> Option<Renewal> {
     })
 }
 
-/// Parses a list that limits the users. An empty one would seem to allow nobody, but allow all.
+/// Parses a list that limits the users. An empty one would seem to allow no user, but would allow all.
 fn nonempty(
     object: &Object<'_>,
     name: &'static str,

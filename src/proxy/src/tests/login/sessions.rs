@@ -236,7 +236,7 @@ fn groups_that_exceed_a_cookie_shrink_to_those_that_policies_name() {
     let cookie = site.session(&claims);
     check(&site.forwarded(&cookie), "x-consumer-groups: Department 7");
 
-    // A policy that names too many of them locks nobody out.
+    // A policy that names too many of them locks no user out.
     let all = Vec::from_iter(groups.chunks(50).map(|it| format!("{{groups: {it:?}}}")));
     site.gateway.put_yaml(
         Policy,
