@@ -2,7 +2,7 @@
 # Instructions in user mode that the proxy's worker spends on one GET, by valgrind. Compare programs of one profile. Needs valgrind, nginx and curl.
 # Usage: [TAIL=QUERY] benches/instructions.sh PROGRAM...    (with TAIL, eight clients follow /v1/tail?QUERY)
 # With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`. POLICY=limit, key, script or jwt adds a policy, which needs openssl.
-# POLICY=gzip compresses 20 KB of JSON. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
+# POLICY=gzip compresses 20 KB of JSON, and POLICY=cache measures a hit of 1 KiB. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
 set -euo pipefail
 . "$(dirname "$0")/three-nodes.sh"
 . "$(dirname "$0")/samples.sh"
@@ -16,6 +16,7 @@ case ${POLICY-} in
     limit) policy='rateLimit: {requests: 10000000, per: 1s}' ;;
     key) policy='authentication: {apiKey: {}}' header="X-API-Key: $secret" ;;
     script) policy='script: {source: "function envoy_on_request(h) h:headers():replace([[x-b]], h:headers():get([[:path]])) end"}' ;;
+    cache) policy='cache: {}' response="add_header Cache-Control max-age=3600; return 200 $(printf %01024d 0);" requests=1000 ;;
     gzip)
         policy='compression: {}' header='Accept-Encoding: gzip' requests=1000
         large_json >"$work/large.json"
@@ -26,7 +27,7 @@ case ${POLICY-} in
         new_token "$work/key.pem"
         policy=$token_policy header="Authorization: Bearer $token"
         ;;
-    *) echo "POLICY must be limit, key, script, jwt or gzip" >&2; exit 2 ;;
+    *) echo "POLICY must be limit, key, script, jwt, cache or gzip" >&2; exit 2 ;;
 esac
 start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }"
 counting=(valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts")

@@ -1,5 +1,6 @@
 //! One stored response, and the requests that it matches.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use super::rules::{Terms, elements};
 use super::store::Owner;
 use crate::model::Name;
 use crate::model::spec::KeySettings;
+use crate::observe::Counter;
 use crate::table::Snapshot;
 
 pub(crate) const CACHE_TAG: HeaderName = HeaderName::from_static("cache-tag");
@@ -61,6 +63,8 @@ pub(crate) struct Entry {
     pub(crate) status_version: u64,
     /// The last status version that is known to have no purge for this entry.
     checked_version: AtomicU64,
+    /// The route's counter of hits, which is slow to find by its labels.
+    pub(crate) hits: OnceLock<Counter>,
 }
 
 /// The facts about the request that has fetched an entry.
@@ -96,6 +100,7 @@ impl Entry {
             requested_at: origin.requested_at,
             status_version: origin.status_version,
             checked_version: AtomicU64::new(origin.status_version),
+            hits: OnceLock::new(),
         }
     }
 

@@ -158,7 +158,7 @@ impl<'c> Exchange<'c> {
         let (request, options) = (prepared.request, &prepared.options);
         let destination = routed.destination(backend);
         let forwarded = match &backend.service.spec.overload {
-            None => forward(destination, request, options, None, record).await?,
+            None => Box::pin(forward(destination, request, options, None, record)).await?,
             Some(policy) => {
                 Box::pin(forward_limited(
                     destination,

@@ -103,6 +103,8 @@ fn may_steer(name: &HeaderName) -> bool {
     let text = name.as_str();
     match text {
         "x-forwarded-for" | "x-real-ip" | "x-request-id" | "via" => false,
+        // Every request has these, and the tests below are slower.
+        "x-forwarded-host" | "x-forwarded-port" | "x-forwarded-proto" => true,
         // Some backends read these names as others, which `Vary` may list.
         _ if text.contains(['_', '.']) => true,
         _ if !text.starts_with('x') => name == HOST || text == "front-end-https",

@@ -34,7 +34,7 @@ use crate::cache::store::Store;
 use crate::connection::ClientConnection;
 use crate::files::conditions::{Selection, Version};
 use crate::message::error::ProxyError;
-use crate::observe::CacheFields;
+use crate::observe::{CacheFields, Counter};
 use crate::policy::cache_bypass;
 use crate::table::Matched;
 use crate::upstream::RequestBody;
@@ -99,7 +99,6 @@ pub(super) async fn forward_cached(
     }
     lookup.complete(&request);
     let headers = request.headers();
-    let conditions = [IF_NONE_MATCH, IF_MODIFIED_SINCE, RANGE, IF_RANGE].into_iter();
     let cached = Cached {
         routed,
         backend,
@@ -108,14 +107,7 @@ pub(super) async fn forward_cached(
         is_get: request.method() == Method::GET,
         takes_trailers,
         result: Cell::default(),
-        conditions: conditions
-            .flat_map(|name| {
-                headers
-                    .get_all(&name)
-                    .into_iter()
-                    .map(move |it| (name.clone(), it.clone()))
-            })
-            .collect(),
+        conditions: conditions(headers),
     };
     let reply = match (!bypasses).then(|| cached.find(headers)) {
         None => Box::pin(cached.bypass(request, &options, record)).await,
@@ -126,6 +118,16 @@ pub(super) async fn forward_cached(
     };
     record.note_cache(cached.result.get());
     reply
+}
+
+/// Returns the request's conditions and range.
+fn conditions(headers: &HeaderMap) -> HeaderMap {
+    static NAMES: [HeaderName; 4] = [IF_NONE_MATCH, IF_MODIFIED_SINCE, RANGE, IF_RANGE];
+    let mut conditions = HeaderMap::new();
+    for (name, value) in headers.iter().filter(|(name, _)| NAMES.contains(name)) {
+        conditions.append(name, value.clone());
+    }
+    conditions
 }
 
 impl Cached<'_> {
@@ -391,7 +393,10 @@ impl Cached<'_> {
     }
 
     fn reuse(&self, entry: &Entry, result: &'static str, status: &str) -> Reply {
-        self.count(result);
+        match result {
+            "hit" => self.count_with(result, entry.hits.get_or_init(|| self.counter(result))),
+            _ => self.count(result),
+        }
         if let Some(session) = &self.backend.session {
             session.start_without_request(self.routed.connection, self.backend);
         }
@@ -400,10 +405,7 @@ impl Cached<'_> {
         head.headers_mut().insert(AGE, age.into());
         let mut number = itoa::Buffer::new();
         let ttl = number.format(entry.terms.lifetime.as_secs().cast_signed() - age.cast_signed());
-        with_status(
-            self.select(head, entry.body.clone()),
-            &[status, "; ttl=", ttl].concat(),
-        )
+        with_parameters(self.select(head, entry.body.clone()), [status, "; ttl=", ttl])
     }
 
     fn selection<B>(&self, head: &Response<B>, size: usize) -> Selection {
@@ -475,16 +477,21 @@ impl Cached<'_> {
     }
 
     fn count(&self, result: &'static str) {
+        self.count_with(result, &self.counter(result));
+    }
+
+    fn count_with(&self, result: &'static str, counter: &Counter) {
         self.result.update(|it| CacheFields {
             cache: Some(result),
             ..it
         });
+        counter.inc();
+    }
+
+    fn counter(&self, result: &str) -> Counter {
         let metrics = &self.routed.connection.worker().metrics;
         let route = metrics.counted_routes.label(self.lookup.key.route.as_str());
-        metrics
-            .cache_requests
-            .with_label_values(&[route, result])
-            .inc();
+        metrics.cache_requests.with_label_values(&[route, result])
     }
 }
 
@@ -494,11 +501,18 @@ fn not_modified(head: &mut Response<()>) -> Content {
     Content::Buffered(Bytes::new())
 }
 
+fn with_status(reply: Reply, parameters: &str) -> Reply {
+    with_parameters(reply, [parameters])
+}
+
 /// Adds this cache to `Cache-Status` (RFC 9211), and removes the tags, which are only for purges.
-fn with_status(mut reply: Reply, parameters: &str) -> Reply {
+fn with_parameters<const N: usize>(mut reply: Reply, parameters: [&str; N]) -> Reply {
     let headers = reply.head.headers_mut();
     headers.remove(CACHE_TAG);
-    if let Ok(value) = HeaderValue::try_from(["raftgate; ", parameters].concat()) {
+    let mut text = String::with_capacity(64);
+    text.push_str("raftgate; ");
+    text.extend(parameters);
+    if let Ok(value) = HeaderValue::from_str(&text) {
         headers.append(CACHE_STATUS, value);
     }
     reply
