@@ -28,9 +28,15 @@ await view.go('new/policies');
 await view.fill('textarea', 'kind: Policy\nname: keys\nspec: {listeners: ["*"], authentication: {apiKey: {}}}');
 await shows('editor', 'Would get 401 from Policy keys');
 
+await view.fill('textarea', '');
+await view.go('new/routes');
+await view.fill('[name=host]', 'shop.test');
+await view.fill('[name=path]', '/orders');
+await view.fill('[name=backend]', '127.0.0.1:9');
+await shows('form', 'Impact on the last hour', 'Service shop-orders');
+
 const { revision } = await put('policies/office', { listeners: ['*'], addresses: { allow: ['10.0.0.0/8'] } });
 const notice = `Since revision ${revision}, 100% of the requests to shop.test get 403 from Policy office`;
-await view.fill('textarea', '');
 await view.go('');
 await shows('overview', notice);
 await view.click('Review the change');
