@@ -6,11 +6,12 @@ use serde::{Deserialize, Serialize};
 use super::access::{ANONYMOUS, AccessChange, Credential};
 use super::endpoints::EndpointChanges;
 use super::ids::{Revision, Timestamp};
-use super::limits::{ACCESS_LEVEL, ACME_LEVEL, RESTORE_LEVEL};
+use super::limits::{ACCESS_LEVEL, ACME_LEVEL, RESTORE_LEVEL, TRIAL_LEVEL};
 use super::resource::{Name, ResourceKey};
 use super::spec;
 use super::staging::{Activation, Chunk, UploadId};
 use super::status::StatusChanges;
+use super::trial::is_trial;
 
 /// One entry of the log. `store` wraps it in a versioned envelope. A node stops if it reads an
 /// unknown command or envelope.
@@ -152,6 +153,9 @@ impl CommandBody {
         match self {
             CommandBody::Transaction(transaction) => level_of(&transaction.operations),
             CommandBody::RaiseFeatureLevel(_) => 0,
+            CommandBody::Stage(chunk) if is_trial(chunk.upload) => {
+                level_of(&chunk.operations).max(TRIAL_LEVEL)
+            }
             CommandBody::Stage(chunk) => level_of(&chunk.operations).max(1),
             CommandBody::Activate(_) | CommandBody::Discard(_) => 1,
             CommandBody::ChangeEndpoints(changes) => changes.feature_level(),

@@ -51,6 +51,7 @@ mod status;
 pub mod template;
 #[cfg(test)]
 mod tests;
+pub mod trial;
 pub mod typography;
 pub mod units;
 

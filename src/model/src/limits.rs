@@ -42,11 +42,15 @@ use std::time::Duration;
 /// | 31 | `retry.attempts: 0`; a `Discovery`'s `gateway.loadBalancerClass` |
 /// | 32 | a login's `renewal`, `forwardAccessToken`, `providerLogout`, `backChannelLogout`, `emailDomains`, `tenants`, `parameters` and `clientAuthentication`; groups with spaces; a script's `cpuLimit`, and `certificate` in its examples |
 /// | 33 | a cache's `cookies`, `query`, `ignoreHeaders`, `key`, `ttlByStatus`, `forceTtl` and `useCdnCacheControl`; purges by `Surrogate-Key`; `extensions` and a fallback's `status` and `skipAssets` in `files`; a service's `closeWhenDown` |
+/// | 34 | the uploads of trials, which have their own slots and never expire |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    34
+    35
 } else {
-    33
+    34
 };
+
+/// The feature level required for trials.
+pub const TRIAL_LEVEL: u32 = 34;
 
 /// The feature level required for a cache's key and lifetimes, and the later settings of files and TCP services.
 pub const SITES_LEVEL: u32 = 33;

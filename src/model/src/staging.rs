@@ -5,7 +5,7 @@
 //! gets no heartbeats while it is receiving an entry. The configuration is therefore sent as
 //! normal-sized [`Chunk`]s, followed by an [`Activation`] that applies them in one revision. Until
 //! then the chunks have no visible effect. An abandoned upload expires according to the state's
-//! clock.
+//! clock, unless it belongs to a [trial](crate::trial).
 
 use std::sync::Arc;
 
@@ -21,6 +21,7 @@ use super::limits::{
     TRANSACTION_OPERATIONS_MAX, UPLOAD_RETENTION, UPLOADS_MAX,
 };
 use super::outcome::Refusal;
+use super::trial::{has_slot, is_trial};
 
 /// The id of an upload, chosen at random by its author.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -168,7 +169,11 @@ impl Staging {
         {
             return Some(Refusal::too_large(what, count, limit));
         }
-        let is_full = is_new && self.uploads.len() >= UPLOADS_MAX
+        let (trials, others): (Vec<_>, Vec<_>) = self.ids().partition(|id| is_trial(*id));
+        if is_trial(chunk.upload) {
+            return (!is_new || !has_slot(chunk.upload, &trials)).then_some(Refusal::StagingFull);
+        }
+        let is_full = is_new && others.len() >= UPLOADS_MAX
             || self.operation_count + operations > STAGED_OPERATIONS_MAX
             || self.byte_count + bytes > STAGED_BYTES_MAX;
         is_full.then_some(Refusal::StagingFull)
@@ -179,6 +184,10 @@ impl Staging {
         self.operation_count += chunk.operations.len();
         self.byte_count += byte_count(&chunk.operations);
         self.uploads.entry(id).or_default().push(chunk);
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = UploadId> {
+        self.uploads.keys().copied()
     }
 
     pub(super) fn get(&self, id: UploadId) -> Option<&Upload> {
@@ -196,7 +205,7 @@ impl Staging {
     pub(super) fn expire(&mut self, clock: Timestamp) {
         let retention = UPLOAD_RETENTION.as_millis() as u64;
         let if_expired = |(id, upload): (&UploadId, &Upload)| {
-            (upload.last_chunk_at.plus_millis(retention) < clock).then_some(*id)
+            (upload.last_chunk_at.plus_millis(retention) < clock && !is_trial(*id)).then_some(*id)
         };
         let expired: Vec<UploadId> = self.uploads.iter().filter_map(if_expired).collect();
         expired.into_iter().for_each(|id| self.remove(id));

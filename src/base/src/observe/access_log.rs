@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::line_log::{LineLog, LogEntry};
 use crate::model::NodeId;
+use crate::model::trial::TrialId;
 
 /// A handle to the access log.
 pub type AccessLog = LineLog<AccessEntry>;
@@ -88,28 +89,32 @@ pub struct AccessEntry {
     pub refusal: Option<String>,
 }
 
-/// The fields of a request whose rule has a cache, which the released [`AccessEntry`] lacks.
+/// The later fields of a request, which the released [`AccessEntry`] lacks.
 #[derive(Debug, Clone, Copy, Default, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct CacheFields {
+pub struct AccessOptions {
     /// The cache's result: hit, stale, revalidated, miss or bypass.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache: Option<&'static str>,
     /// The reason why the response was not stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cache_detail: Option<&'static str>,
+    /// The ID of the trial whose change the request has got.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<String>")]
+    pub trial: Option<TrialId>,
 }
 
 /// A completed request.
 #[derive(Debug, Clone, Serialize, JsonSchema)]
 #[schemars(rename = "AccessEntry")]
-pub struct WithCache<E> {
+pub struct WithOptions<E> {
     /// The fields of every request.
     #[serde(flatten)]
     pub entry: E,
-    /// The fields of the cache.
+    /// The fields of the cache and of trials.
     #[serde(flatten)]
-    pub cache: CacheFields,
+    pub options: AccessOptions,
 }
 
 impl LogEntry for AccessEntry {

@@ -84,6 +84,26 @@ impl KnownBug {
         selected() == "reception-unnoticed"
     }
 
+    /// Returns true if a node keeps serving a trial without the leader (I14).
+    #[doc(hidden)]
+    #[inline]
+    pub fn grant_never_expires() -> bool {
+        cfg!(feature = "known-bugs") && selected() == "grant-never-expires"
+    }
+
+    /// Crashes on a route called `poison`, if the bug `abort-PHASE` or `panic-PHASE` is on. The phases
+    /// are `compiling` and `serving`.
+    #[doc(hidden)]
+    #[inline]
+    pub fn crash_on_poison(phase: &str, route: &str) {
+        if cfg!(feature = "known-bugs") && route == "poison" {
+            match selected().strip_suffix(phase) {
+                Some("abort-") => std::process::abort(),
+                action => assert!(action != Some("panic-"), "the route is poison"),
+            }
+        }
+    }
+
     /// Returns false, because this build has no deliberate bugs.
     #[cfg(not(feature = "known-bugs"))]
     pub const fn is_on(self) -> bool {

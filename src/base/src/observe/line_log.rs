@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::OFlags;
 use serde::Serialize;
 
-use super::access_log::{CacheFields, WithCache};
+use super::access_log::{AccessOptions, WithOptions};
 use super::log_throttle::LogThrottle;
 use super::metrics::Counter;
 use super::whole_lines::WholeLines;
@@ -42,7 +42,7 @@ pub trait LogEntry: Serialize + Send + 'static {
 #[derive(Debug)]
 pub struct LineLog<E> {
     /// The writer's queue. Sending `None` only wakes the writer.
-    entries: SyncSender<Option<WithCache<E>>>,
+    entries: SyncSender<Option<WithOptions<E>>>,
     is_rotated: Arc<AtomicBool>,
     dropped: Counter,
 }
@@ -117,15 +117,15 @@ impl<E: LogEntry> LineLog<E> {
 
     /// Queues an entry, or counts it as dropped if the queue is full.
     pub fn record(&self, entry: E) {
-        self.record_with(entry, CacheFields::default());
+        self.record_with(entry, AccessOptions::default());
     }
 
     /// Works like [`LineLog::record`], and adds fields to the entry's line.
     #[doc(hidden)]
-    pub fn record_with(&self, entry: E, cache: CacheFields) {
+    pub fn record_with(&self, entry: E, options: AccessOptions) {
         if self
             .entries
-            .try_send(Some(WithCache { entry, cache }))
+            .try_send(Some(WithOptions { entry, options }))
             .is_err()
         {
             self.dropped.inc();
@@ -176,7 +176,7 @@ fn ends_within_line(path: &Path) -> bool {
 
 /// Writes queued entries in batches until the channel closes. Calls `prepare` before each write.
 fn write_all<W: Write, E: LogEntry>(
-    queue: &Receiver<Option<WithCache<E>>>,
+    queue: &Receiver<Option<WithOptions<E>>>,
     mut target: WholeLines<W>,
     prepare: impl Fn(&mut WholeLines<W>),
     dropped: &Counter,
@@ -188,9 +188,9 @@ fn write_all<W: Write, E: LogEntry>(
         let mut next = Some(first);
         while let Some(entry) = next {
             let begin = lines.len();
-            let written = entry.map(|line| match line.cache.cache {
-                Some(_) => serde_json::to_writer(&mut lines, &line),
-                None => serde_json::to_writer(&mut lines, &line.entry),
+            let written = entry.map(|line| match (line.options.cache, line.options.trial) {
+                (None, None) => serde_json::to_writer(&mut lines, &line.entry),
+                _ => serde_json::to_writer(&mut lines, &line),
             });
             match written {
                 Some(Ok(())) => lines.push(b'\n'),

@@ -188,6 +188,11 @@ families! {
     cache_requests: CounterVec = "raftgate_cache_requests_total" ["route", "result"];
     /// Responses that a cache did not store. `reason` is the `detail` of their `Cache-Status`.
     cache_not_stored: CounterVec = "raftgate_cache_not_stored_total" ["route", "reason"];
+    /// 1 if this node serves no further change, because it holds a revision or its publisher has panicked.
+    table_frozen: Gauge = "raftgate_table_frozen";
+    /// Trials whose verdict this node has stored. `result` is promoted, aborted, or quiet for an abort
+    /// because of too few requests.
+    trials: CounterVec = "raftgate_trials_total" ["result"];
     /// The memory that cached responses use.
     cache_bytes: Gauge = "raftgate_cache_bytes";
     /// Requests that got 500 because a script failed.

@@ -27,7 +27,7 @@ mod whole_lines;
 
 pub use self::log_throttle::LogThrottle;
 pub use self::scheduling_monitor::{SchedulingGap, SchedulingMonitor};
-pub use access_log::{AccessEntry, AccessLog, CacheFields, WithCache};
+pub use access_log::{AccessEntry, AccessLog, AccessOptions, WithOptions};
 pub use audit_log::{AuditEntry, AuditLog, AuditRecord};
 pub use background::{Background, within_patience};
 pub use consumer_use::{CredentialUses, PendingUses};

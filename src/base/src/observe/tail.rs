@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{AccessEntry, CacheFields, RouteFilter, WithCache};
+use super::{AccessEntry, AccessOptions, RouteFilter, WithOptions};
 
 /// The maximum number of tails on a node.
 const TAILS_MAX: usize = 8;
@@ -99,26 +99,26 @@ pub struct Tail {
     /// The number of entries that may be added before the next poll.
     room: AtomicU64,
     skipped: AtomicU64,
-    entries: Mutex<Vec<WithCache<AccessEntry>>>,
+    entries: Mutex<Vec<WithOptions<AccessEntry>>>,
     polled_at: Mutex<Instant>,
 }
 
 impl Tail {
     /// Adds an entry for which [`Tails::reserve`] has returned this tail.
     pub fn push(&self, entry: &AccessEntry) {
-        self.push_with(entry, CacheFields::default());
+        self.push_with(entry, AccessOptions::default());
     }
 
     /// Works like [`Tail::push`], and adds the fields of the cache.
     #[doc(hidden)]
-    pub fn push_with(&self, entry: &AccessEntry, cache: CacheFields) {
+    pub fn push_with(&self, entry: &AccessEntry, options: AccessOptions) {
         let entry = AccessEntry {
             user_agent: None,
             referer: None,
             ..entry.clone()
         };
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.push(WithCache { entry, cache });
+        entries.push(WithOptions { entry, options });
     }
 
     /// The host is one of the details, so a tail that filters by it needs them even to count.
@@ -135,7 +135,7 @@ impl Tail {
         taken.is_ok()
     }
 
-    fn take(&self, now: Instant) -> (Vec<WithCache<AccessEntry>>, u64) {
+    fn take(&self, now: Instant) -> (Vec<WithOptions<AccessEntry>>, u64) {
         let mut polled_at = (self.polled_at.lock()).unwrap_or_else(PoisonError::into_inner);
         let elapsed = now.saturating_duration_since(std::mem::replace(&mut polled_at, now));
         let earned = (elapsed.as_secs_f64() * LINES_PER_SECOND as f64) as u64;
@@ -203,18 +203,18 @@ impl Tails {
         filter: TailFilter,
         now: Instant,
     ) -> Result<(Vec<AccessEntry>, u64), TailError> {
-        let (lines, skipped) = self.poll_with_cache(id, filter, now)?;
+        let (lines, skipped) = self.poll_with_options(id, filter, now)?;
         Ok((lines.into_iter().map(|it| it.entry).collect(), skipped))
     }
 
     /// Works like [`Tails::poll`], and also returns the fields of the cache.
     #[doc(hidden)]
-    pub fn poll_with_cache(
+    pub fn poll_with_options(
         &self,
         id: u64,
         filter: TailFilter,
         now: Instant,
-    ) -> Result<(Vec<WithCache<AccessEntry>>, u64), TailError> {
+    ) -> Result<(Vec<WithOptions<AccessEntry>>, u64), TailError> {
         self.change(|tails| {
             tails.retain(|tail| tail.id == id || !tail.is_expired(now));
             if tails.iter().all(|tail| tail.id != id) {

@@ -283,7 +283,7 @@ impl State {
         }
     }
 
-    fn first_broken(&self, preconditions: &[Precondition]) -> Option<Refusal> {
+    pub(super) fn first_broken(&self, preconditions: &[Precondition]) -> Option<Refusal> {
         preconditions
             .iter()
             .enumerate()

@@ -1,6 +1,7 @@
 //! The replicated state, and the queries on it. Commands are applied in [`apply`].
 
 mod apply;
+mod candidates;
 mod expiry;
 mod origins;
 mod retention;
