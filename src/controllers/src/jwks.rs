@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::model::spec::{KeySource, issuer_of_tenant};
 use crate::observe::Metrics;
 use crate::policy::{IssuerKeys, KeySet, Provider};
-use crate::table::Live;
+use crate::table::{Live, Snapshot};
 use crate::upstream::IssuerClient;
 
 /// The interval between fetches, before up to 10% of jitter is added.
@@ -69,12 +69,16 @@ impl Issuers {
         let mut due: BTreeMap<KeySource, Instant> = BTreeMap::new();
         let mut running = JoinSet::new();
         let mut asking = self.keys.asking();
-        let mut revision = None;
+        let mut followed = None;
         loop {
             let table = self.live.load();
-            if revision.replace(table.revision) != Some(table.revision) {
+            let trials = Vec::from_iter(table.with_trials().map(Snapshot::trial));
+            let present = Some((table.revision, trials));
+            if followed != present {
+                followed = present;
                 let wanted: BTreeSet<KeySource> = table
-                    .token_issuers()
+                    .with_trials()
+                    .flat_map(Snapshot::token_issuers)
                     .filter(|source| source.url().is_some())
                     .cloned()
                     .chain(self.keys.pinned())

@@ -61,7 +61,7 @@ impl Engines {
     pub(crate) fn step(&mut self, mut job: Box<Job>) -> (Box<Job>, Result<Step, Failure>) {
         let found = match job.suspended.take() {
             None => self
-                .state(&job.policy, &job.script)
+                .state(&job.instance, &job.script)
                 .map(|state| (state, None)),
             Some(identity) => {
                 let suspended = self.suspended.remove(&Arc::as_ptr(&identity).addr());
@@ -80,7 +80,7 @@ impl Engines {
         state.count(state.engine.memory(state.memory_max));
         if state.memory.get() > state.memory_max {
             // The next exchange gets a new state, so that it does not fail because of earlier ones.
-            self.states.remove(&job.policy);
+            self.states.remove(&job.instance);
         }
         if self.memory.get() > TOTAL_MEMORY_MAX {
             self.states.clear();

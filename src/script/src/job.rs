@@ -67,6 +67,8 @@ impl Facts {
 pub struct Job {
     /// The name of the policy.
     pub policy: Name,
+    /// The name under which the script has its state and its thread.
+    pub(crate) instance: Name,
     /// The script.
     pub script: Arc<Script>,
     /// The request, and later the response.
@@ -137,9 +139,16 @@ impl Failure {
 }
 
 impl Job {
+    /// Keeps a trial's version of the script apart from the current one, so that it neither replaces
+    /// that one's state nor delays its requests.
+    pub fn set_on_trial(&mut self) {
+        self.instance = Name::generated(&self.policy, "trial");
+    }
+
     /// Creates a job whose next step calls `envoy_on_request`.
     pub fn new(policy: Name, script: Arc<Script>, facts: Arc<Facts>, message: Message) -> Box<Job> {
         Box::new(Job {
+            instance: policy.clone(),
             policy,
             script,
             message,

@@ -72,11 +72,11 @@ impl Runner {
             let slow = || {
                 self.slow
                     .borrow()
-                    .contains_key(&job.policy)
-                    .then(|| Lane::SlowPolicy(job.policy.clone()))
+                    .contains_key(&job.instance)
+                    .then(|| Lane::SlowPolicy(job.instance.clone()))
             };
             job.lane = match job.script.cpu_limit > Some(CPU_TIME_MAX) {
-                true => Some(Lane::SlowPolicy(job.policy.clone())),
+                true => Some(Lane::SlowPolicy(job.instance.clone())),
                 false => team.cloned().map(Lane::Team).or_else(slow),
             };
         }
@@ -88,10 +88,10 @@ impl Runner {
         // A script that cannot be loaded would be compiled for each request.
         let longest = job.used.saturating_sub(before).max(job.load_time);
         if longest >= SLOW_STEP || (step.is_err() && job.used.is_zero()) {
-            self.engines.borrow_mut().forget(&job.policy);
+            self.engines.borrow_mut().forget(&job.instance);
             self.slow
                 .borrow_mut()
-                .insert(job.policy.clone(), Instant::now());
+                .insert(job.instance.clone(), Instant::now());
         }
         for (level, text) in job.logs.drain(..) {
             let policy = &job.policy;

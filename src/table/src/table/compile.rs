@@ -32,7 +32,9 @@ use crate::model::spec::{
     Rule, ServiceOptions, parse_consumer, parse_issuer_settings, parse_listener,
     parse_policy_settings, parse_service_settings, parse_stream_route,
 };
+use crate::model::trial::TrialId;
 use crate::model::{Kind, Name, Resource, Revision, managed};
+use crate::observe::KnownBug;
 use crate::secrets::Keyring;
 
 /// A compiled resource.
@@ -117,6 +119,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         );
     }
     if let Some(read) = resource.key.kind.settings_reader() {
+        KnownBug::crash_on_poison("compiling", resource.key.name.as_str());
         return compile_any_route(resource, read);
     }
     let document: Value = match serde_json::from_slice(&resource.spec) {
@@ -127,9 +130,11 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
         Kind::Service => match parse_service_settings(&document) {
             Ok(parsed) => {
                 let (spec, options) = parsed.spec;
+                // A trial's version has its own pools, health and breaker.
+                let trial = TrialId::of_revision(resource.revision);
                 let id = ServiceId {
                     name: resource.key.name.clone(),
-                    created_revision: resource.created_revision,
+                    created_revision: trial.map_or(resource.created_revision, TrialId::revision),
                 };
                 (
                     Compiled::Service(

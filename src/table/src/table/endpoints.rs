@@ -98,7 +98,13 @@ pub fn has_instances(source: &EndpointSource, state: &State) -> bool {
 /// An address with several registrations gets the greatest weight among the registrations that are
 /// not draining. The address drains only if all its registrations are draining.
 fn registered(service: &Service, state: &State) -> BTreeMap<String, u32> {
-    let source = registrations_of(&service.id);
+    let mut id = service.id.clone();
+    if service.is_on_trial()
+        && let Some(resource) = state.get(&ResourceKey::new(Kind::Service, id.name.clone()))
+    {
+        id.created_revision = resource.created_revision;
+    }
+    let source = registrations_of(&id);
     let mut weights = BTreeMap::new();
     if state.endpoints().count_of(&source) == 0 {
         return weights;

@@ -1,7 +1,8 @@
 //! The shared handle from which requests load the current snapshot.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use arc_swap::ArcSwap;
 use rustix::time::{ClockId, clock_gettime};
@@ -9,6 +10,7 @@ use tokio::sync::watch;
 
 use super::listeners::NodeListeners;
 use super::snapshot::Snapshot;
+use super::trial::Trials;
 use crate::model::{Endpoints, Published, Revision, State};
 use crate::secrets::Keyring;
 
@@ -41,6 +43,9 @@ pub struct Live {
     /// The endpoints that this node discovered itself. If set, they replace the replicated ones.
     local_endpoints: watch::Sender<Option<Endpoints>>,
     listeners: watch::Sender<(Option<Revision>, Arc<NodeListeners>)>,
+    trials: Trials,
+    held: OnceLock<Revision>,
+    has_publisher_failed: AtomicBool,
 }
 
 impl Live {
@@ -62,6 +67,9 @@ impl Live {
             diverged: Mutex::default(),
             local_endpoints: watch::Sender::new(None),
             listeners: watch::Sender::default(),
+            trials: Trials::default(),
+            held: OnceLock::new(),
+            has_publisher_failed: AtomicBool::new(false),
         }
     }
 
@@ -75,6 +83,36 @@ impl Live {
     #[doc(hidden)]
     pub fn listeners(&self) -> &watch::Sender<(Option<Revision>, Arc<NodeListeners>)> {
         &self.listeners
+    }
+
+    /// Returns the trials that this node takes part in.
+    #[doc(hidden)]
+    pub fn trials(&self) -> &Trials {
+        &self.trials
+    }
+
+    /// Makes all tables have the resources of `revision`. Call this before the publisher starts.
+    #[doc(hidden)]
+    pub fn hold(&self, revision: Revision) {
+        self.held.get_or_init(|| revision);
+    }
+
+    /// Returns the revision that this node serves instead of the latest one.
+    #[doc(hidden)]
+    pub fn held(&self) -> Option<Revision> {
+        self.held.get().copied()
+    }
+
+    /// Records that no further table will be published.
+    #[doc(hidden)]
+    pub fn note_publisher_failed(&self) {
+        self.has_publisher_failed.store(true, Relaxed);
+    }
+
+    /// Returns true if no further table will be published, because the publisher has panicked.
+    #[doc(hidden)]
+    pub fn has_publisher_failed(&self) -> bool {
+        self.has_publisher_failed.load(Relaxed)
     }
 
     /// Returns the keyring that the tables use to decrypt secrets.

@@ -45,6 +45,7 @@
 //! | `listeners`, `streams` | has the `Listener` resources; finds the TCP or TLS route of a connection |
 //! | `preflight` | matches a CORS preflight based on the request that it announces |
 //! | `explain` | repeats the search of [`Snapshot::find`] with reasons; previews a write |
+//! | `trial` | has the tables of trials, their grants and their counts |
 //! | `impact` | predicts what another table would do to recent requests |
 //!
 //! With a million routes, cache misses dominate the cost of a lookup. The data that a lookup reads
@@ -82,6 +83,7 @@ mod slashes;
 mod snapshot;
 mod streams;
 mod teams;
+pub mod trial;
 mod unreadable;
 
 #[cfg(test)]

@@ -30,6 +30,12 @@ impl MonitoredServices {
         }
     }
 
+    /// Returns true if the service is monitored.
+    #[doc(hidden)]
+    pub fn contains(&self, name: &Name) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// Returns the changes since `old`. New and changed services are paired with `Some`, and
     /// removed ones with `None`.
     pub fn changes_since<'a>(

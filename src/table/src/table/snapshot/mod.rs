@@ -33,8 +33,10 @@ use super::request::Matched;
 use super::services::AllOptions;
 use super::streams::Streams;
 use super::teams::Teams;
+use super::trial::TrialTable;
 use super::unreadable::{INACTIVE, closed_listener, refusal_of_inactive};
 use crate::model::spec::{RouteSpec, Rule};
+use crate::model::trial::TrialId;
 use crate::model::{Digest, Kind, Name, Published, Resource, ResourceKey, Revision, State};
 use crate::secrets::Keyring;
 
@@ -95,6 +97,9 @@ pub struct Snapshot {
     slowly_starting: OrdSet<Name>,
     feature_level: u32,
     published_at: OnceLock<SystemTime>,
+    pub(super) trial_tables: Vec<TrialTable>,
+    /// The trial whose table this is.
+    pub(super) trial: Option<TrialId>,
 }
 
 /// The number of resources in a snapshot.
@@ -154,6 +159,8 @@ impl Snapshot {
             slowly_starting: OrdSet::new(),
             feature_level: 0,
             published_at: OnceLock::new(),
+            trial_tables: Vec::new(),
+            trial: None,
         }
     }
 

@@ -41,7 +41,34 @@ impl Snapshot {
         self.digest = state.digest();
         self.source = state.only_resources();
         self.published_at = OnceLock::new();
+        self.trial_tables = Vec::new();
         self
+    }
+
+    /// Replaces everything that a trial has not `changed` with the equal values of `current`. The
+    /// proxy compares them by address, and would otherwise rebuild its state whenever the table switches.
+    pub(in crate::table) fn share_unchanged(
+        &mut self,
+        current: &Snapshot,
+        changed: &[ResourceKey],
+    ) {
+        let own_services = std::mem::replace(&mut self.services, current.services.clone());
+        let own_policies = std::mem::replace(&mut self.policies, current.policies.clone());
+        for ResourceKey { kind, name } in changed {
+            match (*kind, own_services.get(name), own_policies.get(name)) {
+                (Kind::Service, Some(own), _) => {
+                    _ = self.services.insert(name.clone(), Arc::clone(own))
+                }
+                (Kind::Service, None, _) => _ = self.services.remove(name),
+                (_, _, Some(own)) => {
+                    let modifiers = own_policies.modifiers.get(name).cloned();
+                    self.policies.insert(Arc::clone(own), modifiers);
+                }
+                (_, _, None) => self.policies.remove(name),
+            }
+        }
+        self.certificates = current.certificates.clone();
+        self.acme = current.acme.clone();
     }
 
     pub(super) fn add(&mut self, resource: &Resource) {

@@ -19,7 +19,7 @@ pub(super) mod health;
 pub(super) mod host_name;
 pub(super) mod registry;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io;
 use std::rc::Rc;
 use std::sync::{Arc, PoisonError, Weak};
@@ -36,12 +36,12 @@ pub use self::registry::{EndpointRegistry, EndpointStatus};
 use super::addresses::{EndpointId, ResolvedEndpoint, Target, resolve};
 use super::endpoint::idle::IdleBudget;
 use super::endpoint::{Connects, Endpoint};
+use super::service::{Key, key_of};
 use super::tls::TlsClients;
 use crate::dns::Resolver;
-use crate::model::Name;
 use crate::model::spec::ServiceOptions;
 use crate::observe::CounterVec;
-use crate::table::{Certificate, Live, MonitoredServices, Service};
+use crate::table::{Certificate, Live, MonitoredServices, Service, Snapshot};
 
 /// The maximum number of concurrent operating system lookups, each of which blocks a thread.
 const SYSTEM_LOOKUPS_MAX: usize = 128;
@@ -108,6 +108,7 @@ impl EndpointMonitor {
                 pace: Rc::default(),
                 table: MonitoredServices::default(),
                 services: HashMap::new(),
+                on_trial: HashSet::new(),
             };
             runtime.block_on(async {
                 tokio::select! {
@@ -152,7 +153,9 @@ struct Monitor {
     pace: Rc<Pace>,
     /// The services of the most recently processed table.
     table: MonitoredServices,
-    services: HashMap<Name, MonitoredService>,
+    services: HashMap<Key, MonitoredService>,
+    /// The keys of the trials' versions in `services`.
+    on_trial: HashSet<Key>,
 }
 
 /// A service whose endpoints are monitored.
@@ -218,19 +221,23 @@ impl Monitor {
                 Some(service) => {
                     self.update(service, table.client_certificate(service).ok().flatten())
                 }
-                None => self.forget(name),
+                None => self.forget(&(name.clone(), None)),
             }
         }
+        self.follow_trials(&table);
         // A client certificate or an option may change even if the `Service` value does not.
         let certificate_of = |known: &MonitoredService| {
             table
+                .table_of(&known.service.id)
                 .client_certificate(&known.service)
                 .ok()
                 .flatten()
                 .cloned()
         };
         let changed = self.services.values().filter(|known| {
-            let options = table.service_options(&known.service.id.name);
+            let options = table
+                .table_of(&known.service.id)
+                .service_options(&known.service.id.name);
             certificate_of(known) != known.certificate || options != known.options.as_ref()
         });
         let changed: Vec<_> = changed
@@ -238,6 +245,36 @@ impl Monitor {
             .collect();
         for (service, certificate) in changed {
             self.update(&service, certificate.as_ref());
+        }
+    }
+
+    /// Applies the changes in the trials' own versions of services.
+    fn follow_trials(&mut self, current: &Snapshot) {
+        let mut wanted = HashSet::new();
+        for tried in current.trial_tables() {
+            let monitored = tried.table.monitored_services();
+            for service in tried
+                .services()
+                .filter(|it| monitored.contains(&it.id.name))
+            {
+                let key = key_of(&service.id);
+                if self
+                    .services
+                    .get(&key)
+                    .is_none_or(|it| it.service != *service)
+                {
+                    self.update(
+                        service,
+                        tried.table.client_certificate(service).ok().flatten(),
+                    );
+                }
+                wanted.insert(key);
+            }
+        }
+        for key in &std::mem::replace(&mut self.on_trial, wanted) {
+            if !self.on_trial.contains(key) {
+                self.forget(key);
+            }
         }
     }
 
@@ -255,8 +292,8 @@ impl Monitor {
         }
     }
 
-    fn forget(&mut self, name: &Name) {
-        if let Some(known) = self.services.remove(name) {
+    fn forget(&mut self, key: &Key) {
+        if let Some(known) = self.services.remove(key) {
             known
                 .checks
                 .values()
@@ -270,14 +307,16 @@ impl Monitor {
     /// addresses.
     fn update(&mut self, service: &Arc<Service>, certificate: Option<&Arc<Certificate>>) {
         let name = &service.id.name;
-        if self.services.get(name).is_some_and(|known| {
+        let key = key_of(&service.id);
+        if self.services.get(&key).is_some_and(|known| {
             known.service.id != service.id || service.spec.health_check().active.is_none()
         }) {
-            self.forget(name);
+            self.forget(&key);
         }
         let (resolved, names) = resolve(service.endpoints(), &self.registry.names);
-        let known = self.services.remove(name);
-        let options = self.live.load().service_options(name).cloned();
+        let known = self.services.remove(&key);
+        let table = self.live.load();
+        let options = table.table_of(&service.id).service_options(name).cloned();
         let proxy_protocol = options.as_ref().and_then(|it| it.proxy_protocol);
         let is_same = known.as_ref().is_some_and(|known| {
             has_same_checks(&known.service, service)
@@ -345,7 +384,7 @@ impl Monitor {
             checks,
             first_results,
         };
-        self.services.insert(name.clone(), monitored);
+        self.services.insert(key, monitored);
     }
 }
 

@@ -24,18 +24,29 @@ use super::overload::ServiceLoad;
 use super::tls::TlsClients;
 use crate::model::Name;
 use crate::model::spec::BalancingPolicy;
+use crate::model::trial::TrialId;
 use crate::observe::CounterVec;
-use crate::table::{Certificate, Service, Snapshot};
+use crate::table::{Certificate, Service, ServiceId, Snapshot};
+
+/// The name of a service, and the trial if it is a trial's version. A service that is recreated has
+/// the same key, and so replaces its predecessor.
+pub(super) type Key = (Name, Option<TrialId>);
+
+#[inline]
+pub(super) fn key_of(service: &ServiceId) -> Key {
+    let trial = TrialId::of_revision(service.created_revision);
+    (service.name.clone(), trial)
+}
 
 /// All services of one worker.
 #[derive(Debug)]
 pub struct Upstreams {
-    services: RefCell<HashMap<Name, Runtime, foldhash::fast::RandomState>>,
+    services: RefCell<HashMap<Key, Runtime, foldhash::fast::RandomState>>,
     budget: Rc<IdleBudget>,
     clients: Arc<TlsClients>,
     registry: Arc<EndpointRegistry>,
     /// Services with limits or a breaker.
-    limited: RefCell<HashMap<Name, Arc<ServiceLoad>>>,
+    limited: RefCell<HashMap<Key, Arc<ServiceLoad>>>,
     /// The value of [`HostNames::changes`](super::monitor::host_name::HostNames::changes) when the
     /// names were last applied.
     names_seen: Cell<u64>,
@@ -140,14 +151,17 @@ impl Upstreams {
         work: impl FnOnce(&mut Runtime) -> T,
     ) -> T {
         let mut services = self.services.borrow_mut();
-        let runtime = match services.get_mut(&service.id.name) {
+        let runtime = match services.get_mut(&key_of(&service.id)) {
             Some(runtime) => {
                 runtime.follow(service, certificate, self);
                 runtime
             }
-            None => services
-                .entry(service.id.name.clone())
-                .or_insert(Runtime::new(service, certificate, &[], self)),
+            None => services.entry(key_of(&service.id)).or_insert(Runtime::new(
+                service,
+                certificate,
+                &[],
+                self,
+            )),
         };
         work(runtime)
     }
@@ -180,7 +194,7 @@ impl Upstreams {
         }
         let services = self.services.borrow();
         let Some(runtime) = services
-            .get(&service.id.name)
+            .get(&key_of(&service.id))
             .filter(|runtime| runtime.service.id == service.id)
         else {
             return;
@@ -220,7 +234,7 @@ impl Upstreams {
                 .weighted()
                 .any(|(_, endpoint)| !is_in(endpoint, tried) && may_be_chosen(endpoint, is_panic))
         };
-        services.get(&service.id.name).is_some_and(is_new)
+        services.get(&key_of(&service.id)).is_some_and(is_new)
     }
 
     /// Returns the service's load across all workers, if the service has limits or a breaker.
@@ -228,12 +242,12 @@ impl Upstreams {
         let known = self
             .services
             .borrow()
-            .get(&service.id.name)
+            .get(&key_of(&service.id))
             .is_some_and(|runtime| runtime.service.id == service.id);
         let load = self
             .limited
             .borrow()
-            .get(&service.id.name)
+            .get(&key_of(&service.id))
             .filter(|_| known)
             .cloned();
         load.or_else(|| self.registry.load(service))
@@ -244,16 +258,16 @@ impl Upstreams {
     pub fn tick(&self) {
         self.follow_names();
         self.failures.expire(Instant::now());
-        for name in self
+        for key in self
             .limited
             .borrow()
             .iter()
             .filter(|(_, load)| load.wants_connections())
-            .map(|(name, _)| name)
+            .map(|(key, _)| key)
         {
             let services = self.services.borrow();
             services
-                .get(name)
+                .get(key)
                 .iter()
                 .flat_map(|runtime| &runtime.endpoints)
                 .for_each(|endpoint| endpoint.make_room());
@@ -284,9 +298,10 @@ impl Upstreams {
     /// long. Called about once per second.
     pub fn sweep(&self, snapshot: &Snapshot, now: Instant) {
         let mut services = self.services.borrow_mut();
-        services.retain(|name, runtime| {
+        services.retain(|key, runtime| {
+            let snapshot = snapshot.table_of(&runtime.service.id);
             let present = snapshot
-                .service(name)
+                .service(&runtime.service.id.name)
                 .filter(|it| it.id == runtime.service.id);
             // A slow start must begin with the change, even if there is no request then.
             if let Some(service) = present.filter(|it| it.spec.slow_start().is_some())
@@ -301,7 +316,7 @@ impl Upstreams {
                     .drain(..)
                     .for_each(|endpoint| endpoint.retire());
                 self.registry.forget(&runtime.service.id);
-                self.limited.borrow_mut().remove(name);
+                self.limited.borrow_mut().remove(key);
             }
             is_present
         });

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use itertools::{Itertools as _, izip};
 
-use super::Upstreams;
 use super::policy::Tier;
 use super::starts::Starts;
+use super::{Upstreams, key_of};
 use crate::model::spec;
 use crate::table::{Certificate, Service};
 use crate::upstream::addresses::{EndpointId, ResolvedEndpoint, resolve};
@@ -59,9 +59,9 @@ impl Runtime {
             Some(load) => drop(
                 all.limited
                     .borrow_mut()
-                    .insert(service.id.name.clone(), Arc::clone(load)),
+                    .insert(key_of(&service.id), Arc::clone(load)),
             ),
-            None => drop(all.limited.borrow_mut().remove(&service.id.name)),
+            None => drop(all.limited.borrow_mut().remove(&key_of(&service.id))),
         }
         let connections = load.as_ref().filter(|_| {
             service

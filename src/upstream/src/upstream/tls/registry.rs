@@ -72,7 +72,7 @@ impl TlsClients {
         let table = self.live.as_ref().map(|live| live.load());
         let options = table
             .as_ref()
-            .and_then(|it| it.service_options(&service.id.name));
+            .and_then(|it| it.table_of(&service.id).service_options(&service.id.name));
         let identity = Identity {
             alt_names: options.map(|it| it.alt_names.clone()).unwrap_or_default(),
             service: service.id.clone(),
