@@ -199,6 +199,7 @@ impl ServeArguments {
         let arguments = copy!(self => internal::ServeArguments {
             join, ephemeral, peer_address, admin_address, address, stop_with_stdin;
             node: self.node.internal(),
+            hold_revision: None,
         });
         Overrides::of(&arguments.overrides())
     }

@@ -4,6 +4,7 @@ use http::header::CONTENT_LENGTH;
 use http::{HeaderMap, request};
 
 use super::admit::Admitted;
+use super::draw::find_among_trials;
 use super::exchange_record::ExchangeRecord;
 use super::policies::ResponseHeaders;
 use super::prepare::variables::Variables;
@@ -16,6 +17,7 @@ use crate::model::overrides::{overrides_path, remove_where};
 use crate::model::path::{PRESERVED_DOTS, SlashRefusal, has_dot_segment};
 use crate::model::redirect::ClientOrigin;
 use crate::model::spec::{Filter, RequestRedirect};
+use crate::observe::KnownBug;
 use crate::table::impact::{Shape, Transport};
 use crate::table::{Matched, RequestView, Snapshot};
 use crate::worker::sampler::PendingShape;
@@ -37,7 +39,11 @@ pub(super) fn find_rule(
         headers: &head.headers,
     };
     let table = connection.worker().live.load();
-    let matched = match table.answer_among(admitted.routes(), &request) {
+    let found = match table.trial_tables() {
+        [] => table.answer_among(admitted.routes(), &request),
+        _ => find_among_trials(connection, &table, admitted.routes(), &request, record),
+    };
+    let matched = match found {
         Ok(matched) => matched,
         Err(snapshot) => {
             record.note_rule(snapshot.revision, None);
@@ -55,6 +61,7 @@ pub(super) fn find_rule(
         Some(&matched),
         record,
     );
+    KnownBug::crash_on_poison("serving", matched.rule.route.as_str());
     if let Some(reason) = matched.rule.unservable() {
         return Err(ProxyError::configuration(format!(
             "route {}: {reason}",
@@ -76,7 +83,7 @@ pub(super) fn find_rule(
     Ok(matched)
 }
 
-/// Lets the record keep the request's shape, if the sampler draws it.
+/// Lets the record keep the request's shape, if the sampler draws it and it gets the current revision.
 #[inline]
 fn sample(
     connection: &ClientConnection,
@@ -88,7 +95,9 @@ fn sample(
 ) {
     let rule = matched.map(|matched| &*matched.rule);
     let sampler = &connection.worker().sampler;
-    if let Some(draw) = sampler.draw(rule, request.host, request.method, request.path) {
+    if let Some(draw) = sampler.draw(rule, request.host, request.method, request.path)
+        && table.trial().is_none()
+    {
         let mut shape = Shape::of_request(table, admitted.routes(), request, matched);
         shape.transport = match connection.secured() {
             Some(secured) if secured.client.is_some() => Transport::MutualHttps,

@@ -134,6 +134,9 @@ impl Exchange<'_> {
             Protocol::Http1 => {}
         }
         record.note_status(head.status());
+        if let Some(participant) = record.participant() {
+            participant.note_headers(head.status().as_u16(), head.headers());
+        }
         let body = match content {
             Content::Whole(bytes) => ResponseBody::whole(bytes, record),
             Content::Backend { body, deadline } => ResponseBody::backend(

@@ -3,7 +3,7 @@
 //! | phase | action | modules |
 //! |---|---|---|
 //! | admit | reject ambiguous requests, find the listener, normalise the path; respond to ACME challenges and logins, redirect to HTTPS | `admit` |
-//! | match | load the table once, for revision, rule and service; respond to preflights and redirect; choose the backend | `find_rule`, `prepare::backend` |
+//! | match | load the table once, for revision, trial, rule and service; respond to preflights and redirect; choose the backend | `find_rule`, `draw`, `prepare::backend` |
 //! | guard | authenticate and authorize the client | `policies` |
 //! | script | run the policies' scripts; again after the next phase | `scripts` |
 //! | respond | apply the filters, and get the response from a file, the cache or a backend | `prepare`; `serve_file`, `cached` or `forward`; `respond` |
@@ -14,6 +14,7 @@
 
 pub(super) mod admit;
 mod cached;
+mod draw;
 pub(super) mod exchange_record;
 mod find_rule;
 mod finish;

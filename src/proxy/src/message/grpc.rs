@@ -63,6 +63,24 @@ pub(crate) fn late() -> HeaderMap {
     ])
 }
 
+/// Returns the HTTP status that corresponds to the gRPC error in `headers`, if there is one.
+pub(crate) fn http_status(headers: &HeaderMap) -> Option<u16> {
+    match headers.get(GRPC_STATUS)?.as_bytes() {
+        b"0" => None,
+        b"1" => Some(499),
+        b"3" | b"9" | b"11" => Some(400),
+        b"4" => Some(504),
+        b"5" => Some(404),
+        b"6" | b"10" => Some(409),
+        b"7" => Some(403),
+        b"8" => Some(429),
+        b"12" => Some(501),
+        b"14" => Some(503),
+        b"16" => Some(401),
+        _ => Some(500),
+    }
+}
+
 /// Parses `grpc-timeout` (gRPC over HTTP/2, "Requests"). Returns `None` if it is absent or invalid.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(GRPC_TIMEOUT)?.to_str().ok()?;

@@ -14,13 +14,17 @@
 //! When idle, the thread compares the live table with one compiled from scratch, a few resources at
 //! a time. Any difference raises the divergence alarm and causes the table to be rebuilt.
 
+mod trials;
+
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 
+use self::trials::TrialTables;
 use crate::model::{Endpoints, ResourceKey, State};
 use crate::observe::{KnownBug, Metrics, crash_point};
 use crate::table::{Live, Snapshot};
@@ -75,12 +79,21 @@ impl Publisher {
             .build()?;
         let (stop, stopped) = oneshot::channel();
         let run = move || {
-            runtime.block_on(async {
+            let frozen = metrics.table_frozen.clone();
+            frozen.set(live.held().is_some().into());
+            let publish = async {
                 tokio::select! {
                     _ = stopped => {}
-                    () = Publisher::follow(states, begin, live, metrics) => {}
+                    () = Publisher::follow(states, begin, Arc::clone(&live), metrics) => {}
                 }
-            });
+            };
+            if catch_unwind(AssertUnwindSafe(|| runtime.block_on(publish))).is_err() {
+                tracing::error!(
+                    "the publisher has panicked, so this node serves no further change"
+                );
+                live.note_publisher_failed();
+                frozen.set(1);
+            }
         };
         let thread = std::thread::Builder::new()
             .name("publisher".into())
@@ -104,6 +117,8 @@ impl Publisher {
         PublisherTask {
             states,
             local_endpoints,
+            trials: TrialTables::new(&live),
+            held: None,
             live,
             metrics,
             published,
@@ -136,6 +151,9 @@ struct PublisherTask {
     published: State,
     /// The table that was compiled ahead of the first publication.
     prepared: Option<Snapshot>,
+    trials: TrialTables,
+    /// The resources of the held revision, once they are known.
+    held: Option<State>,
     retired: Vec<Arc<Snapshot>>,
     check: Check,
 }
@@ -187,6 +205,7 @@ impl PublisherTask {
                 Ok(()) = self.local_endpoints.changed() => {
                     self.publish();
                 }
+                () = self.trials.changed(&self.live) => self.publish_trials(),
                 () = tokio::time::sleep(RETIRED_INTERVAL), if !self.retired.is_empty() => {}
                 () = tokio::time::sleep_until(self.check.due) => {}
             }
@@ -222,7 +241,8 @@ impl PublisherTask {
     fn prepare(&mut self) {
         let state = self.states.borrow_and_update().clone();
         // Don't compile a table yet if a staged upload is likely to replace most of the state.
-        if state.is_empty() || state.staged_operation_count() > state.len() / 2 {
+        let is_premature = state.staged_operation_count() > state.len() / 2;
+        if state.is_empty() || is_premature || self.live.held().is_some() {
             return;
         }
         self.prepared = Some(match self.prepared.take() {
@@ -242,11 +262,39 @@ impl PublisherTask {
             self.metrics
                 .table_not_compiled
                 .set(next.counts().not_compiled as i64);
-            self.live.store(Arc::new(next));
-            self.retired.push(live);
+            self.store(next, live);
             self.check = Check::new();
         }
         self.prepared = None;
+    }
+
+    /// Publishes `next`, which was built from `self.published`, with its trials in place of `old`.
+    fn store(&mut self, mut next: Snapshot, old: Arc<Snapshot>) {
+        next.set_trial_tables(self.trials.follow(&self.published, &next));
+        self.live.store(Arc::new(next));
+        // The tables of trials are freed here too, after the snapshot that contains them.
+        let of_trials = old.trial_tables().iter().map(|it| Arc::clone(&it.table));
+        let of_trials = Vec::from_iter(of_trials);
+        self.retired.push(old);
+        self.retired.extend(of_trials);
+    }
+
+    /// Publishes the same revision with the present trials.
+    fn publish_trials(&mut self) {
+        let live = self.live.load();
+        if live.published_at().is_some() {
+            self.store(Snapshot::clone(&live), live);
+        }
+    }
+
+    /// Returns the state to serve. Returns `None` if the history lacks the held revision.
+    fn served_state(&mut self) -> Option<State> {
+        let state = self.states.borrow_and_update().clone();
+        let Some(revision) = self.live.held() else {
+            return Some(state);
+        };
+        self.held = self.held.take().or_else(|| state.at(revision));
+        Some(state.holding(self.held.as_ref()?))
     }
 
     fn check(&mut self) {
@@ -272,8 +320,7 @@ impl PublisherTask {
                 self.live.raise_divergence(&what);
                 self.metrics.divergences.with_label_values(&["table"]).inc();
                 self.metrics.table_diverged.set(1);
-                self.live.store(Arc::new(live.rebuilt(&self.published)));
-                self.retired.push(live);
+                self.store(live.rebuilt(&self.published), live);
                 self.check = Check::new();
             }
         }
@@ -295,7 +342,9 @@ impl PublisherTask {
     /// Publishes the current state, and returns the number of revisions that became live.
     fn publish(&mut self) -> u64 {
         let started = Instant::now();
-        let state = self.states.borrow_and_update().clone();
+        let Some(state) = self.served_state() else {
+            return 0;
+        };
         let has_local_endpoints = self.local_endpoints.borrow_and_update().is_some();
         let state = if has_local_endpoints {
             self.live.with_local_endpoints(state)
@@ -311,7 +360,9 @@ impl PublisherTask {
             && old.access_version() == state.access().version()
             && old.feature_level() == state.feature_level()
             && old.has_local_endpoints == has_local_endpoints;
-        if !is_first && is_same {
+        // The abort of a trial changes nothing else.
+        let has_same_trials = self.published.trial_uploads().eq(state.trial_uploads());
+        if !is_first && is_same && has_same_trials {
             return 0;
         }
         let mut next = match self.prepared.take() {
@@ -324,8 +375,10 @@ impl PublisherTask {
         let revision = next.revision;
         let counts = next.counts();
         self.note_certificates(&old, &next);
+        let revision_count = revision.0.saturating_sub(old.revision.0);
         crash_point("table-built");
-        self.live.store(Arc::new(next));
+        self.published = state;
+        self.store(next, old);
         crash_point("table-published");
         self.metrics.table_revision.set(revision.0 as i64);
         self.metrics.table_routes.set(counts.routes as i64);
@@ -337,9 +390,6 @@ impl PublisherTask {
             .table_publish_duration
             .observe(started.elapsed().as_secs_f64());
         tracing::debug!(%revision, routes = counts.routes, services = counts.services, "table published");
-        let revision_count = revision.0.saturating_sub(old.revision.0);
-        self.retired.push(old);
-        self.published = state;
         revision_count
     }
 

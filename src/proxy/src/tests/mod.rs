@@ -60,5 +60,6 @@ mod tls_front;
 mod tls_resumption;
 mod to_tls;
 mod traces;
+mod trials;
 mod tunnels;
 mod unreachable;

@@ -5,6 +5,7 @@
 //! timers.
 
 pub(crate) mod sampler;
+pub(crate) mod trials;
 pub(super) mod workers;
 
 use std::cell::{Cell, RefCell};
@@ -147,6 +148,7 @@ pub(super) struct Worker {
     pub(super) mirrors: Mirrors,
     pub(super) scripts: Runner,
     pub(super) sampler: sampler::Sampler,
+    pub(super) trials: trials::WorkerTrials,
     shared_cache: Arc<SharedStore>,
     /// The store, as of the last sweep.
     cache: RefCell<Option<Arc<Store>>>,
@@ -175,6 +177,7 @@ impl Worker {
             mirrors: Mirrors::default(),
             scripts: Runner::default(),
             sampler: sampler::Sampler::new(Arc::clone(&setup.shapes)),
+            trials: trials::WorkerTrials::default(),
             shared_cache: Arc::clone(&setup.cache),
             cache: RefCell::default(),
             script_bytes: RefCell::default(),
@@ -384,6 +387,10 @@ async fn run_worker(setup: Setup) {
         }
         worker.tick();
         worker.upstreams.tick();
+        let count = worker.workers.len();
+        worker
+            .trials
+            .tick(&worker.live.load(), index, count, worker.now());
         if ticks.is_multiple_of(SWEEP_TICKS) {
             worker.upstreams.sweep(&worker.live.load(), worker.now());
             worker.sweep_middleware();

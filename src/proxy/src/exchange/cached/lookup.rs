@@ -143,6 +143,10 @@ impl Lookup {
             rule.rule_index.into(),
             backend.service.id.created_revision.0,
             settings.fingerprint,
+            matched
+                .snapshot
+                .trial()
+                .map_or(0, |trial| trial.revision().0),
         ];
         context.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         append(&mut context, backend.service.id.name.as_str().as_bytes());

@@ -34,7 +34,7 @@ use crate::cache::store::Store;
 use crate::connection::ClientConnection;
 use crate::files::conditions::{Selection, Version};
 use crate::message::error::ProxyError;
-use crate::observe::{CacheFields, Counter};
+use crate::observe::{AccessOptions, Counter};
 use crate::policy::cache_bypass;
 use crate::table::Matched;
 use crate::upstream::RequestBody;
@@ -54,7 +54,7 @@ struct Cached<'a> {
     /// The client's conditions and range.
     conditions: HeaderMap,
     /// The result, for the access log.
-    result: Cell<CacheFields>,
+    result: Cell<AccessOptions>,
 }
 
 /// Sends a request to the backend, within the service's limits.
@@ -405,7 +405,10 @@ impl Cached<'_> {
         head.headers_mut().insert(AGE, age.into());
         let mut number = itoa::Buffer::new();
         let ttl = number.format(entry.terms.lifetime.as_secs().cast_signed() - age.cast_signed());
-        with_parameters(self.select(head, entry.body.clone()), [status, "; ttl=", ttl])
+        with_parameters(
+            self.select(head, entry.body.clone()),
+            [status, "; ttl=", ttl],
+        )
     }
 
     fn selection<B>(&self, head: &Response<B>, size: usize) -> Selection {
@@ -464,7 +467,7 @@ impl Cached<'_> {
     }
 
     fn count_reason(&self, reason: &'static str) {
-        self.result.update(|it| CacheFields {
+        self.result.update(|it| AccessOptions {
             cache_detail: Some(reason),
             ..it
         });
@@ -481,7 +484,7 @@ impl Cached<'_> {
     }
 
     fn count_with(&self, result: &'static str, counter: &Counter) {
-        self.result.update(|it| CacheFields {
+        self.result.update(|it| AccessOptions {
             cache: Some(result),
             ..it
         });

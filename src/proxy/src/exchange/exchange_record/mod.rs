@@ -17,17 +17,19 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version};
 use self::counters::{Counters, Labels, method_label};
 use self::failure::FailureFacts;
 use self::trace::TraceParent;
-use super::forward::outcome::{Outcome, is_unavailable, note_call};
+use super::forward::outcome::{Outcome, PassiveCheck, is_unavailable};
 use super::forward::overload::note_outcome;
 use crate::connection::ClientConnection;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::RequestId;
+use crate::model::trial::TrialId;
 use crate::model::{Name, Revision, client_info};
-use crate::observe::{AccessEntry, CacheFields, Completed, LogThrottle, Span, Trace};
+use crate::observe::{AccessEntry, AccessOptions, Completed, LogThrottle, Span, Trace};
 use crate::policy::{Caller, Refusal, Section, client_address};
 use crate::table::{CompiledRule, Matched, Service, UsualCounter};
 use crate::upstream::{Admission, ClientBody, Endpoint, InFlight};
 use crate::worker::sampler::PendingShape;
+use crate::worker::trials::{Part, Participant};
 
 /// The maximum size of a captured value or a header in the access log and in traces. Longer values are
 /// truncated and end in `…`. The logged path contains the full value.
@@ -64,6 +66,7 @@ pub(crate) struct ExchangeRecord {
     failure: FailureFacts,
     /// The shape of a sampled request, until its status is known.
     pub(super) shape: Option<Box<PendingShape>>,
+    pub(super) trial: Option<Box<Part>>,
 }
 
 /// The fields that only the access log, tails and traces need.
@@ -87,7 +90,7 @@ struct LogFields {
     credential: Option<String>,
     policy: Option<String>,
     refusal: Option<String>,
-    cache: CacheFields,
+    cache: AccessOptions,
 }
 
 impl ExchangeRecord {
@@ -156,6 +159,7 @@ impl ExchangeRecord {
             is_background: false,
             failure: FailureFacts::new(),
             shape: None,
+            trial: None,
             connection: Rc::clone(connection),
         })
     }
@@ -268,7 +272,7 @@ impl ExchangeRecord {
     }
 
     /// Records the cache's result.
-    pub(crate) fn note_cache(&mut self, cache: CacheFields) {
+    pub(crate) fn note_cache(&mut self, cache: AccessOptions) {
         if let Some(log) = &mut self.log {
             log.cache = cache;
         }
@@ -288,8 +292,22 @@ impl ExchangeRecord {
         self.admission = Some(Box::new(admission));
     }
 
+    /// Returns the request's place in a group of a trial.
+    #[inline]
+    pub(crate) fn participant(&self) -> Option<&Participant> {
+        self.trial.as_ref()?.participant.as_deref()
+    }
+
+    /// Returns the trial whose table serves the request.
+    fn served_by(&self) -> Option<TrialId> {
+        self.trial.as_ref()?.served_by
+    }
+
     /// Counts a gRPC call by the status in the backend's trailers.
     pub(crate) fn note_trailers(&mut self, trailers: &HeaderMap) {
+        if let Some(participant) = self.participant() {
+            participant.note_trailers(trailers);
+        }
         self.end_call(is_unavailable(trailers));
     }
 
@@ -297,13 +315,13 @@ impl ExchangeRecord {
         let (Outcome::Pending(endpoint), Some(service)) = (&self.outcome, &self.service) else {
             return;
         };
-        note_call(
-            &self.connection.worker().upstreams,
+        let check = PassiveCheck {
+            upstreams: &self.connection.worker().upstreams,
             service,
-            endpoint,
-            is_unavailable,
-        );
-        if let Some(admission) = &mut self.admission {
+            is_shielded: self.served_by().is_some() && !service.is_on_trial(),
+        };
+        check.note_call(endpoint, is_unavailable);
+        if let Some(admission) = self.admission.as_mut().filter(|_| !check.is_shielded) {
             note_outcome(admission, service, is_unavailable);
         }
         self.outcome = if is_unavailable {
@@ -450,9 +468,14 @@ impl ExchangeRecord {
         let pattern = fields.pattern.take();
         let method = std::mem::take(&mut fields.method);
         let state = std::mem::take(&mut fields.trace_state);
-        let cache = fields.cache;
+        let options = AccessOptions {
+            trial: self.served_by(),
+            ..fields.cache
+        };
         let entry = self.entry(*fields, duration);
-        tails.iter().for_each(|tail| tail.push_with(&entry, cache));
+        tails
+            .iter()
+            .for_each(|tail| tail.push_with(&entry, options));
         let sinks = &self.connection.worker().sinks;
         if let (Some(traces), Some(trace)) =
             (&sinks.traces, self.trace.filter(|trace| trace.is_sampled))
@@ -472,7 +495,7 @@ impl ExchangeRecord {
             });
         }
         if let Some(log) = &sinks.access_log {
-            log.record_with(entry, cache);
+            log.record_with(entry, options);
         }
     }
 

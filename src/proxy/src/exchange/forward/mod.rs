@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use http::header::CONTENT_LENGTH;
 use http::{Request, Response, StatusCode};
 
-use self::outcome::{ClientInfluence, Outcome, had_enough_time, judge_response};
+use self::outcome::{ClientInfluence, Outcome, PassiveCheck, had_enough_time};
 use self::retry::{Decision, FailedRequest, Next, Retries};
 use super::exchange_record::ExchangeRecord;
 use super::prepare::backend::{Backend, set_host};
@@ -263,17 +263,8 @@ impl Attempts<'_> {
         match sent {
             Some(Ok(response)) => {
                 record.note_upstream(attempt_started);
-                let upstreams = &self.connection.worker().upstreams;
-                self.note_outcome(
-                    record,
-                    judge_response(
-                        upstreams,
-                        &self.backend.service,
-                        endpoint,
-                        &response,
-                        client,
-                    ),
-                );
+                let outcome = self.check().judge_response(endpoint, &response, client);
+                self.note_outcome(record, outcome);
                 self.handle_response(response, deadline, failed_request)
             }
             Some(Err(error)) => {
@@ -283,7 +274,7 @@ impl Attempts<'_> {
                 let is_excused = client.explains_failure(&error.failure);
                 self.note_failed(record, is_excused);
                 if error.is_of_endpoint() && !is_excused {
-                    self.note_error(endpoint, &error.failure);
+                    self.check().note_error(endpoint, &error.failure);
                 }
                 let failed_request = match error.request {
                     Some(request) if error.is_unsent => FailedRequest::Unsent(request),
@@ -308,7 +299,7 @@ impl Attempts<'_> {
                 // The service does the work of a guest's retry, so it counts against the budget.
                 self.retries.is_excused &= !is_of_guest;
                 if is_to_blame(attempt_started) && !self.connection.is_stalled() {
-                    self.note_error(endpoint, &"no response in time");
+                    self.check().note_error(endpoint, &"no response in time");
                 }
                 self.timed_out(progress.as_deref(), failed_request, false)
             }
@@ -340,11 +331,12 @@ impl Attempts<'_> {
         );
     }
 
-    fn note_error(&self, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
-        self.connection
-            .worker()
-            .upstreams
-            .note_error(&self.backend.service, endpoint, reason);
+    fn check(&self) -> PassiveCheck<'_> {
+        PassiveCheck::of(
+            self.connection.worker(),
+            self.backend.table(),
+            &self.backend.service,
+        )
     }
 
     /// Returns true if the client is the reason for the missing response.

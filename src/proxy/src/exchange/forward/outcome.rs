@@ -12,9 +12,10 @@ use http::{HeaderMap, Response, StatusCode};
 use http_body::Body as _;
 
 use crate::message::grpc::GRPC_STATUS;
-use crate::table::Service;
+use crate::table::{Service, Snapshot};
 use crate::upstream::{BodyProgress, BodyState, Endpoint, SendFailure, UpstreamBody, Upstreams};
 use crate::wire::Trailers;
+use crate::worker::Worker;
 
 /// An error response that comes sooner than this cannot be a reaction to a slow upload.
 const UPLOAD_GRACE: Duration = Duration::from_millis(100);
@@ -101,65 +102,80 @@ pub(crate) fn is_provoked(status: StatusCode) -> bool {
     )
 }
 
-/// Classifies a response by its headers, and updates the endpoint's health.
-pub(crate) fn judge_response(
-    upstreams: &Upstreams,
-    service: &Service,
-    endpoint: &Rc<Endpoint>,
-    response: &Response<UpstreamBody>,
-    client: ClientInfluence<'_>,
-) -> Outcome {
-    let status = response.status();
-    if service.spec.protocol.carries_grpc()
-        && matches!(Trailers::of(response.headers()), Trailers::OfGrpc)
-    {
-        if is_unavailable(response.headers()) {
-            if client.is_past_deadline() {
-                return Outcome::Excused;
+/// The passive health check of a service, as one request affects it.
+#[derive(Clone, Copy)]
+pub(crate) struct PassiveCheck<'a> {
+    pub(crate) upstreams: &'a Upstreams,
+    pub(crate) service: &'a Service,
+    /// Whether the request is of a trial that has not changed the service, and so must not affect it.
+    pub(crate) is_shielded: bool,
+}
+
+impl<'a> PassiveCheck<'a> {
+    pub(crate) fn of(worker: &'a Worker, table: &Snapshot, service: &'a Service) -> Self {
+        PassiveCheck {
+            upstreams: &worker.upstreams,
+            service,
+            is_shielded: table.shields(service),
+        }
+    }
+
+    /// Classifies a response by its headers, and updates the endpoint's health.
+    pub(crate) fn judge_response(
+        self,
+        endpoint: &Rc<Endpoint>,
+        response: &Response<UpstreamBody>,
+        client: ClientInfluence<'_>,
+    ) -> Outcome {
+        let status = response.status();
+        if self.service.spec.protocol.carries_grpc()
+            && matches!(Trailers::of(response.headers()), Trailers::OfGrpc)
+        {
+            if is_unavailable(response.headers()) {
+                if client.is_past_deadline() {
+                    return Outcome::Excused;
+                }
+                self.note_call(endpoint, true);
+                return Outcome::Failure;
             }
-            note_call(upstreams, service, endpoint, true);
-            return Outcome::Failure;
+            if status == StatusCode::OK && !response.body().is_end_stream() {
+                return Outcome::Pending(Rc::clone(endpoint));
+            }
         }
-        if status == StatusCode::OK && !response.body().is_end_stream() {
-            return Outcome::Pending(Rc::clone(endpoint));
+        if status.as_u16() >= 400 && client.explains_response() {
+            return Outcome::Excused;
+        }
+        self.note_status(endpoint, status);
+        match status.is_server_error() {
+            false => Outcome::Success,
+            true if is_provoked(status) => Outcome::Excused,
+            true => Outcome::Failure,
         }
     }
-    if status.as_u16() >= 400 && client.explains_response() {
-        return Outcome::Excused;
-    }
-    note_status(upstreams, service, endpoint, status);
-    match status.is_server_error() {
-        false => Outcome::Success,
-        true if is_provoked(status) => Outcome::Excused,
-        true => Outcome::Failure,
-    }
-}
 
-/// Updates the endpoint's health with the HTTP status of a response.
-pub(crate) fn note_status(
-    upstreams: &Upstreams,
-    service: &Service,
-    endpoint: &Rc<Endpoint>,
-    status: StatusCode,
-) {
-    match &service.spec.health_check {
-        Some(check) if check.passive.is_error(status.as_u16()) => {
-            upstreams.note_error(service, endpoint, &format!("status {}", status.as_u16()));
+    /// Updates the endpoint's health with the HTTP status of a response.
+    pub(crate) fn note_status(self, endpoint: &Rc<Endpoint>, status: StatusCode) {
+        match &self.service.spec.health_check {
+            Some(check) if check.passive.is_error(status.as_u16()) => {
+                self.note_error(endpoint, &format!("status {}", status.as_u16()));
+            }
+            _ => endpoint.note_answer(),
         }
-        _ => endpoint.note_answer(),
     }
-}
 
-/// Updates the endpoint's health with the result of a gRPC call.
-pub(crate) fn note_call(
-    upstreams: &Upstreams,
-    service: &Service,
-    endpoint: &Rc<Endpoint>,
-    is_unavailable: bool,
-) {
-    match is_unavailable {
-        true => upstreams.note_error(service, endpoint, &"gRPC status UNAVAILABLE"),
-        false => endpoint.note_answer(),
+    /// Updates the endpoint's health with the result of a gRPC call.
+    pub(crate) fn note_call(self, endpoint: &Rc<Endpoint>, is_unavailable: bool) {
+        match is_unavailable {
+            true => self.note_error(endpoint, &"gRPC status UNAVAILABLE"),
+            false => endpoint.note_answer(),
+        }
+    }
+
+    /// Counts a failure against the endpoint.
+    pub(crate) fn note_error(self, endpoint: &Rc<Endpoint>, reason: &dyn ToString) {
+        if !self.is_shielded {
+            self.upstreams.note_error(self.service, endpoint, reason);
+        }
     }
 }
 

@@ -34,6 +34,7 @@ pub(crate) async fn forward_limited(
         return forwarded;
     };
     match record.outcome {
+        _ if backend.table().shields(service) => admission.excuse(),
         Outcome::Success => note_outcome(&mut admission, service, false),
         Outcome::Failure => note_outcome(&mut admission, service, true),
         Outcome::Excused => admission.excuse(),

@@ -10,7 +10,7 @@ use http::{Request, Response};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use tokio::time::{Instant, timeout_at};
 
-use crate::exchange::forward::outcome::{is_provoked, note_status};
+use crate::exchange::forward::outcome::{PassiveCheck, is_provoked};
 use crate::exchange::forward::overload;
 use crate::exchange::prepare::backend::{names_endpoint, set_host};
 use crate::exchange::prepare::first_report::await_first_report;
@@ -79,7 +79,10 @@ impl ServiceCall<'_> {
         let outcome = self
             .exchange(service, build, deadline, &mut is_excused)
             .await;
-        if let Some(admission) = admission.as_mut().filter(|_| !is_excused) {
+        if let Some(admission) = admission
+            .as_mut()
+            .filter(|_| !is_excused && !snapshot.shields(service))
+        {
             let has_failed = outcome
                 .as_ref()
                 .map_or(true, |it| it.status().is_server_error());
@@ -100,6 +103,7 @@ impl ServiceCall<'_> {
         let certificate = certificate.map_err(|_| CallError::NoCertificate)?;
         let upstreams = &self.worker.upstreams;
         upstreams.follow_starts(service, &self.matched.snapshot);
+        let check = PassiveCheck::of(self.worker, &self.matched.snapshot, service);
         let connect_timeout = service.spec.connect_timeout;
         let mut tried = Vec::new();
         let mut reuse = Reuse::Any;
@@ -130,7 +134,7 @@ impl ServiceCall<'_> {
             let sent = connection.send(&endpoint, Box::new(request), |_| {});
             let error = match timeout_at(deadline, sent).await {
                 Ok(Ok(response)) => {
-                    note_status(upstreams, service, &endpoint, response.status());
+                    check.note_status(&endpoint, response.status());
                     *is_excused = is_provoked(response.status());
                     match in_flight {
                         Some(request) if response.status().is_server_error() && !*is_excused => {
@@ -144,12 +148,12 @@ impl ServiceCall<'_> {
                 }
                 Ok(Err(error)) => error,
                 Err(_) => {
-                    upstreams.note_error(service, &endpoint, &"no response in time");
+                    check.note_error(&endpoint, &"no response in time");
                     return Err(CallError::TimedOut);
                 }
             };
             if error.is_of_endpoint() {
-                upstreams.note_error(service, &endpoint, &error.failure);
+                check.note_error(&endpoint, &error.failure);
             }
             if !may_retry(error.is_reused) || !(self.is_repeatable || error.is_unsent) {
                 *is_excused = error.failure.is_of_request();

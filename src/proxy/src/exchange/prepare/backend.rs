@@ -19,7 +19,9 @@ use crate::message::filter;
 use crate::message::sub_path::SubPath;
 use crate::model::Name;
 use crate::model::spec::{BackendRef, Files, Filter, HeaderEdits, PolicyOptions, ServiceOptions};
-use crate::table::{AttachedPolicy, Attachment, Certificate, FALLBACK_CHAIN_MAX, Matched, Service};
+use crate::table::{
+    AttachedPolicy, Attachment, Certificate, FALLBACK_CHAIN_MAX, Matched, Service, Snapshot,
+};
 use crate::upstream::Endpoint;
 use crate::upstream::balance::{choose, stable_hash};
 
@@ -92,6 +94,11 @@ impl<'a> Backend<'a> {
             filters: self.all_filters().concat(),
             key: self.key,
         }
+    }
+
+    /// Returns the table that has matched the request.
+    pub(crate) fn table(&self) -> &'a Snapshot {
+        &self.matched.snapshot
     }
 
     pub(crate) fn files(&self) -> Option<&'a Files> {

@@ -26,6 +26,7 @@ pub(crate) async fn await_first_report(
     let same_service = || {
         let table = worker.live.load();
         table
+            .table_of(&service.id)
             .service(&service.id.name)
             .filter(|newer| newer.id == service.id && newer.spec == service.spec)
             .cloned()

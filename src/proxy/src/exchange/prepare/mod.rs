@@ -4,7 +4,7 @@
 pub(crate) mod backend;
 pub(crate) mod first_report;
 pub(crate) mod mirror;
-mod session;
+pub(super) mod session;
 pub(crate) mod variables;
 
 use std::borrow::Cow;

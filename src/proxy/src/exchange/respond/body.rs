@@ -17,6 +17,7 @@ use crate::message::grpc;
 use crate::message::header_set::HeaderSet;
 use crate::message::headers::remove_hop_by_hop;
 use crate::model::spec::ContentCoding;
+use crate::model::trial;
 use crate::upstream::{ExchangeError, UpstreamBody};
 use crate::wire::Trailers;
 
@@ -247,6 +248,9 @@ impl ResponseBody {
                 BodyError::File(_) | BodyError::Compression(_) => "proxy_internal_error",
                 BodyError::Deadline => "http_response_timeout",
             });
+            if let Some(participant) = record.participant() {
+                participant.note(trial::Response::BROKEN);
+            }
             if let BodyError::Broken(source) = &error {
                 let cause = source.detail();
                 record.note_error_detail(&cause);

@@ -102,7 +102,10 @@ impl Exchange<'_> {
         );
         let facts = Arc::new(facts(routed, &message, head.version, backend, caller));
         for (policy, script, is_of_service) in take(&mut scripts.waiting) {
-            let job = Job::new(policy, script, Arc::clone(&facts), message);
+            let mut job = Job::new(policy, script, Arc::clone(&facts), message);
+            if routed.matched.snapshot.is_policy_on_trial(&job.policy) {
+                job.set_on_trial();
+            }
             let (mut job, response) = scripts
                 .run(routed, job, Unread::Request(body), record)
                 .await?;
@@ -242,12 +245,15 @@ impl Scripts {
             let step;
             (job, step) = worker.scripts.step(job, team).await.map_err(|failure| {
                 record.note_script(&policy, || failure.to_string());
-                worker.metrics.note_script_failure(
-                    &policy,
-                    table.revision,
-                    failure.line,
-                    failure.to_string(),
-                );
+                // `status` would blame the script of the current revision.
+                if !table.is_policy_on_trial(&policy) {
+                    worker.metrics.note_script_failure(
+                        &policy,
+                        table.revision,
+                        failure.line,
+                        failure.to_string(),
+                    );
+                }
                 ProxyError::script_failed(&policy)
             })?;
             match step {
