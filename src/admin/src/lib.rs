@@ -15,6 +15,7 @@
 //! | `protocol` | request headers and queries, bodies, documents, problem responses |
 //! | `handlers` | one module per group of calls |
 //! | `impact` | the predicted and the real effect of a change on requests |
+//! | `trials` | tries a change on a share of the requests, and promotes or aborts it |
 //! | `write` | the write path: validation, secret encryption, warnings, proposal |
 //!
 //! Each folder imports only from the folders below it in this table. The bodies of requests and
@@ -33,6 +34,7 @@ mod impact;
 mod listeners;
 mod protocol;
 mod server;
+mod trials;
 mod write;
 
 #[cfg(test)]
@@ -146,6 +148,7 @@ struct Shared {
     counts: CountCache,
     /// The revisions that have harmed this node's requests.
     harm: std::sync::Mutex<Vec<impact::aftermath::Finding>>,
+    trials: trials::controller::Figures,
     arrival: handlers::health::Arrival,
     turns: Turns,
     overlaps: Overlaps,
@@ -194,6 +197,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         reports: SharedReports::default(),
         counts: CountCache::default(),
         harm: Default::default(),
+        trials: Default::default(),
         arrival: handlers::health::Arrival::start(),
         turns: Turns::default(),
         overlaps: Overlaps::default(),
@@ -203,6 +207,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
     });
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(impact::aftermath::run(Arc::downgrade(&shared)));
+        runtime.spawn(trials::controller::run(Arc::downgrade(&shared)));
         let responder = Responder {
             shared: Arc::downgrade(&shared),
             runtime,

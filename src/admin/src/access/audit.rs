@@ -133,6 +133,14 @@ impl Audit {
         }
     }
 
+    /// Records an action of the node itself.
+    pub(crate) fn note(&self, entry: AuditEntry) {
+        self.write(AuditRecord {
+            entry,
+            ..AuditRecord::default()
+        });
+    }
+
     /// Returns up to `limit` of the latest lines, newest first.
     pub(crate) fn latest(&self, limit: usize) -> Vec<AuditRecord> {
         self.kept().lines.iter().take(limit).cloned().collect()
@@ -225,6 +233,11 @@ impl Trail {
     /// Records the resource of a command that names none itself.
     pub(crate) fn resource(&self, kind: crate::model::Kind, name: &str) {
         self.facts().entry.resources.push(format!("{kind}/{name}"));
+    }
+
+    /// Records the trial that the call starts or ends.
+    pub(crate) fn trial(&self, id: &str) {
+        self.facts().entry.resources.push(format!("Trial/{id}"));
     }
 
     /// Records the resources of a command that is about to be proposed.

@@ -9,6 +9,7 @@ mod invalidations;
 mod overview;
 mod parameters;
 mod table;
+mod trials;
 
 use std::sync::{Arc, LazyLock};
 
@@ -165,6 +166,15 @@ impl Entry {
     fn writes(self) -> Entry {
         self.accepts(&[DRY_RUN, IMPACT, WAIT, STRICT, IDEMPOTENCY_KEY])
             .fails(&[412, 413, 422, 504])
+    }
+
+    /// Adds the parameters of a trial, and its response if one can start.
+    fn may_try(self, can_start: bool) -> Entry {
+        let entry = self.accepts(&trials::SETTINGS);
+        match can_start {
+            true => entry.returns::<crate::api::WriteResult>(202, "The trial has started."),
+            false => entry,
+        }
     }
 
     /// Adds a form of the request body, and the problems of reading a body.

@@ -10,7 +10,7 @@ use crate::handlers::overview::{audit, recent, status, tail, traffic};
 use crate::handlers::reads::PAGE_ITEMS_MAX;
 use crate::handlers::{route_path, search};
 use crate::model::Kind;
-use crate::observe::{AccessEntry, AuditRecord, WithCache};
+use crate::observe::{AccessEntry, AuditRecord, WithOptions};
 
 const ROUTE_FILTERS: [Parameter; 2] = [
     query(
@@ -163,7 +163,7 @@ pub(super) fn entries() -> Vec<Entry> {
             )
             .content(
                 "application/x-ndjson",
-                Body::of::<api::TailLine<WithCache<AccessEntry>>>(),
+                Body::of::<api::TailLine<WithOptions<AccessEntry>>>(),
             )
             .header(UNBUFFERED),
         group

@@ -48,6 +48,8 @@ pub(super) const TOKEN_ID: Parameter = path(
     Values::Pattern("^[0-9a-f]{16}$"),
     "The 16 digits after `rgt_` in the token.",
 );
+pub(super) const TRIAL_ID: Parameter =
+    path("id", Values::Pattern("^[0-9a-f]{8}$"), "The trial's ID.");
 pub(super) const MEMBER_ID: Parameter = path("id", Values::AtLeast(1), "The member's ID.");
 pub(super) const REVISIONS: Parameter = path(
     "revision",

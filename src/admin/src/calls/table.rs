@@ -28,6 +28,7 @@ pub(super) fn entries() -> Vec<Entry> {
         of_endpoints,
         certificates::entries,
         invalidations::entries,
+        super::trials::entries,
         overview::entries,
         access::entries,
         cluster,
@@ -100,6 +101,7 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
             )
             .accepts(&[NAME, IF_RESOURCE_MATCHES, IF_ABSENT])
             .writes()
+            .may_try(kind.can_be_tried())
             .body_as(JSON, Body::Spec(kind))
             .body_as(YAML, Body::Spec(kind))
             .returns::<WriteResult>(200, WRITTEN)
@@ -117,6 +119,7 @@ fn of_kind(kind: Kind) -> [Entry; 4] {
             )
             .accepts(&[NAME, IF_RESOURCE_MATCHES])
             .writes()
+            .may_try(kind.can_be_tried())
             .returns::<WriteResult>(200, WRITTEN)
             .fails(&[404]),
     ];
@@ -136,6 +139,7 @@ fn configuration() -> Vec<Entry> {
                 "Apply several operations atomically",
             )
             .writes()
+            .may_try(true)
             .body::<api::Transaction>()
             .returns::<WriteResult>(200, WRITTEN)
             .fails(&[404]),
@@ -167,6 +171,7 @@ fn configuration() -> Vec<Entry> {
                 "Apply any number of resources in one revision",
             )
             .writes()
+            .may_try(true)
             .accepts(&[PRUNE, IF_CONFIG_MATCHES])
             .accepts(&SELECTION)
             .body::<api::Config>()
@@ -223,6 +228,7 @@ fn history() -> Vec<Entry> {
                 "Restore resources of an earlier revision, or undo one revision",
             )
             .writes()
+            .may_try(true)
             .accepts(&[IF_CONFIG_MATCHES])
             .body::<api::Rollback>()
             .returns::<WriteResult>(200, WRITTEN)

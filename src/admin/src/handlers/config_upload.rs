@@ -44,6 +44,7 @@ use crate::protocol::call::Call;
 use crate::protocol::document::Format;
 use crate::protocol::headers::{body_format, state_condition};
 use crate::protocol::problem::Problem;
+use crate::trials;
 use crate::write::scoped::unchanged;
 use crate::write::warnings::risks::Present;
 use crate::write::warnings::write_warnings::{OtherResources, WriteWarnings, warnings};
@@ -304,6 +305,9 @@ impl Upload {
         operations: Vec<Operation>,
         pace: &mut StepDeadlines,
     ) -> Result<(), Problem> {
+        if self.call.parameters.get("trial").is_some() {
+            return Err(trials::start::too_large());
+        }
         let deletes = operations
             .iter()
             .filter(|operation| operation.spec().is_none())
@@ -427,8 +431,29 @@ impl Upload {
         pace: &mut StepDeadlines,
     ) -> Result<Option<WriteResult>, Problem> {
         let Basis {
-            expected, attempt, ..
+            expected,
+            attempt,
+            present,
         } = basis;
+        if let Some(settings) = &options.trial {
+            let transaction = Transaction {
+                preconditions: Vec::from_iter(
+                    expected.map(|revision| Precondition::State { revision }),
+                ),
+                operations: pending.take(),
+                idempotency: options.idempotency.clone(),
+            };
+            let (call, state) = (pace.step(Duration::ZERO), present.clone());
+            let started = trials::start::start(
+                &self.shared,
+                call,
+                settings,
+                transaction,
+                state,
+                Shape::Single,
+            );
+            return started.await.map(Some);
+        }
         let idempotency = options
             .idempotency
             .as_ref()

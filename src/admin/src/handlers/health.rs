@@ -37,6 +37,10 @@ const LAG_ENTRIES_MAX: u64 = 1000;
 /// The maximum number of excluded endpoints that are listed individually in warnings.
 const EXCLUDED_MAX: usize = 20;
 
+/// The effect of a panic of the publisher, and its remedy.
+pub(crate) const AFTER_PANIC: &str = "the node serves no further change; see its log, undo the \
+    change that caused this, and restart the node, if necessary with --hold-revision";
+
 /// The longest time for which `/readyz/voter` waits, because a voter may also serve clients.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -134,6 +138,9 @@ async fn proxy_readiness(shared: &Shared, parts: &Parts, obstacle: Option<&str>)
     let silent = status.members.iter().filter(|member| member.is_missed());
     let silent = silent.map(|it| format!("node {} at {} is unreachable", it.id, it.peer_address));
     add("a member is unreachable", silent.collect());
+    let held = shared.admin.live.held();
+    let held = held.map(|it| format!("this node holds revision {it}, and serves no later one"));
+    add("this node holds an old revision", Vec::from_iter(held));
     let table = shared.admin.live.load();
     add(
         "a TLS listener has no certificate",
@@ -308,6 +315,9 @@ fn excluded(
 fn all_control_reasons(shared: &Shared, status: &ClusterStatus) -> Vec<String> {
     let mut reasons = control_reasons(status, shared.admin.live.divergence());
     reasons.extend(shared.admin.cluster.obstacles());
+    if shared.admin.live.has_publisher_failed() {
+        reasons.push(format!("publisher panicked: {AFTER_PANIC}"));
+    }
     reasons
 }
 

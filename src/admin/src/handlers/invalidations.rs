@@ -24,12 +24,16 @@ use crate::model::login::Logout;
 use crate::model::path::{EscapedSlashes, escaped_for_clients, normalize};
 use crate::model::purge::{Purge, Selector};
 use crate::model::spec::FieldError;
-use crate::model::{CommandBody, Kind, Name, ResourceKey, State, StatusChanges, hostname};
+use crate::model::trial::Running;
+use crate::model::{
+    CommandBody, Kind, Name, Operation, ResourceKey, State, StatusChanges, Stored as _, hostname,
+};
 use crate::observe::NOT_STORED;
 use crate::protocol::body::Received;
 use crate::protocol::call::Call;
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{json_at, now};
+use crate::table::trial::TrialTable;
 use crate::table::{CompiledRule, Snapshot};
 use crate::write::content::{Fields, at};
 use crate::write::write_result::Served;
@@ -98,13 +102,27 @@ pub(crate) async fn purge(
         )));
     }
     let table = table_of(&shared, &call, &state).await?;
-    let exists = |name: &str| has_route(&table, name);
+    let running = Running::all(state.status()).map(|(_, running)| running.record);
+    let running = Vec::from_iter(running);
+    let tried = running.iter().filter_map(|it| state.trial_operations(it));
+    let tried = Vec::from_iter(tried.flatten().map(Operation::key));
+    let is_tried = |name: &str| {
+        tried
+            .iter()
+            .any(|key| key.kind == Kind::Route && key.name.as_str() == name)
+    };
+    let exists = |name: &str| has_route(&table, name) || is_tried(name);
     if !exists(&body.route) {
         return Err(no_route(&body.route));
     }
     call.trail.resource(Kind::Route, &body.route);
     let first = selectors.first().unwrap_or(&Selector::All);
-    let mut warnings = Vec::from_iter(purge_warning(&shared, &table, &body.route, first));
+    // A trial may add the cache or the host.
+    let warning = purge_warning(&shared, &table, &body.route, first);
+    let has_no_effect =
+        |tried: &TrialTable| purge_warning(&shared, &tried.table, &body.route, first).is_some();
+    let mut warnings =
+        Vec::from_iter(warning.filter(|_| table.trial_tables().iter().all(has_no_effect)));
     if matches!(first, Selector::Tag(_)) && state.feature_level() < SITES_LEVEL {
         warnings.push(format!("nodes of version 0.3.0 find tags only in Cache-Tag, not in Surrogate-Key; upgrade all nodes, and raise the feature level to {SITES_LEVEL}"));
     }

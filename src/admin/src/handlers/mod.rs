@@ -25,6 +25,6 @@ pub(super) mod rollback;
 mod rollback_plan;
 pub(super) mod route_path;
 pub(super) mod search;
-mod target;
+pub(super) mod target;
 pub(super) mod transaction;
 pub(super) mod watch;

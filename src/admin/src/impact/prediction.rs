@@ -96,6 +96,15 @@ pub(crate) async fn predict(
     before: State,
     after: State,
 ) -> Result<api::Impact, Problem> {
+    let live = &shared.admin.live;
+    if live.held().is_some() || live.has_publisher_failed() {
+        let gap = "this node does not compile the latest revision, which may crash it";
+        return Ok(api::Impact {
+            period: period.name.to_owned(),
+            gaps: vec![gap.to_owned()],
+            ..api::Impact::default()
+        });
+    }
     let members = shared.admin.cluster.status().members.len().max(1);
     let query = Query::Shapes(ShapeQuery {
         seconds: period.seconds,

@@ -302,6 +302,11 @@ impl Problem {
         &self.detail
     }
 
+    /// Returns true if the same call may succeed later.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.status.is_server_error()
+    }
+
     fn body(&self) -> Value {
         let shown = |error: &FieldError| api::FieldError {
             path: masked(&error.path).into_owned(),

@@ -50,12 +50,14 @@ use crate::impact::prediction::{Period, predict};
 use crate::model::access::Credential;
 use crate::model::limits::ACCESS_LEVEL;
 use crate::model::spec::FieldError;
+use crate::model::trial::Settings;
 use crate::model::{
     Attributed, Command, CommandBody, Digest, IdempotencyKey, Outcome, Refusal, Resource,
     ResourceKey, Revision, State, Transaction,
 };
 use crate::observe::KnownBug;
 use crate::raft::{NotAppliedKind, ProposeError};
+use crate::trials;
 
 /// The options of a write request.
 #[derive(Debug)]
@@ -66,6 +68,8 @@ pub(crate) struct WriteOptions {
     wait_live: bool,
     /// Whether any warning causes the write to be rejected.
     pub(crate) strict: bool,
+    /// The settings, if the write is to become a trial.
+    pub(crate) trial: Option<Settings>,
     /// The key that prevents a retried write from being applied twice.
     pub(crate) idempotency: Option<IdempotencyKey>,
     client: Arc<Principal>,
@@ -92,6 +96,7 @@ impl WriteOptions {
             dry_run,
             wait_live,
             strict: parameters.flag("strict")?,
+            trial: trials::start::settings(call)?,
             idempotency: None,
             client: Arc::clone(&call.principal),
         })
@@ -195,12 +200,17 @@ pub(crate) async fn perform(
     options: &WriteOptions,
     shape: Shape,
 ) -> Result<WriteResult, Problem> {
-    if options.dry_run {
+    if options.dry_run || options.trial.is_some() {
         let state = call.read(shared).await?;
         if let Some(scope) = &call.principal.scope {
             scoped::check_transaction(scope, &state, &transaction)?;
         }
-        return dry_run(shared, call, transaction, state, shape).await;
+        return match options.trial.as_ref().filter(|_| !options.dry_run) {
+            Some(settings) => {
+                trials::start::start(shared, call, settings, transaction, state, shape).await
+            }
+            None => dry_run(shared, call, transaction, state, shape).await,
+        };
     }
     let deleted = deleted(&transaction.operations);
     let outcome = match &call.principal.scope {
@@ -230,8 +240,8 @@ pub(crate) fn result_of(outcome: Outcome, shape: Shape) -> Result<WriteResult, P
 }
 
 /// Waits until this node serves the write, so that the client can rely on the change as soon as the
-/// response arrives. With `wait=live`, waits for every member. A node that has no table yet does
-/// not wait.
+/// response arrives. With `wait=live`, waits for every member. A node that has no table yet, or
+/// whose table no longer follows the cluster, does not wait.
 pub(crate) async fn await_live(
     shared: &Shared,
     call: &Call,
@@ -240,7 +250,9 @@ pub(crate) async fn await_live(
 ) -> WriteResult {
     let revision = result.revision;
     let deadline = call.deadline;
-    let has_table = || shared.admin.live.load().published_at().is_some();
+    let live = &shared.admin.live;
+    let follows = live.held().is_none() && !live.has_publisher_failed();
+    let has_table = || follows && live.load().published_at().is_some();
     if options.wait_live {
         let (mut members, mut warnings) =
             first_reports::await_with_instances(shared, call, revision).await;
@@ -267,8 +279,7 @@ pub(crate) async fn propose(
     call.trail.proposal(&body);
     let cluster = &shared.admin.cluster;
     let state = cluster.state();
-    fallbacks::check(&state, &body)?;
-    managed::check(&state, &body)?;
+    check_command(&state, &body)?;
     let command = command(call, body, state.feature_level());
     drop(state);
     let _turn = growth::admit(shared, call, &command).await?;
@@ -282,6 +293,12 @@ pub(crate) async fn propose(
         } => Err(Problem::from(refusal).at(revision)),
         outcome => Ok(outcome),
     }
+}
+
+/// Runs the checks that every write must pass, whoever its author is.
+pub(crate) fn check_command(state: &State, body: &CommandBody) -> Result<(), Problem> {
+    fallbacks::check(state, body)?;
+    managed::check(state, body)
 }
 
 /// Builds the client's command for a cluster at feature `level`. Below [`ACCESS_LEVEL`] there are no
@@ -315,33 +332,52 @@ pub(crate) fn attempt_key(key: &IdempotencyKey, attempt: u64) -> IdempotencyKey 
     }
 }
 
-/// Previews the effect of `transaction` on `state`.
+/// Describes the effect of `transaction` on `state`.
 pub(crate) async fn dry_run(
+    shared: &Shared,
+    call: &Call,
+    transaction: Transaction,
+    state: State,
+    shape: Shape,
+) -> Result<WriteResult, Problem> {
+    let bytes = byte_count(&transaction);
+    let (result, after) = preview(shared, call, transaction, state.clone(), shape).await?;
+    let is_trial = call.parameters.get("trial").is_some();
+    let (before, changed) = (state.clone(), after.clone());
+    let changes = offload(bytes, move || {
+        if is_trial {
+            trials::start::check(&before, &changed)?;
+        }
+        Ok(difference(&before, &changed))
+    });
+    let result = result.into_dry_run(state.revision(), changes.await?);
+    match Period::of(call)? {
+        Some(period) => Ok(result.with_impact(predict(shared, call, period, state, after).await?)),
+        None => Ok(result),
+    }
+}
+
+/// Returns the result that `transaction` would have in `state`, and the state after it.
+pub(crate) async fn preview(
     shared: &Shared,
     call: &Call,
     mut transaction: Transaction,
     state: State,
     shape: Shape,
-) -> Result<WriteResult, Problem> {
+) -> Result<(WriteResult, State), Problem> {
     // If the idempotency key were kept, the preview would return a recorded outcome instead of the
     // current one.
     transaction.idempotency = None;
-    let bytes = transaction
-        .operations
-        .iter()
-        .map(crate::model::Operation::byte_count)
-        .sum();
+    let bytes = byte_count(&transaction);
     let body = CommandBody::Transaction(transaction);
-    fallbacks::check(&state, &body)?;
-    managed::check(&state, &body)?;
+    check_command(&state, &body)?;
     let command = command(call, body, state.feature_level());
     if let Some(reason) = command.body.refused_at(state.feature_level()) {
         return Err(Problem::conflict(reason));
     }
     let client = Arc::clone(&call.principal);
     let table = shared.admin.live.load();
-    let before = state.clone();
-    let (result, after) = offload(bytes, move || match state.preview(&command) {
+    offload(bytes, move || match state.preview(&command) {
         (Outcome::Refused { revision, refusal }, _) => Err(refused(revision, &refusal, shape)),
         (
             Outcome::Applied {
@@ -354,17 +390,15 @@ pub(crate) async fn dry_run(
             growth::check(&client, &table, &state, &after)?;
             let result = WriteResult::applied(revision, changed, results)
                 .with_deleted(|key| after.get(key).is_none());
-            Ok((
-                result.into_dry_run(state.revision(), difference(&state, &after)),
-                after,
-            ))
+            Ok((result, after))
         }
     })
-    .await?;
-    match Period::of(call)? {
-        Some(period) => Ok(result.with_impact(predict(shared, call, period, before, after).await?)),
-        None => Ok(result),
-    }
+    .await
+}
+
+fn byte_count(transaction: &Transaction) -> usize {
+    let operations = transaction.operations.iter();
+    operations.map(crate::model::Operation::byte_count).sum()
 }
 
 /// Lists the resources that differ between `before` and `after`.
@@ -386,7 +420,7 @@ fn difference(before: &State, after: &State) -> Vec<api::Change> {
     changes.collect()
 }
 
-fn not_proposed(error: &ProposeError) -> Problem {
+pub(crate) fn not_proposed(error: &ProposeError) -> Problem {
     match error {
         ProposeError::NotApplied {
             kind: NotAppliedKind::Unsupported,

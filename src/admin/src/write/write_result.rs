@@ -27,6 +27,7 @@ pub(crate) struct WriteResult {
     /// The number of changes that `difference` omits.
     omitted: usize,
     impact: Option<api::Impact>,
+    trial: Option<api::Trial>,
     /// The number of puts and deletes in a staged upload, which has no per-operation results.
     uploaded: Option<[u64; 2]>,
     /// The number of resources in an uploaded configuration that were unchanged and therefore have
@@ -92,6 +93,7 @@ impl WriteResult {
             difference: None,
             omitted: 0,
             impact: None,
+            trial: None,
             uploaded: None,
             unchanged: None,
             served: Served::default(),
@@ -167,6 +169,14 @@ impl WriteResult {
         }
     }
 
+    /// Sets the trial that the write has started.
+    pub(crate) fn with_trial(self, trial: api::Trial) -> WriteResult {
+        WriteResult {
+            trial: Some(trial),
+            ..self
+        }
+    }
+
     /// Sets the number of staged puts and deletes.
     pub(crate) fn with_uploaded(self, uploaded: Option<[u64; 2]>) -> WriteResult {
         WriteResult { uploaded, ..self }
@@ -219,6 +229,7 @@ impl WriteResult {
             dry_run: is_dry_run.then_some(true),
             changes: self.difference.clone(),
             impact: self.impact.clone(),
+            trial: self.trial.clone(),
             changes_omitted: is_dry_run.then_some(self.omitted),
             operations: self
                 .uploaded
@@ -227,6 +238,7 @@ impl WriteResult {
             live: self.served.live(),
             members: self.served.members(),
         };
+        let status = self.trial.as_ref().map_or(status, |_| StatusCode::ACCEPTED);
         json_at(status, self.revision, &body)
     }
 

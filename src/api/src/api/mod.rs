@@ -31,6 +31,7 @@ mod route_path;
 mod search;
 #[cfg(test)]
 mod tests;
+mod trials;
 mod writes;
 
 use schemars::{Schema, SchemaGenerator, json_schema};
@@ -54,6 +55,7 @@ pub use self::resources::*;
 pub use self::revisions::*;
 pub use self::route_path::*;
 pub use self::search::*;
+pub use self::trials::*;
 pub use self::writes::*;
 use crate::model::Kind;
 

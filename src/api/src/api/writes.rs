@@ -117,6 +117,9 @@ pub struct WriteResult {
     /// The effect on recent requests. Present only for a dry run with `impact`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impact: Option<super::Impact>,
+    /// The trial that the write has started, instead of creating a revision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub trial: Option<super::Trial>,
     /// The numbers of operations. Present only if the write was too large for one transaction.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub operations: Option<OperationCounts>,

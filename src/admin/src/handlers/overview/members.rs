@@ -16,10 +16,12 @@ use crate::Shared;
 use crate::api::MissingNode;
 use crate::handlers::endpoints;
 use crate::impact::prediction::ShapeQuery;
+use crate::model::trial::TrialId;
 use crate::model::{Name, NodeId};
 use crate::observe::{Range, RouteFilter, TailFilter};
 use crate::protocol::render::{now, text};
 use crate::raft::Inspector;
+use crate::trials::member::Order;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The time limit for a member that is already known to be unreachable.
@@ -56,6 +58,10 @@ pub(crate) enum Query {
     Shapes(ShapeQuery),
     /// Requests the names in `files.roots`.
     Roots,
+    /// Has the member take part in a trial, and requests its counts.
+    Trial(Order),
+    /// Requests the leader's figures of a trial.
+    TrialProgress(TrialId),
 }
 
 impl Query {
@@ -82,9 +88,11 @@ impl Query {
             }
             Query::Shapes(query) => text(&query.report(shared)?),
             Query::Roots => text(&Vec::from_iter(shared.admin.settings.get().roots.keys())),
+            Query::Trial(order) => text(&order.follow(shared)),
+            Query::TrialProgress(id) => text(&shared.trials.of(id)),
             Query::AuditGap => text(&shared.audit.gap()),
             Query::PollTail(id, filter) => {
-                let polled = metrics.tails.poll_with_cache(id, filter, Instant::now());
+                let polled = metrics.tails.poll_with_options(id, filter, Instant::now());
                 text(&polled.map_err(|error| error.to_string())?)
             }
             Query::EndTail(id) => {
@@ -174,6 +182,21 @@ impl<T: DeserializeOwned> Reports<T> {
         }
         reports
     }
+}
+
+/// Returns the report of the member `id`, which may be this node, `own_id`.
+pub(crate) async fn query_one<T: DeserializeOwned>(
+    shared: &Shared,
+    own_id: NodeId,
+    id: NodeId,
+    query: Query,
+) -> Option<T> {
+    let cluster = &shared.admin.cluster;
+    let report = match id == own_id {
+        true => query.report(shared),
+        false => cluster.inspect(id, text(&query).into(), TIMEOUT).await,
+    };
+    serde_json::from_slice(&report.ok()?).ok()
 }
 
 async fn send(shared: &Shared, query: &Query, skipped: &[NodeId]) -> RawReports {

@@ -19,6 +19,7 @@ pub(crate) enum Rule {
     StorageFailed,
     Diverged,
     RevisionOutdated,
+    TableFrozen,
     FurtherWrites,
     OldDisk,
     OtherCluster,

@@ -128,6 +128,16 @@ fn node_problems(shared: &Shared) -> Vec<Alert> {
         let text = format!("Node {id} had to rebuild its routing table");
         problems.push(Rule::Diverged.critical(text, &*difference));
     }
+    if shared.admin.live.has_publisher_failed() {
+        let text = format!("The publisher of node {id} has panicked");
+        problems.push(Rule::TableFrozen.critical(text, crate::handlers::health::AFTER_PANIC));
+    }
+    if let Some(revision) = shared.admin.live.held() {
+        let text = format!("Node {id} holds revision {revision}");
+        let detail = "It serves no later change, including revoked keys. Undo the change that \
+                      made this necessary, and restart the node without --hold-revision.";
+        problems.push(Rule::TableFrozen.critical(text, detail));
+    }
     let metrics = &shared.admin.metrics;
     for (purpose, gauge) in [
         ("peer", &metrics.peer_certificate_expiry),

@@ -1,0 +1,271 @@
+//! The calls under `/v1/trials`.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::State as Shares;
+use axum::response::Response;
+use futures_util::future::join_all;
+use http::StatusCode;
+
+use super::conclusion::{Decision, check_scope, conclude};
+use crate::Shared;
+use crate::access::Principal;
+use crate::api;
+use crate::handlers::invalidations::current_state;
+use crate::handlers::overview::members::{Query, query_one};
+use crate::handlers::reads::state_for;
+use crate::handlers::target::Segments;
+use crate::model::trial::{
+    Cause, Counts, Ended, Judged, Point, Progress, Record, Running, TrialId, Verdict,
+};
+use crate::model::{State, Stored as _};
+use crate::protocol::call::Call;
+use crate::protocol::problem::Problem;
+use crate::protocol::render::{json_at, time};
+
+/// The number of requests below which a promotion warns.
+const FEW_REQUESTS: u64 = 1_000;
+
+/// The document of a trial.
+pub(super) enum Known {
+    Running(Running),
+    Ended(Ended),
+}
+
+impl Known {
+    pub(super) fn record(&self) -> &Record {
+        match self {
+            Known::Running(Running { record, .. }) | Known::Ended(Ended { record, .. }) => record,
+        }
+    }
+
+    /// Returns the trial as the API shows it.
+    pub(super) async fn shown(&self, shared: &Shared) -> api::Trial {
+        match self {
+            Known::Running(Running { record, .. }) => {
+                of_running(record, progress(shared, record.id).await.as_ref())
+            }
+            Known::Ended(ended) => of_ended(ended),
+        }
+    }
+
+    fn is_visible(&self, client: &Principal) -> bool {
+        let record = self.record();
+        let mut keys = record.changes.iter().map(|(key, _)| key);
+        client.scope.is_none()
+            || record.team.as_deref() == Some(&client.name)
+            || (record.changes_omitted == 0 && keys.all(|key| client.sees(key.name.as_str())))
+    }
+}
+
+pub(super) fn find(state: &State, id: TrialId) -> Option<Known> {
+    let id = id.to_string();
+    let running = Running::read(state.status(), &id).map(Known::Running);
+    running.or_else(|| Ended::read(state.status(), &id).map(Known::Ended))
+}
+
+fn find_visible(state: &State, id: &str, client: &Principal) -> Result<Known, Problem> {
+    let known = id.parse().ok().and_then(|id| find(state, id));
+    known.filter(|it| it.is_visible(client)).ok_or_else(|| {
+        Problem::not_found(format!(
+            "there is no trial {id:?}; see `raftgate trial list`"
+        ))
+    })
+}
+
+/// Fetches the figures of a running trial from the leader.
+async fn progress(shared: &Shared, id: TrialId) -> Option<Progress> {
+    let status = shared.admin.cluster.status();
+    let query = Query::TrialProgress(id);
+    query_one(shared, status.node_id, status.leader?, query).await?
+}
+
+pub(super) fn of_running(record: &Record, progress: Option<&Progress>) -> api::Trial {
+    let group = |counts: &Counts| {
+        let Judged {
+            requests,
+            bad: [server_errors, client_errors, redirects, slow],
+            expected,
+            ..
+        } = record.settings.judge(counts);
+        api::TrialGroup {
+            requests,
+            server_errors,
+            client_errors,
+            redirects,
+            slow,
+            expected,
+        }
+    };
+    let groups = progress.map(|progress| {
+        let [trial, control] = progress.groups.each_ref().map(group);
+        api::TrialGroups { trial, control }
+    });
+    let point = |point: &Point| api::TrialPoint {
+        elapsed: point.elapsed,
+        trial_requests: point.requests[0],
+        trial_bad: point.bad[0],
+        control_requests: point.requests[1],
+        control_bad: point.bad[1],
+    };
+    let changes = record.changes.iter().map(|(key, change)| api::TrialChange {
+        kind: key.kind.to_string(),
+        name: key.name.to_string(),
+        change: change.clone(),
+    });
+    let progress = progress.cloned().unwrap_or_default();
+    api::Trial {
+        id: record.id.to_string(),
+        actor: record.actor.clone(),
+        message: record.message.clone(),
+        started_at: time(record.started_at),
+        seconds: record.settings.duration.as_secs(),
+        changes: changes.collect(),
+        changes_omitted: record.changes_omitted,
+        state: "running".to_owned(),
+        step: progress.step,
+        share: progress.share,
+        nodes: progress.nodes,
+        elapsed: progress.elapsed,
+        groups,
+        points: progress.points.iter().map(point).collect(),
+        ..api::Trial::default()
+    }
+}
+
+fn of_ended(ended: &Ended) -> api::Trial {
+    let trial = of_running(&ended.record, ended.progress.as_ref());
+    let Verdict {
+        cause,
+        reason,
+        suggestion,
+    } = ended.verdict.clone();
+    let requests = trial.groups.as_ref().map_or(0, |it| it.trial.requests);
+    let warning = match cause {
+        Cause::Passed => (requests < FEW_REQUESTS).then(|| {
+            format!(
+                "with only {requests} requests, a fault that affects few of them goes unnoticed"
+            )
+        }),
+        _ => Some(format!("the change was not judged to be good: {reason}")),
+    };
+    api::Trial {
+        ended_at: Some(time(ended.ended_at)),
+        state: ended.revision.map_or("aborted", |_| "promoted").to_owned(),
+        cause: Some(cause.as_str().to_owned()),
+        reason: Some(reason),
+        suggestion,
+        warnings: Vec::from_iter(ended.revision.and(warning)),
+        revision: ended.revision,
+        ..trial
+    }
+}
+
+/// `GET /v1/trials`
+pub(crate) async fn list(
+    Shares(shared): Shares<Arc<Shared>>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let only_running = call.parameters.choice("state", "running", "any")?;
+    let state = state_for(&shared, &call).await?;
+    let running = Running::all(state.status()).map(|(_, it)| Known::Running(it));
+    let ended = (!only_running).then(|| Ended::all(state.status()));
+    let all = running.chain(ended.into_iter().flatten().map(|(_, it)| Known::Ended(it)));
+    let mut visible = Vec::from_iter(all.filter(|known| known.is_visible(&call.principal)));
+    visible.sort_by_key(|known| Reverse(known.record().started_at));
+    let shown = Vec::from_iter(visible.iter().map(|known| known.shown(&shared)));
+    let mut items = join_all(shown).await;
+    for ended in items.iter_mut().filter(|trial| trial.ended_at.is_some()) {
+        ended.points.clear();
+    }
+    Ok(json_at(
+        StatusCode::OK,
+        state.revision(),
+        &api::Trials { items },
+    ))
+}
+
+/// `GET /v1/trials/{id}`
+pub(crate) async fn get(
+    Shares(shared): Shares<Arc<Shared>>,
+    Segments(id): Segments<String>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let state = state_for(&shared, &call).await?;
+    let known = find_visible(&state, &id, &call.principal)?;
+    Ok(json_at(
+        StatusCode::OK,
+        state.revision(),
+        &known.shown(&shared).await,
+    ))
+}
+
+/// `POST /v1/trials/{id}/promote`
+pub(crate) async fn promote(
+    Shares(shared): Shares<Arc<Shared>>,
+    Segments(id): Segments<String>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let reason = format!("{} has promoted it early", call.principal.actor());
+    let decision = Decision::Promote(Verdict::new(Cause::Manual, reason));
+    end(&shared, &call, &id, decision).await
+}
+
+/// `POST /v1/trials/{id}/abort`
+pub(crate) async fn abort(
+    Shares(shared): Shares<Arc<Shared>>,
+    Segments(id): Segments<String>,
+    Extension(call): Extension<Call>,
+) -> Result<Response, Problem> {
+    let reason = format!("{} has aborted it", call.principal.actor());
+    let decision = Decision::Abort(Verdict::new(Cause::Manual, reason));
+    end(&shared, &call, &id, decision).await
+}
+
+/// Ends a trial for a client. The response is 409 if the trial has the opposite end.
+async fn end(
+    shared: &Shared,
+    call: &Call,
+    id: &str,
+    decision: Decision,
+) -> Result<Response, Problem> {
+    let state = current_state(shared, call).await?;
+    let promotes = matches!(decision, Decision::Promote(_));
+    let known = find_visible(&state, id, &call.principal)?;
+    call.trail.trial(id);
+    let ended = match known {
+        Known::Ended(ended) => ended,
+        Known::Running(running) => {
+            // An admin may have tried more than the team could write.
+            if let Some(scope) = call.principal.scope.as_ref().filter(|_| promotes) {
+                let operations = state
+                    .trial_operations(&running.record)
+                    .into_iter()
+                    .flatten();
+                check_scope(shared, scope, &state, &Vec::from_iter(operations.cloned()))?;
+            }
+            let progress = progress(shared, running.record.id).await;
+            let ended = conclude(shared, &running, decision, progress, call.deadline).await;
+            // One of the steps may have succeeded.
+            ended.map_err(|problem| {
+                let detail = problem.detail();
+                Problem::unknown_outcome(format!("{detail}; see `raftgate trial show {id}`"))
+            })?
+        }
+    };
+    match (ended.revision, promotes) {
+        (Some(revision), false) => Err(Problem::conflict(format!(
+            "trial {id} was already promoted; run `raftgate undo {revision}` instead"
+        ))),
+        (None, true) => Err(Problem::conflict(format!(
+            "trial {id} was aborted: {}",
+            ended.verdict.reason
+        ))),
+        (revision, _) => {
+            let revision = revision.unwrap_or(state.revision());
+            Ok(json_at(StatusCode::OK, revision, &of_ended(&ended)))
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Runs the trials while this node leads.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::conclusion::{Decision, conclude, conflict, discard};
+use super::member::Report;
+use super::run::Run;
+use crate::Shared;
+use crate::handlers::overview::members::{Query, query_one};
+use crate::model::trial::{Cause, Progress, Running, TrialId, Verdict};
+use crate::model::{NodeId, State, Stored as _, UploadId};
+use crate::table::trial::GRANT_TIME;
+
+const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval until the first node is ready.
+const START_INTERVAL: Duration = Duration::from_millis(100);
+/// The interval at which a node without trials looks for abandoned uploads.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+const CONCLUSION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time in which a client that has ended a trial can store the verdict itself.
+const CLIENT_TIME: Duration = Duration::from_secs(4);
+/// The time after which an upload whose status document has not arrived is discarded.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+
+/// The figures of the trials that this node runs.
+#[derive(Debug, Default)]
+pub(crate) struct Figures(Mutex<HashMap<TrialId, Progress>>);
+
+impl Figures {
+    fn all(&self) -> MutexGuard<'_, HashMap<TrialId, Progress>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn of(&self, id: TrialId) -> Option<Progress> {
+        self.all().get(&id).cloned()
+    }
+}
+
+/// Returns the term if this node leads.
+fn own_term(shared: &Shared) -> Option<u64> {
+    let status = shared.admin.cluster.status();
+    (status.leader == Some(status.node_id)).then_some(status.term)
+}
+
+fn running_ids(state: &State) -> impl Iterator<Item = TrialId> {
+    let documents = state.status().under(Running::PREFIX);
+    documents.filter_map(|(id, _)| id.parse().ok())
+}
+
+/// Starts a task for each trial, until the admin API stops.
+pub(crate) async fn run(weak: Weak<Shared>) {
+    let Some(mut published) = weak.upgrade().map(|it| it.admin.live.published()) else {
+        return;
+    };
+    let mut tasks = JoinSet::new();
+    let mut followed: HashMap<TrialId, tokio::task::AbortHandle> = HashMap::new();
+    let mut abandoned = HashMap::new();
+    while let Some(shared) = weak.upgrade() {
+        while tasks.try_join_next().is_some() {}
+        followed.retain(|_, task| !task.is_finished());
+        (shared.trials.all()).retain(|id, _| followed.contains_key(id));
+        let state = shared.admin.cluster.state();
+        let is_idle = running_ids(&state).count() + state.trial_uploads().count() == 0;
+        if !is_idle && let Some(term) = own_term(&shared) {
+            for id in running_ids(&state) {
+                if !followed.contains_key(&id)
+                    && let Some(running) = Running::read(state.status(), &id.to_string())
+                {
+                    followed.insert(id, tasks.spawn(follow(Arc::clone(&shared), running, term)));
+                }
+            }
+            discard_abandoned(&shared, &state, &mut abandoned).await;
+        }
+        drop((shared, state));
+        sleep(START_INTERVAL).await;
+        if is_idle {
+            let _ = tokio::time::timeout(IDLE_INTERVAL, published.changed()).await;
+        }
+    }
+}
+
+/// Discards the uploads whose node has failed between the two writes of a start.
+async fn discard_abandoned(shared: &Shared, state: &State, seen: &mut HashMap<UploadId, Instant>) {
+    let is_abandoned = |upload: &UploadId| {
+        let id = TrialId::of_upload(*upload);
+        running_ids(state).all(|running| running != id)
+    };
+    let uploads = Vec::from_iter(state.trial_uploads().filter(is_abandoned));
+    seen.retain(|upload, _| uploads.contains(upload));
+    for upload in uploads {
+        if seen.entry(upload).or_insert_with(Instant::now).elapsed() >= ABANDONED_AFTER {
+            // A failure is retried in the next pass.
+            let _ = discard(shared, upload, deadline(CONCLUSION_TIMEOUT)).await;
+        }
+    }
+}
+
+fn deadline(timeout: Duration) -> tokio::time::Instant {
+    tokio::time::Instant::now() + timeout
+}
+
+/// Runs one trial until it has a verdict, or this node no longer leads in `term`.
+async fn follow(shared: Arc<Shared>, running: Running, term: u64) {
+    let id = running.record.id;
+    let decision = match running.term == term {
+        true => decide(&shared, &running, term).await,
+        // The trial may have crashed the previous leader.
+        false => Some(Decision::Abort(Verdict::new(
+            Cause::Leader,
+            "the cluster's leader has changed",
+        ))),
+    };
+    let Some(decision) = decision else { return };
+    while is_in_term(&shared, term) {
+        let (progress, deadline) = (shared.trials.of(id), deadline(CONCLUSION_TIMEOUT));
+        match conclude(&shared, &running, decision.clone(), progress, deadline).await {
+            Ok(_) => return,
+            Err(problem) => {
+                tracing::warn!(trial = %id, error = problem.detail(), "cannot end the trial yet")
+            }
+        }
+        sleep(ROUND_INTERVAL).await;
+    }
+}
+
+/// Returns true until the term ends. The leader of a term may lack a quorum for a moment.
+fn is_in_term(shared: &Shared, term: u64) -> bool {
+    shared.admin.cluster.status().term == term
+}
+
+/// Grants and judges in rounds. Returns `None` if the term ends, or a client has stored the verdict.
+async fn decide(shared: &Shared, running: &Running, term: u64) -> Option<Decision> {
+    let (cluster, record) = (&shared.admin.cluster, &running.record);
+    let own_id = cluster.status().node_id;
+    let mut run = Run::new(record.id, record.settings.clone(), own_id, Instant::now());
+    let mut decision = None;
+    let mut gone_since = None;
+    let mut confirmed_at = Instant::now();
+    while is_in_term(shared, term) {
+        let began = Instant::now();
+        // The read confirms the quorum, without which no grant may be renewed.
+        if let Ok(state) = cluster.read(deadline(READ_TIMEOUT)).await
+            && own_term(shared) == Some(term)
+        {
+            running_ids(&state).find(|id| *id == record.id)?;
+            // The members have stopped, so the figures would not cover the trial's time.
+            if std::mem::replace(&mut confirmed_at, Instant::now()).elapsed() >= GRANT_TIME {
+                let reason = format!("the leader has had no quorum for {GRANT_TIME:?}");
+                decision.get_or_insert(Decision::Abort(Verdict::new(Cause::Leader, reason)));
+            }
+            if state.trial_operations(record).is_none() {
+                if gone_since.get_or_insert(began).elapsed() >= CLIENT_TIME {
+                    let verdict = Verdict::new(Cause::Manual, "a client has ended the trial");
+                    return Some(Decision::Abort(verdict));
+                }
+            } else if let Some(decision) = conflict(&state, running).or(decision) {
+                return Some(decision);
+            } else {
+                let reports = query_all(shared, &run).await;
+                let scope = record.team.as_ref().map(|it| state.access().scope_of(it));
+                let may_name =
+                    |route: &str| scope.is_none_or(|it| it.is_some_and(|it| it.owns(route)));
+                let now = Instant::now();
+                decision = run.advance(reports, may_name, now);
+                shared.trials.all().insert(record.id, run.progress(now));
+                // A node also fails if it is the first to see a conflict, so the state is read again.
+                if decision.is_some() {
+                    continue;
+                }
+            }
+        }
+        let is_starting = run.step(began) == 0;
+        let interval = if is_starting {
+            START_INTERVAL
+        } else {
+            ROUND_INTERVAL
+        };
+        sleep(interval.saturating_sub(began.elapsed())).await;
+    }
+    None
+}
+
+/// Sends each member its order, and returns the reports that arrive.
+async fn query_all(shared: &Shared, run: &Run) -> Vec<(NodeId, Report)> {
+    let status = shared.admin.cluster.status();
+    // An unreachable member that takes no part must not delay the others' grants.
+    let reachable = status.members.iter().filter(|member| member.reachable);
+    let nodes = reachable.map(|member| member.id).chain(run.nodes());
+    let now = Instant::now();
+    let query = async |node| {
+        let report = query_one(
+            shared,
+            status.node_id,
+            node,
+            Query::Trial(run.order(node, now)),
+        );
+        Some((node, report.await?))
+    };
+    let queries = Vec::from_iter(BTreeSet::from_iter(nodes).into_iter().map(query));
+    join_all(queries).await.into_iter().flatten().collect()
+}

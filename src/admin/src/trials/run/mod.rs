@@ -1,0 +1,281 @@
+//! The leader's decisions about one trial: which members serve it, and when it ends.
+//!
+//! | step | part of the time | each group gets |
+//! |---|---|---|
+//! | 1 | a fifth | 5% on one node, so that an early crash stops only that one |
+//! | 2 | a fifth | 10% on all nodes |
+//! | 3 | the rest | 50% on all nodes |
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::conclusion::Decision;
+use super::member::{MemberState, Order, Report};
+use crate::model::NodeId;
+use crate::model::trial::{
+    Cause, Class, Judged, Point, Progress, Response, SUCCESSES_MIN, Settings, Tally, TrialId,
+    Verdict,
+};
+use crate::table::trial::GRANT_TIME;
+
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(10);
+const POINTS_MAX: usize = 60;
+/// The percentage of each group in each step.
+const SHARES: [u8; 4] = [0, 5, 10, 50];
+
+/// A member that was ordered to compile the trial.
+#[derive(Debug)]
+struct Part {
+    process: u64,
+    ordered_at: Instant,
+    /// The time of the last report that has shown progress.
+    heard_at: Instant,
+    /// The time on the member's clock up to which it has counted, once it is ready.
+    counted_until: Option<u64>,
+    tally: Tally,
+}
+
+/// One trial on the leader.
+#[derive(Debug)]
+pub(super) struct Run {
+    id: TrialId,
+    settings: Settings,
+    leader: NodeId,
+    created_at: Instant,
+    /// The time at which the first member was ready.
+    began_at: Option<Instant>,
+    parts: BTreeMap<NodeId, Part>,
+    /// The counts of the members that have drained.
+    departed: Tally,
+    points: Vec<Point>,
+    /// The seconds between two points.
+    point_interval: f64,
+}
+
+impl Run {
+    pub(super) fn new(id: TrialId, settings: Settings, leader: NodeId, now: Instant) -> Run {
+        Run {
+            id,
+            settings,
+            leader,
+            created_at: now,
+            began_at: None,
+            parts: BTreeMap::new(),
+            departed: Tally::default(),
+            points: Vec::new(),
+            point_interval: 0.9,
+        }
+    }
+
+    fn elapsed(&self, now: Instant) -> Duration {
+        self.began_at.map_or(Duration::ZERO, |began| now - began)
+    }
+
+    pub(super) fn step(&self, now: Instant) -> u8 {
+        let fifths = 5.0 * self.elapsed(now).div_duration_f64(self.settings.duration);
+        self.began_at.map_or(0, |_| 1 + (fifths as u8).min(2))
+    }
+
+    /// Returns the members that take part, which are queried even if they have left the cluster.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.parts.keys().copied()
+    }
+
+    pub(super) fn order(&self, node: NodeId, now: Instant) -> Order {
+        let part = self.parts.get(&node);
+        let share = SHARES[usize::from(self.step(now))];
+        Order {
+            trial: self.id,
+            slow_after: self.settings.slow_after,
+            process: part.map(|part| part.process),
+            grant: part.and_then(|part| Some((share, part.counted_until?))),
+        }
+    }
+
+    /// Records the reports of one round, and returns the decision if there is one. `may_name` tells
+    /// whether the verdict may name a route.
+    pub(super) fn advance(
+        &mut self,
+        reports: Vec<(NodeId, Report)>,
+        may_name: impl Fn(&str) -> bool,
+        now: Instant,
+    ) -> Option<Decision> {
+        let failure = self.receive(reports, now).or_else(|| self.silence(now));
+        let tally = self.tally();
+        let groups = tally.groups.each_ref().map(|it| self.settings.judge(it));
+        self.add_point(&groups, now);
+        if let Some(class) = self.settings.worse_class(&groups) {
+            return Some(Decision::Abort(self.worse(&tally, class, may_name)));
+        }
+        if let Some(reason) = failure {
+            return Some(Decision::Abort(Verdict::new(Cause::Node, reason)));
+        }
+        // A member that has missed this round may have crashed.
+        let is_current = |part: &Part| part.heard_at == now && part.counted_until.is_some();
+        let is_over = self.elapsed(now) >= self.settings.duration;
+        (is_over && self.parts.values().all(is_current)).then(|| self.at_end(&groups))
+    }
+
+    /// Updates the members' parts, and adds members. Returns the first failure.
+    fn receive(&mut self, reports: Vec<(NodeId, Report)>, now: Instant) -> Option<String> {
+        let mut available = Vec::new();
+        let mut failure = None;
+        for (node, Report { process, state }) in reports {
+            let Some(part) = self.parts.get_mut(&node) else {
+                if let MemberState::Available(requests) = state {
+                    available.push((node, process, requests));
+                }
+                continue;
+            };
+            match state {
+                _ if process != part.process => {
+                    failure = Some(format!("node {node} has restarted"))
+                }
+                MemberState::Failed(reason) => {
+                    failure = Some(format!("node {node} cannot serve the change: {reason}"));
+                }
+                MemberState::Ready(time, tally) if Some(time) > part.counted_until => {
+                    (part.counted_until, part.tally, part.heard_at) = (Some(time), tally, now);
+                    self.began_at.get_or_insert(now);
+                }
+                MemberState::Compiling if part.counted_until.is_none() => part.heard_at = now,
+                MemberState::Unavailable => {
+                    self.departed += &part.tally;
+                    self.parts.remove(&node);
+                }
+                _ => {}
+            }
+        }
+        if self.step(now) < 2 {
+            let rank = |&(node, _, requests): &(NodeId, u64, u64)| {
+                (requests > 0, node != self.leader, requests)
+            };
+            let first = available.into_iter().max_by_key(rank);
+            available = Vec::from_iter(first.filter(|_| self.parts.is_empty()));
+        }
+        if self.elapsed(now) < self.settings.duration {
+            for (node, process, _) in available {
+                let part = Part {
+                    process,
+                    ordered_at: now,
+                    heard_at: now,
+                    counted_until: None,
+                    tally: Tally::default(),
+                };
+                self.parts.insert(node, part);
+            }
+        }
+        failure
+    }
+
+    /// Returns the reason if a member has made no progress for too long.
+    fn silence(&self, now: Instant) -> Option<String> {
+        let has_no_member = self.parts.is_empty() && self.began_at.is_none();
+        if has_no_member && now - self.created_at >= COMPILE_TIMEOUT {
+            return Some("no node can serve a trial now".to_owned());
+        }
+        self.parts.iter().find_map(|(node, part)| {
+            let is_slow = part.counted_until.is_none() && now - part.ordered_at >= COMPILE_TIMEOUT;
+            match now - part.heard_at >= GRANT_TIME {
+                true => Some(format!("node {node} has not responded for {GRANT_TIME:?}")),
+                false => is_slow.then(|| {
+                    format!("node {node} has not compiled the change within {COMPILE_TIMEOUT:?}")
+                }),
+            }
+        })
+    }
+
+    fn tally(&self) -> Tally {
+        let mut sum = self.departed.clone();
+        self.parts.values().for_each(|part| sum += &part.tally);
+        sum
+    }
+
+    fn add_point(&mut self, groups: &[Judged; 2], now: Instant) {
+        let elapsed = self.elapsed(now).as_millis() as f64 / 1000.0;
+        let previous = self.points.last().map_or(0.0, |point| point.elapsed);
+        if elapsed - previous < self.point_interval {
+            return;
+        }
+        self.points.push(Point {
+            elapsed,
+            requests: groups.map(|group| group.requests),
+            bad: groups.map(|group| group.all_bad()),
+        });
+        if self.points.len() == POINTS_MAX {
+            self.points = self.points.iter().skip(1).step_by(2).copied().collect();
+            self.point_interval = 2.0 * self.point_interval + 0.1;
+        }
+    }
+
+    fn worse(&self, tally: &Tally, class: Class, may_name: impl Fn(&str) -> bool) -> Verdict {
+        let Some(finding) = self.settings.finding(tally, class) else {
+            return Verdict::new(Cause::Worse, "the change has more bad responses");
+        };
+        let subject = match finding.route.filter(|route| may_name(route)) {
+            Some(route) => format!("the requests of route {route}"),
+            None => "requests".to_owned(),
+        };
+        let effect = match finding.response {
+            Response::BROKEN => "get a broken response".to_owned(),
+            Response::LATE | Response::MISSING => {
+                let limit = humantime::format_duration(self.settings.slow_after);
+                format!("get no response within {limit}")
+            }
+            Response(status) => format!("get {status}"),
+        };
+        // These statuses report a fault, so no change is meant to cause them.
+        let may_be_meant = !matches!(finding.response, Response(500 | 502 | 504));
+        let suggestion = finding.suggestion.filter(|_| may_be_meant);
+        Verdict {
+            suggestion: suggestion.map(|it| it.to_string()),
+            ..Verdict::new(Cause::Worse, format!("{subject} {effect} more often"))
+        }
+    }
+
+    fn at_end(&self, [trial, control]: &[Judged; 2]) -> Decision {
+        let Judged {
+            requests,
+            successes,
+            ..
+        } = *trial;
+        if successes >= SUCCESSES_MIN {
+            let reason = "the change was no worse than the current revision";
+            return Decision::Promote(Verdict::new(Cause::Passed, reason));
+        }
+        let reason = match requests {
+            0 => "no request was affected by the change, so it cannot be judged".to_owned(),
+            _ => format!(
+                "{successes} of the change's {requests} requests have succeeded, but a verdict needs {SUCCESSES_MIN}"
+            ),
+        };
+        // The rule needs 17 bad responses, but a quiet route may never get that many.
+        let mostly_fails = |group: &Judged| 2 * group.all_bad() > group.requests;
+        let is_broken = mostly_fails(trial) && !mostly_fails(control);
+        match (self.settings.promotes_if_quiet, is_broken) {
+            (_, true) => {
+                let bad = trial.all_bad();
+                let reason =
+                    format!("{bad} of the change's {requests} requests had a bad response");
+                Decision::Abort(Verdict::new(Cause::Worse, reason))
+            }
+            (true, false) => Decision::Promote(Verdict::new(Cause::Quiet, reason)),
+            (false, false) => Decision::Abort(Verdict::new(Cause::Quiet, reason)),
+        }
+    }
+
+    pub(super) fn progress(&self, now: Instant) -> Progress {
+        let step = self.step(now);
+        Progress {
+            step,
+            share: SHARES[usize::from(step)],
+            nodes: self.nodes().collect(),
+            elapsed: self.elapsed(now).as_millis() as f64 / 1000.0,
+            groups: self.tally().groups,
+            points: self.points.clone(),
+        }
+    }
+}
