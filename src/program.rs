@@ -106,7 +106,8 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
                 () = stdin_closed => {}
             }
         };
-        server::run_node(config, reread, shutdown, announce).await
+        let held = arguments.hold_revision.map(raftgate_model::Revision);
+        server::run_node(config, held, reread, shutdown, announce).await
     });
     // Limit the wait, because a task that is blocked on a stuck disk may never finish.
     runtime.shutdown_timeout(STOP_TIMEOUT);

@@ -41,6 +41,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has served an outdated revision for a minute"
           remedy: docs/troubleshooting.md#no-leader
+      - alert: RaftgateTableFrozen
+        expr: raftgate_table_frozen > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} serves no further change"
+          remedy: docs/safe-changes.md#if-a-change-crashes-every-node
       - alert: RaftgateFurtherWrites
         expr: raftgate_member_problems{kind="further_writes"} > 0
         labels: {severity: critical}
@@ -93,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A recent revision makes the gateway refuse or misroute requests"
-          remedy: docs/impact.md#after-a-write
+          remedy: docs/safe-changes.md#notice-harm
       - alert: RaftgateRouteFailing
         expr: >-
           sum by (job, route) (rate(raftgate_requests_total{route!="", code=~"5.."}[1m]))

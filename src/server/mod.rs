@@ -42,6 +42,7 @@ mod signals;
 mod sinks;
 mod storage;
 
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,6 +61,7 @@ use raftgate_base::secrets::{ClusterKeys, Keyring};
 use raftgate_controllers::acme;
 use raftgate_controllers::discovery::{self, Discovery};
 use raftgate_controllers::jwks::Issuers;
+use raftgate_model::Revision;
 use raftgate_proxy::{self as proxy, BoundListener, Proxy, ProxyHandle, ProxyOptions, Publisher};
 use raftgate_raft::controller::{ControllerThread, SessionKey};
 use raftgate_raft::raft::{Node, NodeOptions, RaftSettings};
@@ -91,14 +93,18 @@ pub use crate::released::server::*;
 /// The maximum time that shutdown waits for a new leader.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
 
+/// The time in which the leader queries a node that takes part in a trial.
+const TRIAL_NOTICE: Duration = Duration::from_millis(1_500);
+
 /// A function that reloads the configuration.
 type ReadConfig = Arc<dyn Fn() -> Result<NodeConfig, ConfigError> + Send + Sync>;
 
 /// Runs a node until `shutdown` completes, then stops it gracefully. On SIGHUP, updates the
 /// listeners and tokens from the configuration that `reread` returns. Calls `announce` once the proxy
-/// is serving.
+/// is serving. With `held`, the proxy serves that revision instead of the latest one.
 pub(crate) async fn run_node(
     config: NodeConfig,
+    held: Option<Revision>,
     reread: ReadConfig,
     shutdown: impl Future<Output = ()>,
     announce: impl FnOnce(&NodeConfig),
@@ -107,7 +113,7 @@ pub(crate) async fn run_node(
     let mut hangups = signals::hangups()?;
     let rotations = signals::Rotations::new()?;
     let mut shutdown = pin!(shutdown);
-    let Some(mut server) = Server::start(config, &mut shutdown).await? else {
+    let Some(mut server) = Server::start(config, held, &mut shutdown).await? else {
         return Ok(());
     };
     server.sinks.reopen_on(rotations);
@@ -180,6 +186,7 @@ impl Server {
     /// Returns `None` if `shutdown` completes while the node is waiting for its address.
     async fn start(
         config: NodeConfig,
+        held: Option<Revision>,
         shutdown: impl Future<Output = ()>,
     ) -> Result<Option<Server>, ServerError> {
         let metrics = Metrics::new();
@@ -231,6 +238,7 @@ impl Server {
         tasks.spawn(certificates.clone().watch());
         tasks.spawn(huge_pages::enable_for_large_table(states.clone()));
         let live = Arc::new(Live::with_keyring(keyring));
+        held.into_iter().for_each(|revision| live.hold(revision));
         // Start the publisher first, so that it builds a table from the snapshot while the node
         // reads the log.
         let (gate, begin) = oneshot::channel();
@@ -377,6 +385,7 @@ impl Server {
                 Some(()) = hangups.recv() => self.reload(reread).await,
             }
         }
+        self.check_held()?;
         // Listen before publishing, so that a client can connect as soon as its change is reported
         // live.
         listen(&self.listeners)?;
@@ -396,6 +405,24 @@ impl Server {
                 () = self.resources.retry_due() => self.open_resources().await,
                 Some(()) = hangups.recv() => self.reload(reread).await,
             }
+        }
+    }
+
+    /// Checks that the history has the revision of `--hold-revision`.
+    fn check_held(&self) -> Result<(), ServerError> {
+        let state = self.node.state();
+        match self.live.held() {
+            Some(held) if state.at(held).is_none() => {
+                Err(system("--hold-revision")(io::Error::other(format!(
+                    "this node cannot restore revision {held}; its latest one is {}, so choose one shortly before that",
+                    state.revision()
+                ))))
+            }
+            Some(revision) => {
+                tracing::warn!(%revision, "holding a revision: this node serves no later change");
+                Ok(())
+            }
+            None => Ok(()),
         }
     }
 
@@ -466,12 +493,16 @@ impl Server {
             .listeners
             .iter()
             .map(|listener| listener.drain_timeout);
-        let accept_until =
+        let mut accept_until =
             Instant::now() + drain_timeouts.fold(self.config.shutdown_delay, Duration::min);
         self.node
             .hand_over(Instant::now() + HAND_OVER_DEADLINE)
             .await;
         if let Some(proxy) = self.proxy {
+            // The leader must learn that this node drains, or it would take the silence for a crash.
+            if self.live.trials().is_requested() {
+                accept_until = accept_until.max(Instant::now() + TRIAL_NOTICE);
+            }
             tokio::time::sleep_until(accept_until).await;
             proxy.drain().await;
         }
@@ -504,16 +535,19 @@ fn start_controllers(
     if node.is_ephemeral() {
         return Ok(Vec::new());
     }
-    let acme = acme::start(node.clone(), Arc::clone(live), metrics.clone(), acme);
+    // It would remove the certificates that a held revision does not request.
+    let start_acme = || acme::start(node.clone(), Arc::clone(live), metrics.clone(), acme);
+    let acme = live.held().is_none().then(start_acme).transpose();
     let session_key = ControllerThread::start(node.clone(), || SessionKey);
     let slow_start = raftgate_controllers::slow_start::start(node.clone(), Arc::clone(live));
     let login_key = raftgate_controllers::login_key::start(node.clone(), Arc::clone(live));
-    Ok(vec![
+    let mut controllers = vec![
         login_key.map_err(system("the login key thread"))?,
         slow_start.map_err(system("the slow start thread"))?,
-        acme.map_err(system("the ACME thread"))?,
         session_key.map_err(system("the session key thread"))?,
-    ])
+    ];
+    controllers.extend(acme.map_err(system("the ACME thread"))?);
+    Ok(controllers)
 }
 
 /// Starts listening. Connections are queued until the proxy takes over the listeners.

@@ -50,7 +50,7 @@ pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
         send(&with_query(
             "/v1/transactions",
             &[(true, "dryRun=true")],
-            &impact.query(),
+            &[impact.query(), arguments.trial.query()].concat(),
         ))
         .await
     };
@@ -61,7 +61,18 @@ pub(super) async fn run(client: &Client, arguments: &DeleteArguments) -> anyhow:
     }
     let yes = arguments.yes || is_redirected();
     let checked = Checked::before_write(yes, Confirms::Warnings, dry_run).await?;
-    let mut response = send("/v1/transactions").await?;
+    let mut response = send(&with_query(
+        "/v1/transactions",
+        &[],
+        &arguments.trial.query(),
+    ))
+    .await?;
+    if let Some(trial) = response.trial.take() {
+        return arguments
+            .trial
+            .follow(client, checked, response, trial)
+            .await;
+    }
     // Older nodes do not report "deleted" in their results.
     for (kind, name) in &keys {
         out(format!("{kind} {name} {}", styled(GOOD, "deleted")));

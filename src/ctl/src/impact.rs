@@ -18,10 +18,10 @@ use crate::model::Revision;
 const TIMEOUT: Duration = Duration::from_secs(1);
 const DEFAULT_PERIOD: &str = "1h";
 
-/// The failure of `--max-harm`, which has its own exit status.
+/// The failure of `--max-harm` or of a trial, which has its own exit status.
 #[derive(Debug, Error)]
 #[error("{0}")]
-pub(super) struct TooHarmful(String);
+pub(super) struct TooHarmful(pub(super) String);
 
 impl ImpactArguments {
     /// Returns the flags of the prediction before a write.
@@ -217,9 +217,14 @@ impl Checked {
         }
     }
 
+    /// Removes the warnings that were shown.
+    pub(super) fn hide_shown(&self, response: &mut WriteResult) {
+        response.warnings.retain(|text| !self.shown.contains(text));
+    }
+
     /// Removes the warnings that were shown, and tells the cluster which harm was confirmed.
     pub(super) async fn after_write(self, client: &Client, response: &mut WriteResult) {
-        response.warnings.retain(|text| !self.shown.contains(text));
+        self.hide_shown(response);
         if !response.changed || response.dry_run == Some(true) {
             return;
         }

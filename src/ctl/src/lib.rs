@@ -52,6 +52,7 @@ mod secret_sources;
 mod secrets;
 mod show;
 mod stored;
+mod trial;
 mod watch;
 
 use std::process::ExitCode;
@@ -82,7 +83,7 @@ use crate::observe::within_patience;
 
 /// The exit status of a `diff` or an `ingress check` that found differences.
 const DIFFERS: u8 = 3;
-/// The exit status of a dry run that exceeds `--max-harm`.
+/// The exit status of a dry run that exceeds `--max-harm`, or of an aborted trial.
 const TOO_HARMFUL: u8 = 4;
 
 /// Runs a command against the nodes listed in `connection`, and returns the exit status.
@@ -254,6 +255,7 @@ async fn dispatch(connection: &Connection, command: ClientCommand) -> anyhow::Re
         ClientCommand::Undo { revision, options } => {
             rollback::undo(&client, revision, &options).await
         }
+        ClientCommand::Trial(command) => trial::run(&client, &command).await,
         ClientCommand::Dismiss { revision } => impact::dismiss(&client, revision).await,
         ClientCommand::Watch { from, kind, output } => {
             watch::run(&client, from, kind, output).await

@@ -44,13 +44,18 @@ pub(super) async fn undo(
 async fn send(client: &Client, body: &Rollback, options: &RollbackOptions) -> anyhow::Result<()> {
     let waits = options.wait && !options.dry_run;
     options.impact.check(options.dry_run)?;
+    options.trial.check(waits)?;
     let write = async |is_dry_run: bool, impact: ImpactArguments| {
         let flags = [
             (is_dry_run, "dryRun=true"),
             (waits && !is_dry_run, "wait=live"),
             (options.strict, "strict=true"),
         ];
-        let path = with_query("/v1/rollback", &flags, &impact.query());
+        let path = with_query(
+            "/v1/rollback",
+            &flags,
+            &[impact.query(), options.trial.query()].concat(),
+        );
         client.write(Method::POST, &path, body).await
     };
     let mut checked = Checked::default();
@@ -59,6 +64,9 @@ async fn send(client: &Client, body: &Rollback, options: &RollbackOptions) -> an
         checked = Checked::before_write(options.yes, Confirms::Risks, dry_run).await?;
     }
     let mut response = write(options.dry_run, options.impact.clone()).await?;
+    if let Some(trial) = response.trial.take() {
+        return options.trial.follow(client, checked, response, trial).await;
+    }
     checked.after_write(client, &mut response).await;
     print_written(&response, waits)?;
     options.impact.report(&response)

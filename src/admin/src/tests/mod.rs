@@ -20,6 +20,7 @@ mod revisions;
 mod routes;
 mod search;
 mod secured;
+mod trials;
 mod waiting;
 mod writes;
 

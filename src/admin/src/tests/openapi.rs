@@ -49,6 +49,18 @@ async fn every_described_response_of_every_call_occurs() {
         api.get(&format!("/v1/{}", kind.plural())).await;
         api.send(&format!("GET {path}"), &any_tag, "").await;
     }
+    let tried = async |call: &str, body: Value, action: &str| {
+        let started = api
+            .send(&format!("{call}?trial=1h"), &[], body.to_string())
+            .await;
+        let path = format!(
+            "/v1/trials/{}",
+            started.body["trial"]["id"].as_str().unwrap()
+        );
+        api.get(&path).await;
+        api.send(&format!("POST {path}/{action}"), &[], "").await;
+        api.get("/v1/trials").await;
+    };
     let registration = json!({"address": "127.0.0.1:9002"});
     let operations = [put_operation("Service", "b", &service(1))];
     for (call, body) in [
@@ -90,6 +102,23 @@ async fn every_described_response_of_every_call_occurs() {
         ("PUT /v1/note", json!({"text": "a"})),
     ] {
         api.send(call, &[], body.to_string()).await;
+    }
+    for kind in Kind::ALL.into_iter().filter(|kind| kind.can_be_tried()) {
+        let path = format!("/v1/{}/tried", kind.plural());
+        tried(&format!("PUT {path}"), example(kind), "promote").await;
+        tried(&format!("DELETE {path}"), json!(null), "abort").await;
+    }
+    let item = json!({"kind": "Service", "name": "c", "spec": service(1)});
+    let operations = [put_operation("Service", "c", &service(1))];
+    for (call, body) in [
+        ("POST /v1/transactions", json!({"operations": operations})),
+        ("PUT /v1/config", json!({"items": [item]})),
+        (
+            "POST /v1/rollback",
+            json!({"revert": api.cluster.state().revision()}),
+        ),
+    ] {
+        tried(call, body, "abort").await;
     }
     for call in [
         "GET /v1/services/a/endpoints",

@@ -39,12 +39,20 @@ use crate::model::limits::{TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 /// Creates or updates the resources in the files.
 pub(super) async fn run(client: &Client, arguments: &ApplyArguments) -> anyhow::Result<()> {
     arguments.impact.check(arguments.dry_run)?;
-    let response = send(
+    arguments.trial.check(arguments.wait)?;
+    let (mut response, checked) = send(
         client,
         arguments,
         Reading::of(arguments.files.clone(), arguments.gateways.clone()),
     )
     .await?;
+    if let Some(trial) = response.trial.take() {
+        return arguments
+            .trial
+            .follow(client, checked, response, trial)
+            .await;
+    }
+    checked.after_write(client, &mut response).await;
     print_applied(&response, arguments)?;
     arguments.impact.report(&response)
 }
@@ -72,8 +80,9 @@ pub(super) async fn diff(
         wait: false,
         strict: false,
         verbose: true,
+        trial: Default::default(),
     };
-    let response = send(client, &arguments, reading).await?;
+    let (response, _) = send(client, &arguments, reading).await?;
     response.warnings.iter().for_each(|text| warning(text));
     let changes = response.changes.as_deref().unwrap_or_default();
     diff_lines(changes).iter().for_each(out);
@@ -85,12 +94,13 @@ pub(super) async fn diff(
     Ok(omitted > 0 || !changes.is_empty())
 }
 
-/// Sends the resources from `reading` and returns the node's response.
+/// Sends the resources from `reading` and returns the node's response and the result of the check
+/// before it.
 async fn send(
     client: &Client,
     arguments: &ApplyArguments,
     mut reading: Reading,
-) -> anyhow::Result<WriteResult> {
+) -> anyhow::Result<(WriteResult, Checked)> {
     let mut items = Vec::new();
     let is_complete = fill(&mut reading, &mut items).await?;
     let asks =
@@ -102,7 +112,7 @@ async fn send(
         ..arguments.clone()
     };
     let mut checked = Checked::too_large(Vec::new());
-    let mut response = if is_complete {
+    let response = if is_complete {
         ensure!(
             !(items.is_empty() && arguments.prune),
             "the files contain no resources, so --prune would delete everything; nothing was \
@@ -144,8 +154,7 @@ async fn send(
     } else {
         upload(client, arguments, items, reading).await?
     };
-    checked.after_write(client, &mut response).await;
-    Ok(response)
+    Ok((response, checked))
 }
 
 /// Reads resources until they exceed the limits of one transaction. Returns true if the input ended
@@ -173,7 +182,12 @@ fn path_of(path: &str, arguments: &ApplyArguments) -> String {
     with_query(
         path,
         &flags,
-        &[arguments.selection.query(), arguments.impact.query()].concat(),
+        &[
+            arguments.selection.query(),
+            arguments.impact.query(),
+            arguments.trial.query(),
+        ]
+        .concat(),
     )
 }
 

@@ -107,6 +107,7 @@ fn arguments() -> ApplyArguments {
     ApplyArguments {
         selection: Default::default(),
         impact: Default::default(),
+        trial: Default::default(),
         yes: true,
         files: Vec::new(),
         gateways: Vec::new(),
@@ -552,4 +553,13 @@ async fn an_unreferenced_gateway_prevents_pruning() {
             && error.contains("nothing was applied"),
         "{error}"
     );
+}
+
+/// Sends the resources, and returns only the response.
+async fn send(
+    client: &Client,
+    arguments: &ApplyArguments,
+    reading: Reading,
+) -> anyhow::Result<WriteResult> {
+    Ok(super::send(client, arguments, reading).await?.0)
 }

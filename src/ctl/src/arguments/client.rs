@@ -127,6 +127,9 @@ pub enum ClientCommand {
         #[command(flatten)]
         options: RollbackOptions,
     },
+    /// Show, promote or abort the changes that were started with --trial
+    #[command(subcommand)]
+    Trial(super::TrialCommand),
     /// Stop reporting the harm that a revision has done to requests, because it is intended
     Dismiss {
         /// Revision that `status` names
@@ -191,6 +194,9 @@ impl ClientCommand {
                 | ClientCommand::Top(_)
                 | ClientCommand::Tail(_)
                 | ClientCommand::Watch { .. }
+                | ClientCommand::Trial(
+                    super::TrialCommand::List { .. } | super::TrialCommand::Show { .. }
+                )
                 | ClientCommand::Backup { .. }
                 | ClientCommand::Whoami { .. }
                 | ClientCommand::Cluster(ClusterCommand::Status { .. })
@@ -344,6 +350,9 @@ pub struct ApplyArguments {
     /// Print one line per resource, even for large changes
     #[arg(long, short)]
     pub verbose: bool,
+    /// The trial
+    #[command(flatten)]
+    pub trial: super::TrialArguments,
 }
 
 /// Flags of `diff`.
@@ -390,6 +399,9 @@ pub struct DeleteArguments {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     pub yes: bool,
+    /// The trial
+    #[command(flatten)]
+    pub trial: super::TrialArguments,
 }
 
 /// Arguments of `route set`.
@@ -418,6 +430,9 @@ pub struct RouteArguments {
     /// Do not prompt before a change that would harm recent requests
     #[arg(long, short)]
     pub yes: bool,
+    /// The trial
+    #[command(flatten)]
+    pub trial: super::TrialArguments,
 }
 
 /// The output format.

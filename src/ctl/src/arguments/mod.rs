@@ -11,6 +11,7 @@ mod ingress;
 mod middleware;
 mod overview;
 mod reach;
+mod trial;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -32,6 +33,7 @@ pub use self::ingress::*;
 pub use self::middleware::*;
 pub use self::overview::*;
 pub use self::reach::*;
+pub use self::trial::*;
 use crate::config::Overrides;
 use crate::model::secret_text::HIDDEN;
 
@@ -41,7 +43,7 @@ use crate::model::secret_text::HIDDEN;
     name = "raftgate",
     version,
     about = "HTTP gateway that replicates its own configuration with Raft",
-    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences, 4 --max-harm is exceeded."
+    after_help = "Exit status: 0 success, 1 failure, 2 usage error, 3 `diff` or `ingress check` found differences, 4 --max-harm is exceeded or a trial is aborted."
 )]
 pub struct Arguments {
     /// The command to run.
@@ -289,6 +291,10 @@ pub struct ServeArguments {
     /// Address of the first listener (key `listener[0].address`)
     #[arg(long, value_name = "IP:PORT")]
     pub address: Option<SocketAddr>,
+    /// Serve this earlier revision until the next restart, so that a change which crashes every node
+    /// can be undone
+    #[arg(long, value_name = "REVISION")]
+    pub hold_revision: Option<u64>,
     /// Stop when stdin is closed; useful if the parent process may be killed before it can stop its
     /// nodes
     #[arg(long, hide = true)]

@@ -49,6 +49,9 @@ pub struct RollbackOptions {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     pub yes: bool,
+    /// The trial
+    #[command(flatten)]
+    pub trial: super::TrialArguments,
 }
 
 /// The filters of `history`.

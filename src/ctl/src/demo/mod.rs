@@ -107,11 +107,15 @@ fn print_nodes(screen: &Screen, nodes: &Nodes, backend: &Backend) {
     ));
 }
 
-fn print_hints(screen: &Screen, nodes: &Nodes) {
-    // Use the name that the program was invoked with, because it may not be on `PATH`.
-    let program = std::env::args()
+/// Returns the name that the program was invoked with, because it may not be on `PATH`.
+fn program() -> String {
+    std::env::args()
         .next()
-        .unwrap_or_else(|| "raftgate".to_owned());
+        .unwrap_or_else(|| "raftgate".to_owned())
+}
+
+fn print_hints(screen: &Screen, nodes: &Nodes) {
+    let program = program();
     let [first, second, third] = [nodes.node(0), nodes.node(1), nodes.node(2)];
     screen.say(format!("\n{}", styled(STRONG, "Try, in another terminal:")));
     let hints = [
@@ -176,6 +180,24 @@ fn print_shop_hints(screen: &Screen, nodes: &Nodes) {
         screen.say(format!(
             "  curl -i {command}  {}",
             styled(DIM, format!("# {description}"))
+        ));
+    }
+    let (program, admin) = (program(), nodes.node(0).admin);
+    screen.say(format!("\n{}", styled(STRONG, "Changes to try:")));
+    for (file, description) in [
+        (
+            "good.yaml",
+            "adds a timeout to the catalog, and is promoted after 30 s",
+        ),
+        (
+            "bad.yaml",
+            "moves the catalog to a failing backend, and is aborted",
+        ),
+    ] {
+        screen.say(format!(
+            "  {}\n    {program} apply -f {} --trial=30s --server {admin}",
+            styled(DIM, format!("# {description}")),
+            nodes.dir().join(file).display(),
         ));
     }
 }

@@ -24,18 +24,24 @@ use crate::stored::put;
 use crate::tls::{Authority, ClientFiles, Subject};
 
 const CHANGES: &str = include_str!("shop.yaml");
+/// The files that the user can try.
+const TRIALS: [(&str, &str); 2] = [
+    ("good.yaml", include_str!("good.yaml")),
+    ("bad.yaml", include_str!("bad.yaml")),
+];
 const API_KEY: &str = "the-key-of-the-demo-partner-0123456789";
 const CERTIFICATE_DAYS: u32 = 10;
 const CLIENTS: usize = 9;
 
 /// The name, the typical delay in milliseconds and the share of failures of each backend.
-const BACKENDS: [(&str, u64, f64); 6] = [
+const BACKENDS: [(&str, u64, f64); 7] = [
     ("fast-1", 4, 0.0),
     ("fast-2", 6, 0.0),
     ("medium-1", 25, 0.0),
     ("medium-2", 30, 0.0),
     ("medium-3", 90, 0.0),
     ("flaky", 160, 0.4),
+    ("broken", 4, 0.8),
 ];
 
 /// The weight, method, host and path of each kind of request. `#` stands for a number.
@@ -88,6 +94,9 @@ impl Shop {
             values.push((name, backend.address.to_string()));
             backends.push(backend);
         }
+        for (name, text) in TRIALS {
+            std::fs::write(nodes.dir().join(name), filled(text, &values))?;
+        }
         let changes = changes(&values)?.into_iter();
         let (first, later): (Vec<_>, _) = changes.partition(|it| it.after_seconds == 0);
         let admin = nodes.node(0).client()?;
@@ -139,11 +148,16 @@ fn secrets() -> anyhow::Result<Vec<(&'static str, String)>> {
     ])
 }
 
-fn changes(values: &[(&str, String)]) -> anyhow::Result<Vec<Change>> {
+/// Replaces the names in braces with their values.
+fn filled(text: &str, values: &[(&str, String)]) -> String {
     let fill = |text: String, (name, value): &(&str, String)| {
         text.replace(&format!("\"{{{name}}}\""), &json!(value).to_string())
     };
-    let text = values.iter().fold(CHANGES.to_owned(), fill);
+    values.iter().fold(text.to_owned(), fill)
+}
+
+fn changes(values: &[(&str, String)]) -> anyhow::Result<Vec<Change>> {
+    let text = filled(CHANGES, values);
     let mut changes: serde_norway::Value = serde_norway::from_str(&text)?;
     changes.apply_merge()?;
     Ok(serde_norway::from_value(changes)?)

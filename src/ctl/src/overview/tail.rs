@@ -95,6 +95,9 @@ fn row(request: &Value) -> Vec<String> {
         (Some(result), Some(detail)) => format!("cache {result}, not stored: {detail}"),
         (result, _) => result.map(|it| format!("cache {it}")).unwrap_or_default(),
     };
+    let reason = text("refusal").or(text("error")).unwrap_or(&cache);
+    let trial = text("trial").map(|id| format!("trial {id}"));
+    let remarks = trial.as_deref().into_iter().chain([reason]);
     let cells = [
         or_empty("time").get(11..23).unwrap_or_default(),
         &request["node"].to_string(),
@@ -108,7 +111,7 @@ fn row(request: &Value) -> Vec<String> {
             or_empty("host"),
             or_empty("path")
         ),
-        text("refusal").or(text("error")).unwrap_or(&cache),
+        &remarks.filter(|it| !it.is_empty()).join(", "),
     ];
     cells.map(printable).into()
 }

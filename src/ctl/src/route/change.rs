@@ -266,6 +266,7 @@ mod tests {
             to: Vec::new(),
             wait: false,
             yes: true,
+            trial: Default::default(),
         }
     }
 

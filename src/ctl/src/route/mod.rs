@@ -82,6 +82,7 @@ fn completed_address(text: &str) -> Option<String> {
 /// Creates or edits the route. If an address is given, also writes the route's service in the same
 /// transaction.
 pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::Result<()> {
+    arguments.trial.check(arguments.wait)?;
     let shares = shares::parse(&arguments.to)?;
     // A mistyped name would send a share of the live requests nowhere.
     for Share { service, .. } in &shares {
@@ -96,10 +97,8 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
         Some(text) => Some(Target::of(client, text).await?),
         None => None,
     };
-    let path = format!(
-        "/v1/transactions{}",
-        if arguments.wait { "?wait=live" } else { "" }
-    );
+    let flags = [(arguments.wait, "wait=live")];
+    let path = with_query("/v1/transactions", &flags, &arguments.trial.query());
     let mut attempt = 1;
     loop {
         let Write { body, parts } = Write::of(client, arguments, target.as_ref()).await?;
@@ -124,6 +123,12 @@ pub(super) async fn set(client: &Client, arguments: &RouteArguments) -> anyhow::
             }
             written => {
                 let mut written = in_flags(written, &FLAGS)?;
+                if let Some(trial) = written.trial.take() {
+                    return arguments
+                        .trial
+                        .follow(client, checked, written, trial)
+                        .await;
+                }
                 checked.after_write(client, &mut written).await;
                 parts.iter().for_each(out);
                 return print_written(&written, arguments.wait);
@@ -221,6 +226,7 @@ let writes = Arc::clone(&writes);
             to: vec!["py".to_owned()],
             wait: false,
             yes: true,
+            trial: Default::default(),
         };
         let set = set(&client(&[&address]), &arguments).await;
         let written = written.lock().unwrap().clone();

@@ -1,0 +1,4 @@
+kind: Service
+name: catalog
+spec:
+  endpoints: [{address: "{broken}"}]
