@@ -21,6 +21,7 @@ const CASES = {
   StorageFailed: [['raftgate_storage_failed', '0+0x20', '1+0x20']],
   Diverged: [['raftgate_raft_diverged', '0+0x20', '1+0x20']],
   RevisionOutdated: [['raftgate_table_revision{instance="a"}', '10+5x20', '10+5x20'], ['raftgate_table_revision{instance="b"}', '9+5x20', '10+0x20']],
+  TableFrozen: [['raftgate_table_frozen', '0+0x20', '1+0x20']],
   FurtherWrites: [['raftgate_member_problems{kind="further_writes"}', '0+0x20', '1+0x20']],
   OldDisk: [['raftgate_member_problems{kind="old_disk"}', '0+0x20', '1+0x20']],
   OtherCluster: [['raftgate_member_problems{kind="other_cluster"}', '0+0x20', '1+0x20']],

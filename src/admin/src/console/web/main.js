@@ -23,6 +23,7 @@ import { overviewView } from './views/overview.js';
 import { resourceView } from './views/resource.js';
 import { closeMenu, shell } from './views/shell.js';
 import { signInView, splash } from './views/sign-in.js';
+import { trialsView } from './views/trials.js';
 
 /** @import { Child } from './core/dom.js' */
 
@@ -31,6 +32,7 @@ const VIEWS = new Map([
   ['', overviewView],
   ['live', liveView],
   ['history', historyView],
+  ['trials', trialsView],
   ['nodes', nodesView],
   ['access', accessView],
   ['audit', auditView],

@@ -132,8 +132,15 @@ class Axis {
  * @param {Axis} axis
  * @param {Plot} plot
  */
-function drawPlot(axis, { size, least, label, lines }) {
-  const series = lines.map((line) => ({ color: line.color, points: axis.points(line) }));
+function drawPlot(axis, plot) {
+  return drawSeries(plot.lines.map((line) => ({ color: line.color, points: axis.points(line) })), plot);
+}
+
+/**
+ * @param {{ color: string, points: Point[] }[]} series
+ * @param {Plot} plot
+ */
+function drawSeries(series, { size, least, label }) {
   const top = ceiling(Math.max(least, ...series.flatMap(({ points }) => points.map((point) => point.value ?? 0))));
   const levels = (size === 'short' ? [0, 1] : [0, 0.5, 1]).map((level) =>
     h('div.level', { style: { bottom: `${100 * level}%` } }, h('span', level ? label(level * top) : '0')),
@@ -216,4 +223,22 @@ export function trafficChart(traffic, { revisions, problems, hasDurations }) {
     legend(pointed ?? traffic.recent, hasDurations),
     h('div.chart', { onpointermove: point, onpointerleave: point }, plots, markers(axis, revisions, suspects), ticks, cursor),
   ];
+}
+
+/**
+ * Draws the share of bad responses in both groups of a trial, for each interval between its points.
+ * @param {Api['Trial']} trial
+ */
+export function comparisonChart({ points, seconds, state, elapsed }) {
+  const length = Math.max(state === 'running' ? seconds : 1, elapsed);
+  /** @type {(group: 'trial' | 'control') => Point[]} */
+  const shares = (group) =>
+    points.map((point, index) => {
+      const added = (/** @type {'Requests' | 'Bad'} */ name) => point[`${group}${name}`] - (points[index - 1]?.[`${group}${name}`] ?? 0);
+      // A request can turn out to be bad after it was counted.
+      return { x: (100 * point.elapsed) / length, value: added('Requests') > 0 ? Math.min(Math.max(added('Bad') / added('Requests'), 0), 1) : null };
+    });
+  const series = [{ color: 'control', points: shares('control') }, { color: 'tried', points: shares('trial') }];
+  const ticks = [0.25, 0.5, 0.75].map((part) => h('span.tick', { style: { left: `${100 * part}%` } }, `${compact.format(part * length)} s`));
+  return [h('p.small.padded.top', 'Share of bad responses over time'), h('div.chart.comparison', drawSeries(series, { ...ERRORS, size: 'tall' }), ticks)];
 }

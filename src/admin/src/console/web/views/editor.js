@@ -1,7 +1,7 @@
 // Edits a resource as YAML, with a dry run while typing.
 
 import { call, pathOf } from '../core/api.js';
-import { LOCAL, documentOf, follow, latestRevision, mayWrite, whoami } from '../core/calls.js';
+import { LOCAL, documentOf, follow, latestRevision, mayWrite, revisions, whoami } from '../core/calls.js';
 import { h, withFields, withText } from '../core/dom.js';
 import { command } from '../core/format.js';
 import { merge } from '../core/lines.js';
@@ -15,13 +15,14 @@ import { looks, resourceLink } from '../parts/kinds.js';
 import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { banner, empty, findings, hasPassed, loaded, verdict } from '../parts/states.js';
+import { tryControl } from '../parts/try.js';
 
 /** @import { Api, ApiError, Options } from '../core/api.js' */
 /** @import { Kind } from '../core/calls.js' */
 /** @import { Child } from '../core/dom.js' */
 
 /** A stored document. Revision 0 means that the resource does not exist. @typedef {{ text: string, revision: number }} Version */
-/** @typedef {{ key: string, base: Version, text: string, checkedText: string, message: string }} Draft */
+/** @typedef {{ key: string, base: Version, text: string, checkedText: string, message: string, isTried?: boolean }} Draft */
 
 const TYPING_PAUSE_MS = 300;
 
@@ -32,17 +33,20 @@ let typingTimer;
 
 const isEdited = (/** @type {Draft} */ draft) => draft.text !== draft.base.text;
 
+/** @param {Version} stored */
+const isPromoted = ({ revision }) => revision > 0 && revisions({ limit: 100 }).data?.items.some((it) => it.revision === revision && it.message?.startsWith('Trial '));
+
 addEventListener('beforeunload', (event) => [...drafts.values()].some(isEdited) && event.preventDefault());
 
 /**
- * Returns the draft for `key`. A draft without edits follows the stored version.
+ * Returns the draft for `key`. A draft without edits follows the stored version, and so does one whose trial was promoted.
  * @param {string} key
  * @param {Version} stored
  */
 function draftOf(key, stored) {
   const draft = drafts.get(key) ?? { key, base: stored, text: stored.text, checkedText: stored.text, message: '' };
   drafts.set(key, draft);
-  if (!isEdited(draft) && draft.base.revision !== stored.revision) rebase(draft, stored, stored.text);
+  if ((!isEdited(draft) || (draft.isTried && isPromoted(stored))) && draft.base.revision !== stored.revision) rebase(draft, stored, stored.text);
   return draft;
 }
 
@@ -54,7 +58,7 @@ function rebase(draft, base, text) {
 
 /** @type {(draft: Draft, text: string) => void} */
 function type(draft, text) {
-  draft.text = text;
+  Object.assign(draft, { text, isTried: false });
   clearTimeout(typingTimer);
   typingTimer = setTimeout(() => rebase(draft, draft.base, draft.text), TYPING_PAUSE_MS);
   redraw();
@@ -146,10 +150,13 @@ function form(kind, name, draft, blocker) {
   const taken = isTaken && banner('bad', resourceLink(kind.name, name), ' already exists. Choose another name, or edit it.');
   const text = codeEditor(kind.name, { readonly: isWriting(), value: draft.text, oninput: withText((text) => type(draft, text)) }, errors.map(({ line }) => line));
   const changes = dryRun?.data?.changes?.length ? difference(dryRun.data.changes, ['Now', 'After applying']) : !dryRun?.error && empty('edit', 'The difference appears as you type');
+  const disabled = !dryRun || !hasPassed(dryRun) || isWriting();
   const actions = [
     copyButton('Copy as command', () => command(['apply', '-f', '-', '--wait'], { message: draft.message, input: draft.text })),
     button('Discard', { onclick: discard }),
-    button('Apply', { type: 'submit', icon: 'check', class: 'primary', disabled: !dryRun || !hasPassed(dryRun) || isWriting() }),
+    // The draft stays, so that an aborted trial loses no text.
+    tryControl(dryRun?.data, disabled, (parameters) => ((draft.isTried = true), call(pathOf(target, parameters), { ...writeOptions(draft), message: draft.message }))),
+    button('Apply', { type: 'submit', icon: 'check', class: 'primary', disabled }),
   ];
   const message = field('Message', { value: draft.message, placeholder: 'Why are you making this change?', oninput: withText((text) => (draft.message = text)) });
   return h(

@@ -12,8 +12,9 @@ import { mark } from '../parts/icons.js';
 import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { banner, findings, hasPassed, verdict } from '../parts/states.js';
+import { tryControl } from '../parts/try.js';
 
-/** @import { Api } from '../core/api.js' */
+/** @import { Api, Parameters } from '../core/api.js' */
 /** @import { Result } from '../core/store.js' */
 /** @import { Tone } from '../parts/icons.js' */
 
@@ -84,19 +85,22 @@ export function goBack(revision, changes) {
   const way = form.choice ? rollback : undo;
   const dryRun = dryRunOf(way);
   const isOutdated = way === rollback && latestRevision() > form.chosenAt && !isWriting();
+  // A rollback must not undo a revision that the user has not seen. An undo has its own check.
+  const headers = way === rollback ? { 'if-match': `"${form.chosenAt}"` } : undefined;
+  /** @type {(parameters: Parameters) => Promise<Api['WriteResult']>} */
+  const write = (parameters) => call(pathOf(['rollback'], parameters), { method: 'POST', json: way.json, message: form.message.trim() || way.action, headers });
+  const disabled = !hasPassed(dryRun) || isOutdated || isWriting();
   const onsubmit = withFields(() =>
     perform(async () => {
-      // A rollback must not undo a revision that the user has not seen. An undo has its own check.
-      const headers = way === rollback ? { 'if-match': `"${form.chosenAt}"` } : undefined;
-      /** @type {Api['WriteResult']} */
-      const result = await call(pathOf(['rollback'], { wait: 'live' }), { method: 'POST', json: way.json, message: form.message.trim() || way.action, headers });
+      const result = await write({ wait: 'live' });
       reportWrite(result);
       location.hash = href(['history', result.revision]);
     }),
   );
   const actions = [
     copyButton('Copy as command', () => command([...way.words, '--wait'], { message: form.message })),
-    button(way.action, { type: 'submit', form: 'go-back', icon: 'undo', class: 'primary', disabled: !hasPassed(dryRun) || isOutdated || isWriting() }),
+    tryControl(dryRun.data, disabled, write),
+    button(way.action, { type: 'submit', form: 'go-back', icon: 'undo', class: 'primary', disabled }),
   ];
   const body = h(
     'div.stack.padded',

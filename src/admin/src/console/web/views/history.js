@@ -13,6 +13,7 @@ import { hasTraffic, isRoute, requestFilter, titleOf } from '../parts/kinds.js';
 import { revisionItem, revisionTitle } from '../parts/revisions.js';
 import { empty, loaded } from '../parts/states.js';
 import { goBack } from './go-back.js';
+import { recentTrials } from './trials.js';
 
 /** @import { Api, Parameters } from '../core/api.js' */
 /** @import { Revision } from '../core/calls.js' */
@@ -30,7 +31,7 @@ export function historyView() {
     parameterSelect('Author', 'actor', [['', 'Anyone'], ...[...actors].sort().map((actor) => /** @type {[string, string]} */ ([actor, actor]))]),
     latest > 0 && button('Compare two revisions', { href: href(['history', `${latest - 1}..${latest}`], parameters) }),
   ];
-  return [pageHeader('History', { actions }), historyPanels({ kind: parameters.kind, actor: parameters.actor }, ['history'], parts[1])];
+  return [pageHeader('History', { actions }), historyPanels({ kind: parameters.kind, actor: parameters.actor }, ['history'], parts[1]), recentTrials()];
 }
 
 /**

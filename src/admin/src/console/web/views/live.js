@@ -66,9 +66,10 @@ async function read(target, signal) {
 }
 
 /** @param {Request} request */
-function requestCell({ method, host, path, errorDetail, error, policy, refusal, cache, cacheDetail }) {
+function requestCell({ method, host, path, errorDetail, error, policy, refusal, cache, cacheDetail, trial }) {
   const text = h('code', { title: host + path }, h('span.muted', `${method} ${host}`), path);
-  const reason = policy ? `${policy}: ${refusal ?? 'refused'}` : (errorDetail ?? error ?? (cache && `cache ${cache}${cacheDetail ? `, not stored: ${cacheDetail}` : ''}`));
+  const cause = policy ? `${policy}: ${refusal ?? 'refused'}` : (errorDetail ?? error ?? (cache && `cache ${cache}${cacheDetail ? `, not stored: ${cacheDetail}` : ''}`));
+  const reason = [trial && `trial ${trial}`, cause].filter(Boolean).join(', ');
   return [host ? h('a', { href: href(['explain'], { url: host + path, method }) }, text) : text, reason && h('span.small', { title: reason }, reason)];
 }
 

@@ -11,6 +11,7 @@ import { newKey, shownKey } from '../parts/new-key.js';
 import { DRY_RUN, impactOf } from '../parts/impact.js';
 import { isWriting, perform, reportWrite } from '../parts/notices.js';
 import { banner, empty, findings, hasPassed, verdict } from '../parts/states.js';
+import { tryControl } from '../parts/try.js';
 
 /** @import { Api } from '../core/api.js' */
 /** @import { Attributes } from '../core/dom.js' */
@@ -100,7 +101,7 @@ function resourcesOf(entries) {
 /**
  * Creates the resources, unless one of them exists.
  * @param {Resource[]} resources
- * @param {Record<string, string | boolean>} parameters
+ * @param {import('../core/api.js').Parameters} parameters
  * @returns {Promise<Api['WriteResult']>}
  */
 function create(resources, parameters) {
@@ -189,7 +190,8 @@ export function newRouteView() {
   const isHidden = dryRun?.data?.warnings.some((warning) => warning.includes('gets no request'));
   const hidden = isHidden && banner('bad', 'Another route already serves these requests. Edit that route, or choose another host or path.');
   const found = dryRun?.error?.errors.length ? fieldErrors(dryRun.error.errors) : dryRun && findings(dryRun);
-  const submit = button('Create the route', { type: 'submit', icon: 'check', class: 'primary', disabled: !dryRun || !hasPassed(dryRun) || isHidden || isWriting() });
+  const disabled = !dryRun || !hasPassed(dryRun) || isHidden || isWriting();
+  const submit = [tryControl(dryRun?.data, disabled, (parameters) => create(resources, parameters)), button('Create the route', { type: 'submit', icon: 'check', class: 'primary', disabled })];
   const form = h(
     'form.columns.editing',
     { onsubmit },

@@ -12,6 +12,7 @@ import { problemList } from '../parts/problems.js';
 import { revisionItem } from '../parts/revisions.js';
 import { banner, empty, failure, loaded } from '../parts/states.js';
 import { nodeMark, nodeRole, quorumBadge } from './nodes.js';
+import { runningTrials } from './trials.js';
 
 /** @import { Api } from '../core/api.js' */
 
@@ -31,6 +32,7 @@ export function overviewView() {
     pageHeader('Overview', { actions: [parameterSelect('Node', 'node', [['', 'All nodes'], ...nodes]), rangeSwitch()] }),
     data && attention(data),
     data?.warnings.map((text) => banner('warning', text)),
+    runningTrials(),
     isEmpty && firstRoute(),
     h(
       'div.columns.overview',
