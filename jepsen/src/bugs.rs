@@ -55,7 +55,7 @@ struct Case {
     delay_ms: u32,
 }
 
-const CASES: [Case; 16] = [
+const CASES: [Case; 17] = [
     case(
         "reception-unnoticed",
         "I13",
@@ -168,6 +168,14 @@ const CASES: [Case; 16] = [
         "cache",
         "kill-leader",
         &["final"],
+        0,
+    ),
+    case(
+        "grant-never-expires",
+        "I14",
+        "trials",
+        "partition-all",
+        &["I14"],
         0,
     ),
 ];

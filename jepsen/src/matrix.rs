@@ -142,7 +142,7 @@ impl fmt::Display for Totals {
 }
 
 /// The workloads. Each is also run with `none` and with `mix`.
-const WORKLOADS: [&str; 12] = [
+const WORKLOADS: [&str; 13] = [
     "register",
     "txn",
     "set",
@@ -155,6 +155,7 @@ const WORKLOADS: [&str; 12] = [
     "ephemeral",
     "listeners",
     "cache",
+    "trials",
 ];
 
 /// The number of columns in the table of tests.
@@ -311,6 +312,7 @@ fn workload_for(fault: Fault) -> &'static str {
         Fault::PowerCutOne | Fault::TornFile | Fault::WipedDisk | Fault::OldDisk => "set",
         Fault::PowerCutMajority | Fault::PartitionBridge | Fault::KillMajority => "txn",
         Fault::StuckDisk | Fault::DiskFull => "watch",
+        Fault::PartitionAll => "trials",
         _ => "register",
     }
 }
@@ -463,7 +465,7 @@ mod tests {
             requests.iter().map(Request::name).collect();
         assert_eq!(
             (names.len(), requests.len()),
-            (24 + Fault::ALL.len(), 24 + Fault::ALL.len())
+            (26 + Fault::ALL.len(), 26 + Fault::ALL.len())
         );
         assert!(
             requests

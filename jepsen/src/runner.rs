@@ -144,10 +144,10 @@ pub(crate) async fn run(request: &Request, test_env: &TestEnvironment) -> anyhow
     settings.nodes = request.nodes;
     settings.spares = match test.workload {
         Workload::Membership => workload::membership::SPARES,
-        Workload::Ephemeral => workload::ephemeral::NODES,
+        Workload::Ephemeral | Workload::Trials => workload::ephemeral::NODES,
         _ => 0,
     };
-    settings.ephemeral = test.workload == Workload::Ephemeral;
+    settings.ephemeral = matches!(test.workload, Workload::Ephemeral | Workload::Trials);
     settings.logs.clone_from(&directory);
     // All images share the host's disk, where even deleting a file can delay every node's syncs
     // for longer than a rolling restart may interrupt writes.
@@ -333,6 +333,7 @@ async fn set_up(
         tokens: Arc::default(),
         listeners: Arc::default(),
         cache: Arc::default(),
+        trials: Arc::default(),
         stop,
     };
     Ok(match workload::initial_writes(&context).await? {
@@ -391,7 +392,7 @@ async fn conclude(
         if context.workload == Workload::Watch {
             wrong.extend(workload::watches::conclude(context).await?);
         }
-        if context.workload == Workload::Ephemeral {
+        if matches!(context.workload, Workload::Ephemeral | Workload::Trials) {
             wrong.extend(workload::ephemeral::conclude(context).await);
         }
         if context.workload == Workload::Listeners {
@@ -403,6 +404,7 @@ async fn conclude(
         played.invariant = match context.workload {
             Workload::Limits => Some(workload::limits::conclude(context).await?),
             Workload::Tokens => Some(workload::tokens::conclude(context).await),
+            Workload::Trials => Some(workload::trials::conclude(context).await),
             _ => None,
         };
         anyhow::Ok(wrong)

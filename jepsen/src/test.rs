@@ -30,6 +30,7 @@ pub(crate) enum Workload {
     Ephemeral,
     Listeners,
     Cache,
+    Trials,
 }
 
 /// The output of the checkers.

@@ -70,7 +70,8 @@ pub(crate) fn own_verdicts(test: &Test, history: &[Event]) -> Vec<Verdict> {
     let membership = (test.workload == Workload::Membership).then_some(report::MEMBERSHIP);
     let limits = (test.workload == Workload::Limits).then_some(report::LIMITS);
     let tokens = (test.workload == Workload::Tokens).then_some(report::TOKENS);
-    let of_workload = membership.or(limits).or(tokens);
+    let trials = (test.workload == Workload::Trials).then_some(report::TRIALS);
+    let of_workload = membership.or(limits).or(tokens).or(trials);
     for name in REQUIRED.into_iter().chain(of_workload) {
         let recorded = verdicts.iter().find(|verdict| verdict.name == name);
         if recorded.is_none_or(|recorded| {

@@ -34,6 +34,7 @@ mod simulation;
 mod table;
 mod timeline;
 pub(crate) mod tokens;
+pub(crate) mod trials;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -216,6 +217,7 @@ fn require_own_invariant(verdicts: &mut [Verdict], workload: Workload) {
         Workload::Endpoints | Workload::Listeners | Workload::Cache => report::FINAL,
         Workload::Limits => report::LIMITS,
         Workload::Tokens => report::TOKENS,
+        Workload::Trials => report::TRIALS,
         Workload::Ephemeral => ephemeral::EPHEMERAL,
     };
     for verdict in verdicts

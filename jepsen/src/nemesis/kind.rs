@@ -58,6 +58,8 @@ faults! {
     /// Lets each node reach only its two neighbours. With three nodes, cuts the link between one
     /// pair of nodes instead.
     PartitionRing = "partition-ring", 2000..=5000;
+    /// Isolates every node, for longer than the grant of a trial lasts.
+    PartitionAll = "partition-all", 6000..=8000;
     /// Creates and heals different partitions several times per second.
     PartitionFlapping = "partition-flapping", 3000..=6000;
     /// Drops a fraction of all packets. On loopback, breaks connections instead.

@@ -118,6 +118,7 @@ async fn play_one(context: &FaultContext, planned: Planned) -> anyhow::Result<()
         | Fault::PartitionOneWay
         | Fault::PartitionBridge
         | Fault::PartitionRing
+        | Fault::PartitionAll
         | Fault::Loss
         | Fault::Delay
         | Fault::SlowLink

@@ -155,6 +155,7 @@ fn rules(fault: Fault, leader: u32, others: &[u32], rng: &mut Rng) -> Rules {
             let (one, other) = rest.split_at(rest.len() / 2);
             partition(&rest, &[one, other])
         }
+        Fault::PartitionAll => partition(&all, &Vec::from_iter(all.chunks(1))),
         Fault::PartitionRing => {
             let ring = &all;
             let count = ring.len();

@@ -35,6 +35,8 @@ pub(crate) const MEMBERSHIP: &str = "membership";
 pub(crate) const LIMITS: &str = "I11";
 /// The name of the verdict on revoked tokens.
 pub(crate) const TOKENS: &str = "I12";
+/// The name of the verdict on trials.
+pub(crate) const TRIALS: &str = "I14";
 pub(crate) const INJECTABLE: &str = "injectable";
 
 /// The name of the history file.

@@ -16,6 +16,7 @@ mod register;
 mod set;
 pub(crate) mod tokens;
 mod traffic;
+pub(crate) mod trials;
 mod txn;
 pub(crate) mod watches;
 
@@ -28,6 +29,7 @@ use tokio::task::JoinSet;
 use crate::backend::Backend;
 use crate::check::limits::Sample;
 use crate::check::tokens::TokenLog;
+use crate::check::trials::TrialLog;
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::history::{Key, Value};
@@ -75,6 +77,8 @@ pub(crate) struct TestContext {
     pub(crate) listeners: Arc<Mutex<listeners::ListenerLog>>,
     /// The observations of the `cache` workload.
     pub(crate) cache: Arc<Mutex<cache::CacheLog>>,
+    /// The observations of the `trials` workload.
+    pub(crate) trials: Arc<Mutex<TrialLog>>,
     /// The signal that tells the clients to stop.
     pub(crate) stop: watch::Receiver<bool>,
 }
@@ -153,7 +157,8 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
             | Workload::Limits
             | Workload::Tokens
             | Workload::Listeners
-            | Workload::Cache => clients.spawn(traffic::write(context, client, choice)),
+            | Workload::Cache
+            | Workload::Trials => clients.spawn(traffic::write(context, client, choice)),
         };
     }
     if context.workload == Workload::Watch {
@@ -183,7 +188,10 @@ pub(crate) fn start(context: &TestContext) -> anyhow::Result<JoinSet<()>> {
     if context.workload == Workload::Tokens {
         tokens::start(context, &mut clients)?;
     }
-    if context.workload == Workload::Ephemeral {
+    if context.workload == Workload::Trials {
+        trials::start(context, &mut clients);
+    }
+    if matches!(context.workload, Workload::Ephemeral | Workload::Trials) {
         ephemeral::start(context, &mut clients)?;
     }
     for node in 1..=context.nodes + context.spares {

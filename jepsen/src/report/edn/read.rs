@@ -318,6 +318,7 @@ pub(crate) fn test(map: &Edn) -> Result<Test, Error> {
         Workload::Ephemeral,
         Workload::Listeners,
         Workload::Cache,
+        Workload::Trials,
     ];
     let requested = keyword(map, "workload")?;
     Ok(Test {

@@ -300,5 +300,6 @@ pub(crate) fn workload_name(workload: Workload) -> &'static str {
         Workload::Ephemeral => "ephemeral",
         Workload::Listeners => "listeners",
         Workload::Cache => "cache",
+        Workload::Trials => "trials",
     }
 }
