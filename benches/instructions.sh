@@ -2,6 +2,7 @@
 # Instructions in user mode that the proxy's worker spends on one GET, by valgrind. Compare programs of one profile. Needs valgrind, nginx and curl.
 # Usage: [TAIL=QUERY] benches/instructions.sh PROGRAM...    (with TAIL, eight clients follow /v1/tail?QUERY)
 # With BALANCING=JSON, the service has 100 endpoints and this `loadBalancing`. POLICY=limit, key, script or jwt adds a policy, which needs openssl.
+# With TRIAL=1, a trial of the route runs in its last step, so that half of the requests get the change.
 # POLICY=gzip compresses 20 KB of JSON, and POLICY=cache measures a hit of 1 KiB. The PROGRAM `haproxy` measures HAProxy, without a policy or with gzip.
 set -euo pipefail
 . "$(dirname "$0")/three-nodes.sh"
@@ -31,6 +32,7 @@ case ${POLICY-} in
 esac
 start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }"
 counting=(valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts")
+is_in_last_step() { curl -fs 127.0.0.1:18581/v1/trials | grep -q '"step":3'; }
 start_raftgate() {
     RAFTGATE_WORKERS=1 RAFTGATE_CLUSTER__INITIAL_MEMBERS='{1 = "127.0.0.1:18571"}' \
         "${counting[@]}" "$1" serve --node-id 1 --data-dir "$work/data" \
@@ -44,6 +46,11 @@ start_raftgate() {
     if [ -n "${POLICY-}" ]; then
         printf '%s\n' "{kind: Consumer, name: c, spec: {apiKeys: [{name: a, key: $secret}]}}" --- "{kind: Policy, name: p, spec: {listeners: ['*'], $policy}}" |
             "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --wait >/dev/null
+    fi
+    if [ -n "${TRIAL-}" ]; then
+        echo "{kind: Route, name: all, spec: {rules: [{name: tried, backendRefs: [{name: all}]}]}}" |
+            "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --trial=2m --slow-after 1m --detach >/dev/null
+        within 70 is_in_last_step
     fi
     for _ in ${TAIL+1 2 3 4 5 6 7 8}; do
         curl -fsN "127.0.0.1:18581/v1/tail?$TAIL" >/dev/null & pids+=($!)

@@ -67,6 +67,7 @@ mod spellings;
 mod start;
 mod targets;
 mod teams;
+mod trials;
 mod uploads;
 mod versions;
 mod writer;
