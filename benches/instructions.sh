@@ -49,7 +49,7 @@ start_raftgate() {
     fi
     if [ -n "${TRIAL-}" ]; then
         echo "{kind: Route, name: all, spec: {rules: [{name: tried, backendRefs: [{name: all}]}]}}" |
-            "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --trial=2m --slow-after 1m --detach >/dev/null
+            "$1" --server 127.0.0.1:18581 --timeout 30s apply -f - --trial=2m --slow-after 20s --detach >/dev/null
         within 70 is_in_last_step
     fi
     for _ in ${TAIL+1 2 3 4 5 6 7 8}; do

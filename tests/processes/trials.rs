@@ -235,6 +235,15 @@ async fn try_bad_changes(rate: u32) -> Vec<(f64, u64)> {
                 || async { (began.elapsed().as_secs_f64() > seconds + 3.2).then_some(()) };
             eventually("the clients' timeouts", cancelled).await;
         }
+        if figures.is_empty() {
+            let overview = shop
+                .cluster
+                .get(0, "/v1/overview")
+                .await
+                .unwrap()
+                .to_string();
+            assert!(!overview.contains("Began after"), "{overview}");
+        }
         shop.expect_only(|_, body| body == "old").await;
         figures.push((seconds, shop.count(|status, _| status != 200) - before));
     }

@@ -207,6 +207,13 @@ impl Checked {
         })
     }
 
+    /// Notes that the user expects harm to this share of the requests, so that it raises no notice.
+    pub(super) fn expect(&mut self, share: f64) {
+        if share > self.confirmed_share.unwrap_or(0.0) {
+            self.confirmed_share = Some(share.min(1.0));
+        }
+    }
+
     /// Returns the result for an input that is too large to predict. `shown` was printed already.
     pub(super) fn too_large(shown: Vec<String>) -> Checked {
         let obstacle = Some("the input is larger than one transaction".to_owned());

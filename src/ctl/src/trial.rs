@@ -53,7 +53,7 @@ impl TrialArguments {
     pub(super) async fn follow(
         &self,
         client: &Client,
-        checked: Checked,
+        mut checked: Checked,
         mut response: WriteResult,
         trial: Trial,
     ) -> anyhow::Result<()> {
@@ -73,6 +73,7 @@ impl TrialArguments {
         let ended = wait(client, trial).await?;
         if let Some(revision) = ended.revision {
             (response.revision, response.changed) = (revision, true);
+            checked.expect(self.expect.iter().map(|it| it.share).sum());
             checked.after_write(client, &mut response).await;
         }
         print_verdict(&ended)

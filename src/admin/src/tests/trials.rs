@@ -50,7 +50,7 @@ async fn a_write_that_cannot_be_judged_is_refused_and_changes_nothing() {
             "PUT /v1/consumers/a?trial=5m&dryRun",
             &json!({}),
             422,
-            "apply it first",
+            "without a trial",
         ),
         ("PUT /v1/policies/a?trial=5m", &login, 422, "a login spans"),
         (
@@ -64,6 +64,12 @@ async fn a_write_that_cannot_be_judged_is_refused_and_changes_nothing() {
             &json!({}),
             422,
             "a TCP or TLS route uses it",
+        ),
+        (
+            "PUT /v1/routes/a?trial=20s&slowAfter=30s",
+            &route,
+            400,
+            "a fifth",
         ),
         ("PUT /v1/routes/a?trial=5s", &route, 400, "from 10s to 1h"),
         (
@@ -146,7 +152,7 @@ async fn teams_have_one_trial_each_and_see_only_their_own() {
     );
     let own = start(&teams, &shop, "shop-a", &route_of("shop.test", "/")).await;
     for (name, host, status, part) in [
-        ("shop-b", "shop.test", 409, "each team one"),
+        ("shop-b", "shop.test", 409, "one trial at a time"),
         (
             "shop-a",
             "shop.test",

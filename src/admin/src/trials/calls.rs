@@ -151,13 +151,18 @@ fn of_ended(ended: &Ended) -> api::Trial {
         }),
         _ => Some(format!("the change was not judged to be good: {reason}")),
     };
+    let idle = ended.progress.iter().flat_map(|it| &it.idle_routes);
+    let idle = idle.filter(|_| cause == Cause::Passed);
+    let idle =
+        idle.map(|route| format!("route {route} had no request, so its change was not tested"));
+    let warnings = warning.into_iter().chain(idle);
     api::Trial {
         ended_at: Some(time(ended.ended_at)),
         state: ended.revision.map_or("aborted", |_| "promoted").to_owned(),
         cause: Some(cause.as_str().to_owned()),
         reason: Some(reason),
         suggestion,
-        warnings: Vec::from_iter(ended.revision.and(warning)),
+        warnings: warnings.filter(|_| ended.revision.is_some()).collect(),
         revision: ended.revision,
         ..trial
     }
@@ -208,7 +213,7 @@ pub(crate) async fn promote(
     Segments(id): Segments<String>,
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    let reason = format!("{} has promoted it early", call.principal.actor());
+    let reason = by_client(&call, "has promoted it early");
     let decision = Decision::Promote(Verdict::new(Cause::Manual, reason));
     end(&shared, &call, &id, decision).await
 }
@@ -219,9 +224,19 @@ pub(crate) async fn abort(
     Segments(id): Segments<String>,
     Extension(call): Extension<Call>,
 ) -> Result<Response, Problem> {
-    let reason = format!("{} has aborted it", call.principal.actor());
+    let reason = by_client(&call, "has aborted it");
     let decision = Decision::Abort(Verdict::new(Cause::Manual, reason));
     end(&shared, &call, &id, decision).await
+}
+
+/// Returns the reason for a client's decision, with its message.
+fn by_client(call: &Call, action: &str) -> String {
+    let message = call.message.as_ref().map(|it| format!(": {it}"));
+    format!(
+        "{} {action}{}",
+        call.principal.actor(),
+        message.unwrap_or_default()
+    )
 }
 
 /// Ends a trial for a client. The response is 409 if the trial has the opposite end.

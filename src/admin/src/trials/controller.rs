@@ -140,6 +140,9 @@ async fn decide(shared: &Shared, running: &Running, term: u64) -> Option<Decisio
     let (cluster, record) = (&shared.admin.cluster, &running.record);
     let own_id = cluster.status().node_id;
     let mut run = Run::new(record.id, record.settings.clone(), own_id, Instant::now());
+    let routes = record.changes.iter();
+    let routes = routes.filter(|(key, change)| key.kind.is_route() && change != "deleted");
+    let routes = Vec::from_iter(routes.map(|(key, _)| key.name.as_str()));
     let mut decision = None;
     let mut gone_since = None;
     let mut confirmed_at = Instant::now();
@@ -169,7 +172,10 @@ async fn decide(shared: &Shared, running: &Running, term: u64) -> Option<Decisio
                     |route: &str| scope.is_none_or(|it| it.is_some_and(|it| it.owns(route)));
                 let now = Instant::now();
                 decision = run.advance(reports, may_name, now);
-                shared.trials.all().insert(record.id, run.progress(now));
+                shared
+                    .trials
+                    .all()
+                    .insert(record.id, run.progress(&routes, now));
                 // A node also fails if it is the first to see a conflict, so the state is read again.
                 if decision.is_some() {
                     continue;

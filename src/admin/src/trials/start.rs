@@ -68,6 +68,12 @@ pub(crate) fn settings(call: &Call) -> Result<Option<Settings>, Problem> {
     if let Some(text) = parameters.get("slowAfter") {
         settings.slow_after = Settings::parse_slow_after(text).map_err(invalid("slowAfter"))?;
     }
+    // A request that hangs counts only once it is slow.
+    if 5 * settings.slow_after > settings.duration {
+        return Err(invalid("slowAfter")(
+            "it may be at most a fifth of the trial's duration; try the change for longer",
+        ));
+    }
     Ok(Some(settings))
 }
 
@@ -92,7 +98,9 @@ pub(crate) fn check(before: &State, after: &State) -> Result<(), Problem> {
         let reason = obstacle(key, [old, new].map(|it| it.map(|it| &**it)), &of_streams)?;
         Some(at(
             "",
-            format!("{key} cannot be tried, because {reason}; apply it first without a trial"),
+            format!(
+                "{key} cannot be tried, because {reason}; apply it without a trial, after a dry run"
+            ),
         ))
     });
     match Vec::from_iter(errors) {
@@ -193,9 +201,14 @@ fn id_of(key: &IdempotencyKey) -> TrialId {
     TrialId(u32::from_be_bytes([first, second, third, fourth]))
 }
 
-/// Refuses a second trial of a resource, because the promotion of either would abort the other.
+/// Refuses a second trial of a resource, because the promotion of either would abort the other. Also
+/// refuses a second one of a team.
 fn check_overlap(state: &State, keys: &BTreeSet<&ResourceKey>, call: &Call) -> Result<(), Problem> {
+    let mut of_team = None;
     for (id, running) in Running::all(state.status()) {
+        if running.record.team.as_deref() == Some(&*call.principal.name) {
+            of_team = Some(running.record.id);
+        }
         let operations = state
             .trial_operations(&running.record)
             .into_iter()
@@ -210,7 +223,11 @@ fn check_overlap(state: &State, keys: &BTreeSet<&ResourceKey>, call: &Call) -> R
             ))));
         }
     }
-    Ok(())
+    of_team.map_or(Ok(()), |id| {
+        Err(Problem::conflict(format!(
+            "a team may run one trial at a time; wait for {id}, or run `raftgate trial abort {id}`"
+        )))
+    })
 }
 
 /// Stores the operations, and then the document. The leader discards an upload that stays without one.

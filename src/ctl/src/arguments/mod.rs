@@ -104,7 +104,7 @@ impl Arguments {
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Arguments, clap::Error> {
         let matches = command
-            .try_get_matches_from_mut(words)
+            .try_get_matches_from_mut(with_joined_duration(words))
             .map_err(without_secrets)?;
         let arguments =
             Arguments::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
@@ -130,6 +130,25 @@ impl Arguments {
         }
         Ok(arguments)
     }
+}
+
+/// Joins `--trial 30s`. The value is optional, so clap would read it as the name of a resource.
+fn with_joined_duration<T: Into<OsString>>(words: impl IntoIterator<Item = T>) -> Vec<OsString> {
+    let is_duration = |word: &str| {
+        word.starts_with(|it: char| it.is_ascii_digit())
+            && word.ends_with(['s', 'm', 'h'])
+            && crate::model::units::duration(word).is_some()
+    };
+    let mut joined: Vec<OsString> = Vec::new();
+    for word in words.into_iter().map(Into::into) {
+        match (joined.last_mut(), word.to_str()) {
+            (Some(flag), Some(text)) if flag == "--trial" && is_duration(text) => {
+                flag.push(format!("={text}"));
+            }
+            _ => joined.push(word),
+        }
+    }
+    joined
 }
 
 /// Hides the offending argument in a usage error if it could be a key or token.

@@ -5,8 +5,8 @@ use std::ops::AddAssign;
 
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of routes whose bad responses one worker tells apart.
-const ROUTES_MAX: usize = 50;
+/// The number of routes that one worker tells apart. It adds as many again if they have bad responses.
+pub const ROUTES_MAX: usize = 50;
 
 /// A group of requests. Its number is its index in the pairs of counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,33 +114,38 @@ impl AddAssign<&Counts> for Counts {
 pub struct Tally {
     /// The responses of each [`Group`].
     pub groups: [Counts; 2],
-    /// The bad responses of each route in the trial group, minus those in the control group.
-    pub excess: BTreeMap<String, Counts>,
+    /// The same for each route, if there is room for it.
+    pub routes: BTreeMap<String, [Counts; 2]>,
 }
 
 impl Tally {
     /// Counts a request. It no longer counts as `earlier`, if it had a result before.
     pub fn note(&mut self, group: Group, route: &str, earlier: Option<Response>, now: Response) {
-        let changes = earlier.map(|it| (it, -1)).into_iter().chain([(now, 1)]);
-        for (response, count) in changes {
-            self.groups[group as usize].add(response, count);
-            let has_room = || self.excess.len() < ROUTES_MAX || self.excess.contains_key(route);
-            if response != Response::GOOD && has_room() {
-                let excess = if group == Group::Trial { count } else { -count };
-                let of_route = self.excess.entry(route.to_owned()).or_default();
-                of_route.add(response, excess);
-            }
+        let count = |groups: &mut [Counts; 2]| {
+            let counts = &mut groups[group as usize];
+            earlier.into_iter().for_each(|it| counts.add(it, -1));
+            counts.add(now, 1);
+        };
+        count(&mut self.groups);
+        let room = ROUTES_MAX * if now == Response::GOOD { 1 } else { 2 };
+        if let Some(groups) = self.routes.get_mut(route) {
+            count(groups);
+        } else if self.routes.len() < room {
+            count(self.routes.entry(route.to_owned()).or_default());
         }
     }
 }
 
 impl AddAssign<&Tally> for Tally {
     fn add_assign(&mut self, other: &Tally) {
-        for (own, other) in self.groups.iter_mut().zip(&other.groups) {
-            *own += other;
-        }
-        for (route, counts) in &other.excess {
-            *self.excess.entry(route.clone()).or_default() += counts;
+        let add = |own: &mut [Counts; 2], other: &[Counts; 2]| {
+            own.iter_mut()
+                .zip(other)
+                .for_each(|(own, other)| *own += other);
+        };
+        add(&mut self.groups, &other.groups);
+        for (route, groups) in &other.routes {
+            add(self.routes.entry(route.clone()).or_default(), groups);
         }
     }
 }

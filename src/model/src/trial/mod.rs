@@ -18,7 +18,7 @@ use bytes::Bytes;
 use itertools::Itertools as _;
 use serde::{Deserialize, Serialize};
 
-pub use self::counts::{Class, Counts, Group, Response, Tally};
+pub use self::counts::{Class, Counts, Group, ROUTES_MAX, Response, Tally};
 pub use self::rule::{Finding, Judged, SUCCESSES_MIN};
 pub use self::settings::{Expectation, Settings, parse_share, percentage};
 use crate::access::Credential;
@@ -303,6 +303,8 @@ pub struct Progress {
     pub groups: [Counts; 2],
     /// Earlier totals, oldest first.
     pub points: Vec<Point>,
+    /// The changed routes that have had no request with the change.
+    pub idle_routes: Vec<String>,
 }
 
 /// The totals of both groups at one time.

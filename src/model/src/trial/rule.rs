@@ -4,6 +4,9 @@
 //! their bad responses has a standard deviation of the square root of their sum. The rule is applied
 //! many times in each trial, so it requires four such deviations. It compares four counts, each of
 //! which includes the worse classes, so that a repair that turns 503 into 404 passes.
+//!
+//! Each route is also compared alone, because the repair of one could hide the failure of another. The
+//! last comparison happens only once, so it requires fewer deviations.
 
 use super::counts::{Class, Counts, Response, Tally};
 use super::settings::{Expectation, Settings};
@@ -11,6 +14,11 @@ use super::settings::{Expectation, Settings};
 /// The number of successes that a trial needs for a verdict.
 pub const SUCCESSES_MIN: u64 = 50;
 const DEVIATIONS: f64 = 4.0;
+/// The deviations for one route, of which a trial may have many.
+const ROUTE_DEVIATIONS: f64 = 5.0;
+const FINAL_DEVIATIONS: f64 = 3.0;
+/// The number of bad responses from which a route counts as broken at the end.
+const BROKEN_MIN: u64 = 5;
 const CLASSES: [Class; 4] = [
     Class::ServerError,
     Class::ClientError,
@@ -95,31 +103,84 @@ impl Settings {
     }
 
     /// Returns the worst class up to which the trial has clearly more bad responses.
-    pub fn worse_class(&self, [trial, control]: &[Judged; 2]) -> Option<Class> {
+    pub fn worse_class(&self, groups: &[Judged; 2]) -> Option<Class> {
+        self.class_beyond(groups, DEVIATIONS)
+    }
+
+    /// Works like [`Settings::worse_class`] for the comparison at a trial's end.
+    pub fn doubtful_class(&self, groups: &[Judged; 2]) -> Option<Class> {
+        self.class_beyond(groups, FINAL_DEVIATIONS)
+    }
+
+    fn class_beyond(&self, [trial, control]: &[Judged; 2], deviations: f64) -> Option<Class> {
         CLASSES.into_iter().find(|class| {
             let up_to = |group: &Judged| group.bad[..=*class as usize].iter().sum::<u64>() as f64;
             let (own, other) = (up_to(trial), up_to(control));
-            own - other > DEVIATIONS * (own + other).sqrt()
+            own - other > deviations * (own + other).sqrt()
                 && own - other > self.tolerance * trial.requests as f64
         })
     }
 
-    /// Returns the response of `class` or a worse one that the trial has most in excess.
-    pub fn finding(&self, tally: &Tally, class: Class) -> Option<Finding> {
-        let [trial, control] = &tally.groups;
+    /// Returns the response that makes the trial or one of its routes worse, if there is one.
+    pub fn failure(&self, tally: &Tally, is_final: bool) -> Option<Finding> {
+        let groups = tally.groups.each_ref().map(|it| self.judge(it));
+        let class = match is_final {
+            true => self.doubtful_class(&groups),
+            false => self.worse_class(&groups),
+        };
+        match class {
+            Some(class) => self.finding(tally, &tally.groups, class),
+            None => self.failure_of_route(tally, is_final),
+        }
+    }
+
+    fn failure_of_route(&self, tally: &Tally, is_final: bool) -> Option<Finding> {
+        // One route may have all of an expected share.
+        let mut lenient = self.clone();
+        lenient.expected.iter_mut().for_each(|it| it.share = 1.0);
+        tally.routes.iter().find_map(|(route, counts)| {
+            let groups = counts.each_ref().map(|it| lenient.judge(it));
+            let [own, other] = groups.map(|group| group.all_bad());
+            let is_broken = is_final
+                && own >= BROKEN_MIN
+                && 2 * own > groups[0].requests
+                && own as f64 > self.tolerance * groups[0].requests as f64
+                && other == 0
+                && groups[1].requests > 0;
+            let class = lenient.class_beyond(&groups, ROUTE_DEVIATIONS);
+            let class = class.or(is_broken.then_some(Class::Slow))?;
+            Some(Finding {
+                route: Some(route.clone()),
+                ..lenient.finding(tally, counts, class)?
+            })
+        })
+    }
+
+    /// Returns the response of `class` or a worse one that the first group has most in excess.
+    fn finding(&self, tally: &Tally, groups: &[Counts; 2], class: Class) -> Option<Finding> {
+        let [trial, control] = groups;
         let in_class = |response: Response| response.class().is_some_and(|own| own <= class);
         let all = self.expected_in(trial).into_iter();
-        let (response, count, _) = all
+        let (response, ..) = all
             .filter(|(response, ..)| in_class(*response))
             .max_by_key(|(response, count, expected)| {
                 (count - expected).saturating_sub(control.sum(|other| other == *response))
             })?;
-        let routes = tally.excess.iter();
-        let routes = routes.map(|(route, counts)| (counts.sum(|own| own == response), route));
+        let count_in = |counts: &Counts| counts.sum(|own| own == response);
+        let excess = |[own, other]: &[Counts; 2]| count_in(own).saturating_sub(count_in(other));
+        let routes = tally
+            .routes
+            .iter()
+            .map(|(route, groups)| (excess(groups), route));
         let route = routes.filter(|(excess, _)| *excess > 0).max();
         // The share is from few requests, so it is rounded up generously.
-        let share = (count as f64 + (count as f64).sqrt()) / trial.requests() as f64;
-        let suggestion = response.status().map(|status| Expectation {
+        let count = count_in(&tally.groups[0]) as f64;
+        let share = (count + count.sqrt()) / tally.groups[0].requests() as f64;
+        // No change is meant to cause the other statuses.
+        let status = response
+            .status()
+            .filter(|it| !matches!(it, 500 | 502 | 504));
+        let suggestion = status.map(|status| Expectation {
             statuses: status..=status,
             share: ((share * 20.0).ceil() / 20.0).min(1.0),
         });

@@ -84,7 +84,7 @@ fn a_finding_names_the_route_and_an_expectation_that_passes() {
             );
         }
     }
-    let finding = expecting("").finding(&tally, Class::ClientError).unwrap();
+    let finding = expecting("").failure(&tally, false).unwrap();
     assert_eq!(
         (finding.route.as_deref(), finding.response),
         (Some("small"), Response(404))
@@ -96,6 +96,34 @@ fn a_finding_names_the_route_and_an_expectation_that_passes() {
         (settings.worse_class(&groups), groups[0].successes),
         (None, 213)
     );
+}
+
+#[test]
+fn a_broken_route_is_found_next_to_a_repaired_or_busy_one() {
+    // Each route has its good and bad responses with the change, and then those of the control.
+    for (expected, routes, early, last) in [
+        ("", [[90, 0, 0, 90], [0, 90, 90, 0]], Some("1"), Some("1")),
+        ("", [[130, 0, 130, 0], [0, 10, 10, 0]], None, Some("1")),
+        ("", [[500, 50, 500, 50], [0, 5, 3, 0]], None, Some("1")),
+        ("", [[500, 50, 500, 50], [0, 4, 3, 0]], None, None),
+        ("", [[500, 50, 500, 50], [2, 6, 3, 2]], None, None),
+        ("503:20%", [[800, 0, 800, 0], [0, 200, 200, 0]], None, None),
+    ] {
+        let mut tally = Tally::default();
+        for (route, numbers) in routes.iter().enumerate() {
+            for (index, count) in numbers.iter().enumerate() {
+                let group = [Group::Trial, Group::Control][index / 2];
+                let response = [Response::GOOD, Response(503)][index % 2];
+                (0..*count).for_each(|_| tally.note(group, &route.to_string(), None, response));
+            }
+        }
+        let found = [false, true].map(|it| expecting(expected).failure(&tally, it)?.route);
+        assert_eq!(
+            found.each_ref().map(Option::as_deref),
+            [early, last],
+            "{routes:?}"
+        );
+    }
 }
 
 /// Draws from a Poisson distribution, which is nearly normal for a large mean.
@@ -115,7 +143,7 @@ type Failures = fn(Group, f64) -> (u16, f64);
 fn is_aborted(seed: u64, rate: f64, settings: &Settings, failures: Failures) -> bool {
     let mut random = Rng::with_seed(seed);
     let mut groups = [Counts::default(), Counts::default()];
-    (0..600).any(|round| {
+    let is_worse = (0..600).any(|round| {
         let share = [0.05 / 3.0, 0.1, 0.5, 0.5, 0.5][round / 120];
         for group in [Group::Trial, Group::Control] {
             let (status, failing) = failures(group, round as f64 / 2.0);
@@ -127,7 +155,9 @@ fn is_aborted(seed: u64, rate: f64, settings: &Settings, failures: Failures) -> 
         settings
             .worse_class(&groups.each_ref().map(|it| settings.judge(it)))
             .is_some()
-    })
+    });
+    let last = groups.each_ref().map(|it| settings.judge(it));
+    is_worse || settings.doubtful_class(&last).is_some()
 }
 
 /// `RAFTGATE_TRIAL_SEEDS=2000` applies the limit to each case, instead of to their sum.

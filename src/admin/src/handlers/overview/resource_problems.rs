@@ -15,7 +15,8 @@ use crate::api::Alert;
 use crate::handlers::certificates::fallback_note;
 use crate::model::kinds::columns::joined;
 use crate::model::schema::walk::references_in;
-use crate::model::{Kind, Name, NodeId, ResourceKey, Revision, State, Timestamp};
+use crate::model::trial::{Ended, Running, TrialId};
+use crate::model::{Kind, Name, NodeId, ResourceKey, Revision, State, Stored as _, Timestamp};
 use crate::observe::{Counts, FAILING_SHARE, Range};
 use crate::protocol::render::{now, time};
 use crate::table::{Certificate, Snapshot};
@@ -106,7 +107,11 @@ fn failing_route(
     let percent = total.counts.error_share() * 100.0;
     let text = format!("Route {} fails {percent:.1}% of requests", key.name);
     let since = (total.failing_since).map(|seconds| Timestamp(seconds.saturating_mul(1000)));
-    let cause = since.and_then(|since| change_before(state, key, since));
+    let trial = since.and_then(|since| trial_at(state, key, since));
+    let cause = match &trial {
+        Some((_, changed, revision)) => revision.map(|revision| (revision, changed.clone())),
+        None => since.and_then(|since| change_before(state, key, since)),
+    };
     let nodes: Vec<NodeId> = total.failing_nodes.into_iter().collect();
     let is_hidden = |changed: &ResourceKey| !client.sees(changed.name.as_str());
     let mut detail = match &cause {
@@ -114,6 +119,9 @@ fn failing_route(
             "Began after a change of a resource outside your scope.".to_owned()
         }
         Some((revision, changed)) => describe_cause(state, *revision, changed, key),
+        None if let Some((id, ..)) = trial => {
+            format!("Began during trial {id}, which has changed no resource.")
+        }
         None => "Neither it nor a resource that it refers to had just changed.".to_owned(),
     };
     if nodes.len() < node_count {
@@ -157,6 +165,28 @@ fn related(state: &State, route: &ResourceKey) -> BTreeSet<ResourceKey> {
     related.extend(related.iter().flat_map(used).collect_vec());
     related.insert(route.clone());
     related
+}
+
+/// Returns a trial of a route, or of a resource that it uses, that ran in the slot that starts at
+/// `since`. Also returns that resource, and the revision if the trial was promoted.
+fn trial_at(
+    state: &State,
+    route: &ResourceKey,
+    since: Timestamp,
+) -> Option<(TrialId, ResourceKey, Option<Revision>)> {
+    let related = related(state, route);
+    let latest = since.plus_millis(Range::FiveMinutes.step() * 1000);
+    let running = Running::all(state.status()).map(|(_, it)| (it.record, None));
+    let ended = Ended::all(state.status()).filter(|(_, it)| it.ended_at >= since);
+    let all = running.chain(ended.map(|(_, it)| (it.record, it.revision)));
+    let mut begun = all.filter(|(record, _)| record.started_at <= latest);
+    begun.find_map(|(record, revision)| {
+        let (key, _) = record
+            .changes
+            .iter()
+            .find(|(key, _)| related.contains(key))?;
+        Some((record.id, key.clone(), revision))
+    })
 }
 
 /// Returns the last change of a route, or of a resource that it uses, shortly before a failure

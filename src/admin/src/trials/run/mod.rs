@@ -16,8 +16,8 @@ use super::conclusion::Decision;
 use super::member::{MemberState, Order, Report};
 use crate::model::NodeId;
 use crate::model::trial::{
-    Cause, Class, Judged, Point, Progress, Response, SUCCESSES_MIN, Settings, Tally, TrialId,
-    Verdict,
+    Cause, Finding, Judged, Point, Progress, ROUTES_MAX, Response, SUCCESSES_MIN, Settings, Tally,
+    TrialId, Verdict,
 };
 use crate::table::trial::GRANT_TIME;
 
@@ -107,15 +107,15 @@ impl Run {
         let tally = self.tally();
         let groups = tally.groups.each_ref().map(|it| self.settings.judge(it));
         self.add_point(&groups, now);
-        if let Some(class) = self.settings.worse_class(&groups) {
-            return Some(Decision::Abort(self.worse(&tally, class, may_name)));
+        let is_over = self.elapsed(now) >= self.settings.duration;
+        if let Some(finding) = self.settings.failure(&tally, is_over) {
+            return Some(Decision::Abort(self.worse(finding, may_name)));
         }
         if let Some(reason) = failure {
             return Some(Decision::Abort(Verdict::new(Cause::Node, reason)));
         }
         // A member that has missed this round may have crashed.
         let is_current = |part: &Part| part.heard_at == now && part.counted_until.is_some();
-        let is_over = self.elapsed(now) >= self.settings.duration;
         (is_over && self.parts.values().all(is_current)).then(|| self.at_end(&groups))
     }
 
@@ -175,7 +175,7 @@ impl Run {
     fn silence(&self, now: Instant) -> Option<String> {
         let has_no_member = self.parts.is_empty() && self.began_at.is_none();
         if has_no_member && now - self.created_at >= COMPILE_TIMEOUT {
-            return Some("no node can serve a trial now".to_owned());
+            return Some("no node can serve a trial, because all are starting, draining or holding a revision".to_owned());
         }
         self.parts.iter().find_map(|(node, part)| {
             let is_slow = part.counted_until.is_none() && now - part.ordered_at >= COMPILE_TIMEOUT;
@@ -211,10 +211,7 @@ impl Run {
         }
     }
 
-    fn worse(&self, tally: &Tally, class: Class, may_name: impl Fn(&str) -> bool) -> Verdict {
-        let Some(finding) = self.settings.finding(tally, class) else {
-            return Verdict::new(Cause::Worse, "the change has more bad responses");
-        };
+    fn worse(&self, finding: Finding, may_name: impl Fn(&str) -> bool) -> Verdict {
         let subject = match finding.route.filter(|route| may_name(route)) {
             Some(route) => format!("the requests of route {route}"),
             None => "requests".to_owned(),
@@ -227,11 +224,8 @@ impl Run {
             }
             Response(status) => format!("get {status}"),
         };
-        // These statuses report a fault, so no change is meant to cause them.
-        let may_be_meant = !matches!(finding.response, Response(500 | 502 | 504));
-        let suggestion = finding.suggestion.filter(|_| may_be_meant);
         Verdict {
-            suggestion: suggestion.map(|it| it.to_string()),
+            suggestion: finding.suggestion.map(|it| it.to_string()),
             ..Verdict::new(Cause::Worse, format!("{subject} {effect} more often"))
         }
     }
@@ -254,7 +248,7 @@ impl Run {
         };
         // The rule needs 17 bad responses, but a quiet route may never get that many.
         let mostly_fails = |group: &Judged| 2 * group.all_bad() > group.requests;
-        let is_broken = mostly_fails(trial) && !mostly_fails(control);
+        let is_broken = 2 * successes < requests || (mostly_fails(trial) && !mostly_fails(control));
         match (self.settings.promotes_if_quiet, is_broken) {
             (_, true) => {
                 let bad = trial.all_bad();
@@ -267,14 +261,25 @@ impl Run {
         }
     }
 
-    pub(super) fn progress(&self, now: Instant) -> Progress {
-        let step = self.step(now);
+    /// Returns the figures. `changed` has the names of the routes that the trial creates or updates.
+    pub(super) fn progress(&self, changed: &[&str], now: Instant) -> Progress {
+        let (step, tally) = (self.step(now), self.tally());
+        let is_idle = |route: &&&str| match tally.routes.get(**route) {
+            Some([trial, _]) => trial.requests() == 0,
+            None => tally.routes.len() < ROUTES_MAX,
+        };
+        let idle_routes = changed
+            .iter()
+            .filter(is_idle)
+            .map(ToString::to_string)
+            .collect();
         Progress {
             step,
             share: SHARES[usize::from(step)],
             nodes: self.nodes().collect(),
             elapsed: self.elapsed(now).as_millis() as f64 / 1000.0,
-            groups: self.tally().groups,
+            groups: tally.groups,
+            idle_routes,
             points: self.points.clone(),
         }
     }

@@ -108,7 +108,12 @@ fn a_trial_begins_on_the_busiest_follower_and_grows_in_steps() {
         assert_eq!(script.shares(), shares, "round {}", script.round);
     }
     assert!(summary(script.play_well(1)).starts_with("promote passed"));
-    let points = script.run.progress(script.now()).points;
+    let Progress {
+        points,
+        idle_routes,
+        ..
+    } = script.run.progress(&["shop", "idle"], script.now());
+    assert_eq!(idle_routes, ["idle"]);
     assert!((30..POINTS_MAX).contains(&points.len()) && points.last().unwrap().elapsed > 95.0);
 }
 
@@ -130,6 +135,12 @@ fn a_trial_that_cannot_judge_does_not_pass() {
             "abort worse: 5 of the change's 6 requests had a bad response",
         ),
         (
+            false,
+            126,
+            10,
+            "abort worse: the requests of route shop get 502 more often",
+        ),
+        (
             true,
             500,
             17,
@@ -142,6 +153,14 @@ fn a_trial_that_cannot_judge_does_not_pass() {
         let summary = summary(script.play_well(300));
         assert!(summary.starts_with(expected), "{summary}");
     }
+}
+
+#[test]
+fn a_new_route_that_fails_like_the_missing_one_is_not_quiet() {
+    let mut script = Script::new(true);
+    script.count(Group::Trial, 404, 80);
+    script.count(Group::Control, 404, 80);
+    assert!(summary(script.play_well(300)).starts_with("abort worse: 80 of the change's 80"));
 }
 
 #[test]
@@ -193,7 +212,7 @@ fn a_member_that_fails_aborts_the_trial() {
     let unavailable = Script::new(true).play(300, |_, _| with(MemberState::Unavailable));
     assert_eq!(
         summary(unavailable),
-        "abort node: no node can serve a trial now"
+        "abort node: no node can serve a trial, because all are starting, draining or holding a revision"
     );
 }
 
