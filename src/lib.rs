@@ -43,6 +43,7 @@
 //! | `ctl`, `admin`, `proxy` | [`ctl`]: the command line, a client of the admin API; [`admin`]: the admin API; [`proxy`]: listeners, request handling, the publisher |
 //! | `controllers` | [`discovery`]: endpoints from service registries; [`jwks`]: token issuers' keys; `acme`: automatic certificates |
 //! | `raft` | [`raft`]: proposals, linearizable reads, peers; [`store`]: the data directory; `controller`: the runner for work that only the leader does, and leases |
+//! | `admission` | the checks of one resource before it is written, for the admin API and for Kubernetes |
 //! | `upstream` | [`upstream`]: endpoints, load balancing, connections; [`wire`]: HTTP framing; `dns`: hostnames |
 //! | `table` | [`table`]: the state compiled for matching; [`policy`]: access control |
 //! | `api` | `api`: the admin API's requests and responses; `documents`: resources in JSON and YAML |

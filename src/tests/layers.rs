@@ -6,7 +6,7 @@ use raftgate_testing::in_repository;
 use toml::{Table, Value};
 
 /// Each crate, with the crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 15] = [
+const LAYERS: [(&str, &[&str]); 16] = [
     ("features", &[]),
     ("testing", &[]),
     ("model", &[]),
@@ -24,14 +24,23 @@ const LAYERS: [(&str, &[&str]); 15] = [
     (
         "admin",
         &[
-            "model", "base", "api", "table", "upstream", "raft", "script",
+            "model",
+            "base",
+            "api",
+            "table",
+            "upstream",
+            "raft",
+            "script",
+            "admission",
         ],
     ),
+    ("admission", &["model", "base", "table", "script"]),
     ("ingress", &["model"]),
     (
         "kubernetes",
         &[
             "model",
+            "admission",
             "ingress",
             "base",
             "api",
@@ -59,7 +68,7 @@ const OWNED: [(&str, &[&str]); 21] = [
     ("aws-lc-rs", &["base", "table", "script"]),
     ("mlua", &["script"]),
     ("jsonwebtoken", &["table"]),
-    ("bcrypt", &["table", "admin"]),
+    ("bcrypt", &["table", "admission"]),
     ("hickory-resolver", &["upstream"]),
     ("prometheus", &["base"]),
     ("tracing-subscriber", &["base"]),

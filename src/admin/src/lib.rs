@@ -52,6 +52,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
+use raftgate_admission as admission;
 use raftgate_api::{api, documents};
 use raftgate_base::{config, descriptors, limits, observe, secrets, tls};
 use raftgate_model as model;

@@ -13,6 +13,7 @@ use bytes::{Buf as _, Bytes};
 use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 
+use crate::admission::Sealer;
 use crate::documents::{self, Form, ReadError, ResourceLocation, Sink};
 use crate::listeners::Listener;
 use crate::model::access::Scope;
@@ -24,7 +25,6 @@ use crate::protocol::document::Format;
 use crate::protocol::problem::{ERRORS_MAX, Problem};
 use crate::protocol::yaml::LIMITS;
 use crate::table::Live;
-use crate::write::admission::sealing::Sealer;
 use crate::write::content::{Draft, Fields, at, is_referred_to, type_of};
 use crate::write::scoped::check_replaced;
 use crate::write::warnings::Warnings;

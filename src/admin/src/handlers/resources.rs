@@ -10,6 +10,7 @@ use http::{HeaderValue, StatusCode, header};
 use super::reads::state_for;
 use super::target::Target;
 use crate::Shared;
+use crate::admission::may_have_script;
 use crate::model::Transaction;
 use crate::model::spelling::suggested_resource;
 use crate::protocol::body::{Received, offload};
@@ -21,9 +22,8 @@ use crate::protocol::headers::{
 use crate::protocol::problem::Problem;
 use crate::protocol::render::{resource_text, text_at};
 use crate::protocol::yaml::{resource_yaml, spec_as_json};
-use crate::write::admission::scripts::may_have_script;
-use crate::write::admission::sealing::{Sealer, SecretUse};
 use crate::write::content::{Draft, check_limits};
+use crate::write::secret_use::{SecretUse, sealer_for};
 use crate::write::warnings::write_warnings::check_against_table;
 use crate::write::{Shape, WriteOptions, perform};
 
@@ -85,7 +85,7 @@ pub(crate) async fn put(
         received.bytes = offload(usize::MAX, move || spec_as_json(&yaml, &key)).await?;
     }
     let secrets = SecretUse::of_body(key.kind, &received.bytes).await?;
-    let sealer = Sealer::of_call(&shared, &call, secrets).await?;
+    let sealer = sealer_for(&shared, &call, secrets).await?;
     let Received {
         bytes,
         share: _share,

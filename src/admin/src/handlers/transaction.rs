@@ -10,6 +10,7 @@ use http::StatusCode;
 use serde_json::Value;
 
 use crate::Shared;
+use crate::admission::may_have_script;
 use crate::api::{self, field_names};
 use crate::model::access::Scope;
 use crate::model::limits::TRANSACTION_OPERATIONS_MAX;
@@ -20,9 +21,8 @@ use crate::protocol::call::Call;
 use crate::protocol::document::read_json;
 use crate::protocol::headers::no_conditions;
 use crate::protocol::problem::Problem;
-use crate::write::admission::scripts::may_have_script;
-use crate::write::admission::sealing::{Sealer, SecretUse, secret_use};
 use crate::write::content::{Content, Draft, Fields, at, check_limits, type_of};
+use crate::write::secret_use::{SecretUse, sealer_for, secret_use};
 use crate::write::warnings::write_warnings::check_against_table;
 use crate::write::{Shape, WriteOptions, perform};
 
@@ -49,7 +49,7 @@ pub(crate) async fn post(
     let (preconditions, content) = match offload(cost, move || parse(&bytes, scope)).await? {
         Parsed::Whole(parts) => *parts,
         Parsed::Unsealed { body, secrets } => {
-            let sealer = Sealer::of_call(&shared, &call, secrets).await?;
+            let sealer = sealer_for(&shared, &call, secrets).await?;
             let draft = Draft::new(sealer).within(call.principal.scope.clone());
             // Password hashing is slow regardless of the size of the body.
             offload(usize::MAX, move || read(&body, draft)).await?

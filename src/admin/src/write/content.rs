@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::admission::document;
-use super::admission::sealing::Sealer;
+use super::document::document;
 use super::warnings::findings::Findings;
+use crate::admission::Sealer;
+pub(crate) use crate::admission::at;
 use crate::model::access::{Scope, ScopeError};
 use crate::model::limits::{DOCUMENT_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::model::schema::escaped;
@@ -15,14 +16,6 @@ use crate::model::spec::FieldError;
 use crate::model::{Kind, Name, Operation, ResourceKey};
 use crate::protocol::problem::Problem;
 use crate::table::Snapshot;
-
-/// Creates an error at `path`.
-pub(crate) fn at(path: impl Into<String>, message: impl Into<String>) -> FieldError {
-    FieldError {
-        path: path.into(),
-        message: message.into(),
-    }
-}
 
 /// A builder that validates operations one at a time and collects all errors.
 #[derive(Debug, Default)]

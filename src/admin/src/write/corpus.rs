@@ -16,9 +16,9 @@ use std::{env, fs};
 use regex::Regex;
 use serde_json::{Value, json};
 
-use super::admission::document;
-use super::admission::sealing::Sealer;
+use super::document::document;
 use super::warnings::findings::Findings;
+use crate::admission::Sealer;
 use crate::model::schema::json::spec_schema;
 use crate::model::spec::feature_level;
 use crate::model::{Kind, Name, ResourceKey, State};

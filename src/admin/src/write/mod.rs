@@ -4,7 +4,7 @@
 //! | step | module |
 //! |---|---|
 //! | turn a request's documents into operations | `content`; `offline` without a cluster |
-//! | validate each spec, and protect its secrets | `admission`, and the checks below it |
+//! | validate each spec, and protect its secrets | the crate `admission`, through `document` and `secret_use` |
 //! | check a scoped write against the current configuration | `scoped` and `claims`; `growth` for its limits |
 //! | warn about effects across resources | `warnings`, with one module for each subject |
 //! | propose, and wait | this module; `first_reports` waits for registries, and `ports` for listeners |
@@ -15,11 +15,11 @@
 //! determined. Nothing is retried here, because [`crate::raft::Node::propose`] already retries
 //! whenever it is safe to do so.
 
-pub(super) mod admission;
 pub(super) mod claims;
 pub(super) mod content;
 #[cfg(test)]
 mod corpus;
+mod document;
 mod fallbacks;
 mod first_reports;
 pub(super) mod growth;
@@ -27,6 +27,7 @@ mod managed;
 pub(super) mod offline;
 mod ports;
 pub(super) mod scoped;
+pub(super) mod secret_use;
 pub(super) mod warnings;
 pub(super) mod write_result;
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::admission::placeholders::check_placeholders;
-use super::admission::sealing::Sealer;
-use super::admission::{document, under};
 use super::content::{Fields, at};
+use super::document::document;
 use super::warnings::findings::Findings;
+use crate::admission::Sealer;
+use crate::admission::{check_placeholders, under};
 use crate::model::limits::DOCUMENT_BYTES_MAX;
 use crate::model::schema::respell::respelled;
 use crate::model::schema::walk::secrets;

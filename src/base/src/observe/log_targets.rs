@@ -9,8 +9,9 @@ use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// The crates whose root is the module of the same name.
-const SINGLE_MODULES: [&str; 7] = [
+const SINGLE_MODULES: [&str; 8] = [
     "admin",
+    "admission",
     "ctl",
     "ingress",
     "kubernetes",

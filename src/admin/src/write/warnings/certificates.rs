@@ -6,12 +6,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use itertools::Itertools as _;
 
+use crate::admission::Admitted;
 use crate::model::spec::{AcmeIssuerSpec, AcmeRequest, CertificateResource, RouteCertificates};
 use crate::model::{Kind, Name, ResourceKey, hostname};
 use crate::protocol::render::system_time;
 use crate::table::acme::DEFAULT;
 use crate::table::{Chain, Snapshot};
-use crate::write::admission::sealing::Admitted;
 
 /// The maximum number of certificates in one write that are checked for overlaps. Larger writes get
 /// no overlap warnings, because a partial check could be wrong.

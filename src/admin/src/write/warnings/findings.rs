@@ -18,7 +18,7 @@ use crate::model::spec::RouteSpec;
 use crate::model::{Name, ResourceKey, State};
 use crate::protocol::problem::Problem;
 use crate::table::{Credential, RouteOutline, Snapshot};
-use crate::write::admission::Document;
+use crate::write::document::Document;
 
 /// The facts collected from all documents of a write.
 #[derive(Debug, Default)]

@@ -5,10 +5,10 @@ use std::collections::{BTreeSet, HashMap};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::sealing::Sealer;
+use crate::at;
 use crate::model::spec::{FieldError, HashedSecret, parse_consumer};
 use crate::model::{Kind, ResourceKey, State};
-use crate::write::content::at;
+use crate::sealing::Sealer;
 
 /// The bcrypt cost, as the base-2 logarithm of the number of rounds. A hash takes about 70 ms.
 const PASSWORD_COST: u32 = 10;

@@ -3,11 +3,11 @@
 
 use serde_json::Value;
 
+use crate::at;
 use crate::model::Kind;
 use crate::model::schema::walk::{confidential, secrets};
 use crate::model::secret_text::{HIDDEN, PLACEHOLDER_ERROR, is_placeholder};
 use crate::model::spec::{Document, FieldError};
-use crate::write::content::at;
 
 /// Rejects the values that a viewer's copy has in place of the real ones.
 pub(crate) fn check_unmasked(
@@ -30,7 +30,11 @@ pub(crate) fn check_unmasked(
 }
 
 /// Checks every secret field of `spec`.
-pub(crate) fn check_placeholders(kind: Kind, spec: &Value) -> Result<(), Vec<FieldError>> {
+///
+/// # Errors
+///
+/// Returns an error for each placeholder.
+pub fn check_placeholders(kind: Kind, spec: &Value) -> Result<(), Vec<FieldError>> {
     let errors: Vec<FieldError> = secrets(kind, spec)
         .into_iter()
         .filter(|secret| {

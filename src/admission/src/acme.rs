@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
+use crate::at;
 use crate::model::spec::FieldError;
-use crate::write::content::at;
 
 /// The servers below `dns` that receive a secret, each with the secret's field.
 const RECEIVERS: [(&str, &str); 3] = [
@@ -26,7 +26,7 @@ pub(crate) fn check_kept_token(
             && stored[secret].is_object()
         {
             let path = format!("/dns/{receiver}/{secret}");
-            return Err(vec![at(&path, super::discoveries::not_kept(changed))]);
+            return Err(vec![at(&path, crate::discoveries::not_kept(changed))]);
         }
     }
     Ok(())

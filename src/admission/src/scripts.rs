@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
+use crate::at;
 use crate::model::Name;
 use crate::model::spec::{FieldError, parse_policy_settings};
 use crate::secrets::Keyring;
 use crate::table::open_policy_secrets;
-use crate::write::content::at;
 
 /// The time for all scripts of one write.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// Returns true if a body may contain a script, whose check is slow regardless of its size.
-pub(crate) fn may_have_script(body: &[u8]) -> bool {
+pub fn may_have_script(body: &[u8]) -> bool {
     [&b"\"script\""[..], b"\\u"]
         .iter()
         .any(|marker| memchr::memmem::find(body, marker).is_some())
@@ -24,7 +24,7 @@ pub(crate) fn may_have_script(body: &[u8]) -> bool {
 
 /// Checks the script of a valid policy whose secrets are sealed, and returns its warnings.
 /// `spent_micros` is the write's total.
-pub(super) fn check_script(
+pub(crate) fn check_script(
     name: &Name,
     policy: &Value,
     keyring: &Keyring,

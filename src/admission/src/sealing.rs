@@ -7,30 +7,18 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use bytes::Bytes;
 use serde_json::{Map, Value};
-use tokio::time::{Instant, timeout_at};
 use zeroize::Zeroizing;
 
-use super::consumers::StoredHashes;
-use super::under;
-use crate::Shared;
-use crate::model::schema::Protection;
-use crate::model::schema::walk::{FoundSecret, sealed_secrets, secrets};
+use crate::at;
+use crate::consumers::StoredHashes;
+use crate::model::schema::walk::{FoundSecret, sealed_secrets};
 use crate::model::spec::{CertificateSpec, FieldError, SealedSecret, Secret, parse_certificate};
 use crate::model::{Kind, ResourceKey, State};
-use crate::protocol::body::offload;
-use crate::protocol::call::Call;
-use crate::protocol::document::read_json;
-use crate::protocol::problem::Problem;
 use crate::secrets::{Keyring, SecretLocation};
 use crate::table::{CertificateError, Chain};
-use crate::write::content::at;
-
-/// The maximum time that a call waits for the first sealing key of a new cluster.
-const KEY_TIMEOUT: Duration = Duration::from_secs(3);
+use crate::under;
 
 /// The certificate field that is sealed.
 const PRIVATE_KEY: &str = "privateKey";
@@ -41,102 +29,42 @@ const OTHERS_MAX: usize = 16;
 
 /// Seals the secrets in one write.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sealer {
-    pub(super) keyring: Arc<Keyring>,
+pub struct Sealer {
+    pub(crate) keyring: Arc<Keyring>,
     /// The time that the write's scripts have taken so far.
-    pub(super) script_micros: Arc<AtomicU64>,
+    pub(crate) script_micros: Arc<AtomicU64>,
     /// The state in which retained secrets are looked up.
     pub(crate) state: State,
     /// The hashes of all consumers, which are indexed only if a write moves a credential.
     pub(crate) hashes: Arc<OnceLock<StoredHashes>>,
 }
 
-/// The processing that the secrets in a call need.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SecretUse {
-    /// The call contains no secrets.
-    Nothing,
-    /// The secrets are hashed.
-    Hashes,
-    /// The secrets are encrypted, which requires a sealing key.
-    Seals,
-}
-
-impl SecretUse {
-    /// Classifies a write of a single resource whose spec is `body`.
-    pub(crate) async fn of_body(kind: Kind, body: &Bytes) -> Result<SecretUse, Problem> {
-        if !kind.info().has_secrets(Protection::Sealed) {
-            return Ok(SecretUse::of(kind, &Value::Null));
-        }
-        let body = body.clone();
-        offload(body.len(), move || {
-            Ok(SecretUse::of(kind, &read_json(&body)?))
-        })
-        .await
-    }
-
-    /// Classifies a resource. A spec without a secret to encrypt must not wait for a sealing key,
-    /// because the cluster may never have one.
-    fn of(kind: Kind, spec: &Value) -> SecretUse {
-        let is_sealed = |secret: &FoundSecret| secret.protection == Protection::Sealed;
-        if secrets(kind, spec).iter().any(is_sealed) {
-            SecretUse::Seals
-        } else if kind.info().has_secrets(Protection::Hashed) {
-            // Even a spec without secrets needs the state, because it keeps the stored hashes.
-            SecretUse::Hashes
-        } else {
-            SecretUse::Nothing
-        }
-    }
-}
-
 /// A validated certificate.
 #[derive(Debug)]
-pub(crate) struct Admitted {
+pub struct Admitted {
     /// The document, with its private key sealed.
     pub(crate) document: Value,
     /// The parsed certificate chain.
-    pub(crate) chain: Chain,
+    pub chain: Chain,
     /// Whether the certificate is marked as default.
-    pub(crate) is_default: bool,
+    pub is_default: bool,
     /// The id of the key that sealed the stored version, if this node lacks that key and uses its
     /// own key instead.
-    pub(crate) foreign_key: Option<String>,
+    pub foreign_key: Option<String>,
     /// For a new certificate, the id of a key that sealed other certificates and that this node
     /// lacks.
-    pub(crate) key_of_others: Option<String>,
+    pub key_of_others: Option<String>,
 }
 
 impl Sealer {
     /// Creates a sealer that uses this node's keys and looks up retained secrets in `state`.
-    pub(crate) fn new(keyring: Arc<Keyring>, state: State) -> Sealer {
+    pub fn new(keyring: Arc<Keyring>, state: State) -> Sealer {
         Sealer {
             keyring,
             state,
             hashes: Arc::default(),
             script_micros: Arc::default(),
         }
-    }
-
-    /// Creates the sealer for a call. If the call contains secrets, performs a linearizable read so
-    /// that retained secrets can be looked up.
-    pub(crate) async fn of_call(
-        shared: &Shared,
-        call: &Call,
-        secrets: SecretUse,
-    ) -> Result<Sealer, Problem> {
-        if secrets == SecretUse::Nothing {
-            return Ok(Sealer::default());
-        }
-        let state = call.read(shared).await?;
-        let keyring = shared.admin.live.keyring();
-        // A new cluster starts accepting writes shortly before its members have agreed on a key.
-        if secrets == SecretUse::Seals {
-            let deadline = call.deadline.min(Instant::now() + KEY_TIMEOUT);
-            let mut added = keyring.added();
-            let _ = timeout_at(deadline, added.wait_for(|()| keyring.can_seal())).await;
-        }
-        Ok(Sealer::new(keyring, state))
     }
 
     /// Validates a certificate and seals its private key.
@@ -322,22 +250,6 @@ impl Sealer {
             Secret::Plain(_) | Secret::Kept { .. } => None,
         }
     }
-}
-
-/// Classifies a request body of the form `{"operations": [{"kind", "spec"}]}`.
-pub(crate) fn secret_use(body: &Value) -> SecretUse {
-    let operations = body
-        .get("operations")
-        .and_then(Value::as_array)
-        .into_iter()
-        .flatten();
-    let uses = operations.filter_map(|operation| {
-        Some(SecretUse::of(
-            operation.get("kind")?.as_str()?.parse().ok()?,
-            &operation["spec"],
-        ))
-    });
-    uses.max().unwrap_or(SecretUse::Nothing)
 }
 
 /// Normalizes indentation and line endings, so that the same key always has the same digest.

@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
+use crate::at;
 use crate::model::spec::FieldError;
-use crate::write::content::at;
 
 fn entries(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()

@@ -2,10 +2,10 @@
 
 use serde_json::Value;
 
+use crate::at;
 use crate::model::spec::{
     ApiAccess, FieldError, Registry, RegistryServers, Secret, parse_discovery,
 };
-use crate::write::content::at;
 
 /// Refuses to keep a secret of the `stored` spec if `written` would send it to another server.
 pub(crate) fn check_kept_secrets(
