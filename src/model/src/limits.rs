@@ -43,11 +43,15 @@ use std::time::Duration;
 /// | 32 | a login's `renewal`, `forwardAccessToken`, `providerLogout`, `backChannelLogout`, `emailDomains`, `tenants`, `parameters` and `clientAuthentication`; groups with spaces; a script's `cpuLimit`, and `certificate` in its examples |
 /// | 33 | a cache's `cookies`, `query`, `ignoreHeaders`, `key`, `ttlByStatus`, `forceTtl` and `useCdnCacheControl`; purges by `Surrogate-Key`; `extensions` and a fallback's `status` and `skipAssets` in `files`; a service's `closeWhenDown` |
 /// | 34 | the uploads of trials, which have their own slots and never expire |
+/// | 35 | a `Discovery`'s `policies`, and identities that are confined to a namespace; a policy's `limits`, `authentication.allowedHosts`, `script.serviceNames` and the `externalAuth` style `GatewayAPI` |
 pub const FEATURE_LEVEL_MAX: u32 = if cfg!(feature = "next-format") {
-    35
+    36
 } else {
-    34
+    35
 };
+
+/// The feature level required for the policies of Kubernetes namespaces.
+pub const NAMESPACE_LEVEL: u32 = 35;
 
 /// The feature level required for trials.
 pub const TRIAL_LEVEL: u32 = 34;

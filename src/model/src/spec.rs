@@ -26,7 +26,8 @@ pub use super::kinds::discovery::{parse_discovery, parse_kubernetes};
 pub use super::kinds::grpc_route::{parse_grpc_route, read_grpc_route};
 pub use super::kinds::listener::parse_listener;
 pub use super::kinds::listener::spec::*;
-pub use super::kinds::policy::auth_options::ExternalAuthOptions;
+pub use super::kinds::policy::allowed_hosts::{AllowedHosts, HostAddresses, is_public_address};
+pub use super::kinds::policy::auth_options::{AuthStyle, ExternalAuthOptions};
 pub use super::kinds::policy::cache::{CacheSettings, is_never_cached};
 pub use super::kinds::policy::cache_key::{KeySettings, NameFilter};
 pub use super::kinds::policy::compression::{Compression, ContentCoding};
@@ -41,7 +42,7 @@ pub use super::kinds::policy::script::{
 };
 pub use super::kinds::policy::shared_secret::SharedSecret;
 pub use super::kinds::policy::spec::*;
-pub use super::kinds::policy::{parse_policy, parse_policy_settings};
+pub use super::kinds::policy::{may_be_guard, parse_policy, parse_policy_settings};
 pub use super::kinds::route::cors::*;
 pub use super::kinds::route::mirror::{Reference, RequestMirror, Share};
 pub use super::kinds::route::options::*;

@@ -24,7 +24,8 @@ use thiserror::Error;
 
 pub use self::change::{AccessChange, AccessEvent, AccessEventKind};
 pub use self::options::{AccountDocument, AccountOptions, ScopeLimits, matches_pattern};
-pub use self::scope::{Scope, ScopeError};
+pub(crate) use self::scope::SCRIPTS;
+pub use self::scope::{Scope, ScopeError, change_past_guards};
 pub use self::spec::deserialize;
 pub use self::spec::{AccountSpec, Role, account_name};
 pub use self::token::{

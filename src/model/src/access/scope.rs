@@ -22,7 +22,7 @@ use crate::{Kind, Name, ResourceKey, check_prefix, hostname};
 
 const ENTRIES_MAX: usize = 64;
 /// The entry of `use` that allows scripts.
-pub(super) const SCRIPTS: &str = "Scripts";
+pub(crate) const SCRIPTS: &str = "Scripts";
 
 /// The names, hosts and addresses that belong to an account.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -145,12 +145,22 @@ impl Scope {
 
     /// Checks that the account may write this stored document, or replace it.
     pub fn check_document(&self, key: &ResourceKey, document: &[u8]) -> Checked {
+        self.check_fields(key, document, false)
+    }
+
+    /// Works like [`Scope::check_document`]. A namespace may also set the confined fields.
+    pub(crate) fn check_fields(
+        &self,
+        key: &ResourceKey,
+        document: &[u8],
+        is_namespace: bool,
+    ) -> Checked {
         self.check_key(key)?;
         let spec = serde_json::from_slice(document).map_err(|_| unreadable().at(key))?;
         let mut checked = Ok(());
         walk(key.kind, &spec, |visit| {
             if checked.is_ok() {
-                let result = self.check_value(key, visit);
+                let result = self.check_value(key, visit, is_namespace);
                 checked = result.map_err(|error| error.at(visit.pointer()));
             }
         });
@@ -199,12 +209,17 @@ impl Scope {
         })
     }
 
-    fn check_value(&self, key: &ResourceKey, visit: &Visit<'_, '_>) -> Checked {
+    fn check_value(&self, key: &ResourceKey, visit: &Visit<'_, '_>, is_namespace: bool) -> Checked {
         let text = visit.value.as_str().unwrap_or_default();
         let field = visit.owner.map(|(field, _)| field);
         match (visit.ty, visit.value) {
             (_, Document::Null) | (Type::List(..), _) => return Ok(()),
             (Type::Reference(target), _) => return self.check_reference(target.kind, text, visit),
+            (Type::Map(element, _), Document::Object(_))
+                if matches!(**element, Type::Reference(_)) =>
+            {
+                return Ok(());
+            }
             (Type::Object(_) | Type::Map(..), Document::Object(_)) => {}
             // The walk would skip the fields of another form.
             (Type::Object(_) | Type::Map(..), _) => return Err(unreadable()),
@@ -212,6 +227,7 @@ impl Scope {
         }
         let text_of = |name| visit.child(name).and_then(Document::as_str);
         match field.and_then(|field| field.reach) {
+            _ if is_namespace && visit.is_confined() => Ok(()),
             None if field.is_some() => Err(unreadable()),
             Some(_) if field.is_some_and(|it| it.name == "script") => {
                 self.check_entry(SCRIPTS, |it, own| it == own)
@@ -279,28 +295,10 @@ impl Scope {
         })
     }
 
-    /// Checks that a shared service gets requests only as its own guards have seen them. The team's
-    /// policies count as changes, because their identity headers apply to all routes of a service.
+    /// Checks that a shared service gets requests only as its own guards have seen them.
     fn check_shared_services(&self, kind: Kind, spec: &Document<'_>) -> Checked {
-        let mut shared = None;
-        let mut change = None;
-        walk(kind, spec, |visit| {
-            let name = visit.value.as_str().unwrap_or_default();
-            let refers_to = |kind| matches!(visit.ty, Type::Reference(it) if it.kind == kind);
-            if refers_to(Kind::Service) && !self.owns(name) {
-                shared.get_or_insert_with(|| name.to_owned());
-            }
-            let reach = visit.owner.and_then(|(field, _)| field.reach);
-            // The routes to a team's service could change the requests that reach its fallback.
-            let is_fallback = kind == Kind::Service && refers_to(Kind::Service);
-            if is_fallback
-                || reach == Some(Reach::PastGuards)
-                || (refers_to(Kind::Policy) && self.owns(name))
-            {
-                change.get_or_insert_with(|| visit.pointer());
-            }
-        });
-        shared.zip(change).map_or(Ok(()), |(name, pointer)| {
+        let found = change_past_guards(kind, spec, |it| !self.owns(it), |it| self.owns(it));
+        found.map_or(Ok(()), |(name, pointer)| {
             Err(ScopeError(format!(
                 "{pointer}: only an account without a scope may combine this with the shared \
                  Service {name:?}, because it could get around that service's policies"
@@ -377,6 +375,35 @@ impl Scope {
         }
         Ok(())
     }
+}
+
+/// Returns a shared service of a spec, and the pointer to a field that changes its requests. The
+/// writer's own policies count as changes, because their identity headers apply to all routes of a service.
+pub fn change_past_guards(
+    kind: Kind,
+    spec: &Document<'_>,
+    is_shared_service: impl Fn(&str) -> bool,
+    is_own_policy: impl Fn(&str) -> bool,
+) -> Option<(String, String)> {
+    let mut shared = None;
+    let mut change = None;
+    walk(kind, spec, |visit| {
+        let name = visit.value.as_str().unwrap_or_default();
+        let refers_to = |kind| matches!(visit.ty, Type::Reference(it) if it.kind == kind);
+        if refers_to(Kind::Service) && is_shared_service(name) {
+            shared.get_or_insert_with(|| name.to_owned());
+        }
+        let reach = visit.owner.and_then(|(field, _)| field.reach);
+        // The routes to a team's service could change the requests that reach its fallback.
+        let is_fallback = kind == Kind::Service && refers_to(Kind::Service);
+        if is_fallback
+            || reach == Some(Reach::PastGuards)
+            || (refers_to(Kind::Policy) && is_own_policy(name))
+        {
+            change.get_or_insert_with(|| visit.pointer());
+        }
+    });
+    shared.zip(change)
 }
 
 fn host_and_path(entry: &str) -> (&str, &str) {

@@ -3,9 +3,11 @@
 
 mod budget;
 mod derived;
+mod grants;
+mod objects;
 
 use std::fmt;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::time::UNIX_EPOCH;
 
 use memchr::memmem::Finder;
@@ -14,6 +16,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::budget::Budget;
 pub use self::derived::{InvalidField, digest, resource_name, validated};
+pub use self::grants::{Grants, Rights};
+pub use self::objects::{OBJECT_GROUP, ObjectType, Resolver, SECRET_LABEL};
 use crate::limits::KUBERNETES_LEVEL;
 use crate::schema::cursor::Object;
 use crate::schema::report::Report;
@@ -109,6 +113,12 @@ impl ManagedBy {
         })
     }
 
+    /// Returns the start of the names in the object's namespace, if its identities count only there.
+    pub fn confinement(&self) -> Option<Arc<str>> {
+        ObjectType::named(&self.kind)
+            .map(|_| namespace_prefix(&self.discovery, &self.namespace).into())
+    }
+
     /// Returns true for a `Discovery` that the leader reads from a file.
     pub fn is_file(&self) -> bool {
         self.kind == "File"
@@ -126,6 +136,11 @@ impl fmt::Display for ManagedBy {
         self.generation
             .map_or(Ok(()), |it| write!(f, " (generation {it})"))
     }
+}
+
+/// Returns the start of the names of a namespace's resources.
+pub fn namespace_prefix(discovery: &Name, namespace: &str) -> String {
+    format!("{discovery}_{namespace}_")
 }
 
 /// Returns true if a spec belongs to a controller that exists, so that `--prune` and rollbacks skip it.

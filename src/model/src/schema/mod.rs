@@ -113,6 +113,8 @@ pub struct Field {
     /// The rule for accounts with a scope, which cannot write a field that has none. A reference
     /// needs none, because its type is the rule.
     pub reach: Option<Reach>,
+    /// Whether a Kubernetes namespace may set the field and all inside it, although a team may not.
+    is_confined: bool,
     /// Whether the value often contains a credential, although it is stored as plain text.
     is_confidential: bool,
     /// Whether a file for `raftgate apply` may have `{fromFile: PATH}` in place of the text.
@@ -267,6 +269,20 @@ impl Type {
         self
     }
 
+    /// Returns a copy with only the fields at any depth that satisfy `is_kept`.
+    pub(super) fn retaining(&self, is_kept: &dyn Fn(&Field) -> bool) -> Type {
+        let copy = |field: &Field| Field {
+            ty: field.ty.retaining(is_kept),
+            ..field.clone()
+        };
+        match self {
+            Type::List(element, max) => element.retaining(is_kept).list(*max),
+            Type::Map(element, max) => element.retaining(is_kept).map(*max),
+            Type::Object(_) => Type::object(self.fields().filter(|it| is_kept(it)).map(copy)),
+            other => other.clone(),
+        }
+    }
+
     /// Returns the type of the elements if this is a list or a map, and otherwise this type.
     pub fn element(&self) -> &Type {
         match self {
@@ -362,6 +378,7 @@ impl Field {
             since_if: None,
             contains_host: false,
             reach: None,
+            is_confined: false,
             is_confidential: false,
             may_name_file: false,
             is_misplaced: false,
@@ -424,6 +441,23 @@ impl Field {
     /// Declares that a team cannot harm others with the field. A test lists all such fields.
     pub(super) fn harmless(self) -> Field {
         self.reach(Reach::Harmless)
+    }
+
+    /// Declares that the table confines the field's effect to a Kubernetes namespace.
+    pub(super) fn confined(self) -> Field {
+        Field {
+            is_confined: true,
+            ..self
+        }
+    }
+
+    /// Returns true unless only an administrator may set the field in a namespace.
+    pub(super) fn is_open_to_namespaces(&self) -> bool {
+        let reaches_out = matches!(
+            self.reach,
+            Some(Reach::Cluster(_) | Reach::Endpoint | Reach::Registry)
+        );
+        self.is_confined || !reaches_out
     }
 
     /// Declares that viewers must not see the field's value.

@@ -117,6 +117,12 @@ impl<'d> Visit<'_, 'd> {
             && self.sibling("enabled") == Some(&Document::Bool(false))
     }
 
+    /// Returns true if the value is inside a field whose effect is confined to a namespace.
+    pub(crate) fn is_confined(&self) -> bool {
+        self.owner.is_some_and(|(field, _)| field.is_confined)
+            || self.parent.is_some_and(|(parent, _)| parent.is_confined())
+    }
+
     fn level(&self) -> u32 {
         let of_field = self.owner.map_or(0, |(field, _)| match field.since_for {
             Some((ty, level)) if self.sibling("type").and_then(Document::as_str) == Some(ty) => {

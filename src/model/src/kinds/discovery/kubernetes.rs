@@ -10,7 +10,7 @@ use super::ingress::{self, IngressSettings};
 use super::parse::{TYPES, servers, text};
 use crate::kinds::policy::networks::parse_network;
 use crate::limits::{CLOUD_LEVEL, IGNORED_FIELDS_LEVEL};
-use crate::managed::{self, namespace};
+use crate::managed::{self, Grants, namespace};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -47,6 +47,8 @@ pub struct KubernetesSpec {
     pub gateway: Option<GatewaySettings>,
     /// The settings of the Ingress controller, if it runs.
     pub ingress: Option<IngressSettings>,
+    /// The rights of namespaces, if their policies are read.
+    pub policies: Option<Grants>,
     /// The unsupported fields that count as absent, such as `Gateway.spec.defaultScope`.
     pub ignored_fields: Vec<String>,
     /// Whether the controller leaves its resources as they are.
@@ -157,7 +159,7 @@ pub enum GatewayMode {
     },
 }
 
-pub(super) fn fields() -> [Field; 9] {
+pub(super) fn fields() -> [Field; 10] {
     let [proxy_protocol, trusted_proxies] = Front::fields();
     let gateway = Type::object([
         Field::new(
@@ -214,6 +216,7 @@ pub(super) fn fields() -> [Field; 9] {
         Field::new("allowedNetworks", TEXT.list(64), "The networks that may contain endpoints. Defaults to all but loopback and link-local addresses."),
         Field::new("gateway", gateway, "Runs the Gateway API controller."),
         ingress::field(),
+        Grants::field(),
         Field::new("ignoreFields", TEXT.list(256), "The unsupported fields of objects that count as absent, even if they may guard access, such as `Gateway.spec.defaultScope`.").since(IGNORED_FIELDS_LEVEL),
         Field::new("paused", Type::Bool, "Stops the controllers, so that their resources can be edited. Endpoints are still followed.").or(false),
         managed::field(),
@@ -243,6 +246,10 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Kubernet
     if !ignored_fields.is_empty() && !has_controller {
         report.error("/ignoreFields", "needs `gateway` or `ingress`");
     }
+    let policies = object.optional("policies", |it| Grants::parse(it, report));
+    if object.get("policies").is_some() && !has_controller {
+        report.error("/policies", "needs `gateway` or `ingress`");
+    }
     if is_paused && !has_controller {
         report.error(
             "/paused",
@@ -256,6 +263,7 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Kubernet
         allowed_networks,
         gateway: gateway?,
         ingress: ingress?,
+        policies: policies?,
         ignored_fields,
         is_paused,
     })

@@ -1,19 +1,22 @@
-//! The fields of `externalAuth` for services that are written for nginx.
+//! The fields of `externalAuth` for services that are written for nginx or for Gateway API.
 
 use std::net::Ipv4Addr;
 
 use http::{HeaderName, HeaderValue};
 
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::{INGRESS_LEVEL, NGINX_LEVEL};
+use crate::limits::{INGRESS_LEVEL, NAMESPACE_LEVEL, NGINX_LEVEL};
 use crate::request_text::{PLACEHOLDERS, RequestParts};
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
 use crate::schema::{Field, Reach, Type};
 use crate::spec::Document;
 
-/// Each style, with whether it is nginx's.
-const STYLES: [(&str, bool); 2] = [("Forward", false), ("Nginx", true)];
+const STYLES: [(&str, AuthStyle); 3] = [
+    ("Forward", AuthStyle::Forward),
+    ("Nginx", AuthStyle::Nginx),
+    ("GatewayAPI", AuthStyle::GatewayApi),
+];
 /// The headers that delimit a body or describe a connection.
 const FRAMING: [&str; 7] = [
     "connection",
@@ -25,11 +28,23 @@ const FRAMING: [&str; 7] = [
     "upgrade",
 ];
 
+/// The conventions that an authorization service expects.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum AuthStyle {
+    /// Those of Traefik's `forwardAuth`.
+    #[default]
+    Forward,
+    /// The service gets nginx's headers, and can only refuse with 401 or 403.
+    Nginx,
+    /// The service gets only the listed headers, and only 200 allows a request.
+    GatewayApi,
+}
+
 /// The settings that the released `ExternalAuth` lacks.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExternalAuthOptions {
-    /// Whether the service gets nginx's headers, and can only refuse with 401 or 403.
-    pub is_like_nginx: bool,
+    /// The conventions of the service.
+    pub style: AuthStyle,
     /// The URL to which a 401 is redirected, with placeholders.
     pub sign_in_url: Option<String>,
     /// The headers for the service, with placeholders. An empty value removes the header.
@@ -50,11 +65,24 @@ fn has_later_placeholder(url: &Document<'_>) -> bool {
 pub(super) fn style_field() -> Field {
     let doc = "With `Nginx`, the service also gets `X-Original-URL`, `-URI`, `-Method` and `X-Auth-Request-Redirect`, \
                and only the client's verified address in `X-Real-IP` and `X-Forwarded-For`. \
-               Only 401 and 403 are passed on, without their body.";
-    Field::new("style", Type::choice(&STYLES), doc)
-        .harmless()
-        .or("Forward")
-        .since(INGRESS_LEVEL)
+               Only 401 and 403 are passed on, without their body. \
+               With `GatewayAPI`, the service gets only `Host`, `Authorization` and `allowedHeaders`, and only 200 allows a request. \
+               Without `allowedResponseHeaders`, all its headers are then copied, except those that describe its body or connection.";
+    let level = |style| {
+        if style == AuthStyle::GatewayApi {
+            NAMESPACE_LEVEL
+        } else {
+            0
+        }
+    };
+    Field::new(
+        "style",
+        Type::choice_since(STYLES.map(|(name, style)| (name, level(style)))),
+        doc,
+    )
+    .harmless()
+    .or("Forward")
+    .since(INGRESS_LEVEL)
 }
 
 pub(super) fn sign_in_field() -> Field {
@@ -116,10 +144,10 @@ pub(super) fn parse(section: &Cursor<'_>, report: &mut Report) -> ExternalAuthOp
     }
     ExternalAuthOptions {
         headers,
-        is_like_nginx: section
+        style: section
             .peek("style")
             .and_then(|it| it.choice(&STYLES, report))
-            == Some(true),
+            .unwrap_or_default(),
         sign_in_url: section
             .peek("signInUrl")
             .and_then(|it| it.read(url, report)),

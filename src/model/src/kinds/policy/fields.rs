@@ -71,6 +71,7 @@ pub(super) fn spec() -> Type {
         )
         .reach(Reach::PastGuards),
         Field::new("access", access(), "The callers that are allowed.").harmless(),
+        modifiers::limits_field(),
         super::script::field(),
         super::cache::field(),
         Field::new(
@@ -194,8 +195,10 @@ fn authentication() -> Type {
         .reach(Reach::Cluster(
             "the issuer's tokens would pass the `access` rules of all teams; refer to a shared \
              policy",
-        )),
-        super::login::field(),
+        ))
+        .confined(),
+        super::login::field().confined(),
+        super::allowed_hosts::field(),
         Field::new(
             "certificate",
             Type::object([]),
@@ -286,7 +289,8 @@ fn issuer() -> Type {
             "The URL of the issuer's keys, for issuers that do not support OpenID Connect \
              Discovery.",
         )
-        .reach(Reach::Cluster("the gateway would connect to any address")),
+        .reach(Reach::Cluster("the gateway would connect to any address"))
+        .confined(),
         Field::new(
             "keys",
             Type::object([key_list]),

@@ -15,7 +15,7 @@ use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
 use crate::schema::{Field, Protection, Reach, Type};
-use crate::spec::{AccessRule, ClaimPath, JwtMethod, KeySource, Secret};
+use crate::spec::{AccessRule, AllowedHosts, ClaimPath, JwtMethod, KeySource, Secret};
 
 /// The tolerated clock skew when an ID token is verified.
 const LEEWAY: Duration = Duration::from_secs(60);
@@ -104,6 +104,8 @@ pub struct Login {
     pub has_provider_logout: bool,
     /// Whether the provider can end sessions.
     pub has_back_channel: bool,
+    /// The only hosts to which tokens and secrets may be sent, if they are limited.
+    pub allowed_hosts: Option<AllowedHosts>,
 }
 
 fn renewal_type() -> Type {
@@ -275,6 +277,7 @@ pub(super) fn parse(
     Some(Login {
         tenants: tenant_methods(&object, &tokens, tenants, report)?,
         tokens: Arc::new(tokens),
+        allowed_hosts: None,
         client_id: client_id?.to_owned(),
         client_secret: client_secret?,
         scopes,

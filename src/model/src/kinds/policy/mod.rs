@@ -1,5 +1,6 @@
 //! The `Policy` kind: checks of requests, and processing of responses.
 
+pub(crate) mod allowed_hosts;
 pub(crate) mod auth_options;
 pub(crate) mod cache;
 pub(crate) mod cache_key;
@@ -59,8 +60,25 @@ pub fn parse_policy_settings(
         let spec = parse::policy(cursor, report);
         let access = spec.as_ref().and_then(|spec| spec.access.as_deref());
         let modifiers = modifiers::parse(cursor, access.unwrap_or_default(), report);
-        spec.zip(modifiers)
+        let (mut spec, mut modifiers) = spec.zip(modifiers)?;
+        if let Some(hosts) = &modifiers.allowed_hosts {
+            let namespace = modifiers.namespace.as_deref().unwrap_or_default();
+            hosts.separate(namespace, &mut spec, modifiers.login.as_mut());
+        }
+        Some((spec, modifiers))
     })
+}
+
+/// Returns false if a top-level field with this name cannot refuse a request.
+pub fn may_be_guard(name: &str) -> bool {
+    let of_responses = [
+        "cors",
+        "securityHeaders",
+        "compression",
+        "errorPages",
+        "cache",
+    ];
+    is_section(name) && !of_responses.contains(&name)
 }
 
 /// Returns true if a top-level field with this name is a section, which has an effect of its own.

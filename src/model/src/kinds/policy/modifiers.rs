@@ -1,7 +1,8 @@
-//! The sections of a `Policy` that change headers, as the filters of the same names do.
+//! The later sections of a `Policy`, such as those that change headers as the filters of the same names do.
 
 use std::sync::Arc;
 
+use super::allowed_hosts::{self, AllowedHosts};
 use super::auth_options::{self, ExternalAuthOptions};
 use super::cache::{self, CacheSettings};
 use super::login::{self, Login};
@@ -9,10 +10,11 @@ use super::script::{self, Script};
 use crate::kinds::route::fields::modifier as modifier_fields;
 use crate::kinds::route::parse::edits::{edit_fields, edits};
 use crate::kinds::route::parse::filters::modifier;
-use crate::limits::APPLICATIONS_LEVEL;
+use crate::limits::{APPLICATIONS_LEVEL, NAMESPACE_LEVEL};
+use crate::managed::ManagedBy;
 use crate::schema::cursor::Cursor;
 use crate::schema::report::Report;
-use crate::schema::{Field, Reach};
+use crate::schema::{Field, Reach, Type};
 use crate::spec::{AccessRule, Filter, HeaderEdits};
 
 /// The later settings of a policy, such as its header modifiers, script and cache.
@@ -30,6 +32,30 @@ pub struct PolicyOptions {
     pub script: Option<Arc<Script>>,
     /// The section `cache`.
     pub cache: Option<Arc<CacheSettings>>,
+    /// The field `limits.maxRequestBody`.
+    pub body_bytes_max: Option<u64>,
+    /// The field `authentication.allowedHosts`.
+    pub allowed_hosts: Option<AllowedHosts>,
+    /// The [prefix](ManagedBy::confinement) of the namespace to which the policy's callers are confined.
+    pub namespace: Option<Arc<str>>,
+}
+
+pub(super) fn limits_field() -> Field {
+    let doc = "The maximum size of a request's body. It can only lower the limit of the rule or the listener.";
+    let size = Field::required("maxRequestBody", Type::Size, doc).harmless();
+    Field::new("limits", Type::object([size]), "Limits for each request.")
+        .harmless()
+        .since(NAMESPACE_LEVEL)
+}
+
+fn body_limit(section: &Cursor<'_>, report: &mut Report) -> Option<u64> {
+    let field = section.object(report)?.require("maxRequestBody", report)?;
+    let bytes = field.size(report)?;
+    if bytes == 0 {
+        let message = "0 does not mean unlimited: every request with a body gets 413";
+        report.warn(field.path(), message);
+    }
+    Some(bytes)
 }
 
 pub(super) fn request_field() -> Field {
@@ -72,6 +98,15 @@ pub(super) fn parse(
     if let Some(field) = policy.peek("externalAuth") {
         modifiers.auth = auth_options::parse(&field, report);
     }
+    modifiers.body_bytes_max = policy.peek("limits").and_then(|it| body_limit(&it, report));
+    let hosts = policy
+        .peek("authentication")
+        .and_then(|it| it.peek("allowedHosts"));
+    modifiers.allowed_hosts = hosts.and_then(|field| allowed_hosts::parse(&field, report));
+    let owner = policy
+        .peek("managedBy")
+        .and_then(|it| serde_json::from_str(&it.text()).ok());
+    modifiers.namespace = owner.and_then(|it: ManagedBy| it.confinement());
     let login = policy.peek("authentication").and_then(|it| it.peek("oidc"));
     let login = login.map(|field| login::parse(&field, access, report));
     modifiers.cache = policy

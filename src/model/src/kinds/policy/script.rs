@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::kinds::route::parse::matches::header_name;
-use crate::limits::{RENEWAL_LEVEL, SCRIPT_LEVEL};
+use crate::limits::{NAMESPACE_LEVEL, RENEWAL_LEVEL, SCRIPT_LEVEL};
 use crate::schema::cursor::{Cursor, Object};
 use crate::schema::report::Report;
 use crate::schema::secret::secret;
@@ -37,6 +37,8 @@ pub struct Script {
     pub secrets: BTreeMap<String, Secret>,
     /// The services that the script may call.
     pub services: Vec<Name>,
+    /// Further services, by the names under which the script calls them.
+    pub service_names: BTreeMap<String, Name>,
     /// The exchanges that are checked before a write.
     pub examples: Vec<Example>,
 }
@@ -193,7 +195,8 @@ pub(super) fn field() -> Field {
         Field::new("cpuLimit", Type::duration("1ms", "1s"), "The CPU time for one request and its response. Defaults to 10 ms. Only an account without a scope can set it.").reach(Reach::Cluster("the script would take CPU time from all teams; ask an admin for a shared policy")).since(RENEWAL_LEVEL),
         harmless("config", Type::Json.map(64), "The values of the global `config`."),
         harmless("secrets", Type::Secret(Protection::Sealed).map(64), "The values of the global `secrets`."),
-        Field::new("services", service.list(16), "The services that `httpCall` may name."),
+        Field::new("services", service.clone().list(16), "The services that `httpCall` may name."),
+        Field::new("serviceNames", service.map(32), "Further services, each under the name that `httpCall` uses for it.").since(NAMESPACE_LEVEL),
         harmless("examples", example_type().list(32), "Exchanges that must have the stated result, or the write is refused."),
     ];
     Field::new(
@@ -236,6 +239,12 @@ pub(super) fn parse(cursor: &Cursor<'_>, report: &mut Report) -> Option<Script> 
         config,
         secrets,
         services,
+        service_names: members(
+            &object,
+            "serviceNames",
+            |field, report| field.name(report),
+            report,
+        ),
         examples,
     })
 }
