@@ -236,12 +236,7 @@ async fn try_bad_changes(rate: u32) -> Vec<(f64, u64)> {
             eventually("the clients' timeouts", cancelled).await;
         }
         if figures.is_empty() {
-            let overview = shop
-                .cluster
-                .get(0, "/v1/overview")
-                .await
-                .unwrap()
-                .to_string();
+            let overview = shop.cluster.get(0, "/v1/status").await.unwrap().to_string();
             assert!(!overview.contains("Began after"), "{overview}");
         }
         shop.expect_only(|_, body| body == "old").await;

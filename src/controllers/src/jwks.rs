@@ -102,7 +102,11 @@ impl Issuers {
                 // Schedule the next fetch now, so that a duplicate is not started while this fetch
                 // is running.
                 *next = Instant::now() + INTERVAL.mul_f64(1.0 + fastrand::f64() / 10.0);
-                running.spawn(fetch(source.clone(), Arc::clone(&self.live)));
+                running.spawn(fetch(
+                    source.clone(),
+                    Arc::clone(&self.live),
+                    Arc::clone(&table),
+                ));
             }
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -209,15 +213,44 @@ fn write(file: &Path, stored: &File) {
     }
 }
 
-async fn fetch(source: KeySource, live: Arc<Live>) -> (KeySource, Fetched) {
-    let fetched = fetch_keys(&source, &live).await;
+/// Fetches the keys of a source in `table`, and records a host that its policy does not allow.
+async fn fetch(source: KeySource, live: Arc<Live>, table: Arc<Snapshot>) -> (KeySource, Fetched) {
+    let issuers = table.with_trials().flat_map(Snapshot::limited_issuers);
+    let hosts = issuers
+        .filter(|it| *it.0 == source)
+        .map(|it| it.2.clone())
+        .next();
+    let is_of_login = table.logins().any(|(_, login)| login.tokens.keys == source);
+    drop(table);
+    let client = IssuerClient {
+        live: &live,
+        source: &source,
+        hosts: hosts.as_ref(),
+    };
+    let mut urls = Vec::new();
+    let fetched = fetch_keys(client, &mut urls).await;
+    if let (Ok((_, Some(provider))), true) = (&fetched, is_of_login) {
+        let optional = [&provider.userinfo_endpoint, &provider.revocation_endpoint];
+        urls.extend(
+            optional
+                .into_iter()
+                .flatten()
+                .chain([&provider.token_endpoint])
+                .cloned(),
+        );
+    }
+    if let Some(hosts) = &hosts {
+        let refused = urls.iter().find_map(|url| hosts.refused_host(url));
+        live.refused_hosts().note(&source, refused);
+    }
     (source, fetched)
 }
 
-async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Fetched {
+/// Fetches the keys and the endpoints, and adds each URL that it tries to `urls`.
+async fn fetch_keys(client: IssuerClient<'_>, urls: &mut Vec<String>) -> Fetched {
+    let source = client.source;
     let url = source.url().ok_or("inline keys are not fetched")?;
-    let client = IssuerClient { live, source };
-    let document = get(client, &url).await?;
+    let document = get(client, &url, urls).await?;
     let Some(issuer) = issuer(source) else {
         return Ok((document, None));
     };
@@ -236,15 +269,16 @@ async fn fetch_keys(source: &KeySource, live: &Arc<Live>) -> Fetched {
         .and_then(Value::as_str)
         .ok_or_else(|| format!("{url} has no jwks_uri"))?;
     Ok((
-        get(client, keys).await?,
+        get(client, keys, urls).await?,
         Provider::deserialize(&document).ok(),
     ))
 }
 
 /// Fetches a JSON document, following redirects.
-async fn get(client: IssuerClient<'_>, url: &str) -> Result<Value, String> {
+async fn get(client: IssuerClient<'_>, url: &str, urls: &mut Vec<String>) -> Result<Value, String> {
     let mut uri = parse_url(url)?;
     for _ in 0..=REDIRECTS_MAX {
+        urls.push(uri.to_string());
         let is_accepted = |status: StatusCode| status == StatusCode::OK || status.is_redirection();
         let response = client
             .send(&uri, Request::default(), is_accepted)

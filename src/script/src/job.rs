@@ -19,7 +19,7 @@ use crate::model::{Name, is_grpc};
 const TEXT_BYTES_MAX: usize = 1024;
 
 /// The facts about an exchange that a script can read but not change.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Facts {
     /// The client's protocol, such as `HTTP/1.1`.
     pub protocol: &'static str,

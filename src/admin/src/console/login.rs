@@ -78,6 +78,7 @@ async fn step(
             .as_deref()
             .map(|it| it.trim_start_matches('\u{feff}').trim()),
         authentication: None,
+        hosts: None,
     };
     let flow = CodeFlow {
         client,

@@ -236,6 +236,9 @@ pub struct Fraction {
 pub struct PolicyStep {
     /// The policy's name.
     pub policy: String,
+    /// The Kubernetes object from which the policy is derived.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub managed_by: Option<String>,
     /// The filter, route, service or listener to which the policy is attached.
     pub from: String,
     /// The section of the policy, such as `rateLimit`, or null if the policy is missing.

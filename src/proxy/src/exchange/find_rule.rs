@@ -167,11 +167,7 @@ pub(super) fn respond_directly(
         matched,
         ..
     } = request;
-    let limit = body_bytes_max(matched, admitted);
-    if limit.is_some_and(|limit| content_length(&head.headers).is_some_and(|length| length > limit))
-    {
-        return Err(ProxyError::body_too_large());
-    }
+    check_length(&head.headers, body_bytes_max(matched, admitted))?;
     if let Some(cors) = filter::cors(&matched.rule.rule.filters) {
         response_headers.share_by_rule(Sharing::of(cors, head));
     }
@@ -195,6 +191,15 @@ pub(super) fn body_bytes_max(matched: &Matched, admitted: &Admitted<'_>) -> Opti
         .rule
         .max_request_body()
         .or(admitted.options.body_bytes_max)
+}
+
+/// Fails if a request declares a body that exceeds `limit`.
+#[inline]
+pub(super) fn check_length(headers: &HeaderMap, limit: Option<u64>) -> Result<(), ProxyError> {
+    match limit.is_some_and(|limit| content_length(headers).is_some_and(|length| length > limit)) {
+        true => Err(ProxyError::body_too_large()),
+        false => Ok(()),
+    }
 }
 
 fn content_length(headers: &HeaderMap) -> Option<u64> {

@@ -85,6 +85,7 @@ fn call(
         .services
         .iter()
         .find(|name| name.as_str() == service)
+        .or(job.script.service_names.get(&service))
         .cloned();
     let service = listed.ok_or_else(|| {
         Error::runtime(format!(

@@ -294,7 +294,7 @@ async fn basic(
     let mut named = access
         .iter()
         .flat_map(|rule| &rule.consumers)
-        .filter_map(|name| question.consumers.get(name));
+        .filter_map(|name| question.consumers.get_unconfined(name));
     let named = named
         .find(|it| it.spec.enabled && it.spec.passwords.iter().any(|it| *it.username == *username));
     let consumer = named

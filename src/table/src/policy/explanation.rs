@@ -1,6 +1,9 @@
 //! Describes how the policies of a chain treat a request, step by step.
 
-use super::{Checks, Evaluation, NoAuthService, Passed, Question, Reason, Section, Verdict, steps};
+use super::{
+    Checks, Confinement, Evaluation, NoAuthService, Passed, Question, Reason, Section, Verdict,
+    steps,
+};
 use crate::table::AttachedPolicy;
 
 /// One step of an explanation.
@@ -65,6 +68,7 @@ pub async fn explain_passed(
         counted_at: [None; 2],
         preflight: None,
         passed: Passed::default(),
+        confinement: &mut Confinement::default(),
     };
     for (policy, attached, section) in steps(chain) {
         let needs_credentials = matches!(

@@ -26,6 +26,7 @@
 mod authentication;
 mod caching;
 mod client;
+mod confinement;
 mod connections;
 mod credentials;
 mod explanation;
@@ -43,6 +44,7 @@ mod token_cache;
 mod tokens;
 mod withheld;
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
@@ -57,6 +59,7 @@ pub use self::caching::{
     may_be_credential, remove_ignored, withheld_headers,
 };
 pub use self::client::{ClientCertificate, client_address};
+pub use self::confinement::Confinement;
 pub use self::connections::{Closed, Connection, section_for_requests};
 pub use self::credentials::{cookie_value, cookie_values, parameter_value};
 pub use self::explanation::{Step, explain};
@@ -80,7 +83,7 @@ use crate::model::Name;
 use crate::model::spec::{
     AccessRule, AddressRules, Authentication, ClaimRule, ExternalAuth, FixedResponse, PolicySpec,
 };
-use crate::table::{AttachedPolicy, Consumer, Consumers, Matched};
+use crate::table::{AttachedPolicy, Consumer, Consumers, Matched, Policy};
 
 /// A policy section that can reject a request. The variants are in evaluation order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -316,6 +319,28 @@ pub async fn decide(
     checks: &Checks,
     services: &impl AuthService,
 ) -> Result<Passed, Refusal> {
+    decide_confined(
+        chain,
+        question,
+        checks,
+        services,
+        &mut Confinement::default(),
+    )
+    .await
+}
+
+/// Works like [`decide`], and adds the callers that count only in a namespace to `confinement`.
+///
+/// # Errors
+///
+/// Returns the first rejection.
+pub async fn decide_confined(
+    chain: &[AttachedPolicy],
+    question: &Question<'_>,
+    checks: &Checks,
+    services: &impl AuthService,
+    confinement: &mut Confinement,
+) -> Result<Passed, Refusal> {
     if let Some(missing) = chain.iter().find(|attached| attached.is_missing()) {
         return Err(Refusal {
             policy: missing.name.clone(),
@@ -334,6 +359,7 @@ pub async fn decide(
         counted_at: [None; 2],
         preflight: None,
         passed: Passed::default(),
+        confinement,
     };
     if question.matched.snapshot.has_logins() {
         let names = login_cookies(question.headers).take(LOGIN_COOKIES_MAX);
@@ -373,6 +399,7 @@ struct Evaluation<'a, S> {
     /// The announced method, once a policy has exempted the request as a preflight.
     preflight: Option<Method>,
     passed: Passed,
+    confinement: &'a mut Confinement,
 }
 
 impl<S: AuthService> Evaluation<'_, S> {
@@ -409,7 +436,7 @@ impl<S: AuthService> Evaluation<'_, S> {
             Section::Access => spec
                 .access
                 .as_ref()
-                .map_or(Verdict::Passes, |rules| self.access(rules)),
+                .map_or(Verdict::Passes, |rules| self.access(&attached.name, rules)),
         }
     }
 
@@ -434,15 +461,39 @@ impl<S: AuthService> Evaluation<'_, S> {
             login,
             host,
         });
-        authenticate(
+        let namespace = table.namespace_of(policy);
+        let consumers = self.question.consumers;
+        let question = Question {
+            consumers: namespace.map_or(consumers, |it| consumers.of_namespace(it)),
+            ..*self.question
+        };
+        // Equal callers must stay apart if only one of them is confined.
+        let keeps_apart = namespace.is_some() || !self.confinement.is_empty();
+        let earlier = keeps_apart.then(|| std::mem::take(&mut self.passed.callers));
+        let verdict = authenticate(
             methods,
             access,
             sessions,
-            self.question,
+            &question,
             self.checks,
             &mut self.passed,
         )
-        .await
+        .await;
+        if let Some(earlier) = earlier {
+            let count = earlier.len();
+            self.passed.callers.splice(..0, earlier);
+            if let Some(namespace) = namespace {
+                self.confinement
+                    .add(count..self.passed.callers.len(), namespace);
+            }
+        }
+        verdict
+    }
+
+    /// Returns the callers that count for a policy.
+    fn callers_for(&self, policy: &Name) -> Cow<'_, [Caller]> {
+        self.confinement
+            .callers_for(&self.passed.callers, self.question.matched, policy)
     }
 
     fn respond(&self, response: &Arc<FixedResponse>) -> Verdict {
@@ -463,16 +514,15 @@ impl<S: AuthService> Evaluation<'_, S> {
         let Some(settings) = &policy.spec.rate_limit else {
             return Verdict::Passes;
         };
-        let callers = &self.passed.callers;
         let now =
             *self.counted_at[usize::from(settings.needs_caller())].get_or_insert_with(Instant::now);
-        let ask = |policy, settings, counts| {
+        let ask = |policy: &Policy, settings, counts| {
             rate_limits::ask(
                 &self.checks.limits,
                 policy,
                 settings,
                 self.question,
-                callers,
+                &self.callers_for(&policy.name),
                 counts,
                 now,
             )
@@ -499,7 +549,7 @@ impl<S: AuthService> Evaluation<'_, S> {
             let of = if self.counts {
                 String::new()
             } else {
-                rate_limits::described(settings, self.question, callers)
+                rate_limits::described(settings, self.question, &self.callers_for(&policy.name))
             };
             Reason::TooMany {
                 wait: state.next_within.max(later_wait.unwrap_or_default()),
@@ -542,7 +592,7 @@ impl<S: AuthService> Evaluation<'_, S> {
         }
     }
 
-    fn access(&self, rules: &[AccessRule]) -> Verdict {
+    fn access(&self, policy: &Name, rules: &[AccessRule]) -> Verdict {
         if let Some(announced) = &self.preflight
             && rules
                 .iter()
@@ -550,6 +600,7 @@ impl<S: AuthService> Evaluation<'_, S> {
         {
             return EXEMPT_PREFLIGHT;
         }
+        let callers = self.callers_for(policy);
         let applies = |rule: &AccessRule| {
             let is_method = rule.methods.is_empty() || rule.methods.contains(self.question.method);
             let matches_caller = |caller: &Caller| {
@@ -570,9 +621,9 @@ impl<S: AuthService> Evaluation<'_, S> {
                             .any(|group| rule.groups.contains(group)))
                     && rule.claims.iter().all(has_claim)
             };
-            is_method && (!rule.needs_caller() || self.passed.callers.iter().any(matches_caller))
+            is_method && (!rule.needs_caller() || callers.iter().any(matches_caller))
         };
-        let is_nobody = self.passed.callers.is_empty();
+        let is_nobody = callers.is_empty();
         if rules.iter().any(applies) {
             Verdict::Passes
         } else {
@@ -586,7 +637,8 @@ impl<S: AuthService> Evaluation<'_, S> {
         if let (Section::RateLimit | Section::CallerRateLimit, Some(state), Some(limit)) =
             (section, self.passed.limits.last(), limit)
         {
-            let bucket = rate_limits::described(limit, self.question, &self.passed.callers);
+            let bucket =
+                rate_limits::described(limit, self.question, &self.callers_for(&attached.name));
             return format!(
                 "passes: {} of {} left for {bucket}",
                 state.left, state.quota.burst

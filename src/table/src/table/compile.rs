@@ -14,7 +14,7 @@ use smol_str::SmolStr;
 use super::acme::{Issuer, Request};
 use super::certificate::Certificate;
 use super::certificates::compile_certificate;
-use super::consumers::Consumer;
+use super::consumers::{Consumer, FoundBy};
 use super::generated::set_backends;
 use super::index::key::ANY_HOST;
 use super::index::rule::{
@@ -48,8 +48,7 @@ pub(super) enum Compiled {
     /// A valid `Discovery` resource. Only the node that watches the registry uses its content.
     Discovery,
     Policy(Arc<Policy>, Option<Arc<PolicyOptions>>),
-    /// A consumer, and whether it is from Kubernetes.
-    Consumer(Arc<Consumer>, bool),
+    Consumer(Arc<Consumer>, FoundBy),
     /// A listener, and the name by which routes can use it.
     Listener(Name, Arc<ListenerResource>),
     Stream(Arc<CompiledRoute>),
@@ -185,6 +184,11 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
             Ok(parsed) => {
                 let name = resource.key.name.clone();
                 let created_revision = resource.created_revision;
+                let found_by = match ManagedBy::of(&resource.spec).and_then(|it| it.confinement()) {
+                    Some(prefix) => FoundBy::Namespace(prefix),
+                    None if document.get("managedBy").is_some() => FoundBy::Name,
+                    None => FoundBy::Cluster,
+                };
                 (
                     Compiled::Consumer(
                         Arc::new(Consumer {
@@ -192,7 +196,7 @@ pub(super) fn compile(resource: &Resource, keyring: &Keyring) -> Compilation {
                             created_revision,
                             spec: parsed.spec,
                         }),
-                        document.get("managedBy").is_some(),
+                        found_by,
                     ),
                     None,
                 )

@@ -1,8 +1,8 @@
 //! Consumers, indexed by their credentials.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use crate::model::spec::{CertificateName, ConsumerSpec, TokenSubject};
 use crate::model::{Name, Revision};
@@ -37,6 +37,23 @@ pub struct Consumers {
     by_name: OrdMap<Name, Arc<Consumer>>,
     /// The owners of each credential, oldest first. There is almost always only one.
     by_credential: OrdMap<Credential, Arc<[Arc<Consumer>]>>,
+    /// The credentials that have several owners.
+    shared: OrdSet<Credential>,
+    /// The consumers of each Kubernetes namespace, by the namespace's prefix.
+    namespaces: OrdMap<Arc<str>, Arc<Consumers>>,
+    /// The namespace of each of those consumers.
+    confined: OrdMap<Name, Arc<str>>,
+}
+
+/// The policies that can find a consumer by its credentials.
+#[derive(Debug)]
+pub(super) enum FoundBy {
+    /// The policies that are not from a namespace.
+    Cluster,
+    /// The policies that name it. A tenant chooses the users of an Ingress, who must not pass others.
+    Name,
+    /// The policies of the namespace with this prefix.
+    Namespace(Arc<str>),
 }
 
 impl Consumers {
@@ -54,10 +71,36 @@ impl Consumers {
         self.by_name.len()
     }
 
-    /// Adds a consumer. One from Kubernetes is found only by its name, because a tenant chooses
-    /// its users, who must not pass other policies.
-    pub(super) fn insert(&mut self, consumer: Arc<Consumer>, is_managed: bool) {
-        for credential in credentials(&consumer.spec).filter(|_| !is_managed) {
+    /// Works like [`Consumers::get`], except for the consumers of namespaces.
+    pub(crate) fn get_unconfined(&self, name: &Name) -> Option<&Arc<Consumer>> {
+        self.get(name).filter(|_| !self.confined.contains_key(name))
+    }
+
+    /// Returns the consumers of the namespace with this prefix.
+    pub(crate) fn of_namespace(&self, prefix: &str) -> &Consumers {
+        static NONE: LazyLock<Consumers> = LazyLock::new(Consumers::default);
+        self.namespaces.get(prefix).map_or(&*NONE, |it| it)
+    }
+
+    /// Returns each consumer of a namespace that loses a credential, with the consumer that gets it.
+    #[doc(hidden)]
+    pub fn shadowed(&self) -> impl Iterator<Item = (&Name, &Name)> {
+        let namespaces = self.namespaces.values();
+        let shared =
+            namespaces.flat_map(|own| own.shared.iter().filter_map(|it| own.by_credential.get(it)));
+        let owners = shared.filter_map(|it| it.split_first());
+        owners.flat_map(|(first, rest)| rest.iter().map(|it| (&it.name, &first.name)))
+    }
+
+    pub(super) fn insert(&mut self, consumer: Arc<Consumer>, found_by: FoundBy) {
+        if let FoundBy::Namespace(prefix) = &found_by {
+            let own = Arc::make_mut(self.namespaces.entry(Arc::clone(prefix)).or_default());
+            own.insert(Arc::clone(&consumer), FoundBy::Cluster);
+            self.confined
+                .insert(consumer.name.clone(), Arc::clone(prefix));
+        }
+        let is_indexed = matches!(found_by, FoundBy::Cluster);
+        for credential in credentials(&consumer.spec).filter(|_| is_indexed) {
             let present = self.by_credential.get(&credential);
             let mut owners: Vec<_> = present
                 .into_iter()
@@ -69,6 +112,8 @@ impl Consumers {
                 (one.created_revision, &one.name).cmp(&(other.created_revision, &other.name))
             });
             owners.dedup_by(|one, other| one.name == other.name);
+            self.shared
+                .extend((owners.len() > 1).then(|| credential.clone()));
             self.by_credential.insert(credential, owners.into());
         }
         self.by_name.insert(consumer.name.clone(), consumer);
@@ -78,6 +123,13 @@ impl Consumers {
         let Some(consumer) = self.by_name.remove(name) else {
             return;
         };
+        if let Some(prefix) = self.confined.remove(name)
+            && let Some(mut own) = self.namespaces.remove(&prefix)
+        {
+            Arc::make_mut(&mut own).remove(name);
+            self.namespaces
+                .extend((own.len() > 0).then_some((prefix, own)));
+        }
         for credential in credentials(&consumer.spec) {
             let Some(owners) = self.by_credential.get(&credential) else {
                 continue;
@@ -87,6 +139,9 @@ impl Consumers {
                 .filter(|owner| owner.name != *name)
                 .cloned()
                 .collect();
+            if rest.len() < 2 {
+                self.shared.remove(&credential);
+            }
             if rest.is_empty() {
                 self.by_credential.remove(&credential);
             } else {

@@ -9,6 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
 use super::listeners::NodeListeners;
+use super::namespaces::RefusedHosts;
 use super::snapshot::Snapshot;
 use super::trial::Trials;
 use crate::model::{Endpoints, Published, Revision, State};
@@ -44,6 +45,7 @@ pub struct Live {
     local_endpoints: watch::Sender<Option<Endpoints>>,
     listeners: watch::Sender<(Option<Revision>, Arc<NodeListeners>)>,
     trials: Trials,
+    refused_hosts: RefusedHosts,
     held: OnceLock<Revision>,
     has_publisher_failed: AtomicBool,
 }
@@ -68,6 +70,7 @@ impl Live {
             local_endpoints: watch::Sender::new(None),
             listeners: watch::Sender::default(),
             trials: Trials::default(),
+            refused_hosts: RefusedHosts::default(),
             held: OnceLock::new(),
             has_publisher_failed: AtomicBool::new(false),
         }
@@ -205,6 +208,12 @@ impl Live {
     /// Subscribes to publications. Every revision that the receiver sees is already live.
     pub fn published(&self) -> watch::Receiver<Published> {
         self.published.subscribe()
+    }
+
+    /// Returns the hosts that issuers have named without being allowed to.
+    #[doc(hidden)]
+    pub fn refused_hosts(&self) -> &RefusedHosts {
+        &self.refused_hosts
     }
 }
 

@@ -72,6 +72,7 @@ mod listeners;
 mod live;
 mod logins;
 mod monitored;
+mod namespaces;
 mod policies;
 mod policy_secrets;
 mod preflight;

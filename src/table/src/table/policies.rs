@@ -11,6 +11,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::identity_templates::identity_headers;
 use super::index::rule::{CompiledRule, Service};
+use super::namespaces::Namespaces;
 use super::request::Matched;
 use super::snapshot::Snapshot;
 use crate::model::spec::{Filter, KeySource, PolicyOptions, PolicyRef, PolicySpec, Script};
@@ -117,6 +118,9 @@ pub(super) struct Policies {
     templates: OrdMap<Name, Vec<HeaderName>>,
     /// The number of policies with an `authentication` section.
     authenticating: usize,
+    /// The number of policies with a body limit.
+    limiting: usize,
+    pub(super) namespaces: Namespaces,
 }
 
 impl Policies {
@@ -137,6 +141,10 @@ impl Policies {
             }
             self.templates
                 .extend((!headers.is_empty()).then(|| (policy.name.clone(), headers)));
+            self.limiting += usize::from(modifiers.body_bytes_max.is_some());
+            if let Some(prefix) = &modifiers.namespace {
+                self.namespaces.add_policy(prefix, &policy.name);
+            }
             self.modifiers.insert(policy.name.clone(), modifiers);
         }
         self.authenticating += usize::from(policy.spec.authentication.is_some());
@@ -158,7 +166,12 @@ impl Policies {
         self.authenticating -= usize::from(policy.spec.authentication.is_some());
         self.of_listeners.remove(name);
         self.identifying.remove(name);
-        self.modifiers.remove(name);
+        if let Some(modifiers) = self.modifiers.remove(name) {
+            self.limiting -= usize::from(modifiers.body_bytes_max.is_some());
+            if let Some(prefix) = &modifiers.namespace {
+                self.namespaces.remove_policy(prefix);
+            }
+        }
         self.templates.remove(name);
         self.logins.remove(name);
     }
@@ -264,6 +277,16 @@ impl Snapshot {
         attached
             .spec()
             .and(self.policies.modifiers.get(&attached.name))
+    }
+
+    /// Returns the lowest limit that the policies of `chain` have for a request's body.
+    #[doc(hidden)]
+    #[inline]
+    pub fn body_limit(&self, chain: &[AttachedPolicy]) -> Option<u64> {
+        let limits = chain
+            .iter()
+            .filter_map(|it| self.modifiers_of(it)?.body_bytes_max);
+        (self.policies.limiting > 0).then(|| limits.min())?
     }
 
     /// Returns the script of a policy, if the policy applies.

@@ -76,11 +76,12 @@ impl Teams {
 }
 
 impl Snapshot {
-    /// Returns the account of a team that owns the resources with this name.
+    /// Returns the account or the namespace that owns the resources with this name.
     #[doc(hidden)]
     pub fn team_of(&self, name: &Name) -> Option<&Name> {
         let owner = self.teams.owners(name).min_by_key(|team| !team.is_editor);
-        owner.map(|team| &team.name)
+        let namespace = || Some(self.policies.namespaces.of(name)?.1);
+        owner.map(|team| &team.name).or_else(namespace)
     }
 
     /// Returns the account of the team that owns `route`, if it does not also own `service`.
@@ -91,7 +92,10 @@ impl Snapshot {
         let has_editor = owners.clone().any(|team| team.is_editor);
         let guest =
             owners.find(|team| team.is_editor == has_editor && !team.scope.owns(service.as_str()));
-        guest.map(|team| &team.name)
+        guest.map(|team| &team.name).or_else(|| {
+            let (prefix, team) = self.policies.namespaces.of(route)?;
+            (!service.as_str().starts_with(prefix)).then_some(team)
+        })
     }
 
     /// Returns the start of a service's `files.path` that its links must not leave. That is the grant

@@ -17,21 +17,9 @@ use serde_json::{Value, json};
 use super::compile::{Compilation, Compiled, compile, compiled_rule, reason, scope};
 use super::index::rule::{CompiledRoute, CompiledRule, Unusual};
 use crate::model::refusal::{MARK, Unserved};
-use crate::model::spec::{ALL_LISTENERS, FieldError, Rule, canonical, parse_route};
+use crate::model::spec::{ALL_LISTENERS, FieldError, Rule, canonical, may_be_guard, parse_route};
 use crate::model::{Kind, Name, Resource, managed};
 use crate::secrets::Keyring;
-
-/// The fields of a policy that cannot refuse a request.
-const NOT_GUARDS: [&str; 8] = [
-    "enabled",
-    "listeners",
-    "offeredTo",
-    "cors",
-    "securityHeaders",
-    "compression",
-    "errorPages",
-    "cache",
-];
 
 /// The reason why a guarded rule of an inactive route refuses its requests.
 pub(super) const INACTIVE: &str = "the rule has a guard, but its route is inactive because a Route and a GRPCRoute \
@@ -159,8 +147,7 @@ fn policy(document: &Value) -> Option<Value> {
         .filter(is_valid)
         .unwrap_or_else(|| vec![ALL_LISTENERS.to_owned()]);
     let mut fields = document.as_object()?.keys();
-    let may_guard =
-        document["enabled"] != false && fields.any(|it| !NOT_GUARDS.contains(&it.as_str()));
+    let may_guard = document["enabled"] != false && fields.any(|it| may_be_guard(it));
     may_guard.then(|| json!({"listeners": listeners, "respond": {"statusCode": 500}}))
 }
 

@@ -24,8 +24,9 @@ use super::endpoints::{endpoint, files};
 use crate::access::Principal;
 use crate::api::openapi::Right;
 use crate::model::login::CALLBACK_PATH;
+use crate::model::managed::ManagedBy;
 use crate::model::spec::Filter;
-use crate::model::{Name, Revision};
+use crate::model::{Kind, Name, ResourceKey, Revision};
 use crate::policy::{self, Section};
 use crate::protocol::body::{Received, offload};
 use crate::protocol::call::Call;
@@ -341,6 +342,7 @@ fn policy_steps(
         };
         Some(api::PolicyStep {
             policy: attached.name.to_string(),
+            managed_by: None,
             from,
             // A script has no `Section`, because that type is released.
             section: step
@@ -388,17 +390,21 @@ fn service(shared: &Shared, snapshot: &Snapshot, name: &Name) -> api::Referenced
     }
 }
 
-/// Adds the Kubernetes object of the route that handles the request.
+/// Adds the Kubernetes objects of the route that handles the request, and of its policies.
 fn name_owner(shared: &Shared, report: &mut api::Explanation) {
-    if let Some(outcome) = &mut report.outcome
-        && let (Ok(kind), Ok(name)) = (outcome.kind.parse(), Name::new(&outcome.route))
-        && let Some(route) = shared
-            .admin
-            .cluster
-            .state()
-            .get(&crate::model::ResourceKey::new(kind, name))
-    {
-        let owner = crate::model::managed::ManagedBy::of(&route.spec);
-        outcome.managed_by = owner.map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name));
+    let state = shared.admin.cluster.state();
+    let owner = |kind: Kind, name: &str| {
+        let stored = state.get(&ResourceKey::new(kind, Name::new(name).ok()?))?;
+        ManagedBy::of(&stored.spec).map(|it| format!("{} {}/{}", it.kind, it.namespace, it.name))
+    };
+    for step in &mut report.policies {
+        step.managed_by = owner(Kind::Policy, &step.policy);
+    }
+    if let Some(outcome) = &mut report.outcome {
+        outcome.managed_by = outcome
+            .kind
+            .parse()
+            .ok()
+            .and_then(|kind| owner(kind, &outcome.route));
     }
 }

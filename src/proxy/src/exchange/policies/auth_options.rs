@@ -1,19 +1,34 @@
-//! Adapts external authorization to services that are written for nginx's `auth_request`.
+//! Adapts external authorization to services that are written for nginx's `auth_request`, or for Gateway API.
 
 use std::net::IpAddr;
 
 use bytes::Bytes;
-use http::header::{LOCATION, SET_COOKIE, WWW_AUTHENTICATE};
+use http::header::{
+    AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, LOCATION,
+    SET_COOKIE, TRAILER, WWW_AUTHENTICATE,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 
 use super::external_auth::AuthServices;
+use crate::message::header_set::HeaderSet;
+use crate::message::headers::remove_hop_by_hop;
 use crate::model::client_info::{X_FORWARDED_FOR, X_FORWARDED_PROTO, is_spelled_like};
 use crate::model::overrides::remove_where;
 use crate::model::request_text::RequestParts;
-use crate::model::spec::{ExternalAuth, ExternalAuthOptions};
+use crate::model::spec::{AuthStyle, ExternalAuth, ExternalAuthOptions};
 use crate::policy::{AuthAnswer, Hidden, client_address};
 use crate::table::AttachedPolicy;
 
+/// The headers of a service's response that would misdescribe the client's request.
+static NOT_COPIED: [HeaderName; 7] = [
+    HOST,
+    CONTENT_ENCODING,
+    CONTENT_LENGTH,
+    CONTENT_TYPE,
+    EXPECT,
+    SET_COOKIE,
+    TRAILER,
+];
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 impl AuthServices<'_> {
@@ -73,7 +88,7 @@ impl AuthServices<'_> {
         let Some(options) = self.options(settings) else {
             return Some(());
         };
-        if options.is_like_nginx {
+        if options.style == AuthStyle::Nginx {
             for (name, text) in [
                 ("x-original-url", "{scheme}://{host}{uri}"),
                 ("x-original-uri", "{uri}"),
@@ -87,12 +102,51 @@ impl AuthServices<'_> {
                 headers.extend(self.fill("{address}", target).map(|it| (own, it)));
             }
         }
+        if options.style == AuthStyle::GatewayApi {
+            let is_listed = |name: &HeaderName| {
+                settings
+                    .allowed_headers
+                    .iter()
+                    .flatten()
+                    .any(|it| it == name)
+            };
+            remove_where(headers, |name| {
+                name != HOST && name != AUTHORIZATION && !is_listed(name)
+            });
+            headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+        }
         for (name, text) in &options.headers {
             remove_where(headers, |other| is_spelled_like(other, name));
             let value = self.fill(text, target)?;
             headers.extend((!value.is_empty()).then(|| (name.clone(), value)));
         }
         Some(())
+    }
+
+    /// Returns the outcome of a 2xx response if the policy has the style of Gateway API, and that differs.
+    pub(super) fn standard_success(
+        &self,
+        settings: &ExternalAuth,
+        response: &Response<Bytes>,
+    ) -> Option<AuthAnswer> {
+        self.options(settings)
+            .filter(|it| it.style == AuthStyle::GatewayApi && response.status().is_success())?;
+        if response.status() != StatusCode::OK {
+            let mut refusal = Response::new(Bytes::new());
+            *refusal.status_mut() = StatusCode::FORBIDDEN;
+            return Some(AuthAnswer::Responds(Box::new(refusal)));
+        }
+        let mut all = Some(response.headers())
+            .filter(|_| settings.allowed_response_headers.is_empty())?
+            .clone();
+        let cookies = all.get_all(SET_COOKIE).iter().cloned().collect();
+        let present = HeaderSet::of(&all);
+        remove_hop_by_hop(&mut all, present);
+        let copied = all.iter().filter(|(name, _)| !NOT_COPIED.contains(name));
+        let headers = copied
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
+        Some(AuthAnswer::Passes { headers, cookies })
     }
 
     /// Returns the outcome of a response with which the service does not allow the request.
@@ -119,7 +173,7 @@ impl AuthServices<'_> {
                 own.headers_mut().insert(LOCATION, location);
                 &[SET_COOKIE]
             }
-            _ if !options.is_like_nginx => return AuthAnswer::Responds(response),
+            _ if options.style != AuthStyle::Nginx => return AuthAnswer::Responds(response),
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => &[SET_COOKIE, WWW_AUTHENTICATE],
             _ => {
                 return AuthAnswer::Unavailable(

@@ -55,6 +55,13 @@ impl AuthService for AuthServices<'_> {
             response_bytes_max: RESPONSE_BYTES_MAX,
         };
         let response = call.send(|| self.request(settings, hidden)).await;
+        if let Some(outcome) = response
+            .as_ref()
+            .ok()
+            .and_then(|it| self.standard_success(settings, it))
+        {
+            return outcome;
+        }
         match response
             .map_err(describe)
             .and_then(|it| interpret_response(settings, it))

@@ -9,7 +9,7 @@ use crate::exchange::scripts::Scripted;
 use crate::message::filter::names_request_field;
 use crate::model::overrides::remove_where;
 use crate::model::spec::Filter;
-use crate::policy::{Caller, IdentityHeaders};
+use crate::policy::{Caller, Confinement, IdentityHeaders};
 use crate::table::{AttachedPolicy, Attachment, Matched, Policy, Service};
 
 /// The consumer's name.
@@ -26,10 +26,13 @@ pub(crate) struct CallerHeaders {
     /// The values that the client sent in reserved headers.
     removed: HeaderMap,
     callers: Vec<Caller>,
+    pub(crate) confinement: Confinement,
     claims: Vec<(HeaderName, HeaderValue)>,
     /// The headers that the scripts of the service's policies have changed.
     of_service_scripts: Vec<HeaderName>,
     pub(crate) scripted: Scripted,
+    /// The lowest limit that the policies have for the caller's body.
+    pub(crate) body_bytes_max: Option<u64>,
 }
 
 impl CallerHeaders {
@@ -47,6 +50,8 @@ impl CallerHeaders {
             removed: reserved.remove_forged(headers),
             reserved,
             callers: Vec::new(),
+            confinement: Confinement::default(),
+            body_bytes_max: matched.snapshot.body_limit(chain),
             claims: Vec::new(),
             of_service_scripts: Vec::new(),
             scripted: Scripted::default(),

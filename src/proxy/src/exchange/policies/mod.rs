@@ -17,6 +17,7 @@ use self::external_auth::AuthServices;
 use self::identity::CallerHeaders;
 use self::login::renewal::{self, Renewed};
 use super::cached::lookup::Lookup;
+use super::find_rule::check_length;
 use super::prepare::backend::Backend;
 use super::prepare::variables::Variables;
 use super::respond::{Content, Reply};
@@ -32,7 +33,8 @@ use crate::model::client_info::X_FORWARDED_PROTO;
 use crate::model::overrides::{overrides_method, remove_where};
 use crate::model::spec::{ContentCoding, ErrorPage, FixedResponse, PolicySpec};
 use crate::policy::{
-    LimitState, Passed, Question, Reason, client_address, decide, hide, login_cookies,
+    Confinement, LimitState, Passed, Question, Reason, client_address, decide_confined, hide,
+    login_cookies,
 };
 use crate::table::{AttachedPolicy, Matched, is_grpc};
 
@@ -219,7 +221,8 @@ impl Exchange<'_> {
             chain: &chain,
             removed: caller_headers.removed(),
         };
-        let decided = decide(&chain, &question, &connection.worker().checks, &services).await;
+        let (checks, mut confinement) = (&connection.worker().checks, Confinement::default());
+        let decided = decide_confined(&chain, &question, checks, &services, &mut confinement).await;
         let Passed {
             callers,
             hidden,
@@ -257,7 +260,9 @@ impl Exchange<'_> {
         if let Some(caller) = callers.first() {
             record.note_caller(caller);
         }
+        check_length(&head.headers, caller_headers.body_bytes_max)?;
         hide(&hidden, &mut head.headers, &mut head.uri);
+        caller_headers.confinement = confinement;
         caller_headers.accept(callers, claim_headers, &mut head.headers);
         if let Some(backend) = backend {
             backend.add_modifiers(&chain);

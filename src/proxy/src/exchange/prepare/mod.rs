@@ -108,7 +108,11 @@ pub(super) fn prepare(
             Some(whole) => RequestBody::whole(whole),
             None => {
                 let trailers = || Trailers::of_request(&head.headers, is_ours);
-                let body = RequestBody::new(body, trailers, body_bytes_max(matched, admitted));
+                let mut limit = body_bytes_max(matched, admitted);
+                if let Some(own) = caller.as_ref().and_then(|it| it.body_bytes_max) {
+                    limit = Some(own.min(limit.unwrap_or(own)));
+                }
+                let body = RequestBody::new(body, trailers, limit);
                 connection.follow(body.progress(), || is_grpc(&head.method, &head.headers));
                 body
             }

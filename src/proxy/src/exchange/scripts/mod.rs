@@ -65,7 +65,8 @@ pub(super) struct Scripts {
 
 /// The source of a body that no script has read yet.
 enum Unread<'a> {
-    Request(&'a mut ClientBody),
+    /// A request's body, and the limit that its policies have for it.
+    Request(&'a mut ClientBody, Option<u64>),
     Response(&'a mut Content),
 }
 
@@ -102,12 +103,25 @@ impl Exchange<'_> {
         );
         let facts = Arc::new(facts(routed, &message, head.version, backend, caller));
         for (policy, script, is_of_service) in take(&mut scripts.waiting) {
-            let mut job = Job::new(policy, script, Arc::clone(&facts), message);
+            let mut facts = Arc::clone(&facts);
+            if !caller.confinement.is_empty() {
+                let callers =
+                    caller
+                        .confinement
+                        .callers_for(caller.callers(), routed.matched, &policy);
+                Arc::make_mut(&mut facts).caller = callers.first().map(|it| it.for_scripts());
+            }
+            let mut job = Job::new(policy, script, facts, message);
             if routed.matched.snapshot.is_policy_on_trial(&job.policy) {
                 job.set_on_trial();
             }
             let (mut job, response) = scripts
-                .run(routed, job, Unread::Request(body), record)
+                .run(
+                    routed,
+                    job,
+                    Unread::Request(body, caller.body_bytes_max),
+                    record,
+                )
                 .await?;
             if let Some(response) = response {
                 record.note_script_refusal(&job.policy, response.status());
@@ -258,7 +272,7 @@ impl Scripts {
             })?;
             match step {
                 Step::Done => {
-                    if matches!(unread, Unread::Request(_)) {
+                    if matches!(unread, Unread::Request(..)) {
                         check_time(record)?;
                     }
                     if let Some(body) = job
@@ -309,8 +323,15 @@ impl Unread<'_> {
     ) -> Result<Bytes, ProxyError> {
         let connection = routed.connection;
         let content = match self {
-            Unread::Request(body) => {
-                let limit = body_bytes_max(routed.matched, routed.admitted)
+            Unread::Request(body, of_policies) => {
+                let limits = [
+                    body_bytes_max(routed.matched, routed.admitted),
+                    *of_policies,
+                ];
+                let limit = limits
+                    .into_iter()
+                    .flatten()
+                    .min()
                     .and_then(|it| usize::try_from(it).ok());
                 let body =
                     RequestBody::new(replace(body, ClientBody::Empty), || Trailers::OfHead, None);

@@ -67,6 +67,11 @@ fn scripts_change_requests_and_responses() {
 }
 
 #[test]
+fn policies_have_the_fields_for_kubernetes() {
+    run(include_str!("kubernetes.script"));
+}
+
+#[test]
 fn services_serve_files() {
     run(include_str!("files.script"));
 }

@@ -1,5 +1,6 @@
 //! Tests policy chains against requests, and the explanation of each step.
 
+mod namespaces;
 mod tokens;
 
 use serde_json::{Value, json};
@@ -41,12 +42,18 @@ fn table_with_errors(first: Value, second: Value) -> Arc<Snapshot> {
             json!({"enabled": false, "certificates": [{"dns": "gone.example"}]}),
         ),
     ];
-    let operations = documents
-        .into_iter()
-        .map(|(kind, name, spec)| Operation::Put {
-            key: ResourceKey::new(kind, Name::new(name).unwrap()),
-            spec: spec.to_string().into(),
-        });
+    snapshot_of(
+        documents
+            .into_iter()
+            .map(|(kind, name, spec)| (kind, name.to_owned(), spec)),
+    )
+}
+
+fn snapshot_of(documents: impl Iterator<Item = (Kind, String, Value)>) -> Arc<Snapshot> {
+    let operations = documents.map(|(kind, name, spec)| Operation::Put {
+        key: ResourceKey::new(kind, Name::new(&name).unwrap()),
+        spec: spec.to_string().into(),
+    });
     let mut state = State::default();
     let body = CommandBody::Transaction(Transaction {
         operations: operations.collect(),

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use super::*;
 
-const ISSUER: &str = "https://login.example.com";
+pub(super) const ISSUER: &str = "https://login.example.com";
 
 /// A key pair that signs tokens.
-struct Signer {
+pub(super) struct Signer {
     key: aws_lc_rs::signature::Ed25519KeyPair,
     id: &'static str,
 }
 
 impl Signer {
-    fn new(id: &'static str) -> Signer {
+    pub(super) fn new(id: &'static str) -> Signer {
         let key = aws_lc_rs::signature::Ed25519KeyPair::generate_pkcs8(
             &aws_lc_rs::rand::SystemRandom::new(),
         )
@@ -24,7 +24,7 @@ impl Signer {
         }
     }
 
-    fn jwk(&self) -> Value {
+    pub(super) fn jwk(&self) -> Value {
         use aws_lc_rs::signature::KeyPair as _;
         json!({"kty": "OKP", "crv": "Ed25519", "kid": self.id, "use": "sig", "x": base64url(self.key.public_key().as_ref())})
     }
@@ -42,7 +42,7 @@ impl Signer {
         )
     }
 
-    fn token(&self, claims: &Value) -> String {
+    pub(super) fn token(&self, claims: &Value) -> String {
         self.sign(
             &json!({"alg": "EdDSA", "typ": "at+jwt", "kid": self.id}).to_string(),
             &claims.to_string(),
@@ -67,7 +67,7 @@ fn claims() -> Value {
     })
 }
 
-fn with(name: &str, value: Value) -> Value {
+pub(super) fn with(name: &str, value: Value) -> Value {
     let mut claims = claims();
     claims[name] = value;
     claims

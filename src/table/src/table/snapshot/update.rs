@@ -122,9 +122,9 @@ impl Snapshot {
                     self.guards.note_listener_guard();
                 }
             }
-            Compiled::Consumer(consumer, is_managed) => {
+            Compiled::Consumer(consumer, found_by) => {
                 self.consumers.remove(&consumer.name);
-                self.consumers.insert(consumer, is_managed);
+                self.consumers.insert(consumer, found_by);
             }
             Compiled::Listener(name, listener) => {
                 self.listeners.insert(name, listener);

@@ -8,11 +8,11 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, lookup_host};
 use tokio_rustls::client::TlsStream;
 
 use crate::config::OutboundProxy;
-use crate::model::spec::{RegistryServers, ServerAddress};
+use crate::model::spec::{RegistryServers, ServerAddress, is_public_address};
 use crate::table::{Live, ServiceId};
 use crate::upstream::tls::{ServerProtocol, ServerTls};
 
@@ -27,6 +27,8 @@ pub struct Connector {
     id: ServiceId,
     live: Arc<Live>,
     proxy: Option<OutboundProxy>,
+    /// Whether only public addresses may be connected to.
+    is_public: bool,
 }
 
 /// A connection, with or without TLS.
@@ -48,6 +50,7 @@ impl Connector {
             id,
             live,
             proxy: None,
+            is_public: false,
         }
     }
 
@@ -56,6 +59,12 @@ impl Connector {
     #[must_use]
     pub fn through(self, proxy: Option<OutboundProxy>) -> Connector {
         Connector { proxy, ..self }
+    }
+
+    /// Refuses the addresses of private networks if `is_public` is set.
+    #[must_use]
+    pub(super) fn only_public(self, is_public: bool) -> Connector {
+        Connector { is_public, ..self }
     }
 
     /// Returns the current server, for messages and the `Host` header.
@@ -69,7 +78,9 @@ impl Connector {
     pub fn pinned(&self) -> Connector {
         let mut servers = RegistryServers::clone(&self.servers);
         servers.addresses = vec![self.server().clone()];
-        Connector::new(servers, self.id.clone(), Arc::clone(&self.live)).through(self.proxy.clone())
+        Connector::new(servers, self.id.clone(), Arc::clone(&self.live))
+            .through(self.proxy.clone())
+            .only_public(self.is_public)
     }
 
     /// Records that `server` failed. If it is the current server, the next connection goes to
@@ -154,6 +165,16 @@ impl Connector {
                     ..server.clone()
                 };
                 super::tunnel::open(proxy, &target.authority()).await?
+            }
+            None if self.is_public => {
+                let addresses = lookup_host((server.host.as_str(), port)).await?;
+                let public = Vec::from_iter(addresses.filter(|it| is_public_address(it.ip())));
+                if public.is_empty() {
+                    return Err(io::Error::other(
+                        "a wildcard allows only public addresses; allow the host by its name",
+                    ));
+                }
+                TcpStream::connect(&public[..]).await?
             }
             None => TcpStream::connect((server.host.as_str(), port)).await?,
         };

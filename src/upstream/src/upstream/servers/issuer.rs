@@ -9,7 +9,9 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri};
 use http_body_util::Full;
 
 use super::{Connector, HttpClient, HttpError};
-use crate::model::spec::{KeySource, RegistryServers, ServerAddress, ServiceTls};
+use crate::model::spec::{
+    AllowedHosts, HostAddresses, KeySource, RegistryServers, ServerAddress, ServiceTls,
+};
 use crate::model::{Name, Revision};
 use crate::table::{Live, ServiceId};
 
@@ -24,6 +26,8 @@ pub struct IssuerClient<'a> {
     pub live: &'a Arc<Live>,
     /// The issuer.
     pub source: &'a KeySource,
+    /// The only hosts to connect to, if they are limited.
+    pub hosts: Option<&'a AllowedHosts>,
 }
 
 impl IssuerClient<'_> {
@@ -31,7 +35,7 @@ impl IssuerClient<'_> {
     ///
     /// # Errors
     ///
-    /// Fails if `uri` is neither HTTPS nor on this machine, or if there is no accepted response.
+    /// Fails if `uri` is neither HTTPS nor on this machine, if its host is not allowed, or if there is no accepted response.
     pub async fn send(
         self,
         uri: &Uri,
@@ -49,6 +53,11 @@ impl IssuerClient<'_> {
                 "{address} is not https, so its keys could be forged"
             )));
         }
+        let addresses = self.hosts.map_or(Some(HostAddresses::Any), |it| {
+            it.addresses_of(&address.host)
+        });
+        let addresses =
+            addresses.ok_or_else(|| fail(format!("{} is not in `allowedHosts`", address.host)))?;
         *request.uri_mut() = uri
             .path_and_query()
             .cloned()
@@ -70,7 +79,8 @@ impl IssuerClient<'_> {
             name: Name::new("issuer").map_err(|error| fail(error.to_string()))?,
             created_revision: Revision::ZERO,
         };
-        let connector = Connector::new(servers, id, Arc::clone(self.live));
+        let connector = Connector::new(servers, id, Arc::clone(self.live))
+            .only_public(addresses == HostAddresses::Public);
         let mut client = HttpClient::new(&connector)
             .reading(RESPONSE_BYTES_MAX)
             .accepting(is_accepted);

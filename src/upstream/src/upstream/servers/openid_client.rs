@@ -17,7 +17,7 @@ use thiserror::Error;
 
 use super::{HttpError, IssuerClient};
 use crate::model::secret_text::HIDDEN;
-use crate::model::spec::{ClientAuthentication, JwtMethod};
+use crate::model::spec::{AllowedHosts, ClientAuthentication, JwtMethod};
 use crate::policy::{
     Checks, Claims, Provider, Purpose, TokenError, UNKNOWN_KEY, denies_email, unverified_claims,
 };
@@ -119,6 +119,8 @@ pub struct OpenIdClient<'a> {
     pub secret: Option<&'a str>,
     /// The way to present the secret, or `None` to follow the provider's metadata.
     pub authentication: Option<ClientAuthentication>,
+    /// The only hosts to connect to, if they are limited.
+    pub hosts: Option<&'a AllowedHosts>,
 }
 
 /// The verified response of the token endpoint.
@@ -393,6 +395,7 @@ impl<'a> OpenIdClient<'a> {
         let client = IssuerClient {
             live: self.live,
             source: &self.tokens.keys,
+            hosts: self.hosts,
         };
         let (Ok(uri), Ok(request)) = (url.parse(), request.body(Full::new(Bytes::from(body))))
         else {

@@ -42,10 +42,10 @@ const step = (tone, title, detail) => h('li.step', mark(tone), h('div.grow', h('
 const ruleOf = ({ kind, route, rule, ruleName }, ownRoute) => ['Rule ', h('strong', ruleName ?? rule), ' of ', route === ownRoute ? 'this route' : resourceLink(kind, route)];
 
 /** @param {Api['PolicyStep']} check */
-function policyStep({ policy, section, verdict }) {
+function policyStep({ policy, managedBy, section, verdict }) {
   const tone = verdict.startsWith('refuses') ? 'bad' : verdict.startsWith('passes') ? 'good' : 'neutral';
   const effect = { bad: ' refuses it', good: ' lets it pass', neutral: '' }[tone];
-  return step(tone, ['Policy ', resourceLink('Policy', policy), effect], `${section ?? 'The policy'} ${verdict}`);
+  return step(tone, ['Policy ', resourceLink('Policy', policy), effect], `${section ?? 'The policy'} ${verdict}${managedBy ? ` (${managedBy})` : ''}`);
 }
 
 /** @param {Api['Backend'][]} backends */

@@ -361,6 +361,7 @@ fn client<'a>(
         tenants: &login.tenants,
         secret,
         authentication: login.client_authentication,
+        hosts: login.allowed_hosts.as_ref(),
     })
 }
 

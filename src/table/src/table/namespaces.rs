@@ -1,0 +1,96 @@
+//! The Kubernetes namespaces that have policies. Each counts as a team, and its identities and
+//! issuers are confined.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use imbl::OrdMap;
+
+use super::snapshot::Snapshot;
+use crate::model::Name;
+use crate::model::spec::{AllowedHosts, KeySource};
+
+/// Each namespace by its prefix, with its name as a team and the number of its policies.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Namespaces(OrdMap<Arc<str>, (Name, usize)>);
+
+impl Namespaces {
+    pub(super) fn add_policy(&mut self, prefix: &Arc<str>, policy: &Name) {
+        let team = Name::new(prefix.trim_end_matches('_')).unwrap_or_else(|_| policy.clone());
+        self.0.entry(Arc::clone(prefix)).or_insert((team, 0)).1 += 1;
+    }
+
+    pub(super) fn remove_policy(&mut self, prefix: &Arc<str>) {
+        if let Some((team, count @ 2..)) = self.0.remove(prefix) {
+            self.0.insert(Arc::clone(prefix), (team, count - 1));
+        }
+    }
+
+    /// Returns the prefix and the team of the namespace that a resource belongs to.
+    #[inline]
+    pub(super) fn of(&self, name: &Name) -> Option<(&str, &Name)> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let mut earlier = self
+            .0
+            .range::<_, str>((Bound::Unbounded, Bound::Included(name.as_str())));
+        let (prefix, (team, _)) = earlier.next_back()?;
+        name.as_str()
+            .starts_with(&**prefix)
+            .then_some((&**prefix, team))
+    }
+}
+
+impl Snapshot {
+    /// Returns the prefix of the namespace to which a policy's callers are confined.
+    #[inline]
+    pub(crate) fn namespace_of(&self, policy: &Name) -> Option<&Arc<str>> {
+        if self.policies.namespaces.0.is_empty() {
+            return None;
+        }
+        self.policies.modifiers.get(policy)?.namespace.as_ref()
+    }
+
+    /// Returns the issuers whose hosts are limited, each with its policy and those hosts.
+    #[doc(hidden)]
+    pub fn limited_issuers(&self) -> impl Iterator<Item = (&KeySource, &Name, &AllowedHosts)> {
+        let options = self.policies.modifiers.iter();
+        let limited = options.filter_map(|(name, it)| Some((name, it, it.allowed_hosts.as_ref()?)));
+        limited.flat_map(move |(name, options, hosts)| {
+            let methods = self
+                .policy(name)
+                .and_then(|it| it.spec.authentication.as_ref());
+            let login = options.login.iter().map(|it| &it.tokens);
+            let issuers = methods.into_iter().flat_map(|it| &it.jwt).chain(login);
+            issuers.map(move |issuer| (&issuer.keys, name, hosts))
+        })
+    }
+}
+
+/// The hosts that issuers have named on this node, although their policies do not allow them.
+#[derive(Debug, Default)]
+pub struct RefusedHosts(Mutex<BTreeMap<KeySource, String>>);
+
+impl RefusedHosts {
+    /// Records the result of a fetch of an issuer's keys.
+    pub fn note(&self, source: &KeySource, host: Option<String>) {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.remove(source);
+        all.extend(host.map(|host| (source.clone(), host)));
+    }
+
+    /// Returns a refused host for each policy of `table` that has one, and forgets other issuers.
+    pub fn by_policy(&self, table: &Snapshot) -> BTreeMap<Name, String> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.is_empty() {
+            return BTreeMap::new();
+        }
+        all.retain(|source, _| table.limited_issuers().any(|it| it.0 == source));
+        let issuers = table.limited_issuers();
+        let refused = issuers
+            .filter_map(|(source, policy, _)| Some((policy.clone(), all.get(source)?.clone())));
+        refused.collect()
+    }
+}
