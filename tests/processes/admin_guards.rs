@@ -30,6 +30,53 @@ fn check(file: &Path, options: &[&str]) -> (Option<i32>, String) {
     )
 }
 
+#[test]
+fn check_validates_kubernetes_objects_without_a_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("objects.yaml");
+    let secret = "{secretKeyRef: {name: keys, key: a}}";
+    for (kind, spec, error) in [
+        (
+            "RequestPolicy",
+            "externalAuth: {backendRef: {name: 'auth:80'}}",
+            "",
+        ),
+        (
+            "RequestPolicy",
+            "externalAuth: {backendRef: {name: auth}}",
+            "auth:80",
+        ),
+        ("RequestPolicy", "acess: {}", "/spec/acess: unknown field"),
+        ("RequestPolicy", "script: {source: 'end'}", "/script/source"),
+        (
+            "BackendPolicy",
+            "targetRefs: [{kind: Service, name: a}], breaker: {errorPercent: 50}",
+            "",
+        ),
+        ("BackendPolicy", "breaker: {}", "/spec/targetRefs"),
+        (
+            "Consumer",
+            &format!("apiKeys: [{{name: a, key: {secret}}}]"),
+            "",
+        ),
+        (
+            "Consumer",
+            "apiKeys: [{name: a, key: text}]",
+            "secretKeyRef",
+        ),
+    ] {
+        let object = format!(
+            "{{apiVersion: raftgate.internal/v1, kind: {kind}, metadata: {{name: a}}, spec: {{{spec}}}}}"
+        );
+        fs::write(&file, format!("---\n{object}")).unwrap();
+        let (code, text) = check(&file, &[]);
+        assert!(
+            (code == Some(0)) == error.is_empty() && text.contains(error),
+            "{spec}: {text}"
+        );
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs chromium and puppeteer-core"]
 async fn a_page_of_another_origin_cannot_roll_back() {

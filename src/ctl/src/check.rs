@@ -8,6 +8,7 @@ use itertools::Itertools as _;
 use serde_json::Value;
 
 use super::arguments::CheckArguments;
+use super::documents::{ItemReceiver as _, read_files};
 use super::print::{check_strict, out, warning};
 use super::reading::{Reading, lock};
 use crate::model::spec::FieldError;
@@ -22,7 +23,14 @@ pub fn check_resources(
     arguments: &CheckArguments,
     validate: impl FnOnce(&mut dyn Iterator<Item = Value>) -> Result<Vec<String>, Vec<FieldError>>,
 ) -> anyhow::Result<()> {
-    let mut reading = Reading::of(paths.to_vec(), arguments.gateways.clone());
+    let (own_paths, gateways) = (paths.to_vec(), arguments.gateways.clone());
+    let mut reading = Reading::by(move |batches| {
+        batches.with_files(|files| {
+            files.select_gateways(gateways);
+            files.convert_objects();
+        });
+        read_files(&own_paths, batches)
+    });
     let mut items = Vec::new();
     let result =
         std::iter::from_fn(|| reading.next_blocking().transpose()).process_results(|batches| {

@@ -230,7 +230,7 @@ fn policy_line(step: &PolicyStep) -> String {
     let section = step.section.as_ref().map(|section| format!(", {section}"));
     format!(
         "{}{} ({}): {}",
-        step.policy,
+        step.managed_by.as_ref().unwrap_or(&step.policy),
         section.unwrap_or_default(),
         step.from,
         styled(colour, &step.verdict)

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::Finding;
 use crate::annotations::{self, Options, Refusal};
+use crate::model::Name;
 use crate::model::acme::CHALLENGE_PATH;
 use crate::model::hostname::wildcard_of;
 use crate::model::managed::ManagedBy;
@@ -251,6 +252,34 @@ impl Ingress {
             has_rules,
             tls: spec.tls.unwrap_or_default(),
         }
+    }
+
+    /// Adds policies to all paths.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why requests could avoid them. The Ingress then gets no requests.
+    pub fn attach(
+        &mut self,
+        policies: Vec<Name>,
+        settings: &IngressSettings,
+    ) -> Result<(), &'static str> {
+        if policies.is_empty() {
+            return Ok(());
+        }
+        self.options.guards.attached = policies;
+        if self.options.canary.is_some() {
+            let problem = "a canary with a RequestPolicy gets no requests, because only the policies of its main Ingress apply";
+            self.paths.clear();
+            self.findings.push(Finding::refused(problem));
+            return Err(problem);
+        }
+        if self.options.asks_for_passthrough && settings.allows_passthrough {
+            let problem = "`ssl-passthrough` would bypass a RequestPolicy";
+            self.refuse(problem, true);
+            return Err(problem);
+        }
+        Ok(())
     }
 
     /// Refuses the paths because of `problem`, or all paths of the hosts if they may be misread.

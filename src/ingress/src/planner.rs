@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::model::limits::{DOCUMENT_BYTES_MAX, NGINX_LEVEL};
 use crate::model::managed::{ManagedBy, resource_name, validated};
@@ -34,6 +34,20 @@ pub trait Cluster {
     fn is_free(&self, key: &ResourceKey) -> bool;
     /// Returns the feature level of raftgate's cluster.
     fn feature_level(&self) -> u32;
+    /// Returns the fields that policies add to the service for a port, by its name or number. They
+    /// include `endpoints` for an external host.
+    ///
+    /// # Errors
+    ///
+    /// Returns the reason why the port must not get requests.
+    fn service_fields(
+        &self,
+        _namespace: &str,
+        _name: &str,
+        _port: &str,
+    ) -> Result<Map<String, Value>, String> {
+        Ok(Map::new())
+    }
 }
 
 /// The surroundings of a translation.

@@ -31,6 +31,7 @@ impl<'a> Planner<'a, '_> {
     ) -> Result<Policies, String> {
         let guards = &ingress.options.guards;
         let mut policies = Policies::default();
+        policies.general.clone_from(&guards.attached);
         let addresses = guards.addresses.iter().map(|it| ("addresses", it));
         for (name, spec) in addresses.chain(guards.rate_limits.iter().map(|(name, it)| (*name, it)))
         {

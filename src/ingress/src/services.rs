@@ -13,7 +13,7 @@ use crate::{Finding, Ingress, Known};
 /// Returns the name or number of the Service's port for `wanted`, which may also be a `targetPort`.
 fn port_of(service: &Value, wanted: &str) -> Result<String, String> {
     if service["type"] == "ExternalName" {
-        return Err("the Service has the type ExternalName, which is not supported".to_owned());
+        return Err("the Service has the type ExternalName, which needs the chart's value `policies.enabled` and a grant".to_owned());
     }
     let is_wanted =
         |it: &Value| *it == wanted || it.as_u64().is_some_and(|it| wanted.parse() == Ok(it));
@@ -51,20 +51,32 @@ impl<'a> Planner<'a, '_> {
         port: &str,
         fields: &Map<String, Value>,
     ) -> Result<Name, String> {
-        let port = self.port(namespace, name, port).unwrap_or_else(|problem| {
-            let text = format!("{namespace}/{name}:{port} responds with 503, because {problem}");
-            self.note(user, Finding::differs(text));
-            port.to_owned()
-        });
+        let found = self.port(namespace, name, port);
+        let port = found.clone().unwrap_or_else(|_| port.to_owned());
         let mut spec = Value::Object(fields.clone());
         let variant = if fields.is_empty() {
             String::new()
         } else {
             format!("_{}", digest(&spec.to_string()))
         };
+        // A policy wins over an annotation, because it may verify a server that the annotation would not.
+        for (field, value) in self
+            .context
+            .cluster
+            .service_fields(namespace, name, &port)?
+        {
+            spec[field] = value;
+        }
         let discovery = self.context.discovery;
-        spec["discovery"] =
-            json!({"source": discovery, "service": format!("{namespace}/{name}:{port}")});
+        if spec["endpoints"].is_null() {
+            spec["discovery"] =
+                json!({"source": discovery, "service": format!("{namespace}/{name}:{port}")});
+            if let Err(problem) = found {
+                let text =
+                    format!("{namespace}/{name}:{port} responds with 503, because {problem}");
+                self.note(user, Finding::differs(text));
+            }
+        }
         let owner = ManagedBy::new(discovery, "Service", namespace, name);
         self.add(Kind::Service, &owner, &format!("_{port}{variant}"), spec)
     }

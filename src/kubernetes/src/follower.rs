@@ -98,6 +98,9 @@ fn scopes(spec: &KubernetesSpec, translates: bool) -> BTreeSet<Scope> {
             .into_iter()
             .filter(|_| translates && spec.ingress.is_some()),
     );
+    if translates && spec.policies.is_some() {
+        kinds.extend(ObjectKind::OF_POLICIES);
+    }
     let own_services = spec
         .gateway
         .iter()

@@ -1,4 +1,4 @@
-//! Kubernetes as a registry, and a controller for Gateway API and Ingress.
+//! Kubernetes as a registry, and a controller for Gateway API, Ingress and raftgate's own policies.
 //!
 //! ```text
 //! API server -> watches -> Store -> endpoints ----------------> log (no revision)
@@ -29,6 +29,7 @@ mod tests;
 mod translation;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
+use raftgate_admission as admission;
 use raftgate_api::api;
 use raftgate_base::{backoff, config, secrets};
 use raftgate_controllers::discovery;

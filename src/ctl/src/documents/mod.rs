@@ -212,6 +212,11 @@ impl Files {
         self.kubernetes.select_gateways(gateways);
     }
 
+    /// Converts RequestPolicies and their like for validation. Must be called before reading.
+    pub(super) fn convert_objects(&mut self) {
+        self.kubernetes.converts_objects = true;
+    }
+
     /// Leaves `fromEnv` and `fromFile` unresolved. Must be called before reading.
     pub(super) fn skip_secrets(&mut self) {
         self.skips_secrets = true;

@@ -17,6 +17,7 @@
 
 mod conflicts;
 mod gateways;
+mod objects;
 mod parents;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use self::gateways::Gateways;
 use super::arguments::GatewayArgument;
 use super::formats::other_gateway;
 use crate::model::Name;
+use crate::model::managed::ObjectType;
 
 type Fields = Map<String, Value>;
 
@@ -79,6 +81,8 @@ pub(super) struct Kubernetes {
     conflicts: ConflictFinder,
     /// The number of routes skipped because `--gateway` selects none of their Gateways.
     others_count: usize,
+    /// Whether raftgate's own objects are converted, which is only good for validating them.
+    pub(super) converts_objects: bool,
 }
 
 /// A field or kind that was ignored.
@@ -112,6 +116,9 @@ impl Kubernetes {
         place: &str,
         mut fields: Fields,
     ) -> Result<Option<(String, String, Value)>, String> {
+        if let Some(ty) = objects::type_of(&fields).filter(|_| self.converts_objects) {
+            return objects::resource(ty, fields).map(Some);
+        }
         drop_nulls_of(&mut fields);
         let foreign = other_gateway(&fields);
         let version = text(&mut fields, "", "apiVersion")?.unwrap_or_default();
@@ -209,10 +216,10 @@ impl Kubernetes {
 
     /// Records a warning for a document of an unused kind.
     fn skip_kind(&mut self, place: &str, kind: &str) {
-        let hint = if kind == "Service" {
-            ": define its endpoints in a raftgate Service"
-        } else {
-            ""
+        let hint = match kind {
+            "Service" => ": define its endpoints in a raftgate Service",
+            _ if ObjectType::named(kind).is_some() => ": apply it with kubectl",
+            _ => "",
         };
         let text =
             format!("{place}: Kubernetes kind {kind} is not used here and was skipped{hint}");

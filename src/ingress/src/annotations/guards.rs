@@ -5,7 +5,7 @@ use itertools::Itertools as _;
 use serde_json::{Value, json};
 
 use super::{Reader, list, snippets, urls, valid};
-use crate::model::Kind;
+use crate::model::{Kind, Name};
 
 #[derive(Default)]
 pub(crate) struct Guards {
@@ -16,6 +16,8 @@ pub(crate) struct Guards {
     pub(crate) basic: Option<Basic>,
     pub(crate) external: Option<External>,
     pub(crate) clients: Option<Clients>,
+    /// The policies of RequestPolicies.
+    pub(crate) attached: Vec<Name>,
 }
 
 pub(crate) struct Basic {
@@ -58,6 +60,7 @@ impl Guards {
             || self.basic.is_some()
             || self.external.is_some()
             || self.clients.is_some()
+            || !self.attached.is_empty()
     }
 }
 
@@ -72,6 +75,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Guards {
         );
     }
     Guards {
+        attached: Vec::new(),
         addresses: addresses(reader),
         rate_limits: rate_limits(reader),
         basic: basic(reader),

@@ -14,7 +14,8 @@ use crate::server::{Id, Object, ObjectKind, Store};
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct ServiceSpec {
     pub(crate) r#type: String,
-    ports: Vec<Port>,
+    pub(crate) ports: Vec<Port>,
+    pub(crate) external_name: String,
     pub(crate) ip_families: Vec<String>,
     external_traffic_policy: String,
     #[serde(rename = "clusterIPs")]
@@ -22,11 +23,11 @@ pub(crate) struct ServiceSpec {
 }
 
 /// A port of a Service or of a slice.
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(crate) struct Port {
     pub(crate) name: String,
-    port: Option<u16>,
+    pub(crate) port: Option<u16>,
     protocol: Option<String>,
     node_port: Option<u16>,
     pub(crate) app_protocol: String,

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-pub(crate) use self::instances::{ServiceSpec, Slice, service_addresses};
+pub(crate) use self::instances::{Port, ServiceSpec, Slice, service_addresses};
 use crate::model::spec::{Instance, InstanceStatus, KubernetesSpec};
 use crate::model::{
     EndpointChange, EndpointSource, Kind, Name, Resource, ResourceKey, Revision, State,

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use crate::model::Kind;
+use crate::model::managed::{OBJECT_GROUP, ObjectType};
 
 /// The API group of Gateway API.
 pub(crate) const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
@@ -20,12 +21,17 @@ pub(crate) enum ObjectKind {
     TLSRoute,
     TCPRoute,
     BackendTLSPolicy,
+    RequestPolicy,
+    BackendPolicy,
+    Consumer,
     Ingress,
     Event,
     IngressClass,
     ReferenceGrant,
     Namespace,
     Secret,
+    /// A Secret that has the label for policies and consumers. These have their own watch.
+    LabelledSecret,
     ConfigMap,
     Node,
 }
@@ -51,16 +57,44 @@ impl ObjectKind {
     pub(crate) const OF_INGRESSES: [ObjectKind; 3] =
         [Self::IngressClass, Self::Ingress, Self::Secret];
 
+    /// The kinds that are read only if policies are enabled.
+    pub(crate) const OF_POLICIES: [ObjectKind; 4] = [
+        Self::RequestPolicy,
+        Self::BackendPolicy,
+        Self::Consumer,
+        Self::LabelledSecret,
+    ];
+
+    /// Returns the declaration of one of raftgate's own kinds.
+    pub(crate) fn own_type(self) -> Option<ObjectType> {
+        match self {
+            Self::RequestPolicy => Some(ObjectType::RequestPolicy),
+            Self::BackendPolicy => Some(ObjectType::BackendPolicy),
+            Self::Consumer => Some(ObjectType::Consumer),
+            _ => None,
+        }
+    }
+
+    /// Returns the kind that a policy's target names, even in another letter case.
+    pub(super) fn of_target(name: &str) -> Option<ObjectKind> {
+        let mut all = Self::OF_GATEWAYS
+            .into_iter()
+            .chain([Self::Service, Self::Ingress]);
+        all.find(|kind| kind.to_string().eq_ignore_ascii_case(name))
+    }
+
     pub(crate) fn group(self) -> &'static str {
         match self {
             Self::Service
             | Self::Namespace
             | Self::Secret
+            | Self::LabelledSecret
             | Self::ConfigMap
             | Self::Node
             | Self::Event => "",
             Self::Ingress | Self::IngressClass => "networking.k8s.io",
             Self::EndpointSlice => "discovery.k8s.io",
+            Self::RequestPolicy | Self::BackendPolicy | Self::Consumer => OBJECT_GROUP,
             _ => GATEWAY_GROUP,
         }
     }
@@ -85,7 +119,7 @@ impl ObjectKind {
 
     /// Returns true if the controller writes the status, so that it is no input.
     pub(super) fn has_our_status(self) -> bool {
-        self.group() == GATEWAY_GROUP || self == Self::Ingress
+        matches!(self.group(), GATEWAY_GROUP | OBJECT_GROUP) || self == Self::Ingress
     }
 
     /// Returns true if the objects become routes.
@@ -114,8 +148,9 @@ impl ObjectKind {
             Self::GatewayClass | Self::IngressClass | Self::Ingress => {
                 format!("{self}es").to_lowercase()
             }
-            Self::BackendTLSPolicy => "backendtlspolicies".to_owned(),
-            _ => format!("{self}s").to_lowercase(),
+            _ => format!("{self}s")
+                .to_lowercase()
+                .replace("policys", "policies"),
         };
         match namespace {
             "" => format!("{root}/{plural}"),
@@ -126,6 +161,9 @@ impl ObjectKind {
 
 impl fmt::Display for ObjectKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
+        match self {
+            Self::LabelledSecret => f.write_str("Secret"),
+            _ => fmt::Debug::fmt(self, f),
+        }
     }
 }

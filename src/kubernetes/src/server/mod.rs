@@ -12,6 +12,6 @@ mod watch;
 pub(crate) use self::client::{ApiError, Call, Client};
 pub(crate) use self::defaults::Defaults;
 pub(crate) use self::kinds::{GATEWAY_GROUP, ObjectKind};
-pub(crate) use self::object::{Id, Object, SERVICE_LABEL};
+pub(crate) use self::object::{Id, Object, SERVICE_ENTRY, SERVICE_LABEL};
 pub(crate) use self::store::{Change, DELETION_DELAY, Store};
 pub(crate) use self::watch::{Event, Scope, watch};

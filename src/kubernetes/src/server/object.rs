@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use itertools::Itertools as _;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -13,6 +14,9 @@ use super::ObjectKind;
 
 /// The label that names the Service of an EndpointSlice.
 pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+
+/// The entry of a ConfigMap that shapes a Gateway's Service.
+pub(crate) const SERVICE_ENTRY: &str = "service";
 
 /// The identity of an object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -87,6 +91,13 @@ impl Object {
         let text = |raw: Option<&RawValue>| raw.map_or("{}", RawValue::get).to_owned();
         let spec = match kind {
             ObjectKind::EndpointSlice => json!({"addressType": sent.address_type, "endpoints": sent.endpoints, "ports": sent.ports}).to_string(),
+            ObjectKind::LabelledSecret => json!(sent.data.unwrap_or_default()).to_string(),
+            // These are a Gateway's parameters, of whose other entries only the names matter.
+            ObjectKind::ConfigMap if let Some(data) = sent.data.as_ref().filter(|it| it.contains_key(SERVICE_ENTRY)) => {
+                let is_read = |key: &str| matches!(key, SERVICE_ENTRY | "ca.crt");
+                let entries = data.iter().map(|(key, value)| (key, if is_read(key) { json!(value) } else { json!("") }));
+                json!(BTreeMap::from_iter(entries)).to_string()
+            }
             ObjectKind::Secret | ObjectKind::ConfigMap => {
                 let mut data = sent.data.unwrap_or_default();
                 // These are `$2`, `$ap`, `$1$`, `$5$` and `$6$` in base64.
@@ -138,6 +149,33 @@ impl Object {
         serde_json::from_str(&self.spec).unwrap_or_default()
     }
 
+    /// Returns the length of the spec as JSON.
+    pub(crate) fn spec_bytes(&self) -> usize {
+        self.spec.len()
+    }
+
+    /// Returns the targets of a policy, each with its section. Likely mistakes are read as they are
+    /// meant, so that the invalid policy refuses the requests that it should guard.
+    pub(crate) fn targets(&self) -> Vec<(Id, Option<String>)> {
+        if self.id.kind.own_type().is_none() {
+            return Vec::new();
+        }
+        let spec: BTreeMap<String, Value> = self.spec();
+        let lists = spec
+            .iter()
+            .filter(|(name, _)| name.to_ascii_lowercase().starts_with("target"));
+        let references = lists.flat_map(|(_, it)| {
+            it.as_array()
+                .map_or(std::slice::from_ref(it), Vec::as_slice)
+        });
+        let target = |reference: &Value| {
+            let kind = ObjectKind::of_target(reference["kind"].as_str()?)?;
+            let id = Id::new(kind, &self.id.namespace, reference["name"].as_str()?);
+            Some((id, reference["sectionName"].as_str().map(str::to_owned)))
+        };
+        references.filter_map(target).unique().collect()
+    }
+
     pub(crate) fn status(&self) -> Value {
         serde_json::from_str(&self.status).unwrap_or_default()
     }
@@ -185,10 +223,11 @@ impl Object {
         ]
         .into_iter()
         .chain(ObjectKind::OF_GATEWAYS)
-        .chain(ObjectKind::OF_INGRESSES);
+        .chain(ObjectKind::OF_INGRESSES)
+        .chain(ObjectKind::OF_POLICIES);
         let kind = all
             .into_iter()
-            .find(|it| document["kind"] == it.to_string())
+            .find(|it| document["kind"] == format!("{it:?}"))
             .unwrap();
         Object::new(kind, serde_json::from_str(&document.to_string()).unwrap())
     }

@@ -17,6 +17,8 @@ pub(crate) struct Change {
     pub(crate) is_input: bool,
     /// The Services that an EndpointSlice belongs or belonged to.
     pub(crate) services: Vec<Id>,
+    /// The objects that a policy targets or targeted.
+    pub(crate) targets: Vec<Id>,
 }
 
 #[derive(Default)]
@@ -24,6 +26,8 @@ pub(crate) struct Store {
     objects: BTreeMap<Id, Object>,
     /// Each Service, with the name of one of its slices.
     slices: BTreeSet<(Id, String)>,
+    /// The policies that target each object.
+    policies: BTreeMap<Id, BTreeSet<Id>>,
     /// The watches that have not listed their objects yet.
     unlisted: BTreeSet<Scope>,
     /// The API version of each kind that is installed.
@@ -71,6 +75,12 @@ impl Store {
                 name,
             ))
         })
+    }
+
+    /// Returns the policies that have `target` in their `targetRefs`.
+    pub(crate) fn policies_of(&self, target: &Id) -> impl Iterator<Item = &Object> + use<'_> {
+        let ids = self.policies.get(target).into_iter().flatten();
+        ids.filter_map(|id| self.get(id))
     }
 
     /// Returns true once every watch has listed its objects.
@@ -200,11 +210,27 @@ impl Store {
             self.slices.insert((service.clone(), id.name.clone()));
             services.push(service);
         }
+        let mut targets = Vec::new();
+        for (target, _) in old.iter().flat_map(Object::targets) {
+            self.policies.get_mut(&target).map(|it| it.remove(&id));
+            if self.policies.get(&target).is_some_and(BTreeSet::is_empty) {
+                self.policies.remove(&target);
+            }
+            targets.push(target);
+        }
+        for (target, _) in new.iter().flat_map(Object::targets) {
+            self.policies
+                .entry(target.clone())
+                .or_default()
+                .insert(id.clone());
+            targets.push(target);
+        }
         self.objects.extend(new.map(|it| (id.clone(), it)));
         is_changed.then_some(Change {
             id,
             is_input,
             services,
+            targets,
         })
     }
 }

@@ -22,6 +22,7 @@ use super::client::BODY_BYTES_MAX;
 use super::object::Sent;
 use super::{ApiError, Call, Client, Id, Object, ObjectKind};
 use crate::backoff::jittered;
+use crate::model::managed::SECRET_LABEL;
 
 /// The duration of one watch. It is short, so that a dead connection is noticed.
 const WATCH_TIME: Duration = Duration::from_secs(20);
@@ -122,8 +123,12 @@ impl Watch {
             selector,
         } = &self.scope;
         let selector = utf8_percent_encode(selector, NON_ALPHANUMERIC);
+        let labels = match kind {
+            ObjectKind::LabelledSecret => format!("&labelSelector={SECRET_LABEL}%3Dtrue"),
+            _ => String::new(),
+        };
         Call::get(format!(
-            "{}?{query}&fieldSelector={selector}",
+            "{}?{query}{labels}&fieldSelector={selector}",
             kind.path(version, namespace)
         ))
     }
@@ -189,7 +194,10 @@ impl Watch {
         }
         let kind = self.scope.kind;
         // These can have a mebibyte, of which little is kept.
-        let mut limit = if matches!(kind, ObjectKind::ConfigMap | ObjectKind::Secret) {
+        let mut limit = if matches!(
+            kind,
+            ObjectKind::ConfigMap | ObjectKind::Secret | ObjectKind::LabelledSecret
+        ) {
             50
         } else {
             500
