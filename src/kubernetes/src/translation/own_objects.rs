@@ -1,0 +1,229 @@
+//! Translates RequestPolicies, BackendPolicies and Consumers, with the rights of their namespace.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::admissions::Admissions;
+use super::backends::Backends;
+use super::certificates::{entries, seal};
+use super::objects::Reference;
+use super::reader::{Checked, Fault, Reader};
+use crate::model::managed::{ObjectType, Resolver, SECRET_LABEL, validated};
+use crate::model::spec::{check_bundle, may_be_guard};
+use crate::model::{Kind, Name};
+use crate::server::{Id, Object, ObjectKind};
+
+const INVALID: &str = "Invalid";
+
+/// The facts for the status of an object.
+#[derive(Debug, PartialEq)]
+pub(crate) struct ObjectReport {
+    pub(crate) generation: u64,
+    /// The warnings or the fault, or `None` while a script or a password is being checked.
+    pub(crate) accepted: Option<Checked<Vec<String>>>,
+    pub(crate) is_enabled: bool,
+    /// Whether it is a RequestPolicy that can refuse requests.
+    pub(crate) is_guard: bool,
+}
+
+/// Resolves the references of one object.
+struct References<'a> {
+    reader: &'a Reader<'a>,
+    object: &'a Id,
+    /// Whether the resources behind the references are planned too.
+    plans: bool,
+    /// The services that it may use, which a ReferenceGrant may have allowed.
+    services: Vec<Name>,
+    secrets: Vec<String>,
+    /// The reason of the reference that has failed.
+    reason: &'static str,
+}
+
+/// Returns a Secret that policies may read. Otherwise an author could extract any Secret of the namespace.
+pub(super) fn labelled_secret<'a>(
+    reader: &Reader<'a>,
+    namespace: &str,
+    name: &str,
+) -> Result<&'a Object, String> {
+    let id = Id::new(ObjectKind::LabelledSecret, namespace, name);
+    let secret = reader
+        .get(&id)
+        .filter(|it| it.label(SECRET_LABEL) == Some("true"));
+    secret.ok_or_else(|| format!("{id} does not exist, or needs `kubectl -n {namespace} label secret {name} {SECRET_LABEL}=true`"))
+}
+
+impl References<'_> {
+    fn service(&mut self, namespace: &str, name: &str, port: u16) -> Checked<Name> {
+        let reference = Reference {
+            namespace: Some(namespace.to_owned()),
+            name: name.to_owned(),
+            port: Some(port),
+            ..Reference::default()
+        };
+        let mut reports = BTreeMap::new();
+        let service =
+            Backends::of_calls(self.reader, self.object, &mut reports).callee(&reference)?;
+        self.services.push(service.clone());
+        Ok(service)
+    }
+
+    fn certificate(&mut self, name: &str) -> Checked<Name> {
+        let secret = labelled_secret(self.reader, &self.object.namespace, name);
+        let secret = secret.map_err(|problem| Fault::new("SecretNotFound", problem))?;
+        let key = self.reader.key(Kind::Certificate, &secret.id, "_client")?;
+        if self.plans {
+            let sealing = seal(self.reader, secret, &key);
+            let problem = || {
+                Fault::new(
+                    INVALID,
+                    format!(
+                        "{}: {}",
+                        secret.id,
+                        sealing.problem.as_deref().unwrap_or_default()
+                    ),
+                )
+            };
+            self.reader
+                .plan_valid(&key, sealing.spec.as_ref().ok_or_else(problem)?)?;
+        }
+        Ok(key.name)
+    }
+}
+
+impl Resolver for References<'_> {
+    fn secret(&mut self, _: &str, name: &str, key: &str) -> Result<String, String> {
+        let text = labelled_secret(self.reader, &self.object.namespace, name).and_then(|secret| {
+            let text = entries(secret)
+                .remove(key)
+                .filter(|it| !it.trim().is_empty());
+            text.ok_or_else(|| format!("{} has no entry {key:?} with text", secret.id))
+        });
+        let text = text.inspect_err(|_| self.reason = "SecretNotFound")?;
+        self.secrets.push(text.trim().to_owned());
+        Ok(text)
+    }
+
+    fn reference(&mut self, kind: Kind, written: &str) -> Result<Name, String> {
+        let (namespace, name, port) =
+            ObjectType::parse_reference(kind, written, &self.object.namespace)?;
+        let found = match kind {
+            Kind::Service => self.service(namespace, name, port),
+            Kind::Certificate => self.certificate(name),
+            _ => {
+                let id = Id {
+                    name: name.to_owned(),
+                    ..self.object.clone()
+                };
+                self.reader.key(kind, &id, "").map(|key| key.name)
+            }
+        };
+        found.map_err(|fault| {
+            self.reason = fault.reason;
+            fault.message
+        })
+    }
+}
+
+/// Returns the spec of an object's resource with its secrets as text, and those secrets.
+fn convert(
+    reader: &Reader<'_>,
+    object: &Object,
+    ty: ObjectType,
+    plans: bool,
+) -> Checked<(Value, Vec<String>)> {
+    let id = &object.id;
+    let rights = reader.rights(&id.namespace).map_err(Fault::unsupported)?;
+    check_limits(reader, object, rights.limits)?;
+    let mut references = References {
+        reader,
+        object: id,
+        plans,
+        services: Vec::new(),
+        secrets: Vec::new(),
+        reason: INVALID,
+    };
+    let converted = ty.convert(&object.spec(), &mut references);
+    let mut spec =
+        converted.map_err(|error| Fault::new(references.reason, format!("/spec{error}")))?;
+    let key = reader.key(ty.kind(), id, "")?;
+    let admitted = rights.admit(&key, &mut spec, &references.services);
+    admitted.map_err(|problem| Fault::new("NotPermitted", problem))?;
+    Ok((spec, references.secrets))
+}
+
+/// Checks that an object and the older ones of its namespace are within the limits.
+fn check_limits(reader: &Reader<'_>, object: &Object, limits: [Option<u32>; 2]) -> Checked {
+    if limits == [None; 2] {
+        return Ok(());
+    }
+    let kinds = ObjectKind::OF_POLICIES
+        .into_iter()
+        .filter(|it| it.own_type().is_some());
+    let all = kinds.flat_map(|kind| reader.all(kind, &object.id.namespace));
+    let counted = Vec::from_iter(all.filter(|it| it.age() <= object.age()));
+    let usage = [
+        ("resources", counted.len()),
+        ("bytes", counted.iter().map(|it| it.spec_bytes()).sum()),
+    ];
+    usage.into_iter().zip(limits).try_for_each(|((name, usage), limit)| match limit {
+        Some(limit) if usage > limit as usize => Err(Fault::new(
+            "LimitExceeded",
+            format!("the namespace's `limits.{name}` in the chart's value `policies.grants` is {limit}, but this object needs {usage}"),
+        )),
+        _ => Ok(()),
+    })
+}
+
+/// Returns the fields that a BackendPolicy gives its services.
+pub(super) fn backend_fields(reader: &Reader<'_>, policy: &Object, plans: bool) -> Checked<Value> {
+    let (fields, _) = convert(reader, policy, ObjectType::BackendPolicy, plans)?;
+    let example = validated(Kind::Service, ObjectType::example_service(fields.clone()));
+    let mut valid = example.map_err(|error| Fault::new(INVALID, format!("/spec{error}")))?;
+    if let Some(bundle) = valid["tls"]["caCertificates"].as_str() {
+        check_bundle(bundle)
+            .map_err(|it| Fault::new(INVALID, format!("/spec/tls/caCertificates: {it}")))?;
+    }
+    if let Some(valid) = valid.as_object_mut() {
+        valid.retain(|name, _| fields.get(name).is_some());
+    }
+    Ok(valid)
+}
+
+/// Plans the resource of an object, unless it is invalid.
+pub(super) fn translate(
+    reader: &Reader<'_>,
+    object: &Object,
+    admissions: &mut Admissions,
+) -> Option<ObjectReport> {
+    let ty = object.id.kind.own_type()?;
+    // The status names the targets that do not exist.
+    object
+        .targets()
+        .iter()
+        .for_each(|(target, _)| _ = reader.get(target));
+    let accepted = match ty {
+        ObjectType::BackendPolicy => Some(backend_fields(reader, object, true).map(|_| Vec::new())),
+        _ => {
+            let converted = convert(reader, object, ty, true)
+                .and_then(|it| Ok((reader.key(ty.kind(), &object.id, "")?, it)));
+            match converted {
+                Ok((key, (spec, secrets))) => admissions.plan(reader, object, key, spec, secrets),
+                Err(fault) => {
+                    admissions.forget(&object.id);
+                    Some(Err(fault))
+                }
+            }
+        }
+    };
+    let spec: BTreeMap<String, Value> = object.spec();
+    let mut sections = spec
+        .keys()
+        .filter(|it| !matches!(it.as_str(), "targetRefs" | "responseHeaderModifier"));
+    Some(ObjectReport {
+        generation: reader.get(&object.id)?.metadata.generation,
+        accepted,
+        is_enabled: spec.get("enabled").is_none_or(|it| *it != false),
+        is_guard: ty == ObjectType::RequestPolicy && sections.any(|it| may_be_guard(it)),
+    })
+}
