@@ -1,15 +1,16 @@
-//! Translates references to Services, with their BackendTLSPolicies.
+//! Translates references to Services, with their BackendTLSPolicies and the [other policies](service_policies).
 
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::attachments::Use;
 use super::certificates::authorities;
 use super::fields::Read;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader, digest, validated};
-use crate::endpoints::ServiceSpec;
+use super::service_policies::{self, PortSettings};
 use crate::model::{Kind, Name};
 use crate::server::{Id, Object, ObjectKind};
 
@@ -42,13 +43,53 @@ struct Validation {
 pub(super) struct Backends<'a> {
     pub(super) reader: &'a Reader<'a>,
     pub(super) route: &'a Id,
+    /// The kind of route whose protocol the services must have.
+    pub(super) kind: ObjectKind,
     pub(super) client_certificate: Option<&'a Checked<Name>>,
     /// Whether the gateway decrypts the connections of a TLSRoute.
     pub(super) terminates: bool,
     pub(super) policies: &'a mut BTreeMap<Id, PolicyReport>,
+    /// The services of other namespaces that have policies.
+    pub(super) shared: Vec<Name>,
+    /// The first policy of a service that cannot be resolved.
+    pub(super) resolved: Checked,
 }
 
-impl Backends<'_> {
+impl<'a> Backends<'a> {
+    /// Returns the backends for the requests that a policy of `object` sends.
+    pub(super) fn of_calls(
+        reader: &'a Reader<'a>,
+        object: &'a Id,
+        policies: &'a mut BTreeMap<Id, PolicyReport>,
+    ) -> Backends<'a> {
+        Backends {
+            reader,
+            route: object,
+            kind: ObjectKind::HTTPRoute,
+            client_certificate: None,
+            terminates: false,
+            policies,
+            shared: Vec::new(),
+            resolved: Ok(()),
+        }
+    }
+
+    /// Works like [`Backends::service`] for a policy's own requests, which skip the service's policies.
+    pub(super) fn callee(&mut self, reference: &Reference) -> Checked<Name> {
+        let kind = std::mem::replace(&mut self.kind, ObjectKind::HTTPRoute);
+        let found = self.service(reference);
+        self.kind = kind;
+        let name = found?;
+        if self.shared.contains(&name) {
+            let id = reference.id(ObjectKind::Service, self.route);
+            return Err(Fault::new(
+                "RefNotPermitted",
+                format!("{id} has policies, which a call from another namespace would skip"),
+            ));
+        }
+        Ok(name)
+    }
+
     /// Plans the service for a reference.
     pub(super) fn service(&mut self, reference: &Reference) -> Checked<Name> {
         let service = self.reader.resolve(
@@ -58,38 +99,71 @@ impl Backends<'_> {
             "InvalidKind",
             "BackendNotFound",
         )?;
-        let id = &service.id;
-        let spec: ServiceSpec = service.spec();
         let number = reference.port.unwrap_or_default();
-        let port = spec
-            .port(Some(&number.to_string()))
-            .map_err(|problem| Fault::new("BackendNotFound", format!("{id}: {problem}")))?;
-        let kind = self.route.kind;
+        let settings = service_policies::of(self.reader, service, &number.to_string())?;
+        self.resolved = self.resolved.clone().and(settings.resolved.clone());
+        let is_shared = service.id.namespace != self.route.namespace
+            && settings.fields.contains_key("policies");
+        let usage = settings.usage.clone();
+        let planned = self.plan(service, number, settings);
+        if let Some((fault, usage)) = planned.clone().err().zip(usage) {
+            self.reader.note_use(Use {
+                fault: Some(fault),
+                ..usage
+            });
+        }
+        self.shared
+            .extend(planned.clone().ok().filter(|_| is_shared));
+        planned
+    }
+
+    fn plan(&mut self, service: &Object, number: u16, settings: PortSettings) -> Checked<Name> {
+        let PortSettings {
+            port, mut fields, ..
+        } = settings;
+        let (id, kind) = (&service.id, self.kind);
         let is_stream = matches!(kind, ObjectKind::TCPRoute | ObjectKind::TLSRoute);
+        let written = fields.remove("protocol");
+        let written = written.as_ref().and_then(Value::as_str);
+        // The connections that a TLSRoute passes through are already encrypted.
+        let may_encrypt = kind != ObjectKind::TLSRoute || self.terminates;
+        let of_policy = fields
+            .remove("tls")
+            .or(matches!(written, Some("https" | "h2")).then(|| json!({})));
         let tls = (!is_stream || self.terminates)
             .then(|| self.tls(id, &port.name))
             .flatten()
-            .transpose()?;
-        let app_protocol = port.app_protocol.to_ascii_lowercase();
+            .transpose()?
+            .or(of_policy.filter(|_| may_encrypt));
+        let app_protocol = written.map_or(port.app_protocol.to_ascii_lowercase(), str::to_owned);
         let is_http2 = matches!(
             app_protocol.as_str(),
             "kubernetes.io/h2c" | "h2c" | "http2" | "grpc"
-        );
+        ) || written == Some("h2");
+        let unsupported = |problem| {
+            Err(Fault::new(
+                "UnsupportedProtocol",
+                format!("port {number} of {id} {problem}"),
+            ))
+        };
         if !is_stream
             && tls.is_none()
             && matches!(app_protocol.as_str(), "https" | "kubernetes.io/wss")
         {
-            return Err(Fault::new(
-                "UnsupportedProtocol",
-                format!(
-                    "port {number} of {id} has the `appProtocol` {app_protocol}, which needs a BackendTLSPolicy"
-                ),
+            return unsupported(format!(
+                "has the `appProtocol` {app_protocol}, which needs a BackendTLSPolicy"
             ));
+        }
+        if !is_stream && written == Some("tcp") {
+            return unsupported(
+                "has a BackendPolicy with the `protocol` tcp, so it cannot get requests".to_owned(),
+            );
         }
         let (protocol, variant) = match (kind, is_http2, tls.is_some()) {
             (ObjectKind::HTTPRoute, false, false) => ("http1", ""),
             (ObjectKind::HTTPRoute, false, true) => ("https", ""),
             (_, _, false) if is_stream => ("tcp", "_tcp"),
+            (ObjectKind::TCPRoute, _, true) => ("https", "_tcp_tls"),
             (_, _, true) if is_stream => ("https", "_tls"),
             (_, _, has_tls) => (
                 if has_tls { "h2" } else { "h2c" },
@@ -97,10 +171,17 @@ impl Backends<'_> {
             ),
         };
         let mut suffix = format!("_{number}{variant}");
-        let discovery = json!({"source": self.reader.settings.discovery, "service": format!("{}/{}:{number}", id.namespace, id.name)});
-        let mut resource = json!({"protocol": protocol, "discovery": discovery, "managedBy": self.reader.owner(service)});
+        let mut resource = Value::Object(fields);
+        resource["protocol"] = protocol.into();
+        resource["managedBy"] = self.reader.owner(service);
+        if resource["endpoints"].is_null() {
+            resource["discovery"] = json!({"source": self.reader.settings.discovery, "service": format!("{}/{}:{number}", id.namespace, id.name)});
+        }
         if let Some(mut tls) = tls {
-            if let Some(certificate) = self.client_certificate {
+            if let Some(certificate) = self
+                .client_certificate
+                .filter(|_| tls["clientCertificate"].is_null())
+            {
                 let unusable = |_| {
                     Fault::new(
                         "InvalidBackendTLS",

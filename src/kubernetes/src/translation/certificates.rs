@@ -1,4 +1,4 @@
-//! Turns Secrets into certificates, and ConfigMaps into bundles of CAs.
+//! Turns Secrets into certificates, and ConfigMaps or Secrets into bundles of CAs.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Reader};
+use crate::model::managed::SECRET_LABEL;
 use crate::model::spec::{Chain, Secret, check_bundle};
 use crate::model::{Kind, Name, ResourceKey};
 use crate::secrets::SecretLocation;
@@ -150,7 +151,7 @@ fn seal_new(
 }
 
 /// Joins the valid CAs that `from` refers to. Also returns the first fault, whose reason is
-/// `if_other_kind` if the target is no ConfigMap.
+/// `if_other_kind` if the target is neither a ConfigMap nor a Secret.
 pub(super) fn authorities(
     reader: &Reader<'_>,
     from: &Id,
@@ -159,11 +160,20 @@ pub(super) fn authorities(
 ) -> (Option<String>, Checked) {
     const INVALID: &str = "InvalidCACertificateRef";
     let bundle = |to: &Reference| {
-        let map = reader.resolve(from, to, ObjectKind::ConfigMap, if_other_kind, INVALID)?;
-        let text = map
-            .spec::<BTreeMap<String, String>>()
-            .remove("ca.crt")
-            .unwrap_or_default();
+        let resolve = |kind| reader.resolve(from, to, kind, if_other_kind, INVALID);
+        let (map, mut entries) = if to.is(ObjectKind::Secret, ObjectKind::ConfigMap) {
+            let secret = resolve(ObjectKind::Secret).or_else(|mut fault| {
+                if fault.reason == INVALID {
+                    fault.message += &format!(" and it lacks the label {SECRET_LABEL}=true, which needs the chart's value `policies.enabled`");
+                }
+                resolve(ObjectKind::LabelledSecret).map_err(|_| fault)
+            })?;
+            (secret, entries(secret))
+        } else {
+            let map = resolve(ObjectKind::ConfigMap)?;
+            (map, map.spec())
+        };
+        let text = entries.remove("ca.crt").unwrap_or_default();
         check_bundle(&text)
             .map_err(|problem| Fault::new(INVALID, format!("{}: ca.crt {problem}", map.id)))?;
         Ok(text)

@@ -1,15 +1,17 @@
 //! Translates the GatewayClasses, Gateways and ListenerSets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::attachments::{self, Attachments};
 use super::certificates::Sealed;
 use super::fields::{Flaw, Read};
 use super::listeners::{self, Frontend, Listener, ListenerSpec};
 use super::objects::{Allowed, Reference};
+use super::parameters;
 use super::ports::Ports;
 use super::reader::{Checked, Fault, Reader};
 use super::services::{self, Infrastructure};
@@ -25,6 +27,8 @@ pub(crate) struct Gateways {
     pub(crate) parents: BTreeMap<Id, Parent>,
     /// The Services, and their slices without endpoints.
     pub(crate) infrastructure: BTreeMap<Id, Value>,
+    /// The Services and slices that stay as they are, because their parameters cannot be read.
+    pub(crate) frozen: BTreeSet<Id>,
     /// The first unknown or mistyped field of each object that has one.
     pub(super) flawed: BTreeMap<Id, String>,
 }
@@ -43,6 +47,10 @@ pub(crate) struct Parent {
     pub(crate) client_certificate: Option<Checked<Name>>,
     /// The problem of that certificate's Secret, even if its previous certificate is still in use.
     pub(crate) client_secret: Checked,
+    /// The problem of the ConfigMap for its Service, which does not stop its listeners.
+    pub(crate) parameters: Checked,
+    /// The first policy that it names, and that cannot be resolved.
+    pub(crate) policies: Checked,
     /// The addresses that the Gateway requests.
     pub(crate) addresses: Vec<String>,
     /// Whether the Gateway admits clients with invalid certificates.
@@ -170,14 +178,25 @@ impl Gateways {
                 .sealed
                 .certificate(reader, &gateway.id, secret, reason)
         });
+        let config_map = parameters::target(
+            reader,
+            &gateway.id,
+            spec.infrastructure.parameters_ref.as_ref(),
+        );
+        let parameters = match &config_map {
+            Ok(Some(id)) => parameters::read(reader, id),
+            _ => Ok(BTreeMap::new()),
+        };
         let mut parent = Parent {
+            parameters: parameters.clone().map(drop),
+            policies: Ok(()),
             id: gateway.id.clone(),
             generation: gateway.metadata.generation,
             gateway: gateway.id.clone(),
             accepted: of_addresses
                 .and(read.check("Invalid", is_outside_listeners))
                 .and(of_class.map_or(Ok(()), Err))
-                .and(no_parameters(spec.infrastructure.parameters_ref.as_ref()))
+                .and(config_map.clone().map(drop))
                 .and(check_addresses(
                     &spec.addresses,
                     &reader.settings.gateway.mode,
@@ -214,6 +233,7 @@ impl Gateways {
             listeners
         };
         parent.listeners = translate(gateway, &read, &parent.accepted);
+        let of_gateway = parent.attach_policies(reader, gateway, None);
         for set in sets {
             let mut child = Parent {
                 id: set.id.clone(),
@@ -238,6 +258,7 @@ impl Gateways {
                     .map_err(|fault| Fault::new("ParentNotAccepted", fault.message))
                     .and(of_set.check("Invalid", is_outside_listeners));
                 child.listeners = translate(set, &of_set, &child.accepted);
+                child.attach_policies(reader, set, Some(&of_gateway));
             }
             parent.sets += usize::from(child.listeners.iter().any(|own| own.resource.is_some()));
             self.parents.insert(set.id.clone(), child);
@@ -250,14 +271,54 @@ impl Gateways {
             owners.flat_map(|(owner, parent)| parent.listeners.iter().map(move |own| (owner, own)));
         listeners::keep_hosts(reader, &Vec::from_iter(all));
         ports.retain(|_, _| has_address);
-        self.infrastructure.extend(services::of(
-            reader,
-            gateway,
-            &spec.infrastructure,
-            &parent.addresses,
-            &ports,
-        ));
+        match config_map.and(parameters) {
+            Ok(parameters) => self.infrastructure.extend(services::of(
+                reader,
+                gateway,
+                &spec.infrastructure,
+                &parent.addresses,
+                &ports,
+                &parameters,
+            )),
+            // The parameters may restrict who reaches the Service.
+            Err(_) if has_address => {
+                let service = services::service_id(&gateway.id);
+                self.frozen
+                    .extend(["IPv4", "IPv6"].map(|it| services::slice_id(&service, it)));
+                self.frozen.insert(service);
+                builder.claims.keep(&gateway.id);
+            }
+            Err(_) => {}
+        }
+        if let Err(fault) = parent.parameters.clone().and(parent.policies.clone()) {
+            self.flawed
+                .entry(gateway.id.clone())
+                .or_insert(fault.message);
+        }
         self.parents.insert(gateway.id.clone(), parent);
+    }
+}
+
+impl Parent {
+    /// Gives each listener its policies, and those of the whole Gateway if this is a ListenerSet.
+    fn attach_policies(
+        &mut self,
+        reader: &Reader<'_>,
+        object: &Object,
+        of_gateway: Option<&Attachments>,
+    ) -> Attachments {
+        let sections = Vec::from_iter(self.listeners.iter().map(|it| it.name.as_str()));
+        let own = Attachments::of(reader, object, &sections);
+        self.policies = own.resolved.clone();
+        for listener in &mut self.listeners {
+            listener.policies = own.including(&listener.name);
+            listener
+                .policies
+                .extend(of_gateway.iter().flat_map(|it| it.only(None)).cloned());
+            let (_, fits) = attachments::apply(reader, listener.policies.iter());
+            self.policies = self.policies.clone().and(fits);
+        }
+        own
     }
 }
 

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
+use super::attachments::{self, Attachments, Use};
 use super::certificates::{entries, seal};
 use super::fields::Read;
 use super::reader::{Checked, Fault, Input, Reader};
-use super::{Effects, Translation, Unit, remove_from};
+use super::{Effects, Translation, Unit, remove_from, service_policies};
 use crate::endpoints::Slice;
 use crate::ingress::{
     self, Cluster, Context, Finding, Ingress, Known, Verdict, own_listeners, plan_host,
@@ -61,6 +62,33 @@ impl Cluster for Reader<'_> {
 
     fn feature_level(&self) -> u32 {
         Reader::feature_level(self)
+    }
+
+    fn service_fields(
+        &self,
+        namespace: &str,
+        name: &str,
+        port: &str,
+    ) -> Result<Map<String, Value>, String> {
+        let Some(service) = self.get(&Id::new(ObjectKind::Service, namespace, name)) else {
+            return Ok(Map::new());
+        };
+        let is_external = service.spec::<Value>()["type"] == "ExternalName";
+        let mut fields = match service_policies::of(self, service, port) {
+            Ok(settings) => settings.fields,
+            // The port has no endpoints, so its requests get 503.
+            Err(fault)
+                if fault.reason == "BackendNotFound"
+                    || (is_external && self.settings.policies.is_none()) =>
+            {
+                Map::new()
+            }
+            Err(fault) => return Err(fault.message),
+        };
+        if fields.contains_key("tls") {
+            fields.entry("protocol").or_insert("https".into());
+        }
+        Ok(fields)
     }
 
     fn is_free(&self, key: &ResourceKey) -> bool {
@@ -115,6 +143,19 @@ fn read(reader: &Reader<'_>, settings: &IngressSettings, id: &Id) -> Option<Ingr
     let mut ingress = Ingress::read(reader.managed_by(object), annotations, &read.spec, settings);
     for flaw in &read.flaws {
         ingress.refuse(&flaw.message(), flaw.unknown.is_some());
+    }
+    let attached = Attachments::of(reader, object, &[]);
+    let (names, fits) = attachments::apply(reader, attached.only(None));
+    if let Err(fault) = attached.resolved.clone().and(fits) {
+        ingress.refuse(&fault.message, true);
+    }
+    if let Err(problem) = ingress.attach(attachments::parsed(&names), settings) {
+        for policy in attached.only(None) {
+            reader.note_use(Use {
+                fault: Some(Fault::unsupported(problem)),
+                ..policy.usage.clone()
+            });
+        }
     }
     Some(ingress)
 }

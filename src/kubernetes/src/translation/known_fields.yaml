@@ -25,7 +25,12 @@ parts:
     requestRedirect: {scheme: any, hostname: any, path: *path, port: any, statusCode: any}
     urlRewrite: {hostname: any, path: *path}
     cors: {allowOrigins: any, allowCredentials: any, allowMethods: any, allowHeaders: any, exposeHeaders: any, maxAge: any}
-    externalAuth: any
+    externalAuth:
+      protocol: any
+      backendRef: *reference
+      grpc: any
+      http: {path: any, allowedHeaders: any, allowedResponseHeaders: any}
+      forwardBody: {maxSize: port}
     extensionRef: *reference
   backends: &backends [{group: text, kind: text, namespace: text, name: text, port: port, weight: any, filters: *filters}]
   session: &session

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::attachments::Attached;
 use super::certificates::{Sealed, authorities};
 use super::objects::{Allowed, Reference};
 use super::ports::Claims;
@@ -100,6 +101,8 @@ pub(crate) struct Listener {
     /// The `Listener` resource, if the listener is served.
     pub(crate) resource: Option<ResourceKey>,
     pub(crate) certificates: Vec<Name>,
+    /// The policies for its routes, including those of its Gateway.
+    pub(super) policies: Vec<Attached>,
 }
 
 /// The objects that a listener belongs to.
@@ -121,7 +124,7 @@ struct Occupant {
 /// Translates listeners in the order of their precedence.
 pub(super) struct Builder<'a> {
     reader: &'a Reader<'a>,
-    claims: Claims<'a>,
+    pub(super) claims: Claims<'a>,
     pub(super) sealed: &'a mut Sealed,
     occupants: BTreeMap<u16, Vec<Occupant>>,
 }
@@ -257,6 +260,7 @@ impl Listener {
             }),
             resource: None,
             certificates: Vec::new(),
+            policies: Vec::new(),
         }
     }
 

@@ -4,6 +4,8 @@
 //! translation reads only through a [`Reader`], which records its inputs. [`Translation`] repeats
 //! it when one of those changes, so a change costs the same with 5 routes as with 5,000.
 
+mod admissions;
+mod attachments;
 mod backends;
 mod budget;
 mod certificates;
@@ -12,13 +14,17 @@ mod gateways;
 mod ingresses;
 mod listeners;
 mod objects;
+mod own_objects;
+mod parameters;
 mod ports;
 mod reader;
 mod routes;
 mod rules;
+mod service_policies;
 mod services;
 #[cfg(test)]
 mod tests;
+mod uses;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,23 +32,29 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 
+use self::admissions::Admissions;
+pub(crate) use self::admissions::{Admitted, Job};
+pub(crate) use self::attachments::{ANNOTATION, Use};
 pub(crate) use self::backends::PolicyReport;
 use self::budget::Expressions;
 use self::certificates::Sealed;
 pub(crate) use self::gateways::{Gateways, Parent};
 pub(crate) use self::ingresses::{Ingresses, class_id};
 pub(crate) use self::listeners::Listener;
+pub(crate) use self::own_objects::ObjectReport;
 pub(crate) use self::ports::Ports;
 pub(crate) use self::reader::{Checked, Fault, Settings, digest, validated};
 use self::reader::{Input, Reader, Resources};
 pub(crate) use self::routes::RouteReport;
 pub(crate) use self::services::{CLUSTER_LABEL, service_id, slice_id};
 use crate::model::{ResourceKey, State};
-use crate::server::{Defaults, Id, ObjectKind, Store};
+use crate::server::{Change, Defaults, Id, ObjectKind, Store};
 
 /// The part that is translated at a time. A unit depends only on those before it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Unit {
+    /// A RequestPolicy, a BackendPolicy or a Consumer.
+    Object(Rc<Id>),
     Gateways,
     Route(Rc<Id>),
     IngressListeners,
@@ -56,6 +68,7 @@ enum Unit {
 struct Footprint {
     inputs: Vec<Input>,
     resources: Vec<ResourceKey>,
+    uses: Vec<Use>,
 }
 
 /// The effects of [`Translation::run`].
@@ -76,6 +89,10 @@ pub(crate) struct Translation {
     pub(crate) dropped: BTreeSet<Id>,
     pub(crate) routes: BTreeMap<Rc<Id>, RouteReport>,
     pub(crate) ingresses: Ingresses,
+    pub(crate) objects: BTreeMap<Id, ObjectReport>,
+    admissions: Admissions,
+    /// The uses of each RequestPolicy and BackendPolicy, with the units that have them.
+    uses: BTreeMap<Id, BTreeMap<Use, BTreeSet<Unit>>>,
     /// The planned resources, each with the number of units that need it.
     resources: BTreeMap<ResourceKey, (Bytes, usize)>,
     /// The number of routes of each listener, by its parent and name.
@@ -103,6 +120,9 @@ impl Translation {
             dropped: BTreeSet::new(),
             routes: BTreeMap::new(),
             ingresses: Ingresses::default(),
+            objects: BTreeMap::new(),
+            admissions: Admissions::default(),
+            uses: BTreeMap::new(),
             resources: BTreeMap::new(),
             attached: BTreeMap::new(),
             policy_users: BTreeMap::new(),
@@ -121,10 +141,11 @@ impl Translation {
         self.resources.get(key).map(|(spec, _)| spec)
     }
 
-    /// Returns the resources that a route or an Ingress needs.
+    /// Returns the resources that a route, an Ingress, a policy or a consumer needs.
     pub(crate) fn resources_of(&self, id: &Id) -> Vec<ResourceKey> {
         let hosts = self.ingresses.hosts_of(id).map(|it| Unit::Host(it.into()));
-        let units = hosts.chain([Unit::Route(Rc::new(id.clone()))]);
+        let id = Rc::new(id.clone());
+        let units = hosts.chain([Unit::Route(Rc::clone(&id)), Unit::Object(id)]);
         units
             .filter_map(|it| self.footprints.get(&it))
             .flat_map(|it| it.resources.iter().cloned())
@@ -152,24 +173,42 @@ impl Translation {
             .collect()
     }
 
+    /// Notes a change of an object, and of the endpoints and policies that it provides to others.
+    pub(crate) fn note_change(&mut self, change: &Change) {
+        self.note_object(&change.id);
+        change
+            .services
+            .iter()
+            .for_each(|it| self.note(&Input::Pods(it.clone())));
+        change
+            .targets
+            .iter()
+            .for_each(|it| self.note(&Input::Policies(it.clone())));
+    }
+
     pub(crate) fn note_object(&mut self, id: &Id) {
-        if id.kind.route().is_some() {
-            self.dirty.insert(Unit::Route(Rc::new(id.clone())));
-            return;
-        }
-        if id.kind == ObjectKind::Ingress {
-            self.dirty.insert(Unit::Ingress(Rc::new(id.clone())));
-        }
+        let unit: Option<fn(Rc<Id>) -> Unit> = match id.kind {
+            ObjectKind::Ingress => Some(Unit::Ingress),
+            kind if kind.route().is_some() => Some(Unit::Route),
+            kind => kind.own_type().and(Some(Unit::Object)),
+        };
+        self.dirty
+            .extend(unit.map(|unit| unit(Rc::new(id.clone()))));
         self.note(&Input::Object(id.clone()));
         self.note(&Input::All(id.kind, id.namespace.clone()));
         self.note(&Input::All(id.kind, String::new()));
     }
 
-    /// Notes that the endpoints of these Services may have changed.
-    pub(crate) fn note_pods(&mut self, services: &[Id]) {
-        services
-            .iter()
-            .for_each(|it| self.note(&Input::Pods(it.clone())));
+    /// Returns the next check that must run on another thread, unless one is running.
+    pub(crate) fn start_job(&mut self) -> Option<Job> {
+        self.admissions.start()
+    }
+
+    /// Stores the result of that check.
+    pub(crate) fn finish_job(&mut self, result: Admitted) {
+        let object = self.admissions.finish(result);
+        self.dirty
+            .extend(object.map(|id| Unit::Object(Rc::new(id))));
     }
 
     /// Notes a change of a resource that the controller does not own.
@@ -182,6 +221,11 @@ impl Translation {
         self.sealed = Sealed::default();
         self.dirty.extend([Unit::Gateways, Unit::IngressListeners]);
         self.dirty.extend(self.ingresses.secrets());
+        self.dirty.extend(
+            self.objects
+                .keys()
+                .map(|id| Unit::Object(Rc::new(id.clone()))),
+        );
     }
 
     /// Returns the names of the unknown fields that stop parts of objects.
@@ -239,6 +283,12 @@ impl Translation {
             let shortages = self.expressions.shortages(&unit);
             let reader = Reader::new(store, state, &settings, &defaults, shortages.as_ref());
             match (&unit, &settings.ingress) {
+                (Unit::Object(id), _) => {
+                    let report = store
+                        .get(id)
+                        .and_then(|it| own_objects::translate(&reader, it, &mut self.admissions));
+                    self.set_object(id, report, &mut effects);
+                }
                 (Unit::Gateways, _) => {
                     let gateways = gateways::translate(&reader, &mut self.ports, &mut self.sealed);
                     self.dropped.extend(self.gateways.parents.keys().cloned());
@@ -260,9 +310,11 @@ impl Translation {
                 }
                 (Unit::Secret(id), Some(_)) => self.ingresses.plan_certificate(&reader, id),
             }
-            let (inputs, resources, wanted) = reader.finish();
+            let (inputs, resources, wanted, uses) = reader.finish();
             self.expressions.set_wanted(&unit, wanted);
-            self.set_footprint(unit, inputs, resources, &mut effects);
+            let uses = Vec::from_iter(uses);
+            self.set_uses(&unit, &uses, &mut effects);
+            self.set_footprint(unit, inputs, resources, uses, &mut effects);
         }
         effects
     }
@@ -287,7 +339,13 @@ impl Translation {
                 effects.objects.insert(id.clone());
             }
         }
+        effects
+            .objects
+            .extend(old.frozen.symmetric_difference(&new.frozen).cloned());
         effects.objects.extend(new.classes.keys().cloned());
+        if !old.classes.keys().eq(new.classes.keys()) {
+            effects.objects.extend(self.objects.keys().cloned());
+        }
         self.gateways = new;
     }
 
@@ -332,12 +390,14 @@ impl Translation {
         unit: Unit,
         inputs: BTreeSet<Input>,
         resources: Resources,
+        uses: Vec<Use>,
         effects: &mut Effects,
     ) {
         let old = self.footprints.remove(&unit).unwrap_or_default();
         let new = Footprint {
             inputs: inputs.into_iter().collect(),
             resources: resources.keys().cloned().collect(),
+            uses,
         };
         for (key, spec) in resources {
             let before = self.resources.remove(&key);

@@ -46,6 +46,20 @@ impl Ports {
 }
 
 impl Claims<'_> {
+    /// Keeps all ports of a Gateway, because its Service still sends to them.
+    pub(super) fn keep(&mut self, gateway: &Id) {
+        let start = format!("{}/{}:", gateway.namespace, gateway.name);
+        let own = self
+            .ports
+            .0
+            .iter_mut()
+            .filter(|(key, _)| key.starts_with(&start));
+        for (key, assignment) in own {
+            assignment.released_at = None;
+            self.claimed.insert(key.clone());
+        }
+    }
+
     /// Returns the port to bind, or `None` if `range` is used up.
     pub(super) fn claim(
         &mut self,

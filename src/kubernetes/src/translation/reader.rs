@@ -10,11 +10,12 @@ use itertools::Itertools as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::attachments::Use;
 use super::budget::Counts;
 use super::fields::{self, Read};
 use super::objects::{Grant, Reference};
 use crate::model::limits::DOCUMENT_BYTES_MAX;
-use crate::model::managed::{ManagedBy, is_offered, resource_name};
+use crate::model::managed::{Grants, ManagedBy, Rights, is_offered, resource_name};
 pub(crate) use crate::model::managed::{digest, validated};
 use crate::model::spec::{GatewaySettings, IngressSettings, canonical};
 use crate::model::{Kind, Name, ResourceKey, State};
@@ -32,12 +33,14 @@ pub(crate) struct Settings {
     /// Whether the objects of Gateway API are read.
     pub(crate) has_gateways: bool,
     pub(crate) ingress: Option<Arc<IngressSettings>>,
+    /// The rights of namespaces, if their policies are read.
+    pub(crate) policies: Option<Arc<Grants>>,
     pub(crate) ignored_fields: Arc<[String]>,
     pub(crate) keyring: Arc<Keyring>,
 }
 
 /// The reason and the message of a condition that is not met.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Fault {
     pub(crate) reason: &'static str,
     pub(crate) message: String,
@@ -76,6 +79,8 @@ pub(super) enum Input {
     Pods(Id),
     /// The feature level of raftgate's cluster.
     FeatureLevel,
+    /// The policies that target an object.
+    Policies(Id),
 }
 
 pub(super) type Resources = BTreeMap<ResourceKey, Bytes>;
@@ -90,6 +95,7 @@ pub(super) struct Reader<'a> {
     inputs: RefCell<BTreeSet<Input>>,
     resources: RefCell<Resources>,
     wanted: RefCell<Counts>,
+    uses: RefCell<BTreeSet<Use>>,
 }
 
 impl<'a> Reader<'a> {
@@ -109,14 +115,16 @@ impl<'a> Reader<'a> {
             inputs: RefCell::default(),
             resources: RefCell::default(),
             wanted: RefCell::default(),
+            uses: RefCell::default(),
         }
     }
 
-    pub(super) fn finish(self) -> (BTreeSet<Input>, Resources, Counts) {
+    pub(super) fn finish(self) -> (BTreeSet<Input>, Resources, Counts, BTreeSet<Use>) {
         (
             self.inputs.into_inner(),
             self.resources.into_inner(),
             self.wanted.into_inner(),
+            self.uses.into_inner(),
         )
     }
 
@@ -154,6 +162,34 @@ impl<'a> Reader<'a> {
 
     pub(super) fn note(&self, input: Input) {
         self.inputs.borrow_mut().insert(input);
+    }
+
+    /// Records that the planned resources depend on a policy.
+    pub(super) fn note_use(&self, usage: Use) {
+        self.uses.borrow_mut().insert(usage);
+    }
+
+    /// Returns the policies of a kind that target an object, oldest first.
+    pub(super) fn policies_of(&self, kind: ObjectKind, target: &Id) -> Vec<&'a Object> {
+        // An input for each route would cost memory in installations that have no policies.
+        if self.settings.policies.is_some() {
+            self.note(Input::Policies(target.clone()));
+        }
+        let all = self
+            .store
+            .policies_of(target)
+            .filter(|it| it.id.kind == kind);
+        all.sorted_by_key(|it| it.age()).collect()
+    }
+
+    /// Returns the rights of a namespace.
+    pub(super) fn rights(&self, namespace: &str) -> Result<Rights, &'static str> {
+        let grants = self
+            .settings
+            .policies
+            .as_ref()
+            .ok_or("it needs the chart's value `policies.enabled=true`")?;
+        Ok(grants.of(&self.settings.discovery, namespace))
     }
 
     pub(super) fn get(&self, id: &Id) -> Option<&'a Object> {
@@ -276,7 +312,12 @@ impl<'a> Reader<'a> {
             .ok()
             .filter(|spec| spec.len() <= DOCUMENT_BYTES_MAX);
         let spec = spec.ok_or_else(|| Fault::unsupported(too_large()))?;
-        self.resources.borrow_mut().insert(key.clone(), spec);
+        self.plan_stored(key, spec);
         Ok(())
+    }
+
+    /// Adds a resource in the form in which it is stored.
+    pub(super) fn plan_stored(&self, key: &ResourceKey, spec: Bytes) {
+        self.resources.borrow_mut().insert(key.clone(), spec);
     }
 }

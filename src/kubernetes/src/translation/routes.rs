@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::attachments::{self, Attached, Attachments};
 use super::backends::{Backends, PolicyReport};
 use super::fields::Read;
 use super::gateways::{Gateways, Parent};
 use super::listeners::Listener;
 use super::objects::Reference;
 use super::reader::{Checked, Fault, Input, Reader, digest, validated};
-use super::rules::{self, Rules, Written};
+use super::rules::{self, Rules, Surroundings, Written};
 use crate::model::refusal::{Unserved, pattern_count, routes_of};
 use crate::model::{Kind, Name, hostname};
 use crate::server::{Id, Object, ObjectKind};
@@ -40,8 +41,12 @@ pub(crate) struct RouteReport {
     pub(super) unserved: Option<String>,
 }
 
-/// The served listeners from which the backends look the same.
+/// The rules of a route on some listeners, and the names of its policies there.
+type Variant = (Rules, Vec<String>);
+
+/// The served listeners that have the same policies, and from which the backends look the same.
 struct Group<'a> {
+    policies: Vec<&'a Attached>,
     client_certificate: Option<&'a Checked<Name>>,
     terminates: bool,
     listeners: BTreeSet<&'a Name>,
@@ -154,12 +159,15 @@ fn groups<'a>(
         let client_certificate = parent.client_certificate.as_ref();
         let terminates = kind == Kind::TLS_ROUTE && listener.terminates;
         let served = listener.resource.iter().map(|it| &it.name);
-        match groups
-            .iter_mut()
-            .find(|it| (it.client_certificate, it.terminates) == (client_certificate, terminates))
-        {
+        let policies = Vec::from_iter(&listener.policies);
+        let is_same = |it: &&mut Group<'a>| {
+            (it.client_certificate, it.terminates, &it.policies)
+                == (client_certificate, terminates, &policies)
+        };
+        match groups.iter_mut().find(is_same) {
             Some(group) => group.listeners.extend(served),
             None => groups.push(Group {
+                policies,
                 client_certificate,
                 terminates,
                 listeners: served.collect(),
@@ -168,6 +176,7 @@ fn groups<'a>(
     }
     if groups.is_empty() {
         groups.push(Group {
+            policies: Vec::new(),
             client_certificate: None,
             terminates: false,
             listeners: BTreeSet::new(),
@@ -246,29 +255,41 @@ impl RouteReport {
             .checked_div(served)
             .unwrap_or(wanted);
 
-        let mut variants: Vec<(Rules, BTreeSet<&Name>)> = Vec::new();
-        for Group {
-            client_certificate,
-            terminates,
-            listeners,
-        } in groups
-        {
-            let mut backends = Backends {
-                reader,
-                route: &route.id,
-                client_certificate,
-                terminates,
-                policies: &mut self.policies,
+        let sections = Vec::from_iter(written.iter().filter_map(|it| it.rule["name"].as_str()));
+        let attached = Attachments::of(reader, route, &sections);
+        self.resolved = attached.resolved.clone();
+        let of_only_rule = sections.iter().filter(|_| kind.is_stream_route());
+        let own = of_only_rule
+            .flat_map(|it| attached.only(Some(it)))
+            .chain(attached.only(None));
+
+        let mut variants: Vec<(Variant, BTreeSet<&Name>)> = Vec::new();
+        for group in groups {
+            let all = own.clone().chain(group.policies.iter().copied());
+            let chosen = all
+                .clone()
+                .filter(|it| it.usage.target.namespace == route.id.namespace);
+            let surroundings = Surroundings {
+                attachments: &attached,
+                chosen: chosen.map(|it| it.name.clone()).collect(),
             };
-            let rules = rules::translate(&mut backends, kind, &written, room);
-            self.resolved = self.resolved.clone().and(rules.resolved.clone());
-            match variants.iter_mut().find(|(other, _)| *other == rules) {
-                Some((_, all)) => all.extend(listeners),
-                None => variants.push((rules, listeners)),
+            let (policies, fits) = attachments::apply(reader, all);
+            let mut backends = Backends {
+                kind: route.id.kind,
+                client_certificate: group.client_certificate,
+                terminates: group.terminates,
+                ..Backends::of_calls(reader, &route.id, &mut self.policies)
+            };
+            let rules = rules::translate(&mut backends, kind, &written, &surroundings, room);
+            self.resolved = self.resolved.clone().and(fits).and(rules.resolved.clone());
+            let variant = (rules, policies);
+            match variants.iter_mut().find(|(other, _)| *other == variant) {
+                Some((_, all)) => all.extend(group.listeners),
+                None => variants.push((variant, group.listeners)),
             }
         }
         let mut result = conflict.map_or(Ok(()), Err);
-        for (index, (rules, listeners)) in variants.into_iter().enumerate() {
+        for (index, ((rules, policies), listeners)) in variants.into_iter().enumerate() {
             self.unserved = self.unserved.take().or(rules.problems.first().cloned());
             if let Some(problem) = rules
                 .problems
@@ -289,6 +310,9 @@ impl RouteReport {
             let mut outline = json!({"listeners": listeners, "managedBy": reader.owner(route)});
             if !hostnames.is_empty() {
                 outline["hostnames"] = json!(hostnames);
+            }
+            if !policies.is_empty() {
+                outline["policies"] = policies.into();
             }
             for (part, rules) in routes_of(rules.rules).into_iter().enumerate() {
                 let suffix = format!("{suffix}{}", part_suffix(part));

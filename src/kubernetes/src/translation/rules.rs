@@ -4,16 +4,15 @@
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+use super::attachments::{self, Attachments};
 use super::backends::Backends;
 use super::objects::Reference;
-use super::reader::{Checked, Fault, validated};
-use crate::model::limits::CLOUD_LEVEL;
-use crate::model::managed::{Budget, InvalidField};
+use super::reader::{Checked, Fault, digest, validated};
+use crate::model::access::change_past_guards;
+use crate::model::limits::{CLOUD_LEVEL, NAMESPACE_LEVEL};
+use crate::model::managed::{Budget, InvalidField, ManagedBy, OBJECT_GROUP};
 use crate::model::refusal::{Unserved, pattern_count};
 use crate::model::{Kind, Name};
-
-/// The API group that an `ExtensionRef` names.
-const GROUP: &str = "raftgate.internal";
 
 /// The translated rules.
 #[derive(PartialEq)]
@@ -31,8 +30,18 @@ pub(super) struct Written<'a> {
     pub(super) flaw: Option<String>,
 }
 
+/// The policies around the rules of a route.
+pub(super) struct Surroundings<'a> {
+    pub(super) attachments: &'a Attachments,
+    /// The names of those that apply to all rules, and that the route's namespace has chosen.
+    pub(super) chosen: Vec<String>,
+}
+
 struct Translator<'a, 'b> {
     backends: &'a mut Backends<'b>,
+    surroundings: &'a Surroundings<'a>,
+    /// The name of the current rule, or an empty string.
+    section: String,
     resolved: Checked,
 }
 
@@ -41,10 +50,13 @@ pub(super) fn translate(
     backends: &mut Backends<'_>,
     kind: Kind,
     rules: &[Written<'_>],
+    surroundings: &Surroundings<'_>,
     mut room: usize,
 ) -> Rules {
     let mut translator = Translator {
         backends,
+        surroundings,
+        section: String::new(),
         resolved: Ok(()),
     };
     let mut translated = Vec::new();
@@ -52,18 +64,29 @@ pub(super) fn translate(
     for (index, Written { rule, flaw }) in rules.iter().enumerate() {
         let rest = room.checked_sub(pattern_count(rule));
         room = rest.unwrap_or(room);
+        let section = rule["name"].as_str().unwrap_or_default();
+        section.clone_into(&mut translator.section);
+        // The only rule of a route for connections has no filters, so the route gets its policies.
+        let own = surroundings
+            .attachments
+            .only(Some(section))
+            .filter(|_| kind.is_route());
+        let (own, fits) = attachments::apply(translator.backends.reader, own);
+        translator.keep(fits);
         let served = match (flaw, rest) {
             (Some(flaw), _) => Err(invalid("", flaw)),
             (None, None) => Err(invalid("", Budget::PROBLEM)),
             (None, Some(_)) => translator
-                .rule(Value::clone(rule))
-                .and_then(|rule| valid_rule(kind, rule)),
+                .rule(Value::clone(rule), &own)
+                .and_then(|rule| valid_rule(kind, rule))
+                .and_then(|rule| translator.check_shared(kind, rule)),
         };
         match served {
             Ok(rule) => translated.push(rule),
             Err(problem) => {
                 problems.push(format!("/rules/{index}{problem}"));
-                let is_guarded = flaw.is_some() || may_guard(rule);
+                let has_policies = !own.is_empty() || !surroundings.chosen.is_empty();
+                let is_guarded = flaw.is_some() || has_policies || may_guard(rule);
                 translated.extend(
                     Unserved {
                         kind,
@@ -77,7 +100,9 @@ pub(super) fn translate(
     }
     Rules {
         rules: translated,
-        resolved: translator.resolved,
+        resolved: translator
+            .resolved
+            .and(translator.backends.resolved.clone()),
         problems,
     }
 }
@@ -141,7 +166,28 @@ impl Translator<'_, '_> {
         self.keep(service)
     }
 
-    fn rule(&mut self, mut rule: Value) -> Result<Value, InvalidField> {
+    /// Returns `rule`, unless it could get around the policies of another namespace's Service.
+    fn check_shared(&self, kind: Kind, rule: Value) -> Result<Value, InvalidField> {
+        let Backends { reader, shared, .. } = &*self.backends;
+        if shared.is_empty() {
+            return Ok(rule);
+        }
+        let spec = json!({"policies": self.surroundings.chosen, "rules": [rule]});
+        let is_shared = |name: &str| shared.iter().any(|it| it.as_str() == name);
+        let of_objects = format!("{}_", reader.settings.discovery);
+        match change_past_guards(kind, &(&spec).into(), is_shared, |it| {
+            it.starts_with(&of_objects)
+        }) {
+            None => Ok(rule),
+            Some(_) => Err(invalid(
+                "",
+                "a Service of another namespace has policies, so the rule cannot change or mirror its requests, or have a RequestPolicy; remove those from the route and from this namespace's Gateway",
+            )),
+        }
+    }
+
+    /// Translates a rule, and adds the filters for `policies`.
+    fn rule(&mut self, mut rule: Value, policies: &[String]) -> Result<Value, InvalidField> {
         // Older members cannot read 0 attempts. Without `retry`, they repeat only what is safe.
         if rule["retry"]["attempts"] == 0
             && self.backends.reader.feature_level() < CLOUD_LEVEL
@@ -162,11 +208,24 @@ impl Translator<'_, '_> {
             }
         }
         let Some(policy) = missing else {
+            if !policies.is_empty() {
+                let mut filters = list(&mut rule, "filters")
+                    .map(std::mem::take)
+                    .unwrap_or_default();
+                let added = Vec::from_iter(
+                    policies
+                        .iter()
+                        .map(|it| policy_filter(json!(it)))
+                        .filter(|it| !filters.contains(it)),
+                );
+                filters.extend(added);
+                rule["filters"] = filters.into();
+            }
             return Ok(rule);
         };
         // A policy that does not exist fails closed, also for other spellings of the path.
         let name = self.unresolved(Kind::Policy, &policy)?;
-        let mut failing = json!({"filters": [{"type": "Policy", "policy": {"name": name}}]});
+        let mut failing = json!({"filters": [policy_filter(json!(name))]});
         if let Some(matches) = rule.get("matches") {
             failing["matches"] = matches.clone();
         }
@@ -214,7 +273,14 @@ impl Translator<'_, '_> {
                     );
                     let policy = self.keep(policy);
                     missing = missing.or(policy.is_none().then(|| filter["extensionRef"].take()));
-                    filter = json!({"type": "Policy", "policy": {"name": policy}});
+                    filter = policy_filter(json!(policy));
+                }
+                "ExternalAuth" => {
+                    let policy = self.external_auth(filter["externalAuth"].clone())?;
+                    missing = missing.or(policy
+                        .is_none()
+                        .then(|| filter["externalAuth"]["backendRef"].take()));
+                    filter = policy_filter(json!(policy));
                 }
                 _ => return Err(invalid("/filters", &format!("{name} is not supported"))),
             }
@@ -223,20 +289,76 @@ impl Translator<'_, '_> {
         Ok(missing)
     }
 
-    fn policy(&self, reference: &Reference) -> Checked<Name> {
-        if (reference.group.as_deref(), reference.kind.as_deref()) != (Some(GROUP), Some("Policy"))
-        {
-            return Err(Fault::new(
+    /// Returns the name of the policy in an `ExtensionRef`.
+    fn policy(&mut self, reference: &Reference) -> Checked<String> {
+        let (reader, route) = (self.backends.reader, self.backends.route);
+        match (reference.group.as_deref(), reference.kind.as_deref()) {
+            (Some(OBJECT_GROUP), Some("Policy")) => Ok(reader
+                .offered(Kind::Policy, &reference.name, &route.namespace)?
+                .to_string()),
+            (Some(OBJECT_GROUP), Some("RequestPolicy")) => {
+                let (attached, resolved) =
+                    attachments::named(reader, route, Some(&self.section), &reference.name);
+                reader.note_use(attached.usage);
+                self.keep(resolved);
+                Ok(attached.name)
+            }
+            _ => Err(Fault::new(
                 "InvalidKind",
-                format!("an ExtensionRef must have the group {GROUP} and the kind Policy"),
-            ));
+                format!(
+                    "an ExtensionRef must have the group {OBJECT_GROUP}, and the kind RequestPolicy or Policy"
+                ),
+            )),
         }
-        self.backends.reader.offered(
-            Kind::Policy,
-            &reference.name,
-            &self.backends.route.namespace,
-        )
     }
+
+    /// Plans the policy for an ExternalAuth filter. Returns `None` if its service cannot be resolved.
+    fn external_auth(&mut self, mut settings: Value) -> Result<Option<Name>, InvalidField> {
+        let (reader, route) = (self.backends.reader, self.backends.route);
+        let unsupported = |problem: &str| invalid("/filters", &format!("ExternalAuth {problem}"));
+        if reader.feature_level() < NAMESPACE_LEVEL {
+            return Err(unsupported(&format!(
+                "needs `raftgate cluster raise-feature-level {NAMESPACE_LEVEL}`"
+            )));
+        }
+        if settings["protocol"] != "HTTP" {
+            return Err(unsupported("supports only the `protocol` HTTP"));
+        }
+        if settings["forwardBody"]["maxSize"]
+            .as_u64()
+            .is_some_and(|it| it > 0)
+        {
+            return Err(unsupported("does not support `forwardBody`"));
+        }
+        let service = self
+            .backends
+            .callee(&Reference::deserialize(&settings["backendRef"]).unwrap_or_default());
+        let Some(service) = self.keep(service) else {
+            return Ok(None);
+        };
+        let mut section = json!({"style": "GatewayAPI", "backendRef": {"name": service}});
+        if settings["http"].is_object() {
+            section["http"] = settings["http"].take();
+        }
+        let suffix = format!("_auth_{}", digest(&section.to_string()));
+        let owner = ManagedBy::new(
+            &reader.settings.discovery,
+            &route.kind.to_string(),
+            &route.namespace,
+            &route.name,
+        );
+        let planned = reader.key(Kind::Policy, route, &suffix).and_then(|key| {
+            reader.plan(&key, json!({"externalAuth": section, "managedBy": owner}))?;
+            Ok(key.name)
+        });
+        planned
+            .map(Some)
+            .map_err(|fault| unsupported(&format!("is not valid: {}", fault.message)))
+    }
+}
+
+fn policy_filter(name: Value) -> Value {
+    json!({"type": "Policy", "policy": Value::from_iter([("name", name)])})
 }
 
 /// Removes `Connection` and `Upgrade`, which the gateway sets itself. Manifests often have them

@@ -51,13 +51,15 @@ pub(crate) fn slice_id(service: &Id, family: &str) -> Id {
     Id::new(ObjectKind::EndpointSlice, &service.namespace, &name)
 }
 
-/// Returns the objects for a Gateway. `ports` maps its ports to those of the pods.
+/// Returns the objects for a Gateway. `ports` maps its ports to those of the pods, and `parameters`
+/// replace fields of the Service.
 pub(super) fn of(
     reader: &Reader<'_>,
     gateway: &Object,
     infrastructure: &Infrastructure,
     addresses: &[String],
     ports: &BTreeMap<u16, u16>,
+    parameters: &BTreeMap<String, Value>,
 ) -> Vec<(Id, Value)> {
     let settings = reader.settings;
     let GatewayMode::Service {
@@ -72,6 +74,10 @@ pub(super) fn of(
     if ports.is_empty() || gateway.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }
+    let service_type = parameters
+        .get("type")
+        .and_then(Value::as_str)
+        .unwrap_or(service_type);
     let id = service_id(&gateway.id);
     let owner = json!({"apiVersion": format!("{GATEWAY_GROUP}/v1"), "kind": "Gateway", "name": gateway.id.name, "uid": gateway.metadata.uid, "controller": true});
     let metadata = |name: &str, labels: Value| {
@@ -93,7 +99,7 @@ pub(super) fn of(
     if service_type != "ClusterIP" {
         service["spec"]["externalTrafficPolicy"] = traffic_policy.into();
     }
-    if let Some(class) = class {
+    if let Some(class) = class.as_ref().filter(|_| service_type == "LoadBalancer") {
         service["spec"]["loadBalancerClass"] = json!(class);
     }
     // Only the families of the pods' Service have endpoints to copy.
@@ -108,6 +114,9 @@ pub(super) fn of(
     }
     if let ([address], "LoadBalancer") = (addresses, service_type) {
         service["spec"]["loadBalancerIP"] = json!(address);
+    }
+    for (name, value) in parameters {
+        service["spec"][name] = value.clone();
     }
     let slice = |family: &str| {
         let own = slice_id(&id, family);
