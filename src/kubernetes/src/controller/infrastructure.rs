@@ -143,6 +143,7 @@ impl Infrastructure {
     /// Returns the write that an object needs. Without `planned`, only endpoints are written.
     pub(super) fn call(&self, id: &Id, store: &Store, planned: Option<&Gateways>) -> Option<Call> {
         let stored = store.get(id);
+        let planned = planned.filter(|it| !it.frozen.contains(id));
         // Another installation leaves its objects behind if the Gateway moves to our class.
         let is_adoptable = |it: &Object| it.label(CLUSTER_LABEL).is_some();
         let is_planned = planned.is_some_and(|it| it.infrastructure.contains_key(id));

@@ -22,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Method;
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use self::busy::Busy;
@@ -37,7 +38,7 @@ use crate::endpoints::Endpoints;
 use crate::model::spec::{Front, GatewayMode, GatewaySettings, IngressSettings, KubernetesSpec};
 use crate::model::{ResourceKey, State};
 use crate::server::{Change, Client, ObjectKind, Store};
-use crate::translation::{Settings, Translation, digest};
+use crate::translation::{Admitted, Fault, Settings, Translation, digest};
 
 pub(crate) struct Controller {
     options: Options,
@@ -55,6 +56,8 @@ struct Leading {
     events: Events,
     tracker: Tracker,
     busy: Busy,
+    /// The check of a script or a password.
+    job: JoinSet<Admitted>,
     keys: watch::Receiver<()>,
     /// Whether all objects have been translated, and the result may be written.
     is_current: bool,
@@ -91,6 +94,7 @@ impl Controller {
             gateway: Arc::new(gateway.clone()),
             has_gateways: spec.gateway.is_some(),
             ingress: spec.ingress.clone().map(Arc::new),
+            policies: spec.policies.clone().map(Arc::new),
             ignored_fields: spec.ignored_fields.as_slice().into(),
             keyring: live.keyring(),
         };
@@ -120,6 +124,7 @@ impl Controller {
                 events: Events::default(),
                 tracker: Tracker::start(following.options.clone(), gateway.pods.is_some()),
                 busy: Busy::default(),
+                job: JoinSet::new(),
                 is_current: false,
             });
         }
@@ -173,8 +178,7 @@ impl Controller {
                     .delays(&change.id, store.get(&change.id).is_some(), Instant::now())
         };
         if change.is_input && !{ is_delayed }() {
-            leading.translation.note_object(&change.id);
-            leading.translation.note_pods(&change.services);
+            leading.translation.note_change(change);
         }
     }
 
@@ -209,6 +213,9 @@ impl Controller {
             leading.resources.mark(key);
         }
         self.writes.mark(effects.objects);
+        if let Some(job) = leading.translation.start_job() {
+            leading.job.spawn_blocking(|| job.run());
+        }
         // Until the defaults are known, objects may only seem to be lost.
         if !leading.is_current && leading.defaults.cover(&leading.translation) {
             leading.resources.start(&leading.translation, state);
@@ -296,7 +303,13 @@ impl Controller {
     pub(crate) async fn progress(&mut self) {
         let served = async {
             match &mut self.leading {
-                Some(leading) => leading.tracker.changed().await,
+                Some(leading) => tokio::select! {
+                    () = leading.tracker.changed() => {}
+                    Some(result) = leading.job.join_next() => {
+                        let failed = |error| Err(Fault::new("Invalid", format!("its check has failed: {error}")));
+                        leading.translation.finish_job(result.unwrap_or_else(failed));
+                    }
+                },
                 None => std::future::pending().await,
             }
         };
@@ -325,6 +338,12 @@ impl Controller {
         problems.extend(leading.resources.problems());
         problems.extend(leading.defaults.problem());
         problems.extend(leading.translation.problems());
+        problems.extend(leading.statuses.problem());
+        if leading.translation.settings.policies.is_some()
+            && !store.is_installed(ObjectKind::RequestPolicy)
+        {
+            problems.push("the definition of RequestPolicy is not installed; set the chart's value `crds.enabled=true`".to_owned());
+        }
         let ingresses = &leading.translation.ingresses;
         problems.extend(
             ingresses

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::api::NodePorts;
 use crate::discovery::Options;
-use crate::model::{Kind, NodeId, Revision};
+use crate::model::{Kind, Name, NodeId, Revision};
 use crate::raft::MemberStatus;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,6 +37,8 @@ pub(super) struct Served {
     pub(super) obstacle: Option<String>,
     /// The reason why a node does not serve a listener, by the listener's name.
     pub(super) failures: BTreeMap<String, String>,
+    /// The host that a policy's issuer has named on this node, although it is not granted.
+    pub(super) refused_hosts: BTreeMap<Name, String>,
 }
 
 /// A handle to the task that follows the proxies.
@@ -103,6 +105,7 @@ async fn track(
             Ok(())
         };
         served.obstacle = check.await.err();
+        served.refused_hosts = options.live.refused_hosts().by_policy(&options.live.load());
         sender.send_if_modified(|it| *std::mem::replace(it, Rc::new(served.clone())) != served);
         if served.obstacle.is_some() {
             sleep(RETRY_DELAY).await;

@@ -2,6 +2,7 @@
 //! watches and the order of writes. The cases in `translation/tests` cover the contents.
 
 pub(crate) mod api_server;
+mod definitions;
 pub(crate) mod node;
 
 use raftgate_testing::wait::until;
@@ -9,7 +10,7 @@ use serde_json::json;
 
 use self::api_server::ApiServer;
 use self::node::Leader;
-use crate::model::Kind;
+use crate::model::{Kind, Name, ResourceKey};
 
 const ROUTE: &str =
     "spec: {parentRefs: [{name: edge}], rules: [{backendRefs: [{name: web, port: 80}]}]}";
@@ -103,6 +104,69 @@ async fn objects_become_resources_endpoints_and_status() {
     leader
         .reports("no GatewayClass has the `controllerName` raftgate.internal/test")
         .await;
+}
+
+#[tokio::test]
+async fn policies_and_consumers_become_ready_and_survive_a_new_controller_unchanged() {
+    let (server, leader) = start().await;
+    let secret = "{metadata: {labels: {raftgate.internal/secret: 'true'}}, data: {ada: ZW5naW5lLXJvb20tMTg0Mw==}}";
+    server.put("secrets/keys", secret);
+    let password = "{username: ada, password: {secretKeyRef: {name: keys, key: ada}}}";
+    server.put(
+        "consumers/ada",
+        &format!("spec: {{passwords: [{password}]}}"),
+    );
+    let policy = "spec: {targetRefs: [{kind: HTTPRoute, name: app}], script: {source: 'function envoy_on_request(h) end'}}";
+    server.put("requestpolicies/lua", policy);
+    let fields = "gateway: {}, policies: {grants: [{namespaces: [shop], use: [Scripts]}]}";
+    leader.follow(&server, &format!("{{{fields}}}")).await;
+    let are_ready = || async {
+        for key in ["consumers/ada", "requestpolicies/lua"] {
+            until(key, || {
+                server.get(key, "/status/conditions/0/status") == "True"
+            })
+            .await;
+        }
+    };
+    are_ready().await;
+    assert_eq!(
+        leader.get(Kind::Route, "k8s_shop_app")["policies"],
+        json!(["k8s_shop_lua"])
+    );
+    let versions = || {
+        let state = leader.node.state();
+        let keys = [
+            (Kind::Consumer, "k8s_shop_ada"),
+            (Kind::Policy, "k8s_shop_lua"),
+        ];
+        keys.map(|(kind, name)| {
+            state
+                .get(&ResourceKey::new(kind, Name::new(name).unwrap()))
+                .cloned()
+        })
+    };
+    let before = versions();
+
+    leader
+        .follow(
+            &server,
+            &format!("{{{fields}, ignoreFields: [Gateway.spec.later]}}"),
+        )
+        .await;
+    server.put(
+        "httproutes/later",
+        "spec: {parentRefs: [{name: edge}], later: 1}",
+    );
+    server.put("gateways/edge", "spec: {later: 1}");
+    until("the new controller runs", || {
+        !server.get("httproutes/later", ACCEPTED).is_null()
+    })
+    .await;
+    for key in ["consumers/ada", "requestpolicies/lua"] {
+        server.put(key, "status: null");
+    }
+    are_ready().await;
+    assert_eq!(versions(), before);
 }
 
 #[tokio::test]

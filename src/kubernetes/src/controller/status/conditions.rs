@@ -78,6 +78,14 @@ impl Conditions {
         }
     }
 
+    /// Sets a condition that exists only while it is false.
+    pub(super) fn warn(&mut self, name: &str, result: &Checked) {
+        match result {
+            Ok(()) => self.flag(name, None),
+            Err(_) => self.check(name, result),
+        }
+    }
+
     pub(super) fn finish(self) -> Value {
         self.all.into()
     }

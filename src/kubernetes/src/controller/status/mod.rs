@@ -3,6 +3,7 @@
 mod conditions;
 mod ingresses;
 mod parents;
+mod policies;
 mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 pub(super) use self::ingresses::affects_ingresses;
 use super::served::Served;
 use crate::model::managed::ManagedBy;
-use crate::model::{ResourceKey, Revision, State};
+use crate::model::{Kind, ResourceKey, Revision, State};
 use crate::server::{Call, Id, Object, ObjectKind, Store};
 use crate::table::Snapshot;
 use crate::translation::{Fault, Translation, is_parent};
@@ -40,9 +41,11 @@ pub(super) struct Statuses {
     waiting: BTreeMap<Id, Waiting>,
     /// The facts that [`Statuses::due`] last saw.
     served: Served,
-    /// The routes that a route of the other kind deactivates.
+    /// The routes that have lost a conflict, and the consumers that have lost a credential.
     inactive: BTreeSet<ResourceKey>,
     next_check: Option<Instant>,
+    /// The message of each policy and consumer that is not ready.
+    unready: BTreeMap<Id, String>,
 }
 
 struct Waiting {
@@ -53,7 +56,8 @@ struct Waiting {
 
 impl View<'_> {
     /// Returns the revision from which on the object's resources are as planned.
-    fn revision_of(&self, id: &Id) -> Revision {
+    fn revision_of(&self, object: &Object) -> Revision {
+        let id = &object.id;
         let listeners = self
             .translation
             .gateways
@@ -61,14 +65,21 @@ impl View<'_> {
             .get(id)
             .into_iter()
             .flat_map(|it| &it.listeners);
-        let mut keys = self.translation.resources_of(id);
+        let mut keys = self.translation.enforcing(id);
+        // The policies of a Gateway may concern thousands of routes, so they count only if they are new.
+        if policies::affected(self, id)
+            .is_some_and(|it| !object.status().to_string().contains(&it.message))
+        {
+            let policies = self.translation.policies_of(id).into_iter();
+            keys.extend(policies.flat_map(|policy| self.translation.enforcing(policy)));
+        }
         for listener in listeners {
             keys.extend(listener.resource.clone());
             keys.extend(
                 listener
                     .certificates
                     .iter()
-                    .map(|it| ResourceKey::new(crate::model::Kind::Certificate, it.clone())),
+                    .map(|it| ResourceKey::new(Kind::Certificate, it.clone())),
             );
         }
         let revision = |key: &ResourceKey| {
@@ -90,6 +101,7 @@ impl View<'_> {
             ObjectKind::Ingress => {
                 ingresses::status(self, &object.id, &stored).filter(|_| pending.is_none())?
             }
+            kind if kind.own_type().is_some() => policies::status(self, object, &stored, pending)?,
             kind if is_parent(kind) => parents::parent(self, &object.id, &stored, pending)?,
             kind => kind
                 .route()
@@ -124,14 +136,39 @@ impl Statuses {
         if self.served.failures != view.served.failures {
             due.extend(view.translation.gateways.parents.keys().cloned());
         }
-        let inactive: BTreeSet<ResourceKey> = view.table.waiting().map(|(key, _)| key).collect();
+        if self.served.refused_hosts != view.served.refused_hosts {
+            let names = self
+                .served
+                .refused_hosts
+                .keys()
+                .chain(view.served.refused_hosts.keys());
+            let owners = names.filter_map(|name| {
+                ManagedBy::of(
+                    &view
+                        .state
+                        .get(&ResourceKey::new(Kind::Policy, name.clone()))?
+                        .spec,
+                )
+            });
+            due.extend(
+                owners.map(|it| Id::new(ObjectKind::RequestPolicy, &it.namespace, &it.name)),
+            );
+        }
+        let shadowed = view.table.consumers().shadowed();
+        let consumers = shadowed.map(|(name, _)| ResourceKey::new(Kind::Consumer, name.clone()));
+        let routes = view.table.waiting().map(|(key, _)| key);
+        let inactive: BTreeSet<ResourceKey> = routes.chain(consumers).collect();
         for owner in inactive
             .symmetric_difference(&self.inactive)
             .filter_map(|it| ManagedBy::of(&view.state.get(it)?.spec))
         {
             due.extend(
-                [ObjectKind::HTTPRoute, ObjectKind::GRPCRoute]
-                    .map(|kind| Id::new(kind, &owner.namespace, &owner.name)),
+                [
+                    ObjectKind::HTTPRoute,
+                    ObjectKind::GRPCRoute,
+                    ObjectKind::Consumer,
+                ]
+                .map(|kind| Id::new(kind, &owner.namespace, &owner.name)),
             );
         }
         self.inactive = inactive;
@@ -139,12 +176,40 @@ impl Statuses {
         due
     }
 
+    /// Describes the first policy or consumer that is not ready.
+    pub(super) fn problem(&self) -> Option<String> {
+        let (id, message) = self.unready.first_key_value()?;
+        Some(format!(
+            "{id} is not ready ({} in all): {message}",
+            self.unready.len()
+        ))
+    }
+
+    fn note_readiness(&mut self, object: &Object, differences: Option<&Value>) {
+        let stored = object.status();
+        let changed = differences.and_then(|it| it.get("conditions"));
+        let mut all = conditions::elements(changed.unwrap_or(&stored["conditions"])).iter();
+        let ready = all.find(|it| {
+            it["type"] == "Ready" && it["status"] == "False" && it["reason"] != policies::DISABLED
+        });
+        let message = ready.and_then(|it| it["message"].as_str());
+        self.unready
+            .extend(message.map(|it| (object.id.clone(), it.to_owned())));
+    }
+
     /// Returns the write that an object needs now.
     pub(super) fn call(&mut self, id: &Id, view: &View<'_>) -> Option<Call> {
         let known = self.waiting.remove(id);
+        self.unready.remove(id);
         let object = view.store.get(id)?;
-        let mut fields = view.differences(object, None)?;
-        let revision = view.revision_of(id);
+        let mut fields = view.differences(object, None);
+        // A policy can change without a new generation, for example with its Secret.
+        if id.kind.own_type().is_some() {
+            self.note_readiness(object, fields.as_ref());
+        } else {
+            fields.as_ref()?;
+        }
+        let revision = view.revision_of(object);
         if revision > view.served.revision.unwrap_or_default() {
             let pending_at = known.map_or(view.now + PENDING_AFTER, |known| known.pending_at);
             let is_reported = view.now >= pending_at;
@@ -163,8 +228,9 @@ impl Statuses {
                     .as_deref()
                     .unwrap_or("the change is not stored yet"),
             );
-            fields = is_reported.then(|| view.differences(object, Some(&pending)))??;
+            fields = is_reported.then(|| view.differences(object, Some(&pending)))?;
         }
+        let fields = fields?;
         let patch = json!({"metadata": {"resourceVersion": object.metadata.resource_version}, "status": fields});
         Some(Call::merge(
             format!("{}/status", view.store.path(id)),

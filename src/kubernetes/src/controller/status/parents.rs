@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use super::View;
 use super::conditions::{Conditions, elements};
+use super::{View, policies};
 use crate::endpoints::service_addresses;
 use crate::model::spec::GatewayMode;
 use crate::server::{GATEWAY_GROUP, Id, ObjectKind};
@@ -53,6 +53,12 @@ pub(super) fn parent(
     let accepted = parent
         .accepted
         .clone()
+        .and(
+            parent
+                .parameters
+                .clone()
+                .or_else(|fault| if is_gateway { Err(fault) } else { Ok(()) }),
+        )
         .and(invalid.clone().filter(|_| !has_valid).map_or(Ok(()), Err));
     let mut conditions = Conditions::new(stored, parent.generation);
     match (&accepted, invalid) {
@@ -77,6 +83,8 @@ pub(super) fn parent(
             .map_err(|fault| Fault::new("Pending", fault.message)),
     };
     conditions.check_served("Programmed", &programmed, pending);
+    policies::flag_affected(view, id, pending, &mut conditions);
+    let of_policies = parent.policies.clone().and(policies::check_valid(view, id));
     let listeners = parent
         .listeners
         .iter()
@@ -89,7 +97,11 @@ pub(super) fn parent(
             .map_err(|fault| Fault::new("ListenersNotResolved", fault.message));
         conditions.check(
             "ResolvedRefs",
-            &parent.client_secret.clone().and(of_listeners),
+            &parent
+                .client_secret
+                .clone()
+                .and(of_listeners)
+                .and(of_policies),
         );
         let insecure = parent.is_insecure.then(|| {
             Fault::new(
@@ -102,6 +114,8 @@ pub(super) fn parent(
         status["addresses"] =
             non_empty(addresses.iter().take(ADDRESSES_MAX).map(address).collect());
         status["attachedListenerSets"] = parent.sets.into();
+    } else {
+        conditions.warn("ResolvedRefs", &of_policies);
     }
     status["conditions"] = conditions.finish();
     Some(status)

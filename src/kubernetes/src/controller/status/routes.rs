@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use super::View;
 use super::conditions::{Conditions, elements};
+use super::{View, policies};
 use crate::server::{GATEWAY_GROUP, Id};
 use crate::translation::Fault;
 
@@ -11,7 +11,7 @@ use crate::translation::Fault;
 const ANCESTORS_MAX: usize = 16;
 
 /// The entries in one list of a status. Those of other controllers stay as they are.
-struct Entries<'a> {
+pub(super) struct Entries<'a> {
     controller: &'a str,
     /// The field of an entry that has the reference.
     field: &'static str,
@@ -19,8 +19,23 @@ struct Entries<'a> {
     own: Vec<Value>,
 }
 
-impl Entries<'_> {
-    fn add(&mut self, reference: Value, generation: u64, fill: impl FnOnce(&mut Conditions)) {
+impl<'a> Entries<'a> {
+    /// Starts from the ancestors in the status of a policy.
+    pub(super) fn of_ancestors(view: &'a View<'_>, stored: &'a Value) -> Entries<'a> {
+        Entries {
+            controller: &view.translation.settings.controller_name,
+            field: "ancestorRef",
+            stored: elements(&stored["ancestors"]),
+            own: Vec::new(),
+        }
+    }
+
+    pub(super) fn add(
+        &mut self,
+        reference: Value,
+        generation: u64,
+        fill: impl FnOnce(&mut Conditions),
+    ) {
         let is_same =
             |it: &&Value| it["controllerName"] == self.controller && it[self.field] == reference;
         let mut conditions = Conditions::new(
@@ -32,7 +47,8 @@ impl Entries<'_> {
     }
 
     /// Returns the list in its stored order, so that two controllers do not reorder it in turn.
-    fn finish(mut self) -> Option<Vec<Value>> {
+    /// Returns `None` if it has not changed.
+    pub(super) fn finish(mut self) -> Option<Vec<Value>> {
         let mut all = Vec::new();
         for entry in self.stored {
             match entry["controllerName"] == self.controller {
@@ -77,7 +93,11 @@ pub(super) fn route(
                 |conditions| {
                     let accepted = accepted.clone().and(active.clone());
                     conditions.check_served("Accepted", &accepted, pending);
-                    conditions.check("ResolvedRefs", &report.resolved);
+                    conditions.check(
+                        "ResolvedRefs",
+                        &report.resolved.clone().and(policies::check_valid(view, id)),
+                    );
+                    policies::flag_affected(view, id, pending, conditions);
                     conditions.flag(
                         "PartiallyInvalid",
                         partial.as_ref().filter(|_| accepted.is_ok()),
@@ -91,12 +111,7 @@ pub(super) fn route(
 
 pub(super) fn policy(view: &View<'_>, id: &Id, stored: &Value) -> Option<Value> {
     let controller = &view.translation.settings.controller_name;
-    let mut entries = Entries {
-        controller,
-        field: "ancestorRef",
-        stored: elements(&stored["ancestors"]),
-        own: Vec::new(),
-    };
+    let mut entries = Entries::of_ancestors(view, stored);
     let others = entries
         .stored
         .iter()

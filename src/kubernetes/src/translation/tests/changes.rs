@@ -29,6 +29,8 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
         "Ingress",
         "Ingress",
         "IngressClass",
+        "RequestPolicy",
+        "BackendPolicy",
     ]);
     let created = format!("2026-01-0{}T00:00:00Z", pick(&["1", "2"]));
     let mut metadata = json!({"name": pick(&["x", "x", "y"]), "namespace": pick(&places), "creationTimestamp": created, "uid": created});
@@ -71,6 +73,13 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
         "ReferenceGrant" => {
             json!({"from": [{"group": GATEWAY_GROUP, "kind": "HTTPRoute", "namespace": pick(&places)}], "to": [{"kind": "Service"}]})
         }
+        "RequestPolicy" => {
+            let target = json!({"kind": pick(&["Gateway", "ListenerSet", "HTTPRoute", "Service", "Ingress"]), "name": pick(&["x", "y"])});
+            json!({"targetRefs": [target], "externalAuth": {"backendRef": {"name": pick(&["x:80", "b/x:80", "wrong"])}}})
+        }
+        "BackendPolicy" => {
+            json!({"targetRefs": [{"kind": "Service", "name": "x"}], "protocol": pick(&["h2c", "wrong"])})
+        }
         "BackendTLSPolicy" => {
             json!({"targetRefs": [{"name": "x"}], "validation": {"hostname": "web.test", "wellKnownCACertificates": pick(&["System", ""])}})
         }
@@ -79,6 +88,9 @@ fn random_object(random: &mut fastrand::Rng) -> Value {
             json!({"parentRefs": [parent], "hostnames": [pick(&["one.test", "two.test"])], "rules": [{"backendRefs": [target]}]})
         }
     };
+    if pick(&["", "", "", "named"]) == "named" {
+        metadata["annotations"]["raftgate.internal/policies"] = pick(&["x", "y", "b/x"]).into();
+    }
     json!({"kind": kind, "metadata": metadata, "spec": spec})
 }
 
@@ -112,7 +124,7 @@ fn changes_give_the_result_of_a_fresh_translation() {
         let mut store = Store::default();
         let mut ids = BTreeSet::new();
         let mut translation = Translation::new(
-            settings(&json!({"ingress": {"class": "x"}})),
+            settings(&json!({"ingress": {"class": "x"}, "policies": {}})),
             Ports::default(),
         );
         let mut written = BTreeMap::new();
@@ -124,11 +136,11 @@ fn changes_give_the_result_of_a_fresh_translation() {
                 _ => Event::Changed(Box::new(object)),
             };
             for change in store.apply(event, Instant::now()) {
-                translation.note_object(&change.id);
+                translation.note_change(&change);
             }
             run(&mut translation, &store, &mut written);
             let mut fresh = Translation::new(
-                settings(&json!({"ingress": {"class": "x"}})),
+                settings(&json!({"ingress": {"class": "x"}, "policies": {}})),
                 Ports::default(),
             );
             ids.iter().for_each(|it| fresh.note_object(it));

@@ -4,6 +4,7 @@ mod cases;
 mod changes;
 mod cluster;
 mod guards;
+mod named_guards;
 mod sizes;
 mod text;
 mod world;

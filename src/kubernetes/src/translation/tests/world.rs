@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::model::hostname::taking;
 use crate::model::limits::FEATURE_LEVEL_MAX;
+use crate::model::managed::SECRET_LABEL;
 use crate::model::spec::{Filter, KubernetesSpec, canonical, parse_kubernetes};
 use crate::model::{
     Command, CommandBody, Kind, Name, Operation, ResourceKey, State, Timestamp, Transaction,
@@ -40,6 +41,7 @@ pub(super) fn settings(more: &Value) -> Settings {
         gateway: Arc::new(spec.gateway.unwrap()),
         has_gateways: true,
         ingress: spec.ingress.map(Arc::new),
+        policies: spec.policies.map(Arc::new),
         ignored_fields: spec.ignored_fields.into(),
         keyring: Arc::new(Keyring::of_bytes(b"key")),
     }
@@ -73,11 +75,14 @@ pub(super) fn object(kind: &str, name: &str, age: usize, spec: Value) -> Value {
     );
     let mut object = json!({"kind": kind, "metadata": {"name": name, "namespace": namespace, "creationTimestamp": created}});
     match spec.as_object() {
-        Some(entries) if kind == "Secret" => {
+        Some(entries) if kind.ends_with("Secret") => {
             let encoded = entries
                 .iter()
                 .map(|(key, text)| (key.clone(), json!(STANDARD.encode(text.as_str().unwrap()))));
             object["data"] = Value::Object(encoded.collect());
+            if kind == "LabelledSecret" {
+                object["metadata"]["labels"][SECRET_LABEL] = "true".into();
+            }
         }
         Some(fields) if kind == "EndpointSlice" => fields
             .iter()
@@ -173,15 +178,20 @@ impl World {
     pub(super) fn note(&mut self, event: Event) -> Vec<Change> {
         let changes = self.store.apply(event, Instant::now());
         for change in changes.iter().filter(|change| change.is_input) {
-            self.translation.note_object(&change.id);
-            self.translation.note_pods(&change.services);
+            self.translation.note_change(change);
         }
         changes
     }
 
     /// Translates the changes, and writes the resources. Returns the objects that may need a write.
     pub(super) fn settle(&mut self) -> BTreeSet<Id> {
-        let effects = self.translation.run(&self.store, &self.state);
+        let mut effects = self.translation.run(&self.store, &self.state);
+        while let Some(job) = self.translation.start_job() {
+            self.translation.finish_job(job.run());
+            let more = self.translation.run(&self.store, &self.state);
+            effects.resources.extend(more.resources);
+            effects.objects.extend(more.objects);
+        }
         let keys = effects.resources.into_iter().map(|(key, ..)| key).unique();
         let changes = keys.map(|key| (key.clone(), self.translation.planned(&key).cloned()));
         let changes =

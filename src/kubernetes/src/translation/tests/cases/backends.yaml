@@ -10,7 +10,7 @@
 - object HTTPRoute app /status/parents/0/conditions/1/message => has no TCP port 81; valid values are 80
 - status HTTPRoute app => BackendNotFound
 - Service later: {type: ExternalName, ports: [{port: 81}]}
-- status HTTPRoute app => BackendNotFound
+- status HTTPRoute app => RefNotPermitted
 - Service later: {ports: [{port: 81, protocol: TCP}]}
 - status HTTPRoute app == edge[Accepted ResolvedRefs]
 - GET http://shop.test/ => to web, later
@@ -100,6 +100,9 @@
 - object BackendTLSPolicy tls /status/ancestors/0/conditions/0/observedGeneration == 2
 - GET http://shop.test/ => to web
 - patch BackendTLSPolicy tls: {spec: {validation: {caCertificateRefs: [{kind: Secret, name: tls}]}}}
+- status BackendTLSPolicy tls == edge[Accepted ResolvedRefs]
+- GET http://shop.test/ => to web
+- patch BackendTLSPolicy tls: {spec: {validation: {caCertificateRefs: [{kind: Service, name: web}]}}}
 - status BackendTLSPolicy tls == edge[!Accepted(NoValidCACertificate) !ResolvedRefs(InvalidKind)]
 - status HTTPRoute app == edge[Accepted !ResolvedRefs(InvalidBackendTLS)]
 - GET http://shop.test/ => 500

@@ -78,7 +78,7 @@
         - {port: 2, tls: {}}
         - {port: 3, tls: {validation: {mode: AllowInsecureFallback, caCertificateRefs: [{name: ca}, {name: broken}, {name: ca}]}}}
         - {port: 4, tls: {validation: {caCertificateRefs: [{name: missing}]}}}
-        - {port: 5, tls: {validation: {caCertificateRefs: [{kind: Secret, name: tls}]}}}
+        - {port: 5, tls: {validation: {caCertificateRefs: [{kind: Service, name: web}]}}}
         - {port: 6, tls: {validation: {caCertificateRefs: [{namespace: vault, name: ca}]}}}
     listeners:
     - {name: default, port: 1, protocol: HTTPS, tls: &tls {certificateRefs: [{name: tls}]}}

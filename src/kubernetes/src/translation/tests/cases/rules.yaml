@@ -78,7 +78,7 @@
     - &auth {matches: [{path: {value: /auth}}], filters: [{type: ExternalAuth, externalAuth: {}}], backendRefs: *web}
     - &slow {matches: [{path: {value: /slow}}], timeouts: {request: soon}, backendRefs: *web}
 - status HTTPRoute app == edge[Accepted ResolvedRefs PartiallyInvalid(UnsupportedValue)] edge[!Accepted(NoMatchingParent) ResolvedRefs]
-- "object HTTPRoute app /status/parents/0/conditions/2/message == Dropped Rule: /rules/1/filters: ExternalAuth is not supported"
+- "object HTTPRoute app /status/parents/0/conditions/2/message == Dropped Rule: /rules/1/filters: ExternalAuth supports only the `protocol` HTTP"
 - GET http://shop.test/auth => 500
 - GET http://shop.test/slow => 500
 - GET http://shop.test/ => to web
