@@ -134,6 +134,16 @@ ingress:
     loadBalancerClass: ""
     annotations: {}
 
+# RequestPolicies, BackendPolicies and Consumers as Kubernetes objects. They need `gateway` or `ingress`.
+policies:
+  enabled: false
+  # Further rights of namespaces, as in {namespaces: [shop], use: [Scripts, Host/login.example.com], limits: {resources: 100}}.
+  grants: []
+
+# Whether this release owns the definitions of those objects. Set it to false in a second release.
+crds:
+  enabled: true
+
 # Needs the Prometheus operator and `certificates`.
 serviceMonitor:
   enabled: false

@@ -48,6 +48,11 @@ subjects: [{kind: ServiceAccount, name: {{ .account }}, namespace: {{ quote .top
 - {apiGroups: [networking.k8s.io], resources: [ingresses/status], verbs: [patch]}
 {{- end -}}
 
+{{- define "raftgate.policyRules" }}
+- {apiGroups: [raftgate.internal], resources: [requestpolicies, backendpolicies, consumers], verbs: [list, watch]}
+- {apiGroups: [raftgate.internal], resources: [requestpolicies/status, backendpolicies/status, consumers/status], verbs: [patch]}
+{{- end -}}
+
 {{- define "raftgate.classRules" }}
 - {apiGroups: [""], resources: [namespaces], verbs: [list, watch]}
 - {apiGroups: [gateway.networking.k8s.io], resources: [gatewayclasses], verbs: [list, watch]}
@@ -82,6 +87,9 @@ metadata: {name: {{ $account }}{{ with $values.annotations }}, annotations: {{ t
 {{- if and $.Values.ingress.enabled (eq $account $voters) }}
 {{- $inNamespaces = print $inNamespaces (include "raftgate.ingressRules" $) }}
 {{- $inCluster = print $inCluster "\n- {apiGroups: [networking.k8s.io], resources: [ingressclasses], verbs: [list, watch]}" }}
+{{- end }}
+{{- if and ($.Values.policies).enabled (eq $account $voters) }}
+{{- $inNamespaces = print $inNamespaces (include "raftgate.policyRules" $) }}
 {{- end }}
 {{- range $namespaces }}
 {{- include "raftgate.role" (dict "top" $ "account" $account "rules" $inNamespaces "namespace" .) }}

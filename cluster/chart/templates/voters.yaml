@@ -67,6 +67,9 @@ data:
   {{- end }}
   {{- end }}
   {{- end }}
+  {{- if (.Values.policies).enabled }}
+  {{- $_ := set $spec "policies" (dict "grants" (.Values.policies.grants | default list)) }}
+  {{- end }}
   discovery.yaml: |
     {{- toYaml $spec | nindent 4 }}
   {{- end }}
