@@ -12,6 +12,7 @@ VERSIONS = {
     "Ingress": "networking.k8s.io/v1",
     "IngressClass": "networking.k8s.io/v1",
     "Deployment": "apps/v1",
+    **dict.fromkeys(("RequestPolicy", "BackendPolicy", "Consumer"), "raftgate.internal/v1"),
 }
 
 
@@ -72,6 +73,15 @@ def backend(name, *addresses, port=9001):
 
 def secret(name, texts):
     return new("Secret", name, type="kubernetes.io/tls", stringData=dict(zip(("tls.crt", "tls.key"), texts)))
+
+
+def labelled_secret(name, **entries):
+    return new("Secret", name, metadata={"labels": {"raftgate.internal/secret": "true"}}, stringData=entries)
+
+
+def named_policy(name, kind="RequestPolicy"):
+    """Returns the filter that names a policy."""
+    return {"type": "ExtensionRef", "extensionRef": {"group": "raftgate.internal", "kind": kind, "name": name}}
 
 
 def listener(name="http", port=80, secret=None, **fields):

@@ -2,7 +2,7 @@
 
 import json
 
-from checks import run, within
+from checks import TOP, run, within
 from nodes import Nodes, apply, leader, read, start_backend, start_control_plane
 from objects import (
     GATEWAY_API,
@@ -12,6 +12,7 @@ from objects import (
     gateway,
     get,
     listener,
+    named_policy,
     new,
     put,
     route,
@@ -22,7 +23,7 @@ kube = start_control_plane(crds="experimental")
 start_backend()
 nodes = Nodes(kube.kubeconfig)
 nodes.control(kube)
-LOGIN = {"type": "ExtensionRef", "extensionRef": {"group": "raftgate.internal", "kind": "Policy", "name": "login"}}
+LOGIN = named_policy("login", "Policy")
 EXPRESSION = {"kind": "RegularExpression"}
 apply("Policy", "login", {"authentication": {"apiKey": {}}, "offeredTo": ["shop"]})
 put(kube, new("Namespace", "shop"), new("Namespace", "dev"), *backend("shop/web", "10.1.0.1"))
@@ -85,6 +86,20 @@ def later_default():
     delete(kube, "HTTPRoute", "shop/later")
 
 
+def request_policy():
+    kube.kubectl("apply", "-f", TOP / "cluster/chart/definitions")
+    kube.kubectl("wait", "--for=condition=Established", "crd/requestpolicies.raftgate.internal")
+    change_discovery(policies={})
+    put(kube, route("shop/keyed", rule("/keyed", "web", named_policy("key"), kind="Exact")))
+    within(20, lambda: nodes.statuses("/keyed"), {500})
+    put(kube, new("RequestPolicy", "shop/key", spec={"authentication": {"apiKey": {}}}))
+    await_condition(kube, "RequestPolicy", "shop/key", "Ready")
+    assert nodes.statuses("/keyed") == {401}
+    misspelt = json.dumps(new("RequestPolicy", "shop/key", spec={"access": {"allow": [{"group": ["a"]}]}}))
+    command = ("kubectl", "apply", "--dry-run=server", "--validate=false", "-f", "-")
+    within(20, lambda: "unknown fields: spec.access.allow[].group;" in run(*command, input=misspelt, check=False))
+
+
 def routability():
     change_discovery(gateway={"pods": "shop/web", "ports": "8000-8999"})
     inner = gateway("default/inner")
@@ -96,6 +111,6 @@ def routability():
     assert get(kube, "Service", "default/inner-raftgate")["reason"] == "NotFound"
 
 
-for check in (expressions, budget, listener_filters, later_default, routability):
+for check in (expressions, budget, listener_filters, later_default, request_policy, routability):
     check()
     print("passed:", check.__name__, flush=True)

@@ -1,11 +1,13 @@
 """Runs the commands of docs/kubernetes.md, up to the first heading after the example. Then moves its Gateway between two releases."""
 
+import json
 import pathlib
 import re
 
 from chart import CHART, address, echo, read
 from checks import CRDS, TOP, fetch, run, within
 from objects import put
+from provider import Provider
 from rig import Cluster
 
 kube = Cluster("kube", {"raftgate": "raftgate", "echo-basic": "echo-basic"}).__enter__()
@@ -14,8 +16,14 @@ run("helm", "package", CHART)
 pathlib.Path("standard-install.yaml").write_text("\n---\n".join(it.read_text() for it in sorted((CRDS / "standard").glob("gateway*.yaml"))))
 page = (TOP / "docs/kubernetes.md").read_text().partition("\n## The chart")[0]
 commands = "".join(re.findall(r"^```sh\n(.*?)^```", page, re.MULTILINE | re.DOTALL))
-output = run("bash", "-euo", "pipefail", "-c", commands)
-assert "port-forward service/raftgate-peers 9081" in output and '"pod": "shop-1"' in output, output
+# The provider is on the node, and has its own CA.
+provider = Provider()
+commands = commands.replace("https://login.example.com", f"{provider.url}\n      tls: {json.dumps(provider.tls)}")
+commands = commands.replace("Host/login.example.com", f"Host/{provider.host}")
+output = run("env", "CLIENT_SECRET=a-secret", "bash", "-euo", "pipefail", "-c", commands)
+assert output.count('"pod": "shop-1"') == 2 and f"location: {provider.url}/authorize?" in output and "ratelimit" in output, output
+assert fetch(address(kube, "default/edge"), "/", 443, "shop.example.com", "shop.crt")[0] == 401
+assert "port-forward service/raftgate-peers 9081" in output, output
 assert "HTTPRoute default/shop" in str(read(kube, "history"))
 before = kube.kubectl("-n", "gateway", "get", "secrets", "-o=jsonpath={.items[*].metadata.resourceVersion}")
 kube.kubectl("-n", "gateway", "create", "job", "again", "--from=cronjob/raftgate-certs")
