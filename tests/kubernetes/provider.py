@@ -1,5 +1,6 @@
 """The metadata of an OpenID provider, at the node's address. tests/processes has the complete logins."""
 
+import base64
 import http.server
 import json
 import pathlib
@@ -18,6 +19,8 @@ class Provider:
         names = ("-subj", "/CN=provider", "-addext", f"subjectAltName=IP:{self.host}", "-addext", "basicConstraints=CA:FALSE")
         run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", *names, "-keyout", "provider.key", "-out", "provider.crt")
         self.tls, self.paths = {"caCertificates": pathlib.Path("provider.crt").read_text()}, []
+        modulus = run("openssl", "rsa", "-in", "provider.key", "-noout", "-modulus").strip().partition("=")[2]
+        self.keys = [{"kty": "RSA", "e": "AQAB", "n": base64.urlsafe_b64encode(bytes.fromhex(modulus)).decode().rstrip("=")}]
         provider = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
@@ -25,7 +28,7 @@ class Provider:
                 provider.paths.append(self.path)
 
             def do_GET(self):
-                body = json.dumps(metadata if "openid-configuration" in self.path else {"keys": []}).encode()
+                body = json.dumps(metadata if "openid-configuration" in self.path else {"keys": provider.keys}).encode()
                 self.send_response(200)
                 self.send_header("Content-Type", "application/json")
                 self.send_header("Content-Length", str(len(body)))

@@ -46,6 +46,11 @@ fn check_validates_kubernetes_objects_without_a_cluster() {
             "externalAuth: {backendRef: {name: auth}}",
             "auth:80",
         ),
+        (
+            "RequestPolicy",
+            "access: null",
+            "/spec/access: has no value",
+        ),
         ("RequestPolicy", "acess: {}", "/spec/acess: unknown field"),
         ("RequestPolicy", "script: {source: 'end'}", "/script/source"),
         (

@@ -34,9 +34,11 @@ spec:
         description: Sets how raftgate balances, checks and limits the endpoints of Services.
         properties:
           spec:
+            description: Sets how raftgate balances, checks and limits the endpoints of Services.
             properties:
               breaker:
                 description: A circuit breaker, which refuses all requests while too many of them fail.
+                nullable: true
                 properties:
                   errorPercent:
                     description: 'If at least this percentage of requests fails, the breaker opens and all requests get 503. A failure is a 5xx status, gRPC UNAVAILABLE or no response, unless the client caused it. Default: `50`.'
@@ -69,15 +71,18 @@ spec:
                 type: string
               healthCheck:
                 description: The checks that take endpoints out of use.
+                nullable: true
                 properties:
                   active:
                     description: Checks that every node sends to every endpoint.
+                    nullable: true
                     properties:
                       expectedStatuses:
                         description: 'For type HTTP. The statuses that count as healthy. Default: `["200-299"]`.'
                         items:
                           x-kubernetes-int-or-string: true
                         maxItems: 50
+                        nullable: true
                         type: array
                       headers:
                         description: Headers to send with `HTTP` and `GRPC` checks. The values are stored in plain text.
@@ -95,6 +100,7 @@ spec:
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         maxItems: 16
+                        nullable: true
                         type: array
                       healthyAfter:
                         description: 'The number of consecutive successes after which an endpoint is healthy again. Default: `2`.'
@@ -142,6 +148,7 @@ spec:
                     type: integer
                   passive:
                     description: Settings for ejecting endpoints whose requests fail.
+                    nullable: true
                     properties:
                       consecutiveErrors:
                         description: 'The number of consecutive errors after which an endpoint is ejected; 0 disables ejection. Default: `5`.'
@@ -161,6 +168,7 @@ spec:
                         items:
                           x-kubernetes-int-or-string: true
                         maxItems: 50
+                        nullable: true
                         type: array
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
@@ -174,6 +182,7 @@ spec:
                 type: string
               limits:
                 description: The limits that each node applies to the service.
+                nullable: true
                 properties:
                   maxConnections:
                     description: The maximum number of connections across all endpoints. A request that cannot get a connection waits for up to `connectTimeout` and then gets 503.
@@ -199,6 +208,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               loadBalancing:
                 description: The way in which an endpoint is chosen.
+                nullable: true
                 properties:
                   hashOn:
                     description: 'The key of `ConsistentHash`: `address`, `host`, `path`, `consumer`, `header:NAME`, `cookie:NAME`, `query:NAME`, `capture:NAME` or `claim:NAME`.'
@@ -255,9 +265,11 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 maxItems: 16
+                nullable: true
                 type: array
               tls:
                 description: The TLS settings for `https` and `h2`.
+                nullable: true
                 properties:
                   caCertificates:
                     description: The trusted CA certificates in PEM format, or a server's own self-signed certificate. Defaults to the system CAs on the node's host.
@@ -282,6 +294,7 @@ spec:
                     items:
                       type: string
                     maxItems: 16
+                    nullable: true
                     type: array
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -324,21 +337,24 @@ spec:
       - backendpolicies
   validations:
   - expression: variables.unknown == ''
-    messageExpression: '''unknown fields:'' + variables.unknown + ''; `kubectl explain backendpolicies.spec` lists the valid ones'''
+    messageExpression: '''unknown or empty fields:'' + variables.unknown + ''; `kubectl explain backendpolicies.spec` lists the valid ones'''
   variables:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
       variables.spec.filter(k, !(k in ['targetRefs','protocol','tls','proxyProtocol','closeWhenDown','hostHeader','loadBalancing','connectTimeout','healthCheck','limits','breaker'])).map(k, ' spec.' + k).join('') +
-      ('targetRefs' in variables.spec ? variables.spec['targetRefs'].map(v15, v15.filter(k, !(k in ['group','kind','name','sectionName'])).map(k, ' spec.targetRefs[].' + k).join('')).join('') : '') +
-      ('tls' in variables.spec ? variables.spec['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify','subjectAltNames'])).map(k, ' spec.tls.' + k).join('') : '') +
-      ('loadBalancing' in variables.spec ? variables.spec['loadBalancing'].filter(k, !(k in ['policy','hashOn','slowStart'])).map(k, ' spec.loadBalancing.' + k).join('') : '') +
-      ('healthCheck' in variables.spec ? variables.spec['healthCheck'].filter(k, !(k in ['active','passive','panicPercent'])).map(k, ' spec.healthCheck.' + k).join('') +
-      ('active' in variables.spec['healthCheck'] ? variables.spec['healthCheck']['active'].filter(k, !(k in ['type','path','host','expectedStatuses','service','headers','port','interval','timeout','healthyAfter','unhealthyAfter'])).map(k, ' spec.healthCheck.active.' + k).join('') +
-      ('headers' in variables.spec['healthCheck']['active'] ? variables.spec['healthCheck']['active']['headers'].map(v31, v31.filter(k, !(k in ['name','value'])).map(k, ' spec.healthCheck.active.headers[].' + k).join('')).join('') : '') : '') +
-      ('passive' in variables.spec['healthCheck'] ? variables.spec['healthCheck']['passive'].filter(k, !(k in ['consecutiveErrors','ejectFor','maxEjectedPercent','statuses'])).map(k, ' spec.healthCheck.passive.' + k).join('') : '') : '') +
-      ('limits' in variables.spec ? variables.spec['limits'].filter(k, !(k in ['maxConnections','maxRequests','maxPending','retryBudgetPercent'])).map(k, ' spec.limits.' + k).join('') : '') +
-      ('breaker' in variables.spec ? variables.spec['breaker'].filter(k, !(k in ['errorPercent','window','minRequests','openFor','probes'])).map(k, ' spec.breaker.' + k).join('') : '')
+      (!('targetRefs' in variables.spec) ? '' : variables.spec['targetRefs'] == null ? ' spec.targetRefs' : variables.spec['targetRefs'].map(v15, v15.filter(k, !(k in ['group','kind','name','sectionName'])).map(k, ' spec.targetRefs[].' + k).join('')).join('')) +
+      (!('tls' in variables.spec) ? '' : variables.spec['tls'] == null ? ' spec.tls' : variables.spec['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify','subjectAltNames'])).map(k, ' spec.tls.' + k).join('') +
+      (!('subjectAltNames' in variables.spec['tls']) ? '' : variables.spec['tls']['subjectAltNames'] == null ? ' spec.tls.subjectAltNames' : '')) +
+      (!('loadBalancing' in variables.spec) ? '' : variables.spec['loadBalancing'] == null ? ' spec.loadBalancing' : variables.spec['loadBalancing'].filter(k, !(k in ['policy','hashOn','slowStart'])).map(k, ' spec.loadBalancing.' + k).join('')) +
+      (!('healthCheck' in variables.spec) ? '' : variables.spec['healthCheck'] == null ? ' spec.healthCheck' : variables.spec['healthCheck'].filter(k, !(k in ['active','passive','panicPercent'])).map(k, ' spec.healthCheck.' + k).join('') +
+      (!('active' in variables.spec['healthCheck']) ? '' : variables.spec['healthCheck']['active'] == null ? ' spec.healthCheck.active' : variables.spec['healthCheck']['active'].filter(k, !(k in ['type','path','host','expectedStatuses','service','headers','port','interval','timeout','healthyAfter','unhealthyAfter'])).map(k, ' spec.healthCheck.active.' + k).join('') +
+      (!('expectedStatuses' in variables.spec['healthCheck']['active']) ? '' : variables.spec['healthCheck']['active']['expectedStatuses'] == null ? ' spec.healthCheck.active.expectedStatuses' : '') +
+      (!('headers' in variables.spec['healthCheck']['active']) ? '' : variables.spec['healthCheck']['active']['headers'] == null ? ' spec.healthCheck.active.headers' : variables.spec['healthCheck']['active']['headers'].map(v31, v31.filter(k, !(k in ['name','value'])).map(k, ' spec.healthCheck.active.headers[].' + k).join('')).join(''))) +
+      (!('passive' in variables.spec['healthCheck']) ? '' : variables.spec['healthCheck']['passive'] == null ? ' spec.healthCheck.passive' : variables.spec['healthCheck']['passive'].filter(k, !(k in ['consecutiveErrors','ejectFor','maxEjectedPercent','statuses'])).map(k, ' spec.healthCheck.passive.' + k).join('') +
+      (!('statuses' in variables.spec['healthCheck']['passive']) ? '' : variables.spec['healthCheck']['passive']['statuses'] == null ? ' spec.healthCheck.passive.statuses' : ''))) +
+      (!('limits' in variables.spec) ? '' : variables.spec['limits'] == null ? ' spec.limits' : variables.spec['limits'].filter(k, !(k in ['maxConnections','maxRequests','maxPending','retryBudgetPercent'])).map(k, ' spec.limits.' + k).join('')) +
+      (!('breaker' in variables.spec) ? '' : variables.spec['breaker'] == null ? ' spec.breaker' : variables.spec['breaker'].filter(k, !(k in ['errorPercent','window','minRequests','openFor','probes'])).map(k, ' spec.breaker.' + k).join(''))
     name: unknown
 ---
 apiVersion: admissionregistration.k8s.io/v1

@@ -31,6 +31,7 @@ spec:
         description: A caller with API keys or passwords, which the policies of its namespace can identify.
         properties:
           spec:
+            description: A caller with API keys or passwords, which the policies of its namespace can identify.
             properties:
               apiKeys:
                 description: The consumer's API keys. If the list is omitted, the stored keys are kept.
@@ -64,6 +65,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
+                nullable: true
                 type: array
               certificates:
                 description: The consumer's client certificates. Each entry has exactly one field.
@@ -84,6 +86,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
+                nullable: true
                 type: array
               enabled:
                 description: 'If `false`, the consumer''s credentials are rejected. Default: `true`.'
@@ -93,6 +96,7 @@ spec:
                 items:
                   type: string
                 maxItems: 64
+                nullable: true
                 type: array
               passwords:
                 description: The logins for Basic authentication. If the list is omitted, the stored ones are kept.
@@ -144,6 +148,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
+                nullable: true
                 type: array
               subjects:
                 description: The identities in the consumer's tokens.
@@ -161,6 +166,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 maxItems: 64
+                nullable: true
                 type: array
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -199,19 +205,20 @@ spec:
       - consumers
   validations:
   - expression: variables.unknown == ''
-    messageExpression: '''unknown fields:'' + variables.unknown + ''; `kubectl explain consumers.spec` lists the valid ones'''
+    messageExpression: '''unknown or empty fields:'' + variables.unknown + ''; `kubectl explain consumers.spec` lists the valid ones'''
   variables:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
       variables.spec.filter(k, !(k in ['enabled','groups','apiKeys','passwords','certificates','subjects'])).map(k, ' spec.' + k).join('') +
-      ('apiKeys' in variables.spec ? variables.spec['apiKeys'].map(v12, v12.filter(k, !(k in ['name','key'])).map(k, ' spec.apiKeys[].' + k).join('') +
-      ('key' in v12 ? v12['key'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.apiKeys[].key.' + k).join('') + v12['key'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.apiKeys[].key.secretKeyRef.' + k).join('') : '')).join('') : '') +
-      ('passwords' in variables.spec ? variables.spec['passwords'].map(v14, v14.filter(k, !(k in ['username','password','hash'])).map(k, ' spec.passwords[].' + k).join('') +
-      ('password' in v14 ? v14['password'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.passwords[].password.' + k).join('') + v14['password'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.passwords[].password.secretKeyRef.' + k).join('') : '') +
-      ('hash' in v14 ? v14['hash'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.passwords[].hash.' + k).join('') + v14['hash'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.passwords[].hash.secretKeyRef.' + k).join('') : '')).join('') : '') +
-      ('certificates' in variables.spec ? variables.spec['certificates'].map(v17, v17.filter(k, !(k in ['uri','dns','subject','sha256'])).map(k, ' spec.certificates[].' + k).join('')).join('') : '') +
-      ('subjects' in variables.spec ? variables.spec['subjects'].map(v13, v13.filter(k, !(k in ['issuer','subject'])).map(k, ' spec.subjects[].' + k).join('')).join('') : '')
+      (!('groups' in variables.spec) ? '' : variables.spec['groups'] == null ? ' spec.groups' : '') +
+      (!('apiKeys' in variables.spec) ? '' : variables.spec['apiKeys'] == null ? ' spec.apiKeys' : variables.spec['apiKeys'].map(v12, v12.filter(k, !(k in ['name','key'])).map(k, ' spec.apiKeys[].' + k).join('') +
+      (!('key' in v12) ? '' : v12['key'] == null ? ' spec.apiKeys[].key' : v12['key'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.apiKeys[].key.' + k).join('') + v12['key'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.apiKeys[].key.secretKeyRef.' + k).join(''))).join('')) +
+      (!('passwords' in variables.spec) ? '' : variables.spec['passwords'] == null ? ' spec.passwords' : variables.spec['passwords'].map(v14, v14.filter(k, !(k in ['username','password','hash'])).map(k, ' spec.passwords[].' + k).join('') +
+      (!('password' in v14) ? '' : v14['password'] == null ? ' spec.passwords[].password' : v14['password'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.passwords[].password.' + k).join('') + v14['password'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.passwords[].password.secretKeyRef.' + k).join('')) +
+      (!('hash' in v14) ? '' : v14['hash'] == null ? ' spec.passwords[].hash' : v14['hash'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.passwords[].hash.' + k).join('') + v14['hash'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.passwords[].hash.secretKeyRef.' + k).join(''))).join('')) +
+      (!('certificates' in variables.spec) ? '' : variables.spec['certificates'] == null ? ' spec.certificates' : variables.spec['certificates'].map(v17, v17.filter(k, !(k in ['uri','dns','subject','sha256'])).map(k, ' spec.certificates[].' + k).join('')).join('')) +
+      (!('subjects' in variables.spec) ? '' : variables.spec['subjects'] == null ? ' spec.subjects' : variables.spec['subjects'].map(v13, v13.filter(k, !(k in ['issuer','subject'])).map(k, ' spec.subjects[].' + k).join('')).join(''))
     name: unknown
 ---
 apiVersion: admissionregistration.k8s.io/v1

@@ -34,9 +34,11 @@ spec:
         description: Checks, limits and changes the requests of its targets, and of the rules that name it.
         properties:
           spec:
+            description: Checks, limits and changes the requests of its targets, and of the rules that name it.
             properties:
               access:
                 description: The callers that are allowed.
+                nullable: true
                 properties:
                   allow:
                     description: A request must meet all the conditions of at least one entry.
@@ -55,12 +57,14 @@ spec:
                           items:
                             type: string
                           maxItems: 64
+                          nullable: true
                           type: array
                         groups:
                           description: The caller must be in one of these groups.
                           items:
                             type: string
                           maxItems: 64
+                          nullable: true
                           type: array
                         methods:
                           description: The request must have one of these methods.
@@ -77,10 +81,12 @@ spec:
                             - PATCH
                             type: string
                           maxItems: 9
+                          nullable: true
                           type: array
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 64
+                    nullable: true
                     type: array
                 required:
                 - allow
@@ -88,29 +94,34 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               addresses:
                 description: The client addresses that are allowed.
+                nullable: true
                 properties:
                   allow:
                     description: The allowed networks or addresses. Defaults to all.
                     items:
                       type: string
                     maxItems: 10000
+                    nullable: true
                     type: array
                   deny:
                     description: The refused networks or addresses. They take precedence over `allow`.
                     items:
                       type: string
                     maxItems: 10000
+                    nullable: true
                     type: array
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               authentication:
                 description: The accepted kinds of credentials. A request needs one of them.
+                nullable: true
                 properties:
                   anonymous:
                     description: 'Whether requests without credentials are allowed. Default: `false`.'
                     type: boolean
                   apiKey:
                     description: Accepts the API keys of consumers.
+                    nullable: true
                     properties:
                       forward:
                         description: 'Whether the key is forwarded to the backend. Default: `false`.'
@@ -125,6 +136,7 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                   basic:
                     description: Accepts the passwords of consumers.
+                    nullable: true
                     properties:
                       forward:
                         description: 'Whether the password is forwarded to the backend. Default: `false`.'
@@ -136,6 +148,7 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                   certificate:
                     description: Accepts the client certificates of consumers. Write `{}`.
+                    nullable: true
                     properties: {}
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
@@ -144,6 +157,7 @@ spec:
                     items:
                       type: string
                     maxItems: 10000
+                    nullable: true
                     type: array
                   exemptPreflights:
                     description: 'Whether CORS preflights need no credentials, for backends that handle CORS themselves. Default: `false`.'
@@ -170,12 +184,14 @@ spec:
                             - HS512
                             type: string
                           maxItems: 12
+                          nullable: true
                           type: array
                         audiences:
                           description: The accepted audiences; `aud` must contain at least one of them. If omitted, any audience is accepted, and the write returns a warning.
                           items:
                             type: string
                           maxItems: 64
+                          nullable: true
                           type: array
                         claimHeaders:
                           additionalProperties:
@@ -202,12 +218,14 @@ spec:
                           type: string
                         keys:
                           description: Inline public keys in JWKS format. The write returns a warning if none of them is usable.
+                          nullable: true
                           properties:
                             keys:
                               description: The keys, as in RFC 7517.
                               items:
                                 x-kubernetes-preserve-unknown-fields: true
                               maxItems: 64
+                              nullable: true
                               type: array
                           required:
                           - keys
@@ -246,6 +264,7 @@ spec:
                           type: string
                         tls:
                           description: The TLS settings for fetching keys, such as `caCertificates` for a private CA. `hostname` applies only to the configured host.
+                          nullable: true
                           properties:
                             caCertificates:
                               description: The trusted CA certificates in PEM format, or a server's own self-signed certificate. Defaults to the system CAs on the node's host.
@@ -272,9 +291,11 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
+                    nullable: true
                     type: array
                   oidc:
                     description: Sends browsers to an OpenID provider, and accepts the session cookie that they get afterwards.
+                    nullable: true
                     properties:
                       allowUnverifiedEmail:
                         description: 'Whether `email` is used although the provider sends `email_verified: false`. Default: `false`.'
@@ -292,6 +313,7 @@ spec:
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       clientAuthentication:
                         description: The way to send the secret. Defaults to the first of these that the provider lists.
@@ -326,6 +348,7 @@ spec:
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       forwardAccessToken:
                         description: Whether backends get the user's access token in `Authorization`. It needs `renewal`.
@@ -335,6 +358,7 @@ spec:
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       groupsClaim:
                         description: 'The claim that lists the user''s groups. Default: `"groups"`.'
@@ -352,6 +376,7 @@ spec:
                         type: boolean
                       renewal:
                         description: Renews sessions with a refresh token, so that changes at the provider apply. `{}` has the defaults.
+                        nullable: true
                         properties:
                           interval:
                             description: 'The time after which the next request renews the session. Type: duration, 1s to 24h. Default: `"5m"`.'
@@ -366,6 +391,7 @@ spec:
                         items:
                           type: string
                         maxItems: 32
+                        nullable: true
                         type: array
                       sessionLifetime:
                         description: 'The time after which a user is sent to the provider again. Type: duration, 1s to 720h. Default: `"8h"`.'
@@ -375,9 +401,11 @@ spec:
                         items:
                           type: string
                         maxItems: 256
+                        nullable: true
                         type: array
                       tls:
                         description: The TLS settings for the provider, such as `caCertificates` for a private CA.
+                        nullable: true
                         properties:
                           caCertificates:
                             description: The trusted CA certificates in PEM format, or a server's own self-signed certificate. Defaults to the system CAs on the node's host.
@@ -408,21 +436,25 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               cache:
                 description: A cache of responses in each node's memory.
+                nullable: true
                 properties:
                   cookies:
                     description: The cookies that matter. The others are removed from requests that may use the cache.
+                    nullable: true
                     properties:
                       ignore:
                         description: The cookies to remove, such as `_ga*`.
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       only:
                         description: The only cookies to keep, such as your application's session.
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
@@ -437,21 +469,25 @@ spec:
                     items:
                       type: string
                     maxItems: 64
+                    nullable: true
                     type: array
                   key:
                     description: Further parts of a request, for each value of which a copy is stored.
+                    nullable: true
                     properties:
                       cookies:
                         description: The cookies, such as `currency`.
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       headers:
                         description: The headers, such as `X-Country`.
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
@@ -463,18 +499,21 @@ spec:
                     type: boolean
                   query:
                     description: The query parameters that matter. The others are removed from requests that may use the cache.
+                    nullable: true
                     properties:
                       ignore:
                         description: The parameters to remove, such as `utm_*`.
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       only:
                         description: The only parameters to keep.
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       sort:
                         description: 'Whether the parameters are sorted by name. Default: `false`.'
@@ -499,12 +538,14 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               compression:
                 description: Settings for compressing responses.
+                nullable: true
                 properties:
                   contentTypes:
                     description: The media types to compress, such as `text/*`. Defaults to text, JSON, XML, JavaScript, SVG and WebAssembly.
                     items:
                       type: string
                     maxItems: 64
+                    nullable: true
                     type: array
                   encodings:
                     description: 'The encodings, in order of preference. Default: `["zstd","gzip"]`.'
@@ -514,6 +555,7 @@ spec:
                       - gzip
                       type: string
                     maxItems: 2
+                    nullable: true
                     type: array
                   minSize:
                     description: 'The minimum size of a response that is compressed. Type: size. Default: `"1KiB"`.'
@@ -522,6 +564,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               cors:
                 description: The cross-origin requests that browsers may send.
+                nullable: true
                 properties:
                   allowCredentials:
                     description: 'Whether requests may carry credentials. Default: `false`.'
@@ -531,6 +574,7 @@ spec:
                     items:
                       type: string
                     maxItems: 64
+                    nullable: true
                     type: array
                   allowMethods:
                     description: The allowed methods.
@@ -548,18 +592,21 @@ spec:
                       - '*'
                       type: string
                     maxItems: 9
+                    nullable: true
                     type: array
                   allowOrigins:
                     description: The allowed origins, such as `https://app.example.com` or `https://*.example.com`, or `*`. An application's origin, such as `capacitor://localhost`, has no wildcard.
                     items:
                       type: string
                     maxItems: 64
+                    nullable: true
                     type: array
                   exposeHeaders:
                     description: The response headers that scripts may read, or `*`.
                     items:
                       type: string
                     maxItems: 64
+                    nullable: true
                     type: array
                   maxAge:
                     description: 'The number of seconds for which a browser may cache a preflight''s response. Default: `5`.'
@@ -589,6 +636,7 @@ spec:
                       items:
                         x-kubernetes-int-or-string: true
                       maxItems: 50
+                      nullable: true
                       type: array
                   required:
                   - statusCodes
@@ -596,12 +644,15 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 maxItems: 16
+                nullable: true
                 type: array
               externalAuth:
                 description: A service that decides whether to allow each request.
+                nullable: true
                 properties:
                   backendRef:
                     description: The authorization service.
+                    nullable: true
                     properties:
                       name:
                         description: The service. Write a Service and its port, as in `auth:80` or `NAMESPACE/auth:80`.
@@ -612,18 +663,21 @@ spec:
                     x-kubernetes-preserve-unknown-fields: true
                   http:
                     description: 'The form of the authorization request. Default: `{}`.'
+                    nullable: true
                     properties:
                       allowedHeaders:
                         description: The headers to send in addition to `Host`, `Authorization`, `Cookie` and `X-Forwarded-*`. Defaults to all.
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       allowedResponseHeaders:
                         description: The headers to copy from the service's response into the backend request.
                         items:
                           type: string
                         maxItems: 64
+                        nullable: true
                         type: array
                       path:
                         description: A prefix to add to the client's path.
@@ -657,6 +711,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               limits:
                 description: Limits for each request.
+                nullable: true
                 properties:
                   maxRequestBody:
                     description: 'The maximum size of a request''s body. It can only lower the limit of the rule or the listener. Type: size.'
@@ -670,9 +725,11 @@ spec:
                 items:
                   type: string
                 maxItems: 1024
+                nullable: true
                 type: array
               rateLimit:
                 description: A limit on requests that all nodes share.
+                nullable: true
                 properties:
                   burst:
                     description: The number of requests that are allowed together after an idle period. Defaults to `requests`.
@@ -684,6 +741,7 @@ spec:
                     items:
                       type: string
                     maxItems: 8
+                    nullable: true
                     type: array
                   groups:
                     additionalProperties:
@@ -719,6 +777,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               requestHeaderModifier:
                 description: Changes request headers, as the filter of this name does.
+                nullable: true
                 properties:
                   add:
                     description: The headers to add to existing values.
@@ -738,12 +797,14 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
+                    nullable: true
                     type: array
                   remove:
                     description: The names of the headers to remove.
                     items:
                       type: string
                     maxItems: 16
+                    nullable: true
                     type: array
                   set:
                     description: The headers to set, replacing their values.
@@ -763,11 +824,13 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
+                    nullable: true
                     type: array
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               respond:
                 description: A fixed response, such as a maintenance page.
+                nullable: true
                 properties:
                   body:
                     description: 'The body, up to 64 KiB. Default: `""`.'
@@ -780,6 +843,7 @@ spec:
                     items:
                       type: string
                     maxItems: 10000
+                    nullable: true
                     type: array
                   retryAfter:
                     description: 'The value of `Retry-After`. Type: duration, 1s to 8760h.'
@@ -793,6 +857,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               responseHeaderModifier:
                 description: Changes response headers, as the filter of this name does.
+                nullable: true
                 properties:
                   add:
                     description: The headers to add to existing values.
@@ -812,9 +877,11 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
+                    nullable: true
                     type: array
                   cookies:
                     description: Changes the attributes in `Set-Cookie`.
+                    nullable: true
                     properties:
                       domain:
                         description: The new `Domain`. An empty string removes it.
@@ -827,6 +894,7 @@ spec:
                         items:
                           type: string
                         maxItems: 16
+                        nullable: true
                         type: array
                       sameSite:
                         description: The new `SameSite`.
@@ -856,12 +924,14 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
+                    nullable: true
                     type: array
                   remove:
                     description: The names of the headers to remove.
                     items:
                       type: string
                     maxItems: 16
+                    nullable: true
                     type: array
                   set:
                     description: The headers to set, replacing their values.
@@ -881,11 +951,13 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 16
+                    nullable: true
                     type: array
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               script:
                 description: A program in Luau that checks and changes requests and responses.
+                nullable: true
                 properties:
                   config:
                     additionalProperties:
@@ -919,15 +991,18 @@ spec:
                             type: object
                             x-kubernetes-preserve-unknown-fields: true
                           maxItems: 8
+                          nullable: true
                           type: array
                         certificate:
                           description: The client's certificate. Defaults to none.
+                          nullable: true
                           properties:
                             dnsNames:
                               description: The DNS names in `subjectAltName`.
                               items:
                                 type: string
                               maxItems: 16
+                              nullable: true
                               type: array
                             sha256:
                               description: The hash of the certificate.
@@ -940,6 +1015,7 @@ spec:
                               items:
                                 type: string
                               maxItems: 16
+                              nullable: true
                               type: array
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
@@ -948,6 +1024,7 @@ spec:
                           type: string
                         received:
                           description: The parts that the client's response must have. An empty header must be absent.
+                          nullable: true
                           properties:
                             body:
                               description: The body.
@@ -961,6 +1038,7 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                         request:
                           description: 'The client''s request. Defaults to `GET /` for `example.com`. Default: `{}`.'
+                          nullable: true
                           properties:
                             body:
                               description: The body.
@@ -980,6 +1058,7 @@ spec:
                           x-kubernetes-preserve-unknown-fields: true
                         response:
                           description: 'The backend''s response. Defaults to an empty 200. Default: `{}`.'
+                          nullable: true
                           properties:
                             body:
                               description: The body.
@@ -1003,6 +1082,7 @@ spec:
                           type: object
                         sent:
                           description: The parts that the backend's request must have. An empty header must be absent.
+                          nullable: true
                           properties:
                             body:
                               description: The body.
@@ -1028,6 +1108,7 @@ spec:
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
                     maxItems: 32
+                    nullable: true
                     type: array
                   maxBody:
                     description: 'The size of the largest body that the script can read, up to 8 MiB. With 0, it cannot read any. Type: size. Default: `0`.'
@@ -1063,6 +1144,7 @@ spec:
                     items:
                       type: string
                     maxItems: 16
+                    nullable: true
                     type: array
                   source:
                     description: 'The program, up to 64 KiB. In a file for `raftgate apply`, `{fromFile: PATH}` inserts it.'
@@ -1073,6 +1155,7 @@ spec:
                 x-kubernetes-preserve-unknown-fields: true
               securityHeaders:
                 description: Response headers that protect browsers.
+                nullable: true
                 properties:
                   includeSubDomains:
                     description: 'Whether that header also covers subdomains. Default: `false`.'
@@ -1113,6 +1196,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 maxItems: 16
+                nullable: true
                 type: array
             type: object
             x-kubernetes-preserve-unknown-fields: true
@@ -1151,60 +1235,99 @@ spec:
       - requestpolicies
   validations:
   - expression: variables.unknown == ''
-    messageExpression: '''unknown fields:'' + variables.unknown + ''; `kubectl explain requestpolicies.spec` lists the valid ones'''
+    messageExpression: '''unknown or empty fields:'' + variables.unknown + ''; `kubectl explain requestpolicies.spec` lists the valid ones'''
   variables:
   - expression: dyn(object.spec)
     name: spec
   - expression: |-
       variables.spec.filter(k, !(k in ['targetRefs','enabled','addresses','respond','rateLimit','authentication','externalAuth','access','limits','script','cache','cors','securityHeaders','compression','errorPages','requestHeaderModifier','responseHeaderModifier','offeredTo'])).map(k, ' spec.' + k).join('') +
-      ('targetRefs' in variables.spec ? variables.spec['targetRefs'].map(v15, v15.filter(k, !(k in ['group','kind','name','sectionName'])).map(k, ' spec.targetRefs[].' + k).join('')).join('') : '') +
-      ('addresses' in variables.spec ? variables.spec['addresses'].filter(k, !(k in ['allow','deny'])).map(k, ' spec.addresses.' + k).join('') : '') +
-      ('respond' in variables.spec ? variables.spec['respond'].filter(k, !(k in ['statusCode','contentType','body','retryAfter','exemptAddresses'])).map(k, ' spec.respond.' + k).join('') : '') +
-      ('rateLimit' in variables.spec ? variables.spec['rateLimit'].filter(k, !(k in ['requests','per','burst','by','groups'])).map(k, ' spec.rateLimit.' + k).join('') +
-      ('groups' in variables.spec['rateLimit'] ? variables.spec['rateLimit']['groups'].map(v21, variables.spec['rateLimit']['groups'][v21].filter(k, !(k in ['requests','burst'])).map(k, ' spec.rateLimit.groups.*.' + k).join('')).join('') : '') : '') +
-      ('authentication' in variables.spec ? variables.spec['authentication'].filter(k, !(k in ['apiKey','basic','jwt','oidc','certificate','anonymous','exemptAddresses','exemptPreflights'])).map(k, ' spec.authentication.' + k).join('') +
-      ('apiKey' in variables.spec['authentication'] ? variables.spec['authentication']['apiKey'].filter(k, !(k in ['header','queryParam','forward'])).map(k, ' spec.authentication.apiKey.' + k).join('') : '') +
-      ('basic' in variables.spec['authentication'] ? variables.spec['authentication']['basic'].filter(k, !(k in ['realm','forward'])).map(k, ' spec.authentication.basic.' + k).join('') : '') +
-      ('jwt' in variables.spec['authentication'] ? variables.spec['authentication']['jwt'].map(v23, v23.filter(k, !(k in ['issuer','audiences','jwksUrl','keys','secret','secretEncoding','tls','algorithms','leeway','header','cookie','queryParam','claimHeaders','groupsClaim','forward'])).map(k, ' spec.authentication.jwt[].' + k).join('') +
-      ('keys' in v23 ? v23['keys'].filter(k, !(k in ['keys'])).map(k, ' spec.authentication.jwt[].keys.' + k).join('') : '') +
-      ('secret' in v23 ? v23['secret'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.authentication.jwt[].secret.' + k).join('') + v23['secret'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.authentication.jwt[].secret.secretKeyRef.' + k).join('') : '') +
-      ('tls' in v23 ? v23['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify'])).map(k, ' spec.authentication.jwt[].tls.' + k).join('') : '')).join('') : '') +
-      ('oidc' in variables.spec['authentication'] ? variables.spec['authentication']['oidc'].filter(k, !(k in ['issuer','clientId','clientSecret','scopes','sessionLifetime','claimHeaders','groupsClaim','groups','claims','allowUnverifiedEmail','tls','renewal','forwardAccessToken','providerLogout','backChannelLogout','emailDomains','tenants','parameters','clientAuthentication'])).map(k, ' spec.authentication.oidc.' + k).join('') +
-      ('clientSecret' in variables.spec['authentication']['oidc'] ? variables.spec['authentication']['oidc']['clientSecret'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.authentication.oidc.clientSecret.' + k).join('') + variables.spec['authentication']['oidc']['clientSecret'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.authentication.oidc.clientSecret.secretKeyRef.' + k).join('') : '') +
-      ('tls' in variables.spec['authentication']['oidc'] ? variables.spec['authentication']['oidc']['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify'])).map(k, ' spec.authentication.oidc.tls.' + k).join('') : '') +
-      ('renewal' in variables.spec['authentication']['oidc'] ? variables.spec['authentication']['oidc']['renewal'].filter(k, !(k in ['interval','outageGrace'])).map(k, ' spec.authentication.oidc.renewal.' + k).join('') : '') : '') +
-      ('certificate' in variables.spec['authentication'] ? variables.spec['authentication']['certificate'].filter(k, !(k in [''])).map(k, ' spec.authentication.certificate.' + k).join('') : '') : '') +
-      ('externalAuth' in variables.spec ? variables.spec['externalAuth'].filter(k, !(k in ['protocol','backendRef','http','timeout','style','signInUrl'])).map(k, ' spec.externalAuth.' + k).join('') +
-      ('backendRef' in variables.spec['externalAuth'] ? variables.spec['externalAuth']['backendRef'].filter(k, !(k in ['name'])).map(k, ' spec.externalAuth.backendRef.' + k).join('') : '') +
-      ('http' in variables.spec['externalAuth'] ? variables.spec['externalAuth']['http'].filter(k, !(k in ['path','pathOverride','allowedHeaders','allowedResponseHeaders'])).map(k, ' spec.externalAuth.http.' + k).join('') : '') : '') +
-      ('access' in variables.spec ? variables.spec['access'].filter(k, !(k in ['allow'])).map(k, ' spec.access.' + k).join('') +
-      ('allow' in variables.spec['access'] ? variables.spec['access']['allow'].map(v17, v17.filter(k, !(k in ['groups','consumers','methods','claims'])).map(k, ' spec.access.allow[].' + k).join('')).join('') : '') : '') +
-      ('limits' in variables.spec ? variables.spec['limits'].filter(k, !(k in ['maxRequestBody'])).map(k, ' spec.limits.' + k).join('') : '') +
-      ('script' in variables.spec ? variables.spec['script'].filter(k, !(k in ['source','maxBody','config','secrets','services','serviceNames','examples'])).map(k, ' spec.script.' + k).join('') +
-      ('secrets' in variables.spec['script'] ? variables.spec['script']['secrets'].map(v19, variables.spec['script']['secrets'][v19].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.script.secrets.*.' + k).join('') + variables.spec['script']['secrets'][v19].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.script.secrets.*.secretKeyRef.' + k).join('')).join('') : '') +
-      ('examples' in variables.spec['script'] ? variables.spec['script']['examples'].map(v20, v20.filter(k, !(k in ['name','request','caller','certificate','secrets','calls','response','status','sent','received'])).map(k, ' spec.script.examples[].' + k).join('') +
-      ('request' in v20 ? v20['request'].filter(k, !(k in ['method','path','headers','body'])).map(k, ' spec.script.examples[].request.' + k).join('') : '') +
-      ('certificate' in v20 ? v20['certificate'].filter(k, !(k in ['subject','uris','dnsNames','sha256'])).map(k, ' spec.script.examples[].certificate.' + k).join('') : '') +
-      ('calls' in v20 ? v20['calls'].map(v28, v28.filter(k, !(k in ['status','headers','body'])).map(k, ' spec.script.examples[].calls[].' + k).join('')).join('') : '') +
-      ('response' in v20 ? v20['response'].filter(k, !(k in ['status','headers','body'])).map(k, ' spec.script.examples[].response.' + k).join('') : '') +
-      ('sent' in v20 ? v20['sent'].filter(k, !(k in ['method','path','headers','body'])).map(k, ' spec.script.examples[].sent.' + k).join('') : '') +
-      ('received' in v20 ? v20['received'].filter(k, !(k in ['headers','body'])).map(k, ' spec.script.examples[].received.' + k).join('') : '')).join('') : '') : '') +
-      ('cache' in variables.spec ? variables.spec['cache'].filter(k, !(k in ['defaultTtl','maxObjectSize','staleWhileRevalidate','staleIfError','perCaller','cookies','query','ignoreHeaders','key','ttlByStatus','forceTtl','useCdnCacheControl'])).map(k, ' spec.cache.' + k).join('') +
-      ('cookies' in variables.spec['cache'] ? variables.spec['cache']['cookies'].filter(k, !(k in ['ignore','only'])).map(k, ' spec.cache.cookies.' + k).join('') : '') +
-      ('query' in variables.spec['cache'] ? variables.spec['cache']['query'].filter(k, !(k in ['ignore','only','sort'])).map(k, ' spec.cache.query.' + k).join('') : '') +
-      ('key' in variables.spec['cache'] ? variables.spec['cache']['key'].filter(k, !(k in ['headers','cookies'])).map(k, ' spec.cache.key.' + k).join('') : '') : '') +
-      ('cors' in variables.spec ? variables.spec['cors'].filter(k, !(k in ['allowOrigins','allowCredentials','allowMethods','allowHeaders','exposeHeaders','maxAge'])).map(k, ' spec.cors.' + k).join('') : '') +
-      ('securityHeaders' in variables.spec ? variables.spec['securityHeaders'].filter(k, !(k in ['strictTransportSecurity','includeSubDomains'])).map(k, ' spec.securityHeaders.' + k).join('') : '') +
-      ('compression' in variables.spec ? variables.spec['compression'].filter(k, !(k in ['encodings','minSize','contentTypes'])).map(k, ' spec.compression.' + k).join('') : '') +
-      ('errorPages' in variables.spec ? variables.spec['errorPages'].map(v15, v15.filter(k, !(k in ['statusCodes','contentType','body','fromBackend'])).map(k, ' spec.errorPages[].' + k).join('')).join('') : '') +
-      ('requestHeaderModifier' in variables.spec ? variables.spec['requestHeaderModifier'].filter(k, !(k in ['set','add','remove'])).map(k, ' spec.requestHeaderModifier.' + k).join('') +
-      ('set' in variables.spec['requestHeaderModifier'] ? variables.spec['requestHeaderModifier']['set'].map(v30, v30.filter(k, !(k in ['name','value','template'])).map(k, ' spec.requestHeaderModifier.set[].' + k).join('')).join('') : '') +
-      ('add' in variables.spec['requestHeaderModifier'] ? variables.spec['requestHeaderModifier']['add'].map(v30, v30.filter(k, !(k in ['name','value','template'])).map(k, ' spec.requestHeaderModifier.add[].' + k).join('')).join('') : '') : '') +
-      ('responseHeaderModifier' in variables.spec ? variables.spec['responseHeaderModifier'].filter(k, !(k in ['set','add','remove','cookies','location'])).map(k, ' spec.responseHeaderModifier.' + k).join('') +
-      ('set' in variables.spec['responseHeaderModifier'] ? variables.spec['responseHeaderModifier']['set'].map(v31, v31.filter(k, !(k in ['name','value','template'])).map(k, ' spec.responseHeaderModifier.set[].' + k).join('')).join('') : '') +
-      ('add' in variables.spec['responseHeaderModifier'] ? variables.spec['responseHeaderModifier']['add'].map(v31, v31.filter(k, !(k in ['name','value','template'])).map(k, ' spec.responseHeaderModifier.add[].' + k).join('')).join('') : '') +
-      ('cookies' in variables.spec['responseHeaderModifier'] ? variables.spec['responseHeaderModifier']['cookies'].filter(k, !(k in ['names','secure','httpOnly','sameSite','domain'])).map(k, ' spec.responseHeaderModifier.cookies.' + k).join('') : '') +
-      ('location' in variables.spec['responseHeaderModifier'] ? variables.spec['responseHeaderModifier']['location'].map(v36, v36.filter(k, !(k in ['from','to'])).map(k, ' spec.responseHeaderModifier.location[].' + k).join('')).join('') : '') : '')
+      (!('targetRefs' in variables.spec) ? '' : variables.spec['targetRefs'] == null ? ' spec.targetRefs' : variables.spec['targetRefs'].map(v15, v15.filter(k, !(k in ['group','kind','name','sectionName'])).map(k, ' spec.targetRefs[].' + k).join('')).join('')) +
+      (!('addresses' in variables.spec) ? '' : variables.spec['addresses'] == null ? ' spec.addresses' : variables.spec['addresses'].filter(k, !(k in ['allow','deny'])).map(k, ' spec.addresses.' + k).join('') +
+      (!('allow' in variables.spec['addresses']) ? '' : variables.spec['addresses']['allow'] == null ? ' spec.addresses.allow' : '') +
+      (!('deny' in variables.spec['addresses']) ? '' : variables.spec['addresses']['deny'] == null ? ' spec.addresses.deny' : '')) +
+      (!('respond' in variables.spec) ? '' : variables.spec['respond'] == null ? ' spec.respond' : variables.spec['respond'].filter(k, !(k in ['statusCode','contentType','body','retryAfter','exemptAddresses'])).map(k, ' spec.respond.' + k).join('') +
+      (!('exemptAddresses' in variables.spec['respond']) ? '' : variables.spec['respond']['exemptAddresses'] == null ? ' spec.respond.exemptAddresses' : '')) +
+      (!('rateLimit' in variables.spec) ? '' : variables.spec['rateLimit'] == null ? ' spec.rateLimit' : variables.spec['rateLimit'].filter(k, !(k in ['requests','per','burst','by','groups'])).map(k, ' spec.rateLimit.' + k).join('') +
+      (!('by' in variables.spec['rateLimit']) ? '' : variables.spec['rateLimit']['by'] == null ? ' spec.rateLimit.by' : '') +
+      (!('groups' in variables.spec['rateLimit']) ? '' : variables.spec['rateLimit']['groups'] == null ? ' spec.rateLimit.groups' : variables.spec['rateLimit']['groups'].map(v21, variables.spec['rateLimit']['groups'][v21].filter(k, !(k in ['requests','burst'])).map(k, ' spec.rateLimit.groups.*.' + k).join('')).join(''))) +
+      (!('authentication' in variables.spec) ? '' : variables.spec['authentication'] == null ? ' spec.authentication' : variables.spec['authentication'].filter(k, !(k in ['apiKey','basic','jwt','oidc','certificate','anonymous','exemptAddresses','exemptPreflights'])).map(k, ' spec.authentication.' + k).join('') +
+      (!('apiKey' in variables.spec['authentication']) ? '' : variables.spec['authentication']['apiKey'] == null ? ' spec.authentication.apiKey' : variables.spec['authentication']['apiKey'].filter(k, !(k in ['header','queryParam','forward'])).map(k, ' spec.authentication.apiKey.' + k).join('')) +
+      (!('basic' in variables.spec['authentication']) ? '' : variables.spec['authentication']['basic'] == null ? ' spec.authentication.basic' : variables.spec['authentication']['basic'].filter(k, !(k in ['realm','forward'])).map(k, ' spec.authentication.basic.' + k).join('')) +
+      (!('jwt' in variables.spec['authentication']) ? '' : variables.spec['authentication']['jwt'] == null ? ' spec.authentication.jwt' : variables.spec['authentication']['jwt'].map(v23, v23.filter(k, !(k in ['issuer','audiences','jwksUrl','keys','secret','secretEncoding','tls','algorithms','leeway','header','cookie','queryParam','claimHeaders','groupsClaim','forward'])).map(k, ' spec.authentication.jwt[].' + k).join('') +
+      (!('audiences' in v23) ? '' : v23['audiences'] == null ? ' spec.authentication.jwt[].audiences' : '') +
+      (!('keys' in v23) ? '' : v23['keys'] == null ? ' spec.authentication.jwt[].keys' : v23['keys'].filter(k, !(k in ['keys'])).map(k, ' spec.authentication.jwt[].keys.' + k).join('') +
+      (!('keys' in v23['keys']) ? '' : v23['keys']['keys'] == null ? ' spec.authentication.jwt[].keys.keys' : '')) +
+      (!('secret' in v23) ? '' : v23['secret'] == null ? ' spec.authentication.jwt[].secret' : v23['secret'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.authentication.jwt[].secret.' + k).join('') + v23['secret'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.authentication.jwt[].secret.secretKeyRef.' + k).join('')) +
+      (!('tls' in v23) ? '' : v23['tls'] == null ? ' spec.authentication.jwt[].tls' : v23['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify'])).map(k, ' spec.authentication.jwt[].tls.' + k).join('')) +
+      (!('algorithms' in v23) ? '' : v23['algorithms'] == null ? ' spec.authentication.jwt[].algorithms' : '')).join('')) +
+      (!('oidc' in variables.spec['authentication']) ? '' : variables.spec['authentication']['oidc'] == null ? ' spec.authentication.oidc' : variables.spec['authentication']['oidc'].filter(k, !(k in ['issuer','clientId','clientSecret','scopes','sessionLifetime','claimHeaders','groupsClaim','groups','claims','allowUnverifiedEmail','tls','renewal','forwardAccessToken','providerLogout','backChannelLogout','emailDomains','tenants','parameters','clientAuthentication'])).map(k, ' spec.authentication.oidc.' + k).join('') +
+      (!('clientSecret' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['clientSecret'] == null ? ' spec.authentication.oidc.clientSecret' : variables.spec['authentication']['oidc']['clientSecret'].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.authentication.oidc.clientSecret.' + k).join('') + variables.spec['authentication']['oidc']['clientSecret'].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.authentication.oidc.clientSecret.secretKeyRef.' + k).join('')) +
+      (!('scopes' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['scopes'] == null ? ' spec.authentication.oidc.scopes' : '') +
+      (!('groups' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['groups'] == null ? ' spec.authentication.oidc.groups' : '') +
+      (!('claims' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['claims'] == null ? ' spec.authentication.oidc.claims' : '') +
+      (!('tls' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['tls'] == null ? ' spec.authentication.oidc.tls' : variables.spec['authentication']['oidc']['tls'].filter(k, !(k in ['hostname','caCertificates','clientCertificate','minVersion','insecureSkipVerify'])).map(k, ' spec.authentication.oidc.tls.' + k).join('')) +
+      (!('renewal' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['renewal'] == null ? ' spec.authentication.oidc.renewal' : variables.spec['authentication']['oidc']['renewal'].filter(k, !(k in ['interval','outageGrace'])).map(k, ' spec.authentication.oidc.renewal.' + k).join('')) +
+      (!('emailDomains' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['emailDomains'] == null ? ' spec.authentication.oidc.emailDomains' : '') +
+      (!('tenants' in variables.spec['authentication']['oidc']) ? '' : variables.spec['authentication']['oidc']['tenants'] == null ? ' spec.authentication.oidc.tenants' : '')) +
+      (!('certificate' in variables.spec['authentication']) ? '' : variables.spec['authentication']['certificate'] == null ? ' spec.authentication.certificate' : variables.spec['authentication']['certificate'].filter(k, !(k in [''])).map(k, ' spec.authentication.certificate.' + k).join('')) +
+      (!('exemptAddresses' in variables.spec['authentication']) ? '' : variables.spec['authentication']['exemptAddresses'] == null ? ' spec.authentication.exemptAddresses' : '')) +
+      (!('externalAuth' in variables.spec) ? '' : variables.spec['externalAuth'] == null ? ' spec.externalAuth' : variables.spec['externalAuth'].filter(k, !(k in ['protocol','backendRef','http','timeout','style','signInUrl'])).map(k, ' spec.externalAuth.' + k).join('') +
+      (!('backendRef' in variables.spec['externalAuth']) ? '' : variables.spec['externalAuth']['backendRef'] == null ? ' spec.externalAuth.backendRef' : variables.spec['externalAuth']['backendRef'].filter(k, !(k in ['name'])).map(k, ' spec.externalAuth.backendRef.' + k).join('')) +
+      (!('http' in variables.spec['externalAuth']) ? '' : variables.spec['externalAuth']['http'] == null ? ' spec.externalAuth.http' : variables.spec['externalAuth']['http'].filter(k, !(k in ['path','pathOverride','allowedHeaders','allowedResponseHeaders'])).map(k, ' spec.externalAuth.http.' + k).join('') +
+      (!('allowedHeaders' in variables.spec['externalAuth']['http']) ? '' : variables.spec['externalAuth']['http']['allowedHeaders'] == null ? ' spec.externalAuth.http.allowedHeaders' : '') +
+      (!('allowedResponseHeaders' in variables.spec['externalAuth']['http']) ? '' : variables.spec['externalAuth']['http']['allowedResponseHeaders'] == null ? ' spec.externalAuth.http.allowedResponseHeaders' : ''))) +
+      (!('access' in variables.spec) ? '' : variables.spec['access'] == null ? ' spec.access' : variables.spec['access'].filter(k, !(k in ['allow'])).map(k, ' spec.access.' + k).join('') +
+      (!('allow' in variables.spec['access']) ? '' : variables.spec['access']['allow'] == null ? ' spec.access.allow' : variables.spec['access']['allow'].map(v17, v17.filter(k, !(k in ['groups','consumers','methods','claims'])).map(k, ' spec.access.allow[].' + k).join('') +
+      (!('groups' in v17) ? '' : v17['groups'] == null ? ' spec.access.allow[].groups' : '') +
+      (!('consumers' in v17) ? '' : v17['consumers'] == null ? ' spec.access.allow[].consumers' : '') +
+      (!('methods' in v17) ? '' : v17['methods'] == null ? ' spec.access.allow[].methods' : '')).join(''))) +
+      (!('limits' in variables.spec) ? '' : variables.spec['limits'] == null ? ' spec.limits' : variables.spec['limits'].filter(k, !(k in ['maxRequestBody'])).map(k, ' spec.limits.' + k).join('')) +
+      (!('script' in variables.spec) ? '' : variables.spec['script'] == null ? ' spec.script' : variables.spec['script'].filter(k, !(k in ['source','maxBody','config','secrets','services','serviceNames','examples'])).map(k, ' spec.script.' + k).join('') +
+      (!('secrets' in variables.spec['script']) ? '' : variables.spec['script']['secrets'] == null ? ' spec.script.secrets' : variables.spec['script']['secrets'].map(v19, variables.spec['script']['secrets'][v19].filter(k, !(k in ['secretKeyRef'])).map(k, ' spec.script.secrets.*.' + k).join('') + variables.spec['script']['secrets'][v19].secretKeyRef.filter(k, !(k in ['name','key'])).map(k, ' spec.script.secrets.*.secretKeyRef.' + k).join('')).join('')) +
+      (!('services' in variables.spec['script']) ? '' : variables.spec['script']['services'] == null ? ' spec.script.services' : '') +
+      (!('examples' in variables.spec['script']) ? '' : variables.spec['script']['examples'] == null ? ' spec.script.examples' : variables.spec['script']['examples'].map(v20, v20.filter(k, !(k in ['name','request','caller','certificate','secrets','calls','response','status','sent','received'])).map(k, ' spec.script.examples[].' + k).join('') +
+      (!('request' in v20) ? '' : v20['request'] == null ? ' spec.script.examples[].request' : v20['request'].filter(k, !(k in ['method','path','headers','body'])).map(k, ' spec.script.examples[].request.' + k).join('')) +
+      (!('certificate' in v20) ? '' : v20['certificate'] == null ? ' spec.script.examples[].certificate' : v20['certificate'].filter(k, !(k in ['subject','uris','dnsNames','sha256'])).map(k, ' spec.script.examples[].certificate.' + k).join('') +
+      (!('uris' in v20['certificate']) ? '' : v20['certificate']['uris'] == null ? ' spec.script.examples[].certificate.uris' : '') +
+      (!('dnsNames' in v20['certificate']) ? '' : v20['certificate']['dnsNames'] == null ? ' spec.script.examples[].certificate.dnsNames' : '')) +
+      (!('calls' in v20) ? '' : v20['calls'] == null ? ' spec.script.examples[].calls' : v20['calls'].map(v28, v28.filter(k, !(k in ['status','headers','body'])).map(k, ' spec.script.examples[].calls[].' + k).join('')).join('')) +
+      (!('response' in v20) ? '' : v20['response'] == null ? ' spec.script.examples[].response' : v20['response'].filter(k, !(k in ['status','headers','body'])).map(k, ' spec.script.examples[].response.' + k).join('')) +
+      (!('sent' in v20) ? '' : v20['sent'] == null ? ' spec.script.examples[].sent' : v20['sent'].filter(k, !(k in ['method','path','headers','body'])).map(k, ' spec.script.examples[].sent.' + k).join('')) +
+      (!('received' in v20) ? '' : v20['received'] == null ? ' spec.script.examples[].received' : v20['received'].filter(k, !(k in ['headers','body'])).map(k, ' spec.script.examples[].received.' + k).join(''))).join(''))) +
+      (!('cache' in variables.spec) ? '' : variables.spec['cache'] == null ? ' spec.cache' : variables.spec['cache'].filter(k, !(k in ['defaultTtl','maxObjectSize','staleWhileRevalidate','staleIfError','perCaller','cookies','query','ignoreHeaders','key','ttlByStatus','forceTtl','useCdnCacheControl'])).map(k, ' spec.cache.' + k).join('') +
+      (!('cookies' in variables.spec['cache']) ? '' : variables.spec['cache']['cookies'] == null ? ' spec.cache.cookies' : variables.spec['cache']['cookies'].filter(k, !(k in ['ignore','only'])).map(k, ' spec.cache.cookies.' + k).join('') +
+      (!('ignore' in variables.spec['cache']['cookies']) ? '' : variables.spec['cache']['cookies']['ignore'] == null ? ' spec.cache.cookies.ignore' : '') +
+      (!('only' in variables.spec['cache']['cookies']) ? '' : variables.spec['cache']['cookies']['only'] == null ? ' spec.cache.cookies.only' : '')) +
+      (!('query' in variables.spec['cache']) ? '' : variables.spec['cache']['query'] == null ? ' spec.cache.query' : variables.spec['cache']['query'].filter(k, !(k in ['ignore','only','sort'])).map(k, ' spec.cache.query.' + k).join('') +
+      (!('ignore' in variables.spec['cache']['query']) ? '' : variables.spec['cache']['query']['ignore'] == null ? ' spec.cache.query.ignore' : '') +
+      (!('only' in variables.spec['cache']['query']) ? '' : variables.spec['cache']['query']['only'] == null ? ' spec.cache.query.only' : '')) +
+      (!('ignoreHeaders' in variables.spec['cache']) ? '' : variables.spec['cache']['ignoreHeaders'] == null ? ' spec.cache.ignoreHeaders' : '') +
+      (!('key' in variables.spec['cache']) ? '' : variables.spec['cache']['key'] == null ? ' spec.cache.key' : variables.spec['cache']['key'].filter(k, !(k in ['headers','cookies'])).map(k, ' spec.cache.key.' + k).join('') +
+      (!('headers' in variables.spec['cache']['key']) ? '' : variables.spec['cache']['key']['headers'] == null ? ' spec.cache.key.headers' : '') +
+      (!('cookies' in variables.spec['cache']['key']) ? '' : variables.spec['cache']['key']['cookies'] == null ? ' spec.cache.key.cookies' : ''))) +
+      (!('cors' in variables.spec) ? '' : variables.spec['cors'] == null ? ' spec.cors' : variables.spec['cors'].filter(k, !(k in ['allowOrigins','allowCredentials','allowMethods','allowHeaders','exposeHeaders','maxAge'])).map(k, ' spec.cors.' + k).join('') +
+      (!('allowOrigins' in variables.spec['cors']) ? '' : variables.spec['cors']['allowOrigins'] == null ? ' spec.cors.allowOrigins' : '') +
+      (!('allowMethods' in variables.spec['cors']) ? '' : variables.spec['cors']['allowMethods'] == null ? ' spec.cors.allowMethods' : '') +
+      (!('allowHeaders' in variables.spec['cors']) ? '' : variables.spec['cors']['allowHeaders'] == null ? ' spec.cors.allowHeaders' : '') +
+      (!('exposeHeaders' in variables.spec['cors']) ? '' : variables.spec['cors']['exposeHeaders'] == null ? ' spec.cors.exposeHeaders' : '')) +
+      (!('securityHeaders' in variables.spec) ? '' : variables.spec['securityHeaders'] == null ? ' spec.securityHeaders' : variables.spec['securityHeaders'].filter(k, !(k in ['strictTransportSecurity','includeSubDomains'])).map(k, ' spec.securityHeaders.' + k).join('')) +
+      (!('compression' in variables.spec) ? '' : variables.spec['compression'] == null ? ' spec.compression' : variables.spec['compression'].filter(k, !(k in ['encodings','minSize','contentTypes'])).map(k, ' spec.compression.' + k).join('') +
+      (!('encodings' in variables.spec['compression']) ? '' : variables.spec['compression']['encodings'] == null ? ' spec.compression.encodings' : '') +
+      (!('contentTypes' in variables.spec['compression']) ? '' : variables.spec['compression']['contentTypes'] == null ? ' spec.compression.contentTypes' : '')) +
+      (!('errorPages' in variables.spec) ? '' : variables.spec['errorPages'] == null ? ' spec.errorPages' : variables.spec['errorPages'].map(v15, v15.filter(k, !(k in ['statusCodes','contentType','body','fromBackend'])).map(k, ' spec.errorPages[].' + k).join('') +
+      (!('statusCodes' in v15) ? '' : v15['statusCodes'] == null ? ' spec.errorPages[].statusCodes' : '')).join('')) +
+      (!('requestHeaderModifier' in variables.spec) ? '' : variables.spec['requestHeaderModifier'] == null ? ' spec.requestHeaderModifier' : variables.spec['requestHeaderModifier'].filter(k, !(k in ['set','add','remove'])).map(k, ' spec.requestHeaderModifier.' + k).join('') +
+      (!('set' in variables.spec['requestHeaderModifier']) ? '' : variables.spec['requestHeaderModifier']['set'] == null ? ' spec.requestHeaderModifier.set' : variables.spec['requestHeaderModifier']['set'].map(v30, v30.filter(k, !(k in ['name','value','template'])).map(k, ' spec.requestHeaderModifier.set[].' + k).join('')).join('')) +
+      (!('add' in variables.spec['requestHeaderModifier']) ? '' : variables.spec['requestHeaderModifier']['add'] == null ? ' spec.requestHeaderModifier.add' : variables.spec['requestHeaderModifier']['add'].map(v30, v30.filter(k, !(k in ['name','value','template'])).map(k, ' spec.requestHeaderModifier.add[].' + k).join('')).join('')) +
+      (!('remove' in variables.spec['requestHeaderModifier']) ? '' : variables.spec['requestHeaderModifier']['remove'] == null ? ' spec.requestHeaderModifier.remove' : '')) +
+      (!('responseHeaderModifier' in variables.spec) ? '' : variables.spec['responseHeaderModifier'] == null ? ' spec.responseHeaderModifier' : variables.spec['responseHeaderModifier'].filter(k, !(k in ['set','add','remove','cookies','location'])).map(k, ' spec.responseHeaderModifier.' + k).join('') +
+      (!('set' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['set'] == null ? ' spec.responseHeaderModifier.set' : variables.spec['responseHeaderModifier']['set'].map(v31, v31.filter(k, !(k in ['name','value','template'])).map(k, ' spec.responseHeaderModifier.set[].' + k).join('')).join('')) +
+      (!('add' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['add'] == null ? ' spec.responseHeaderModifier.add' : variables.spec['responseHeaderModifier']['add'].map(v31, v31.filter(k, !(k in ['name','value','template'])).map(k, ' spec.responseHeaderModifier.add[].' + k).join('')).join('')) +
+      (!('remove' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['remove'] == null ? ' spec.responseHeaderModifier.remove' : '') +
+      (!('cookies' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['cookies'] == null ? ' spec.responseHeaderModifier.cookies' : variables.spec['responseHeaderModifier']['cookies'].filter(k, !(k in ['names','secure','httpOnly','sameSite','domain'])).map(k, ' spec.responseHeaderModifier.cookies.' + k).join('') +
+      (!('names' in variables.spec['responseHeaderModifier']['cookies']) ? '' : variables.spec['responseHeaderModifier']['cookies']['names'] == null ? ' spec.responseHeaderModifier.cookies.names' : '')) +
+      (!('location' in variables.spec['responseHeaderModifier']) ? '' : variables.spec['responseHeaderModifier']['location'] == null ? ' spec.responseHeaderModifier.location' : variables.spec['responseHeaderModifier']['location'].map(v36, v36.filter(k, !(k in ['from','to'])).map(k, ' spec.responseHeaderModifier.location[].' + k).join('')).join(''))) +
+      (!('offeredTo' in variables.spec) ? '' : variables.spec['offeredTo'] == null ? ' spec.offeredTo' : '')
     name: unknown
 ---
 apiVersion: admissionregistration.k8s.io/v1

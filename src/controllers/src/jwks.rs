@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::model::spec::{KeySource, issuer_of_tenant};
 use crate::observe::Metrics;
 use crate::policy::{IssuerKeys, KeySet, Provider};
-use crate::table::{Live, Snapshot};
+use crate::table::{IssuerProblem, Live, Snapshot};
 use crate::upstream::IssuerClient;
 
 /// The interval between fetches, before up to 10% of jitter is added.
@@ -84,6 +84,9 @@ impl Issuers {
                     .chain(self.keys.pinned())
                     .collect();
                 due.retain(|source, _| wanted.contains(source));
+                self.live
+                    .issuer_results()
+                    .retain(|source| wanted.contains(source));
                 self.keys
                     .retain(|source| wanted.contains(source) || source.url().is_none());
                 for source in wanted {
@@ -111,13 +114,17 @@ impl Issuers {
             tokio::select! {
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
                 _ = asking.changed() => {}
-                Some(Ok((source, fetched))) = running.join_next() => {
-                    let is_new = self.take(&source, fetched, &mut stored);
-                    match (is_new, due.get_mut(&source)) {
-                        (true, _) => write(&file, &stored),
-                        (false, Some(next)) => *next = (*next).min(Instant::now() + RETRY),
-                        (false, None) => {}
+                Some(Ok((source, fetched, refused))) = running.join_next() => {
+                    let failure = self.take(&source, fetched, &mut stored).err();
+                    match (&failure, due.get_mut(&source)) {
+                        (None, _) => write(&file, &stored),
+                        (Some(_), Some(next)) => *next = (*next).min(Instant::now() + RETRY),
+                        (Some(_), None) => {}
                     }
+                    let no_keys = failure.filter(|_| self.keys.get(&source).is_none());
+                    let problem = refused.map(IssuerProblem::RefusedHost);
+                    let problem = problem.or(no_keys.map(IssuerProblem::NoKeys));
+                    self.live.issuer_results().note(&source, problem);
                 }
             }
         }
@@ -137,8 +144,8 @@ impl Issuers {
         }
     }
 
-    /// Stores the result of a fetch. Returns false if the fetch failed or the keys are invalid.
-    fn take(&self, source: &KeySource, fetched: Fetched, stored: &mut File) -> bool {
+    /// Stores the result of a fetch. Returns the reason if the fetch failed or the keys are invalid.
+    fn take(&self, source: &KeySource, fetched: Fetched, stored: &mut File) -> Result<(), String> {
         let url = source.url().unwrap_or_default();
         let now = SystemTime::now();
         let parsed = fetched.and_then(|(jwks, provider)| {
@@ -169,11 +176,11 @@ impl Issuers {
                     },
                 );
                 self.keys.set(source.clone(), set);
-                true
+                Ok(())
             }
             Err(reason) => {
                 tracing::warn!(%url, reason, "failed to fetch the keys of a token issuer");
-                false
+                Err(reason)
             }
         }
     }
@@ -213,8 +220,12 @@ fn write(file: &Path, stored: &File) {
     }
 }
 
-/// Fetches the keys of a source in `table`, and records a host that its policy does not allow.
-async fn fetch(source: KeySource, live: Arc<Live>, table: Arc<Snapshot>) -> (KeySource, Fetched) {
+/// Fetches the keys of a source in `table`, and returns a host that its policy does not allow.
+async fn fetch(
+    source: KeySource,
+    live: Arc<Live>,
+    table: Arc<Snapshot>,
+) -> (KeySource, Fetched, Option<String>) {
     let issuers = table.with_trials().flat_map(Snapshot::limited_issuers);
     let hosts = issuers
         .filter(|it| *it.0 == source)
@@ -239,11 +250,10 @@ async fn fetch(source: KeySource, live: Arc<Live>, table: Arc<Snapshot>) -> (Key
                 .cloned(),
         );
     }
-    if let Some(hosts) = &hosts {
-        let refused = urls.iter().find_map(|url| hosts.refused_host(url));
-        live.refused_hosts().note(&source, refused);
-    }
-    (source, fetched)
+    let refused = urls
+        .iter()
+        .find_map(|url| hosts.as_ref()?.refused_host(url));
+    (source, fetched, refused)
 }
 
 /// Fetches the keys and the endpoints, and adds each URL that it tries to `urls`.

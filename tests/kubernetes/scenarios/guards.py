@@ -97,7 +97,7 @@ def request_policy():
     assert nodes.statuses("/keyed") == {401}
     misspelt = json.dumps(new("RequestPolicy", "shop/key", spec={"access": {"allow": [{"group": ["a"]}]}}))
     command = ("kubectl", "apply", "--dry-run=server", "--validate=false", "-f", "-")
-    within(20, lambda: "unknown fields: spec.access.allow[].group;" in run(*command, input=misspelt, check=False))
+    within(20, lambda: "fields: spec.access.allow[].group;" in run(*command, input=misspelt, check=False))
 
 
 def routability():

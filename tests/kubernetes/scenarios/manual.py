@@ -36,7 +36,10 @@ def move(name):
     within(30, lambda: fetch(address(kube, "default/edge"), "/", 443, "shop.example.com", "shop.crt")[0], 200)
 
 
-run("helm", "install", "second", CHART, "-n", "gateway", "--set=proxies.enabled=false,voters.minReadySeconds=0", "--wait")
+kube.kubectl("annotate", "httproute", "shop", "raftgate.internal/policies-")
+kube.kubectl("delete", "requestpolicy", "callers")
+values = "proxies.enabled=false,voters.minReadySeconds=0,policies.enabled=true,crds.enabled=false"
+run("helm", "install", "second", CHART, "-n", "gateway", f"--set={values}", "--wait")
 for name in ("second", "raftgate", "second", "raftgate", "second"):
     move(name)
 kube.kubectl("-n", "gateway", "delete", "statefulset", "second", "--cascade=foreground")

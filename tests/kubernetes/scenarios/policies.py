@@ -6,7 +6,7 @@ import pathlib
 import signal
 import time
 
-from chart import address, echo, install, pods, read, start_cluster
+from chart import CHART, address, echo, install, pods, read, start_cluster
 from checks import Traffic, exchange, fetch, percentiles, result, run, within
 from objects import (
     await_condition,
@@ -80,7 +80,9 @@ def two_namespaces():
 def misspelt_fields():
     policy = new("RequestPolicy", "a/key", spec=BY_KEY | {"acess": {}, "rateLimit": {"requests": 1, "per": "1s", "bye": []}})
     command = ("kubectl", "patch", "-n", "a", "requestpolicy/key", "--type=merge", "--patch", json.dumps(policy))
-    assert "unknown fields: spec.acess spec.rateLimit.bye;" in run(*command, check=False)
+    assert "fields: spec.acess spec.rateLimit.bye;" in run(*command, check=False)
+    empty = json.dumps(new("RequestPolicy", "a/empty", spec={"addresses": {"allow": None}}))
+    assert "empty fields: spec.addresses.allow;" in run("kubectl", "create", "-f", "-", input=empty, check=False)
     delete_binding = ("delete", "validatingadmissionpolicybinding", "requestpolicies.raftgate.internal")
     kube.kubectl(*delete_binding)
     within(20, lambda: "patched" in run(*command, check=False))
@@ -125,7 +127,7 @@ def backends():
     assert read(kube, "get", "service", "k8s_b_web_80")["spec"]["breaker"] == {"errorPercent": 50}
     within(10, lambda: statuses("/b/checked"), {200})
     ready("BackendPolicy", "b/web", spec | {"protocol": "https"})
-    assert min(statuses("/b/checked")) > 500
+    assert statuses("/b/checked") == {500}, "the pods have no CA certificates"
     delete(kube, "BackendPolicy", "b/web")
 
 
@@ -139,6 +141,12 @@ def grants():
     assert f"use: [Host/{provider.host}]" in ready("RequestPolicy", "b/jwt", jwt, "False", "NotPermitted")
     assert not provider.paths
     assert "use: [Host/10.250.9.9]" in ready("RequestPolicy", "a/jwt", jwt, "False", "NotPermitted")
+    provider = Provider()
+    keys, provider.keys = provider.keys, []
+    jwt["authentication"]["jwt"][0] |= {"issuer": provider.url, "tls": provider.tls}
+    assert "0 keys" in ready("RequestPolicy", "a/jwt", jwt, "False", "IssuerUnavailable")
+    provider.keys = keys
+    await_condition(kube, "RequestPolicy", "a/jwt", "Ready")
     assert "use: [Scripts]" in ready("RequestPolicy", "b/lua", {"script": {"source": "return"}}, "False", "NotPermitted")
     ready("RequestPolicy", "b/auth", {"externalAuth": {"backendRef": {"name": "a/web:80"}}}, "False", "RefNotPermitted")
     logs = "".join(it.read_text(errors="replace") for it in pathlib.Path("kube/pods").glob("*/log"))
@@ -208,5 +216,6 @@ with Traffic(lambda _: fetch(edge, "/open")):
         check()
         print("passed:", check.__name__, flush=True)
 paused_proxy()
+assert "delete them first" in run("helm", "upgrade", "raftgate", CHART, "-n", "gateway", "--set=policies.enabled=false", check=False).lower()
 run("helm", "uninstall", "raftgate", "-n", "gateway")
 assert get(kube, "RequestPolicy", "a/all")["kind"] == "RequestPolicy"

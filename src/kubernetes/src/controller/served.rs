@@ -18,6 +18,7 @@ use crate::api::NodePorts;
 use crate::discovery::Options;
 use crate::model::{Kind, Name, NodeId, Revision};
 use crate::raft::MemberStatus;
+use crate::table::IssuerProblem;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// The silence after which a member outside Kubernetes no longer counts.
@@ -25,6 +26,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// The time after which the ports are queried again, because a bind can fail or recover.
 const PORTS_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
+const TABLE_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The names and addresses of the ready pods.
 pub(super) type Pods = BTreeMap<String, Vec<IpAddr>>;
@@ -37,8 +39,8 @@ pub(super) struct Served {
     pub(super) obstacle: Option<String>,
     /// The reason why a node does not serve a listener, by the listener's name.
     pub(super) failures: BTreeMap<String, String>,
-    /// The host that a policy's issuer has named on this node, although it is not granted.
-    pub(super) refused_hosts: BTreeMap<Name, String>,
+    /// The reason why this node cannot use a policy's issuer.
+    pub(super) issuers: BTreeMap<Name, IssuerProblem>,
 }
 
 /// A handle to the task that follows the proxies.
@@ -105,9 +107,13 @@ async fn track(
             Ok(())
         };
         served.obstacle = check.await.err();
-        served.refused_hosts = options.live.refused_hosts().by_policy(&options.live.load());
+        served.issuers = issuer_problems(&options, revision).await;
         sender.send_if_modified(|it| *std::mem::replace(it, Rc::new(served.clone())) != served);
-        if served.obstacle.is_some() {
+        let is_fetching = served
+            .issuers
+            .values()
+            .any(|it| *it == IssuerProblem::Pending);
+        if served.obstacle.is_some() || is_fetching {
             sleep(RETRY_DELAY).await;
             continue;
         }
@@ -116,6 +122,15 @@ async fn track(
             () = sleep(PORTS_INTERVAL) => {}
         }
     }
+}
+
+/// Returns the problems of issuers as of `revision`, which the proxies may serve before this node does.
+async fn issuer_problems(options: &Options, revision: Revision) -> BTreeMap<Name, IssuerProblem> {
+    let (live, deadline) = (&options.live, Instant::now() + TIMEOUT);
+    while live.load().revision < revision && Instant::now() < deadline {
+        sleep(TABLE_POLL_INTERVAL).await;
+    }
+    live.issuer_results().by_policy(&live.load())
 }
 
 /// Returns the nodes that count, once all of them serve `revision`.

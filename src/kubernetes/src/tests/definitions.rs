@@ -52,6 +52,11 @@ fn schema(ty: &Type) -> Value {
     }
 }
 
+/// Returns true for the types whose null is rejected, which the API server would otherwise drop too.
+fn is_section(ty: &Type) -> bool {
+    matches!(ty, Type::Object(_) | Type::List(..))
+}
+
 /// Returns a field's schema. It has no `default`, which the API server would store in each object.
 fn property(field: &Field) -> (String, Value) {
     let mut description = field.description();
@@ -67,10 +72,13 @@ fn property(field: &Field) -> (String, Value) {
     }
     let mut schema = schema(&field.ty);
     schema["description"] = description.into();
+    if is_section(&field.ty) {
+        schema["nullable"] = true.into();
+    }
     (field.name.to_owned(), schema)
 }
 
-/// Returns a CEL expression for the paths of the unknown fields in `value`, each after a space.
+/// Returns a CEL expression for the paths of the unknown and empty fields in `value`, each after a space.
 fn unknown_fields(ty: &Type, value: &str, path: &str) -> Option<String> {
     let each = format!("v{}", path.len());
     let except = |value: &str, path: &str, names: &[&str]| {
@@ -100,9 +108,12 @@ fn unknown_fields(ty: &Type, value: &str, path: &str) -> Option<String> {
         Type::Object(_) => {
             let own = except(value, path, &ty.fields().map(|it| it.name).collect_vec());
             let below = ty.fields().filter_map(|Field { name, ty, .. }| {
-                let inner =
-                    unknown_fields(ty, &format!("{value}['{name}']"), &format!("{path}.{name}"))?;
-                Some(format!(" +\n('{name}' in {value} ? {inner} : '')"))
+                let (member, path) = (format!("{value}['{name}']"), format!("{path}.{name}"));
+                let inner = unknown_fields(ty, &member, &path)
+                    .or(is_section(ty).then(|| "''".to_owned()))?;
+                Some(format!(
+                    " +\n(!('{name}' in {value}) ? '' : {member} == null ? ' {path}' : {inner})"
+                ))
             });
             Some(own + &below.collect::<String>())
         }
@@ -128,11 +139,13 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
         "description": "The condition `Ready` is true when every ready proxy uses this generation. `ancestors` has the conditions for each target.",
         PRESERVED: true,
     });
+    let mut spec = schema(kind.spec());
+    spec["description"] = description.into();
     let root = json!({
         "type": "object",
         "description": description,
         "required": ["spec"],
-        "properties": {"spec": schema(kind.spec()), "status": status},
+        "properties": {"spec": spec, "status": status},
     });
     let definition = json!({
         "group": OBJECT_GROUP,
@@ -160,7 +173,7 @@ fn documents(kind: ObjectType, plural: &str, description: &str) -> [Value; 3] {
         ],
         "validations": [{
             "expression": "variables.unknown == ''",
-            "messageExpression": format!("'unknown fields:' + variables.unknown + '{advice}'"),
+            "messageExpression": format!("'unknown or empty fields:' + variables.unknown + '{advice}'"),
         }],
     });
     let admission = "admissionregistration.k8s.io/v1";

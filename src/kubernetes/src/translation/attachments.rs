@@ -110,6 +110,29 @@ pub(super) fn named(
     (Attached { name, usage }, resolved)
 }
 
+/// Returns a policy that fails closed if an annotation looks like [`ANNOTATION`].
+fn misspelt_annotation(target: &Object) -> Option<(Attached, Checked)> {
+    let is_similar = |key: &&String| {
+        let lower = key.to_ascii_lowercase();
+        *key != ANNOTATION && lower.starts_with("raftgate.") && lower.contains("/pol")
+    };
+    let key = target.metadata.annotations.keys().find(is_similar)?;
+    let message = format!(
+        "{} has the unknown annotation {key}; write {ANNOTATION}",
+        target.id
+    );
+    let fault = Fault::new("PolicyNotFound", message);
+    let usage = Use {
+        policy: Id::new(ObjectKind::RequestPolicy, &target.id.namespace, key),
+        target: target.id.clone(),
+        section: None,
+        is_named: true,
+        fault: Some(fault.clone()),
+    };
+    let name = MARK.to_owned();
+    Some((Attached { name, usage }, Err(fault)))
+}
+
 /// Returns the sections of `target` that a policy selects, or `None` if it selects the whole object.
 pub(super) fn selected_sections(policy: &Object, target: &Id) -> Option<Vec<String>> {
     let own = policy.targets().into_iter().filter(|(id, _)| id == target);
@@ -143,8 +166,8 @@ impl Attachments {
             .split(',')
             .map(str::trim)
             .filter(|it| !it.is_empty());
-        let (mut all, results): (Vec<_>, Vec<_>) =
-            written.map(|it| named(reader, id, None, it)).unzip();
+        let named = written.map(|it| named(reader, id, None, it));
+        let (mut all, results): (Vec<_>, Vec<_>) = named.chain(misspelt_annotation(target)).unzip();
         for policy in reader.policies_of(ObjectKind::RequestPolicy, id) {
             let selected = selected_sections(policy, id);
             let is_missing = |it: &&String| !sections.contains(&it.as_str());

@@ -228,7 +228,11 @@ impl<'a> Reader<'a> {
         // This comes first, so that the status does not reveal whether the target exists.
         let grants = || self.all(ObjectKind::ReferenceGrant, &id.namespace);
         if id.namespace != from.namespace && !grants().iter().any(permits) {
-            let message = format!("no ReferenceGrant allows this {} to use {id}", from.kind);
+            let (kind, group, namespace) = (from.kind, from.kind.group(), &from.namespace);
+            let message = format!(
+                "no ReferenceGrant allows this {kind} to use {id}; one in {} needs `from: [{{group: {group}, kind: {kind}, namespace: {namespace}}}]`",
+                id.namespace
+            );
             return Err(Fault::new("RefNotPermitted", message));
         }
         let hint = if kind == ObjectKind::Secret {

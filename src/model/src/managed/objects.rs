@@ -228,7 +228,7 @@ fn check_targets(field: &Field, targets: &Value) -> Result<(), InvalidField> {
             );
         };
         if target.get("group").is_some_and(|it| it != group) {
-            return fail("group", &format!("must be {group:?} for a {kind}"));
+            return fail("group", &format!("must be {group:?} for the kind {kind}"));
         }
         if !target["name"].is_string() {
             return fail("name", "must be a string");
@@ -254,6 +254,16 @@ fn convert(
             for (name, value) in members {
                 let ty = match (ty, ty.field(name)) {
                     (Type::Map(element, _), _) => &**element,
+                    // A slip in the indentation must not remove a guard.
+                    (_, Some(field))
+                        if value.is_null()
+                            && matches!(field.ty, Type::Object(_) | Type::List(..)) =>
+                    {
+                        return Err(invalid(
+                            &below(name),
+                            "has no value; give it one, or remove it",
+                        ));
+                    }
                     (_, Some(_)) if value.is_null() => continue,
                     (_, Some(field)) => &field.ty,
                     (_, None) => {

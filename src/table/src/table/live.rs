@@ -9,7 +9,7 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::watch;
 
 use super::listeners::NodeListeners;
-use super::namespaces::RefusedHosts;
+use super::namespaces::IssuerResults;
 use super::snapshot::Snapshot;
 use super::trial::Trials;
 use crate::model::{Endpoints, Published, Revision, State};
@@ -45,7 +45,7 @@ pub struct Live {
     local_endpoints: watch::Sender<Option<Endpoints>>,
     listeners: watch::Sender<(Option<Revision>, Arc<NodeListeners>)>,
     trials: Trials,
-    refused_hosts: RefusedHosts,
+    issuer_results: IssuerResults,
     held: OnceLock<Revision>,
     has_publisher_failed: AtomicBool,
 }
@@ -70,7 +70,7 @@ impl Live {
             local_endpoints: watch::Sender::new(None),
             listeners: watch::Sender::default(),
             trials: Trials::default(),
-            refused_hosts: RefusedHosts::default(),
+            issuer_results: IssuerResults::default(),
             held: OnceLock::new(),
             has_publisher_failed: AtomicBool::new(false),
         }
@@ -210,10 +210,10 @@ impl Live {
         self.published.subscribe()
     }
 
-    /// Returns the hosts that issuers have named without being allowed to.
+    /// Returns the results of this node's fetches from token issuers.
     #[doc(hidden)]
-    pub fn refused_hosts(&self) -> &RefusedHosts {
-        &self.refused_hosts
+    pub fn issuer_results(&self) -> &IssuerResults {
+        &self.issuer_results
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use imbl::OrdMap;
 
@@ -69,28 +69,47 @@ impl Snapshot {
     }
 }
 
-/// The hosts that issuers have named on this node, although their policies do not allow them.
-#[derive(Debug, Default)]
-pub struct RefusedHosts(Mutex<BTreeMap<KeySource, String>>);
+/// The reason why a node cannot use an issuer.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IssuerProblem {
+    /// The first fetch has not ended.
+    Pending,
+    /// The issuer has named this host, which its policy does not allow.
+    RefusedHost(String),
+    /// The node has no keys, and the last fetch has failed for this reason.
+    NoKeys(String),
+}
 
-impl RefusedHosts {
-    /// Records the result of a fetch of an issuer's keys.
-    pub fn note(&self, source: &KeySource, host: Option<String>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.remove(source);
-        all.extend(host.map(|host| (source.clone(), host)));
+/// The result of this node's last fetch from each issuer.
+#[derive(Debug, Default)]
+pub struct IssuerResults(Mutex<BTreeMap<KeySource, Option<IssuerProblem>>>);
+
+impl IssuerResults {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<KeySource, Option<IssuerProblem>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns a refused host for each policy of `table` that has one, and forgets other issuers.
-    pub fn by_policy(&self, table: &Snapshot) -> BTreeMap<Name, String> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.is_empty() {
-            return BTreeMap::new();
-        }
-        all.retain(|source, _| table.limited_issuers().any(|it| it.0 == source));
-        let issuers = table.limited_issuers();
-        let refused = issuers
-            .filter_map(|(source, policy, _)| Some((policy.clone(), all.get(source)?.clone())));
-        refused.collect()
+    /// Records the result of a fetch of an issuer's keys.
+    pub fn note(&self, source: &KeySource, problem: Option<IssuerProblem>) {
+        self.all().insert(source.clone(), problem);
+    }
+
+    /// Forgets the issuers that are no longer fetched.
+    pub fn retain(&self, is_wanted: impl Fn(&KeySource) -> bool) {
+        self.all().retain(|source, _| is_wanted(source));
+    }
+
+    /// Returns a problem for each policy of `table` that has limited hosts, and cannot use an issuer.
+    pub fn by_policy(&self, table: &Snapshot) -> BTreeMap<Name, IssuerProblem> {
+        let all = self.all();
+        let fetched = table.limited_issuers().filter(|it| it.0.url().is_some());
+        let problems = fetched.filter_map(|(source, policy, _)| {
+            let problem = all
+                .get(source)
+                .map_or(Some(IssuerProblem::Pending), Clone::clone);
+            Some((policy.clone(), problem?))
+        });
+        problems.collect()
     }
 }

@@ -136,12 +136,8 @@ impl Statuses {
         if self.served.failures != view.served.failures {
             due.extend(view.translation.gateways.parents.keys().cloned());
         }
-        if self.served.refused_hosts != view.served.refused_hosts {
-            let names = self
-                .served
-                .refused_hosts
-                .keys()
-                .chain(view.served.refused_hosts.keys());
+        if self.served.issuers != view.served.issuers {
+            let names = self.served.issuers.keys().chain(view.served.issuers.keys());
             let owners = names.filter_map(|name| {
                 ManagedBy::of(
                     &view

@@ -12,6 +12,7 @@ use super::routes::Entries;
 use crate::model::managed::ManagedBy;
 use crate::model::{Kind, Name, ResourceKey};
 use crate::server::{Id, Object, ObjectKind};
+use crate::table::IssuerProblem;
 use crate::translation::{ANNOTATION, Checked, Fault, ObjectReport, Use, class_id};
 
 const AFFECTED: &str = "raftgate.internal/PolicyAffected";
@@ -115,20 +116,39 @@ fn attachment(
 }
 
 /// Returns the warning for a guard that its target does not name.
-fn fails_open(policy: &Id, target: &Id) -> Fault {
+fn fails_open(view: &View<'_>, policy: &Id, target: &Id) -> Fault {
     let Id {
         kind,
         namespace,
         name,
     } = target;
     let kind = kind.to_string().to_lowercase();
-    let command = format!(
-        "kubectl -n {namespace} annotate {kind} {name} {ANNOTATION}={}",
-        policy.name
-    );
+    // The command replaces the annotation, so it must keep the policies that are named there.
+    let annotation = view
+        .store
+        .get(target)
+        .and_then(|it| it.metadata.annotations.get(ANNOTATION));
+    let named = annotation
+        .into_iter()
+        .flat_map(|it| it.split(','))
+        .map(str::trim);
+    let is_plain = |it: &&str| {
+        !it.is_empty()
+            && it
+                .bytes()
+                .all(|it| it.is_ascii_alphanumeric() || b"-./".contains(&it))
+    };
+    let names = named
+        .filter(is_plain)
+        .chain([policy.name.as_str()])
+        .join(",");
+    let command =
+        format!("kubectl -n {namespace} annotate --overwrite {kind} {name} {ANNOTATION}={names}");
     Fault::new(
         "NotNamed",
-        format!("{target} would be open if this policy were missing; name it with `{command}`"),
+        format!(
+            "{target} would still be served if this policy were missing; name it with `{command}`"
+        ),
     )
 }
 
@@ -157,11 +177,8 @@ fn obstacle(view: &View<'_>, id: &Id, report: &ObjectReport) -> Checked {
         );
         return Err(Fault::new("Conflicted", message));
     }
-    let host = own
-        .iter()
-        .find_map(|key| view.served.refused_hosts.get(&key.name));
-    host.zip(settings.policies.as_ref())
-        .map_or(Ok(()), |(host, grants)| {
+    match issuer_problem(view, id).zip(settings.policies.as_ref()) {
+        Some((IssuerProblem::RefusedHost(host), grants)) => {
             let advice = grants
                 .of(&settings.discovery, &id.namespace)
                 .lacks_host(host);
@@ -169,7 +186,19 @@ fn obstacle(view: &View<'_>, id: &Id, report: &ObjectReport) -> Checked {
                 "NotPermitted",
                 format!("the issuer uses {host}, so {advice}"),
             ))
-        })
+        }
+        Some((IssuerProblem::NoKeys(reason), _)) => Err(Fault::new(
+            "IssuerUnavailable",
+            format!("the issuer's keys cannot be fetched, so none of its users passes: {reason}"),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn issuer_problem<'a>(view: &'a View<'_>, id: &Id) -> Option<&'a IssuerProblem> {
+    let own = view.translation.resources_of(id);
+    let mut policies = own.iter().filter(|key| key.kind == Kind::Policy);
+    policies.find_map(|key| view.served.issuers.get(&key.name))
 }
 
 /// Returns the status of an object, or `None` while it is being checked.
@@ -183,6 +212,14 @@ pub(super) fn status(
     let report = translation.objects.get(id)?;
     let accepted = report.accepted.as_ref()?;
     let obstacle = obstacle(view, id, report);
+    let fetching = Fault::new("Pending", "the issuer's keys are being fetched");
+    let is_fetching = issuer_problem(view, id) == Some(&IssuerProblem::Pending);
+    let pending = pending.or(is_fetching.then_some(&fetching));
+    let targets = object.targets();
+    let is_unused = id.kind == ObjectKind::RequestPolicy
+        && targets.is_empty()
+        && translation.uses_of(id).next().is_none();
+    let remark = is_unused.then_some("no object names this policy, and it has no `targetRefs`");
     let mut entries = Entries::of_ancestors(view, stored);
     let mut add = |reference: Value, attached: Checked, fails_closed: Checked| {
         entries.add(reference, report.generation, |conditions| {
@@ -191,7 +228,8 @@ pub(super) fn status(
                 .and_then(|warnings| attached.map(|()| warnings));
             match &result {
                 Ok(warnings) => {
-                    conditions.set("Accepted", "True", "Accepted", &warnings.join("; "))
+                    let message = warnings.iter().map(String::as_str).chain(remark).join("; ");
+                    conditions.set("Accepted", "True", "Accepted", &message);
                 }
                 Err(fault) => conditions.check("Accepted", &Err(fault.clone())),
             }
@@ -204,10 +242,9 @@ pub(super) fn status(
             conditions.warn("FailsClosed", &fails_closed);
         });
     };
-    let targets = object.targets();
     for (target, section) in &targets {
         if let Some((attached, is_named)) = attachment(view, id, target, section.as_deref()) {
-            let warning = (report.is_guard && !is_named).then(|| fails_open(id, target));
+            let warning = (report.is_guard && !is_named).then(|| fails_open(view, id, target));
             add(
                 reference(target, section.as_deref()),
                 attached,
@@ -285,6 +322,11 @@ fn summarise(
             "raftgate has neither a GatewayClass nor an IngressClass",
         );
     } else {
-        conditions.check("Ready", &Ok(()));
+        let all = ancestors.iter().flat_map(|it| elements(&it["conditions"]));
+        let warnings = all
+            .filter(|it| it["type"] == "Accepted")
+            .map(|it| text(&it["message"]));
+        let message = warnings.filter(|it| !it.is_empty()).unique().join("; ");
+        conditions.set("Ready", "True", "Ready", &message);
     }
 }

@@ -7,6 +7,7 @@ use fastrand::Rng;
 
 use super::tokens::{ISSUER, Signer, with};
 use super::*;
+use crate::table::IssuerProblem;
 
 /// The administrator has no namespace.
 const OWNERS: [&str; 3] = ["", "a", "b"];
@@ -94,4 +95,22 @@ async fn a_namespaces_callers_pass_only_its_own_policies_and_those_of_its_routes
         outcomes.insert((is_known, expected));
     }
     assert_eq!(outcomes.len(), 3, "{outcomes:?}");
+}
+
+#[test]
+fn a_policy_has_a_problem_until_its_issuer_has_given_keys() {
+    let issuer = json!({"issuer": ISSUER, "audiences": ["orders"]});
+    let spec = json!({"authentication": {"jwt": [issuer], "allowedHosts": ["*"]}});
+    let table = snapshot_of([resource(Kind::Policy, "a", "login", spec)].into_iter());
+    let (source, ..) = table.limited_issuers().next().unwrap();
+    let live = crate::table::Live::default();
+    let results = live.issuer_results();
+    let problem = || results.by_policy(&table).into_values().next();
+    assert_eq!(problem(), Some(IssuerProblem::Pending));
+    for noted in [Some(IssuerProblem::NoKeys("refused".to_owned())), None] {
+        results.note(source, noted.clone());
+        assert_eq!(problem(), noted);
+    }
+    results.retain(|_| false);
+    assert_eq!(problem(), Some(IssuerProblem::Pending));
 }

@@ -39,7 +39,15 @@
 - GET http://shop.test//a => 400
 - GET http://shop.test/ => to web
 - object RequestPolicy key /status/targets == HTTPRoute/app
-- object RequestPolicy key /status/ancestors => kubectl -n shop annotate httproute app raftgate.internal/policies=key
+- object RequestPolicy key /status/ancestors => kubectl -n shop annotate --overwrite httproute app raftgate.internal/policies=key`
+- RequestPolicy other: {securityHeaders: {}}
+- object RequestPolicy other /status/conditions/0/message => object names this policy
+- patch HTTPRoute app: {metadata: {annotations: {raftgate.internal/policy: other}}}
+- GET http://shop.test/ => 500
+- object HTTPRoute app /status => unknown annotation raftgate.internal/policy;
+- patch HTTPRoute app: {metadata: {annotations: {raftgate.internal/policy: null, raftgate.internal/policies: other}}}
+- object RequestPolicy other /status/conditions/0/message => no names this policy
+- object RequestPolicy key /status/ancestors => raftgate.internal/policies=other,key`
 - patch HTTPRoute app: {metadata: {annotations: {raftgate.internal/policies: key}}}
 - object RequestPolicy key /status/ancestors => no NotNamed
 - GET http://shop.test/ => to web
