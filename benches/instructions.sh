@@ -32,7 +32,7 @@ case ${POLICY-} in
 esac
 start_nginx "server { listen 127.0.0.1:18570; $(printf 'listen 127.0.2.%s:18570; ' {1..100}) $response }"
 counting=(valgrind --fair-sched=yes --tool=callgrind --separate-threads=yes --callgrind-out-file="$work/counts")
-is_in_last_step() { curl -fs 127.0.0.1:18581/v1/trials | grep -q '"step":3'; }
+is_in_last_step() { grep -q '"step":3' <<<"$(curl -fs 127.0.0.1:18581/v1/trials)"; }
 start_raftgate() {
     RAFTGATE_WORKERS=1 RAFTGATE_CLUSTER__INITIAL_MEMBERS='{1 = "127.0.0.1:18571"}' \
         "${counting[@]}" "$1" serve --node-id 1 --data-dir "$work/data" \

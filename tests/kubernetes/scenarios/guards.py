@@ -96,7 +96,7 @@ def request_policy():
     await_condition(kube, "RequestPolicy", "shop/key", "Ready")
     assert nodes.statuses("/keyed") == {401}
     misspelt = json.dumps(new("RequestPolicy", "shop/key", spec={"access": {"allow": [{"group": ["a"]}]}}))
-    command = ("kubectl", "apply", "--dry-run=server", "--validate=false", "-f", "-")
+    command = ("kubectl", "--kubeconfig", kube.kubeconfig, "apply", "--dry-run=server", "--validate=false", "-f", "-")
     within(20, lambda: "fields: spec.access.allow[].group;" in run(*command, input=misspelt, check=False))
 
 
