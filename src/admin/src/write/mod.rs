@@ -296,7 +296,7 @@ pub(crate) async fn propose(
     }
 }
 
-/// Runs the checks that every write must pass, whoever its author is.
+/// Runs the checks that the writes of all accounts must pass.
 pub(crate) fn check_command(state: &State, body: &CommandBody) -> Result<(), Problem> {
     fallbacks::check(state, body)?;
     managed::check(state, body)

@@ -31,7 +31,7 @@ const FRAMING: [&str; 7] = [
 /// The conventions that an authorization service expects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum AuthStyle {
-    /// Those of Traefik's `forwardAuth`.
+    /// The service gets the headers of Traefik's `forwardAuth`.
     #[default]
     Forward,
     /// The service gets nginx's headers, and can only refuse with 401 or 403.
