@@ -212,6 +212,9 @@ impl Server {
                 );
             }
         }
+        if let Some(proxy) = &self.proxy {
+            proxy.changes_applied().await;
+        }
         self.report_listeners(Some(table.revision), failures);
     }
 

@@ -152,6 +152,23 @@ fn new_options_apply_to_new_connections_and_open_ones_close_gracefully() {
 }
 
 #[test]
+fn the_first_connection_after_a_confirmed_change_has_the_new_options() {
+    let backend = Backend::with(|_, _, stream| stream.write_all(OK.as_bytes()).is_ok());
+    let mut gateway = Gateway::with(ListenerOptions::default(), &backend);
+    let address = gateway.address;
+    for debug_headers in [true, false].repeat(100) {
+        let options = ListenerOptions {
+            debug_headers,
+            ..ListenerOptions::default()
+        };
+        let handle = gateway.handle.as_mut().unwrap();
+        handle.set(address, &options, &[]);
+        block_on(handle.changes_applied());
+        assert_eq!(has_debug_header(&gateway.get("/")), debug_headers);
+    }
+}
+
+#[test]
 fn a_tunnel_outlives_a_change_of_its_listener() {
     let backend = Backend::raw(|mut stream| {
         let mut buffer = Vec::new();

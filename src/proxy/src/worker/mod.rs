@@ -98,6 +98,8 @@ pub(super) enum Command {
     Serve(HandedOver),
     /// Accept QUIC connections on an address that already has TCP listeners.
     ListenQuic(Box<Part>),
+    /// Drop the sender, which shows that all earlier commands have been followed.
+    Confirm(oneshot::Sender<()>),
 }
 
 /// Starts a worker thread. The returned receiver completes when the worker has stopped.
@@ -459,6 +461,7 @@ impl ListenerSlots {
                         .spawn_local(quic::accept_all(worker, slot, *part));
                 }
             }
+            Command::Confirm(confirmation) => drop(confirmation),
             Command::Serve(handed) => {
                 // The connection is counted against this slot, so the slot still exists.
                 if let Some(slot) = self.all.get(&handed.place) {

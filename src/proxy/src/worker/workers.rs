@@ -237,18 +237,26 @@ impl ProxyHandle {
     /// [`drain`](ProxyHandle::drain). Returns once the address is free.
     pub async fn close(&mut self, address: SocketAddr) {
         self.udp.remove(address);
-        let closing: Vec<_> = self
-            .workers
-            .iter()
-            .map(|worker| {
-                let (closed, wait) = oneshot::channel();
-                let _ = worker.send(Command::Close(address, closed));
-                wait
-            })
-            .collect();
-        for closed in closing {
-            // The worker signals completion by dropping the sender.
-            let _ = closed.await;
+        self.command_all(|closed| Command::Close(address, closed))
+            .await;
+    }
+
+    /// Waits until every worker uses the listeners and options that have been set so far.
+    #[doc(hidden)]
+    pub async fn changes_applied(&self) {
+        self.command_all(Command::Confirm).await;
+    }
+
+    /// Sends a command to each worker, and waits until all of them have dropped their senders.
+    async fn command_all(&self, command: impl Fn(oneshot::Sender<()>) -> Command) {
+        let mut receivers = Vec::new();
+        for worker in self.workers.iter() {
+            let (sender, receiver) = oneshot::channel();
+            let _ = worker.send(command(sender));
+            receivers.push(receiver);
+        }
+        for receiver in receivers {
+            let _ = receiver.await;
         }
     }
 
