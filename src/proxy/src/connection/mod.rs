@@ -52,8 +52,8 @@ use super::tls::Secured;
 use super::worker::Worker;
 use crate::upstream::{BodyProgress, BodyState};
 
-/// The idle time after which an HTTP/1.1 connection frees its buffers, which account for most of
-/// its memory use.
+/// The idle time after which a connection frees its buffers. Over HTTP/1.1, they account for most
+/// of its memory use.
 const REST_AFTER: Duration = Duration::from_millis(500);
 
 /// The state of a connection.
@@ -124,7 +124,7 @@ pub(super) struct ClientConnection {
     /// The milliseconds that replace the listener's `stream_idle_timeout` for this exchange.
     idle_millis: Cell<Option<NonZeroU32>>,
     is_stalled: Cell<bool>,
-    /// Whether the connection has been idle long enough to free its buffers (HTTP/1.1 only).
+    /// Whether the connection has been idle long enough to free its buffers.
     should_rest: Cell<bool>,
     /// Whether all responses have been fully written and no further request has started (HTTP/1.1
     /// only).
@@ -503,9 +503,9 @@ pub(super) async fn serve<I>(
             Some(Err(_)) | None => return,
         },
     };
+    // Both futures are boxed, so that a connection needs memory only for its own protocol.
     match protocol {
-        Protocol::Http1 => http1::serve(&connection, io).await,
-        // Boxed because the future is large, and HTTP/1.1 connections should not pay for it.
+        Protocol::Http1 => Box::pin(http1::serve(&connection, io)).await,
         Protocol::Http2 => Box::pin(http2::serve(&connection, io)).await,
         // ALPN does not offer it over TCP.
         Protocol::Http3 => {}

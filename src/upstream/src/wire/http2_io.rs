@@ -112,6 +112,14 @@ impl<I: AsyncWrite + Unpin> Http2Io<I> {
         inner.waiting.is_empty() && !inner.is_unflushed
     }
 
+    /// Frees the write buffer, unless it contains unsent bytes.
+    pub fn release_buffer(&self) {
+        let waiting = &mut self.0.borrow_mut().waiting;
+        if waiting.is_empty() {
+            *waiting = BytesMut::new();
+        }
+    }
+
     /// Returns true if anything was read from the peer since the last call.
     pub(crate) fn take_heard(&self) -> bool {
         std::mem::take(&mut self.0.borrow_mut().has_received)
@@ -392,6 +400,18 @@ mod tests {
         outbox.shutdown().await.unwrap();
         assert_eq!(outbox.0.borrow().io.0.concat().len(), 20 * small.len());
         assert!(outbox.0.borrow().waiting.capacity() <= KEPT_BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn only_an_empty_buffer_is_released() {
+        let mut outbox = Http2Io::new(Writes::default(), 0);
+        outbox.write_all(b"one").await.unwrap();
+        outbox.release_buffer();
+        send(&outbox).await;
+        assert_eq!(outbox.0.borrow().io.0, [b"one".to_vec()]);
+        assert!(outbox.0.borrow_mut().waiting.try_reclaim(1));
+        outbox.release_buffer();
+        assert!(!outbox.0.borrow_mut().waiting.try_reclaim(1));
     }
 
     /// A socket that always has more data to read.

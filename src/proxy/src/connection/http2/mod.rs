@@ -136,6 +136,9 @@ where
     };
     let served = pin!(poll_fn(|cx| {
         writes.outbox.begin_turn();
+        if connection.should_rest.get() {
+            writes.outbox.release_buffer();
+        }
         let served = accepting.as_mut().poll(cx);
         match (served, writes.poll(cx)) {
             (Poll::Ready(Err(error)), _) => {
