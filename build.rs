@@ -1,4 +1,4 @@
-//! Finds the commit that `--version` shows.
+//! Finds the commit that `--version` shows, and chooses how the program is linked.
 
 use std::env;
 use std::path::Path;
@@ -6,6 +6,25 @@ use std::process::Command;
 
 fn main() {
     println!("cargo:rustc-env=BUILD_COMMIT={}", commit());
+    // A process reads all of its relocations at the start, and they then stay in its memory.
+    // Packing them saves 2.5 MiB.
+    if can_load_packed_relocations() {
+        println!("cargo:rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
+    }
+}
+
+/// Returns true if the program is built for this machine, and its glibc has version 2.36 or later.
+fn can_load_packed_relocations() -> bool {
+    let version = || -> Option<(u32, u32)> {
+        let output = Command::new("getconf")
+            .arg("GNU_LIBC_VERSION")
+            .output()
+            .ok()?;
+        let text = String::from_utf8(output.stdout).ok()?;
+        let mut numbers = text.trim().strip_prefix("glibc ")?.split('.');
+        Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
+    };
+    env::var("HOST") == env::var("TARGET") && version() >= Some((2, 36))
 }
 
 /// Returns `BUILD_COMMIT`, or the commit of the sources, or `unknown` outside a repository.
