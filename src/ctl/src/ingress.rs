@@ -124,7 +124,7 @@ fn print(report: &Report) {
     }
     for (rule, ingresses) in &report.moves {
         out(format!(
-            "  {}: {}",
+            "  {}.\n    Affected: {}",
             rule.describe(),
             ingresses.iter().join(", ")
         ));

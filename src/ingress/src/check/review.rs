@@ -86,21 +86,41 @@ impl Move {
     /// Returns the new rule.
     pub fn describe(self) -> &'static str {
         match self {
-            Move::Order => "among expressions of equal length, the greater text wins",
-            Move::Prefix => "an open ImplementationSpecific path matches only whole elements",
-            Move::Root => "the oldest Ingress of a host gets the paths that no rule lists",
-            Move::SameSecond => "within one second, the greater name counts as older",
-            Move::AddedSlash => "/app is redirected to the path /app/",
-            Move::Redirect => "a redirect drops the query, and `app-root` covers the host",
-            Move::Https => "the redirect to HTTPS drops a slash at the end",
-            Move::Canary => "a canary covers all paths of its main Service, and needs pods",
-            Move::Cookie => "an affinity cookie has the path of its rule",
-            Move::Timeout => "`proxy-send-timeout` alone does not shorten reading",
-            Move::Passthrough => {
-                "`ssl-passthrough` applies only to the root, and only on the oldest Ingress"
+            Move::Order => {
+                "If two matching regular expressions are equally long, the one that sorts last wins"
             }
-            Move::Spelling => "another spelling of a guarded path may reach another Service",
-            Move::Supported => "annotations and hashes that were refused or ignored now apply",
+            Move::Prefix => {
+                "An ImplementationSpecific path such as /admin no longer matches /admin.php"
+            }
+            Move::Root => {
+                "The oldest Ingress of a host handles the requests that match none of the host's paths"
+            }
+            Move::SameSecond => {
+                "If two Ingresses were created in the same second, the one whose name sorts last counts as the older"
+            }
+            Move::AddedSlash => {
+                "If there is a path such as /app/ but no /app, a request for /app is redirected to /app/"
+            }
+            Move::Redirect => {
+                "A redirect drops the request's query, and `app-root` takes precedence over an Exact path /"
+            }
+            Move::Https => "The redirect to HTTPS removes a trailing slash",
+            Move::Canary => {
+                "A canary applies to every path with the same main Service, and gets no requests without a ready pod"
+            }
+            Move::Cookie => "The Path of an affinity cookie is the path of its Ingress rule",
+            Move::Timeout => {
+                "Setting only `proxy-send-timeout` no longer shortens the timeout for reading"
+            }
+            Move::Passthrough => {
+                "`ssl-passthrough` applies only to the oldest Ingress of a host, and only if the path / has a backend"
+            }
+            Move::Spelling => {
+                "Another spelling of a restricted path, such as /Admin for /admin, is served if it goes to a different Service"
+            }
+            Move::Supported => {
+                "Annotations and password hashes that were refused or ignored now take effect"
+            }
         }
     }
 }
