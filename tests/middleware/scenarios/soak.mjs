@@ -22,6 +22,9 @@ const NAMES = 120;
 const MARGIN = 0.1;
 // The minimum share of repeated reads that must be hits. It is below 1, because a purge by tag can fall between two reads.
 const MIN_HIT_SHARE = 0.9;
+// The number of logins for each logout. The cluster stores a logout for more than an hour, so logouts cannot level off
+// during this run. They are therefore rare enough to stay below 2% of the state. A test of the model checks their limit.
+const LOGINS_PER_LOGOUT = 10;
 const MAX_REDIRECTS = 10;
 const TIMEOUT_MS = 15_000;
 const IDS = [1, 2, 3];
@@ -41,7 +44,6 @@ await until('the certificate is stored', () => succeeds('certificate set a --cer
 const secret = 'secret';
 const client = { redirectUris: [`http://${HOST}/.raftgate/callback`] };
 const { issuer } = await startOidcProvider({ client, secret, consoleUrl: admin(1), plainUrl: proxy(1) });
-// The cluster stores each logout for the lifetime of a session, so that lifetime must be much shorter than the run.
 const oidc = { issuer, clientId: 'wiki', clientSecret: secret, claimHeaders: { 'X-User': 'sub' }, sessionLifetime: '2m', providerLogout: true, backChannelLogout: true };
 const source = `
   function envoy_on_request(h) h:headers():replace("x-script", string.upper(h:headers():get(":path"))) end
@@ -175,6 +177,7 @@ async function logInAndOut(number) {
   const wiki = await submit(await open(new URL(`http://${HOST}/wiki`)), { prompt: 'login', login: user, password: 'any' });
   assert.equal(wiki.json().headers['x-user'], user);
   counts.logins++;
+  if (number % LOGINS_PER_LOGOUT !== 0) return;
 
   const copy = { headers: { host: HOST, cookie: cookieFor(HOST) } };
   await expect([200], nodeFor(turn), '/wiki', copy);
@@ -225,6 +228,7 @@ async function tryChange(number) {
 const gauges = {
   'memory (MiB)': (id) => Number(/RssAnon:\s*(\d+)/.exec(readFileSync(`/proc/${nodes.get(id).pid}/status`, 'utf8'))[1]) / 1024,
   'disk (MiB)': (id) => readdirSync(`data${id}`, { recursive: true }).reduce((sum, name) => sum + (statSync(`data${id}/${name}`, { throwIfNoEntry: false })?.blocks ?? 0), 0) / 2048,
+  'snapshot (MiB)': (id) => Math.max(0, ...readdirSync(`data${id}/snapshots`).map((name) => statSync(`data${id}/snapshots/${name}`, { throwIfNoEntry: false })?.size ?? 0)) / 2 ** 20,
   descriptors: (id) => readdirSync(`/proc/${nodes.get(id).pid}/fd`).length,
 };
 const series = Object.keys(gauges).flatMap((name) => IDS.map((id) => ({ name, id, samples: [] })));
