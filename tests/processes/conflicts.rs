@@ -88,3 +88,24 @@ async fn a_guarded_listener_that_loses_its_port_keeps_its_host_closed() {
     cluster.put(0, "/v1/listeners/shop", &shop).await;
     expect_status(&cluster, &address, "shop.test", 401).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listener_that_has_just_failed_is_not_shown_as_programmed() {
+    let address = reserve_port();
+    let (ip, port) = (address.ip(), address.port());
+    let section = format!("[listener_resources]\naddress = '{ip}'\nallowed_ports = [{port}]\n");
+    let cluster = Cluster::start_single(&section).await;
+    // Each round lets the node keep a report for the next one.
+    for (port, state) in [
+        (port, "node 1: Programmed"),
+        (1, "node 1: web is NotAllowed"),
+    ]
+    .repeat(3)
+    {
+        cluster
+            .put(0, "/v1/listeners/web", &json!({"port": port}))
+            .await;
+        let (_, output) = cluster.command(0, "get listeners").await;
+        assert!(output.contains(state), "{output}");
+    }
+}

@@ -38,7 +38,7 @@ impl<'a> Pages<'a> {
     pub(super) fn page(
         &mut self,
         items: &[Value],
-        row: impl Fn(&Resource) -> Vec<String>,
+        row: impl FnMut(&Resource) -> Vec<String>,
     ) -> anyhow::Result<()> {
         Ok(write(&self.lines(items, row)?)?)
     }
@@ -51,7 +51,7 @@ impl<'a> Pages<'a> {
     fn lines(
         &mut self,
         items: &[Value],
-        row: impl Fn(&Resource) -> Vec<String>,
+        mut row: impl FnMut(&Resource) -> Vec<String>,
     ) -> anyhow::Result<Vec<String>> {
         let is_first = !self.has_begun && !items.is_empty();
         self.has_begun |= is_first;

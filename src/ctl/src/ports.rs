@@ -6,9 +6,15 @@ use super::client::Client;
 use super::print::{GOOD, WARN, out, styled};
 use super::stored::find_at;
 use crate::api::Ports;
+use crate::model::Revision;
 
-/// Prints the failures of all listeners, or only of `wanted` if it is given.
-pub(super) async fn print_ports(client: &Client, wanted: Option<&str>) -> anyhow::Result<()> {
+/// Prints the failures of all listeners, or only of `wanted` if it is given. A node that has
+/// not reached `newest`, the latest revision of those listeners, is shown as pending.
+pub(super) async fn print_ports(
+    client: &Client,
+    wanted: Option<&str>,
+    newest: Revision,
+) -> anyhow::Result<()> {
     let Some(Ports { nodes, missing, .. }) = find_at(client, "/v1/ports").await? else {
         return Ok(());
     };
@@ -17,6 +23,7 @@ pub(super) async fn print_ports(client: &Client, wanted: Option<&str>) -> anyhow
         let failures = node
             .failures
             .iter()
+            .filter(|_| node.revision >= Some(newest))
             .filter(|it| wanted.is_none_or(|name| it.listener == name));
         let mut states: Vec<String> = failures
             .map(|it| {
@@ -31,7 +38,7 @@ pub(super) async fn print_ports(client: &Client, wanted: Option<&str>) -> anyhow
                 .then(|| styled(WARN, "further listeners have failed")),
         );
         if states.is_empty() {
-            states.push(match node.state_of("", crate::model::Revision::ZERO) {
+            states.push(match node.state_of("", newest) {
                 (state, "") => styled(GOOD, state),
                 (state, reason) => format!("{state}: {reason}"),
             });

@@ -15,7 +15,7 @@ use super::print::{STRONG, ignore_broken_pipe, or_dash, out, print_or_parse, sty
 use super::registries::print_registries;
 use super::stored::{find_at, segment};
 use crate::api::{Page, Resource, SearchHit};
-use crate::model::Kind;
+use crate::model::{Kind, Revision};
 
 /// Runs `get KIND [NAME]`.
 pub(super) async fn get(
@@ -60,7 +60,7 @@ pub(super) async fn get(
             } else if kind == Kind::Discovery {
                 print_registries(client, Some(name)).await?;
             } else if kind == Kind::LISTENER {
-                print_ports(client, Some(name)).await?;
+                print_ports(client, Some(name), resource.revision).await?;
             }
         }
         return Ok(());
@@ -74,8 +74,10 @@ pub(super) async fn get(
         health = service_health(client).await.unwrap_or_default();
     }
     let mut pages = Pages::new(output, &headings);
+    let mut newest = Revision::ZERO;
     let printed = each_page(client, kind, local, |items| {
         pages.page(items, |item| {
+            newest = newest.max(item.revision);
             let mut cells = row(kind, item);
             cells.extend(has_health.then(|| or_dash(health.get(&item.name))));
             cells
@@ -85,7 +87,7 @@ pub(super) async fn get(
     ignore_broken_pipe(printed.and_then(|()| pages.end()))?;
     match (kind, output) {
         (Kind::Discovery, Output::Table) => print_registries(client, None).await,
-        (Kind::LISTENER, Output::Table) => print_ports(client, None).await,
+        (Kind::LISTENER, Output::Table) => print_ports(client, None, newest).await,
         _ => Ok(()),
     }
 }

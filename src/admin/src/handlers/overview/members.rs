@@ -157,7 +157,10 @@ impl<T: DeserializeOwned> Reports<T> {
 
     /// Like [`Reports::of_all`], but does not query the `skipped` members.
     pub(super) async fn except(shared: &Shared, query: &Query, skipped: &[NodeId]) -> Reports<T> {
-        let round = shared.reports.round(text(&(query, skipped)));
+        // The states of listeners must not predate the listeners that they are shown with.
+        let revision =
+            matches!(query, Query::Ports).then(|| shared.admin.cluster.state().revision());
+        let round = shared.reports.round(text(&(query, skipped, revision)));
         Reports::parse(round.get_or_init(|| send(shared, query, skipped)).await)
     }
 

@@ -48,7 +48,8 @@ pub(crate) async fn get(
     )
 }
 
-/// Queries all members. If `may_reuse`, reports can be a second old.
+/// Queries all members. If `may_reuse`, reports can be a second old, unless the configuration has
+/// changed since.
 pub(crate) async fn of_members(shared: &Shared, may_reuse: bool) -> Ports {
     let reports = match may_reuse {
         true => Reports::<NodePorts>::of_all(shared, &Query::Ports).await,
