@@ -82,7 +82,23 @@ async fn tables_accept_missing_and_unknown_fields() {
         (
             "cluster status",
             json!({"featureLevel": 18}),
-            "feature level 18; once all nodes have this version, `raftgate cluster raise",
+            "feature level 18; if all nodes run this version, `raftgate cluster raise",
+        ),
+        (
+            "status",
+            json!({"nodes": [{"traffic": {"rate": 2.0, "errorShare": 0.5}}]}),
+            "2.0 - 50.0%",
+        ),
+        (
+            "get listeners",
+            json!({
+                "items": [{"name": "web", "revision": 7}],
+                "nodes": [
+                    {"id": 1, "revision": 7, "opensResources": true},
+                    {"id": 2, "revision": 6, "opensResources": true},
+                ],
+            }),
+            "node 1: Programmed node 2: Pending",
         ),
         (
             "rollback 1",

@@ -199,7 +199,7 @@ async fn status(client: &Client, output: Output) -> anyhow::Result<()> {
 fn level_line(level: u32) -> String {
     match level < FEATURE_LEVEL_MAX {
         true => format!(
-            "feature level {level}; once all nodes have this version, `raftgate cluster \
+            "feature level {level}; if all nodes run this version, `raftgate cluster \
              raise-feature-level {FEATURE_LEVEL_MAX}` enables its features"
         ),
         false => format!("feature level {level}"),

@@ -133,6 +133,8 @@ pub struct Figures {
     /// The share of 5xx responses, from 0 to 1.
     pub error_share: f64,
     /// The share of 4xx responses, from 0 to 1.
+    #[serde(default = "not_reported")]
+    #[schemars(!default)]
     pub client_error_share: f64,
     /// The part of the 5xx responses that the gateway has produced instead of a backend, from 0 to 1.
     /// Null if there were none, and for a slot.
@@ -143,6 +145,11 @@ pub struct Figures {
     pub p50: Option<f64>,
     /// An estimate of the 99th percentile of the durations in seconds, which is at most 10.
     pub p99: Option<f64>,
+}
+
+/// Returns the value of a share that an older node does not report.
+fn not_reported() -> f64 {
+    f64::NAN
 }
 
 /// The history of the selected requests.

@@ -56,7 +56,7 @@ impl fmt::Display for Shown<'_> {
         if problem.status == 401 && problem.detail.contains("header authorization") {
             write!(f, "\n  set RAFTGATE_TOKEN or --token to a valid token")?;
         }
-        if is_unknown_call(problem) {
+        if is_unknown_call(problem) || problem.detail.starts_with("unknown query parameter") {
             write!(
                 f,
                 "\n  the node may be older than this command; `cluster status` shows its version"

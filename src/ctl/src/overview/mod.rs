@@ -16,9 +16,11 @@ const FIGURE_HEADINGS: [&str; 5] = ["REQUESTS/S", "4XX", "5XX", "P50", "P99"];
 fn figure_cells(figures: Option<&Figures>) -> [String; 5] {
     let cells = [
         figures.map(|it| format!("{:.1}", it.rate)),
-        figures.map(|figures| {
-            share_cell(figures.client_error_share, figures.client_errors_of_gateway)
-        }),
+        figures
+            .filter(|it| !it.client_error_share.is_nan())
+            .map(|figures| {
+                share_cell(figures.client_error_share, figures.client_errors_of_gateway)
+            }),
         figures.map(|figures| share_cell(figures.error_share, figures.errors_of_gateway)),
         figures.and_then(|it| it.p50).map(milliseconds),
         figures.and_then(|it| it.p99).map(milliseconds),
