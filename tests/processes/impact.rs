@@ -311,7 +311,7 @@ async fn a_mistake_is_predicted_reported_and_dismissed() {
         (
             "diff -f all.yaml --max-harm 100%",
             4,
-            "would lose Policy keys: Route admin",
+            "would lose a guard of Policy keys: Route admin",
         ),
         (
             "diff -f all.yaml",

@@ -73,7 +73,7 @@ const statusWith = (key) => request(proxy(1), 'api.test', '/v1', { 'x-api-key': 
 assert.equal(await statusWith('none'), 401);
 
 await view.go('routes?sort=-Name');
-await view.shows('Guarded api-v1', 'Open limit');
+await view.shows('Restricted api-v1', 'Open limit');
 const names = () => view.page.$$eval('tbody td:first-child', (all) => all.map((it) => it.innerText.trim()));
 assert.deepEqual(await names(), ['shop', 'empty', 'api-v1']);
 await view.click('Policies', 'thead');

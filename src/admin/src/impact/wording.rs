@@ -113,7 +113,7 @@ pub(super) fn predicted(line: &Line, client: &Principal) -> String {
             "may be refused by {cause}, which admits fewer addresses; addresses are not kept"
         ),
         Effect::Redirected(_, status) => format!("would get a redirect ({status}) from {cause}"),
-        Effect::Unguarded(_) => format!("would lose {cause}: {route}"),
+        Effect::Unguarded(_) => format!("would lose a guard of {cause}: {route}"),
         Effect::Guarded(_) => {
             format!("would be checked by a new or changed guard in {cause}, which may refuse some")
         }

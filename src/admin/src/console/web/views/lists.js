@@ -74,7 +74,7 @@ function healthCell({ health }) {
 function policiesCell({ protection }) {
   if (!protection) return h('span.muted', '–');
   const names = protection.policies.join(', ');
-  const label = { all: badge('accent', icon('lock'), 'Guarded'), some: badge('warning', icon('lock'), 'Partly') }[protection.guarded] ?? badge('neutral', 'Open');
+  const label = { all: badge('accent', icon('lock'), 'Restricted'), some: badge('warning', icon('lock'), 'Partly') }[protection.guarded] ?? badge('neutral', 'Open');
   return [label, ' ', h('span.muted.wide', { title: names }, names)];
 }
 
