@@ -23,7 +23,6 @@ pub(super) async fn print_ports(
         let failures = node
             .failures
             .iter()
-            .filter(|_| node.revision >= Some(newest))
             .filter(|it| wanted.is_none_or(|name| it.listener == name));
         let mut states: Vec<String> = failures
             .map(|it| {
@@ -37,7 +36,7 @@ pub(super) async fn print_ports(
             node.truncated
                 .then(|| styled(WARN, "further listeners have failed")),
         );
-        if states.is_empty() {
+        if states.is_empty() || node.revision < Some(newest) {
             states.push(match node.state_of("", newest) {
                 (state, "") => styled(GOOD, state),
                 (state, reason) => format!("{state}: {reason}"),
