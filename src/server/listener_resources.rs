@@ -213,6 +213,8 @@ impl Server {
             }
         }
         if let Some(proxy) = &self.proxy {
+            // Workers that already use a new listener must not wait for the others to get its settings.
+            self.apply_local_settings();
             proxy.changes_applied().await;
         }
         self.report_listeners(Some(table.revision), failures);
@@ -247,6 +249,16 @@ impl Server {
         }
     }
 
+    /// Passes the node's own settings to the proxy. They depend on the open listeners.
+    fn apply_local_settings(&self) {
+        let sites = self.sites.iter().chain(self.resources.sites.values());
+        let listeners = sites.flat_map(|site| &site.listeners);
+        let defaults = listeners.filter(|listener| listener.escaped_slashes.is_none());
+        let mut local = self.config.local.clone();
+        local.checks_slashes = defaults.map(|listener| listener.name.clone()).collect();
+        super::reload::apply_local(local, &self.settings, &self.endpoints);
+    }
+
     /// Passes the open listeners and the failures to the proxy, the admin API, the log and the metrics.
     fn report_listeners(
         &mut self,
@@ -254,11 +266,8 @@ impl Server {
         failures: BTreeMap<Name, ListenerFailure>,
     ) {
         let sites = || self.sites.iter().chain(self.resources.sites.values());
-        let mut local = self.config.local.clone();
+        self.apply_local_settings();
         let listeners = || sites().flat_map(|site| &site.listeners);
-        let defaults = listeners().filter(|listener| listener.escaped_slashes.is_none());
-        local.checks_slashes = defaults.map(|listener| listener.name.clone()).collect();
-        super::reload::apply_local(local, &self.settings, &self.endpoints);
         let http = listeners().filter(|listener| listener.role.stream.is_none());
         self.admin_listeners
             .send_replace(http.map(explain).collect());
