@@ -90,7 +90,7 @@ impl Move {
                 "If two matching regular expressions are equally long, the one that sorts last wins"
             }
             Move::Prefix => {
-                "An ImplementationSpecific path such as /admin no longer matches /admin.php"
+                "An ImplementationSpecific path such as /app no longer matches /app.php, unless it is guarded and `keepGuardedPrefixes` is on"
             }
             Move::Root => {
                 "The oldest Ingress of a host handles the requests that match none of the host's paths"
@@ -116,7 +116,7 @@ impl Move {
                 "`ssl-passthrough` applies only to the oldest Ingress of a host, and only if the path / has a backend"
             }
             Move::Spelling => {
-                "Another spelling of a restricted path, such as /Admin for /admin, is served if it goes to a different Service"
+                "Another spelling of a guarded path, such as /Admin for /admin, is now served if the two spellings reach different Services"
             }
             Move::Supported => {
                 "Annotations and password hashes that were refused or ignored now take effect"
