@@ -7,7 +7,7 @@ use std::{env, fs};
 const PROTO: &str = "../../proto";
 
 /// The comment that marks the lines which the released messages lack.
-const LATER: &str = "// Since 0.4.0";
+const LATER: &str = "// Since ";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed={PROTO}");

@@ -13,7 +13,7 @@ use tracing::{error, info};
 
 use super::Server;
 
-/// The maximum time that shutdown waits for a new leader.
+/// The time that shutdown waits for a new leader, unless the machines are slow.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(1);
 
 /// The time in which the leader queries a node that takes part in a trial.
@@ -33,7 +33,7 @@ impl Server {
         let mut accept_until =
             Instant::now() + drain_timeouts.fold(self.config.shutdown_delay, Duration::min);
         self.node
-            .hand_over(Instant::now() + HAND_OVER_DEADLINE)
+            .hand_over(Instant::now() + self.node.stretched(HAND_OVER_DEADLINE))
             .await;
         if let Some(proxy) = self.proxy {
             // The leader must learn that this node drains, or it would take the silence for a crash.

@@ -48,7 +48,9 @@ impl Replica for Node {
         deadline: Instant,
     ) -> BoxFuture<'_, Result<(), ProposalFailure>> {
         Box::pin(async move {
-            self.propose(command, deadline).await?;
+            let now = Instant::now();
+            self.propose(command, now + self.stretched(deadline - now))
+                .await?;
             Ok(())
         })
     }

@@ -29,7 +29,8 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// Returns the reason if the member provides no report within `limit`.
+    /// Returns the reason if the member provides no report within `limit`, which is stretched for a
+    /// slow member.
     pub async fn inspect(
         &self,
         id: NodeId,
@@ -49,6 +50,12 @@ impl Node {
             query,
         };
         let mut client = self.shared().member(id).map_err(describe)?.bulk();
+        let shared = self.shared();
+        let limit = if shared.is_reachable(id) {
+            shared.timing.for_call(limit)
+        } else {
+            limit
+        };
         let response = call(limit, client.inspect(request)).await;
         Ok(response.map_err(describe)?.report)
     }

@@ -13,6 +13,7 @@
 //! | folder | purpose |
 //! |---|---|
 //! | `proposals` | batching of commands to the leader; linearizable reads; `wait=live` |
+//! | `election` | the election timer and the pre-vote; timeouts that adapt to slow machines |
 //! | `membership` | bootstrap, joining, promotion, moves and removal; old disks; leader transfer; feature level |
 //! | `ephemeral` | nodes that come and go: their admission and removal, and joining again |
 //! | `health` | member status and troubles, clocks, digest comparison, snapshots and log compaction |
@@ -25,6 +26,7 @@
 //! on clocks, and forwarding over more than one hop.
 
 mod controllers;
+mod election;
 mod ephemeral;
 mod error;
 mod health;
@@ -48,6 +50,7 @@ mod tiers;
 
 pub use self::membership::MemberChange;
 pub use self::peers::transport::{Connection, Dialer, Proved, Transport};
+pub use election::timing::Stretch;
 pub use ephemeral::{Ephemeral, Replacement, ReplacementError};
 pub use error::{MemberError, NotAppliedKind, ProposeError, ReadError, StartError};
 pub use health::troubles::{Trouble, TroubleKind};

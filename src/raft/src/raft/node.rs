@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::controllers;
+use super::election::timing::Stretch;
 use super::ephemeral::Ephemeral;
 use super::error::{MemberError, ProposeError, ReadError, StartError};
 use super::health::troubles::Trouble;
@@ -280,6 +281,18 @@ impl Node {
     #[doc(hidden)]
     pub fn obstacles(&self) -> Vec<String> {
         self.shared().obstacles()
+    }
+
+    /// Returns this node's longer timeouts, unless the configured ones apply.
+    #[doc(hidden)]
+    pub fn stretch(&self) -> Option<Stretch> {
+        self.shared().timing.stretch()
+    }
+
+    /// Stretches the timeout of an election or a commit to fit the measured delays.
+    #[doc(hidden)]
+    pub fn stretched(&self, timeout: Duration) -> Duration {
+        self.shared().timing.for_commit(timeout)
     }
 
     /// Returns true once a leader has reached this process, and it has applied that leader's log.

@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::{Instant as _, ReadPolicy};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::Instant;
@@ -16,6 +16,8 @@ use tokio_util::task::TaskTracker;
 
 use raftgate_base::membership::MembershipLease;
 
+use super::election::ElectionTimer;
+use super::election::timing::Timing;
 use super::ephemeral::roster::Roster;
 use super::health::clocks::WallClock;
 use super::health::divergence::Divergence;
@@ -51,6 +53,7 @@ pub(super) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before retrying a call that found no leader.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
+const NO_QUORUM: &str = "the leader did not hear from a quorum";
 
 /// The shared state of a node. An ephemeral node replaces it when it joins again.
 #[derive(Debug)]
@@ -136,6 +139,8 @@ pub(super) struct Shared {
     pub(super) metrics: Metrics,
     pub(super) scheduling_gap: SchedulingGap,
     pub(super) settings: RaftSettings,
+    pub(super) timing: Arc<Timing>,
+    pub(super) election_timer: Arc<ElectionTimer>,
     pub(super) stopping: CancellationToken,
     /// The runtime for the node's tasks. The caller's runtime is not used because callers of
     /// [`super::Node`] may be on threads that have other work to do.
@@ -190,24 +195,13 @@ impl Shared {
 
     /// Returns true if this node is the leader and a quorum has acknowledged it within the lease.
     pub(super) fn leads_with_quorum(&self) -> bool {
-        let raft = self.raft.borrow();
-        let Some(raft) = raft.as_ref() else {
-            return false;
-        };
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        if metrics.current_leader != Some(self.node_id()) {
-            return false;
-        }
-        let alone = metrics
-            .membership_config
-            .voter_ids()
-            .all(|id| id == self.node_id());
-        alone
-            || metrics
-                .last_quorum_acked
-                .as_ref()
-                .is_some_and(|acked| acked.elapsed() < self.settings.election_timeout_max)
+        self.tiers.leads_within(self.timing.lease())
+    }
+
+    pub(super) fn other_voters(&self) -> Vec<NodeId> {
+        let mut voters = self.tiers.voters();
+        voters.retain(|&id| id != self.node_id());
+        voters
     }
 
     /// Returns the current term if this node is the leader and has a quorum.
@@ -273,22 +267,21 @@ impl Shared {
         let raft = self
             .raft()
             .ok_or_else(|| "this node has not joined a cluster".to_owned())?;
-        let (read_log_id, _) =
-            raft.get_read_log_id(ReadPolicy::ReadIndex)
-                .await
-                .map_err(|error| {
-                    // openraft's own error message would print the entire membership.
-                    let reason = match error {
-                        RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => {
-                            "the leader did not hear from a quorum"
-                        }
-                        RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => {
-                            "this node is no longer the leader"
-                        }
-                        RaftError::Fatal(_) => "the raft core of this node has stopped",
-                    };
-                    reason.to_owned()
-                })?;
+        let round = raft.get_read_log_id(ReadPolicy::ReadIndex);
+        let (read_log_id, _) = tokio::time::timeout(self.timing.lease(), round)
+            .await
+            .map_err(|_| NO_QUORUM.to_owned())?
+            .map_err(|error| {
+                // openraft's own error message would print the entire membership.
+                let reason = match error {
+                    RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => NO_QUORUM,
+                    RaftError::APIError(LinearizableReadError::ForwardToLeader(_)) => {
+                        "this node is no longer the leader"
+                    }
+                    RaftError::Fatal(_) => "the raft core of this node has stopped",
+                };
+                reason.to_owned()
+            })?;
         Ok(*read_log_id.log_id())
     }
 
@@ -299,13 +292,14 @@ impl Shared {
             .filter(|&id| id != self.node_id())
             .ok_or_else(|| "no leader".to_owned())?;
         let peer = self.member(leader).map_err(|error| error.to_string())?;
-        let wait_ms = ROUND_TIMEOUT.as_millis() as u64;
+        let timeout = self.timing.for_call(ROUND_TIMEOUT);
+        let wait_ms = timeout.as_millis() as u64;
         let request = pb::ReadIndexRequest {
             header: Some(self.identity.header(leader)),
             wait_ms,
         };
         let mut client = peer.control();
-        let response = call(ROUND_TIMEOUT, client.read_index(request))
+        let response = call(timeout, client.read_index(request))
             .await
             .map_err(|error| format!("leader {leader}: {error}"))?;
         match response.result {

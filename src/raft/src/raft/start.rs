@@ -9,6 +9,8 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::election::timing::{STRETCH_MAX, Timing};
+use super::election::{self, ElectionTimer};
 use super::ephemeral::roster::{self, Roster};
 use super::error::StartError;
 use super::health::member_reports::MemberReports;
@@ -94,6 +96,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         states: opened.states.clone(),
         is_own_ephemeral: !matches!(kind, Kind::Numbered),
     };
+    let timing = Arc::new(Timing::new(options.settings, opened.closer.disk().clone()));
     let shared = Arc::new(Shared {
         exclusions: Arc::new(Exclusions::new(tiers.clone())),
         tiers,
@@ -150,6 +153,8 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         metrics: options.metrics,
         scheduling_gap: options.scheduling_gap,
         settings: options.settings,
+        election_timer: Arc::new(ElectionTimer::new(Arc::clone(&timing))),
+        timing,
         stopping: CancellationToken::new(),
         runtime: Handle::current(),
         tasks: TaskTracker::new(),
@@ -184,6 +189,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         .tasks
         .spawn(divergence::isolate_on_divergence(Arc::clone(&shared)));
     if let Kind::Numbered = kind {
+        shared.tasks.spawn(election::run(Arc::clone(&shared)));
         shared.tasks.spawn(membership::run(Arc::clone(&shared)));
         shared
             .tasks
@@ -277,15 +283,19 @@ fn raft_config(name: &str, settings: RaftSettings) -> Result<Arc<Config>, StartE
         allow_log_reversion: Some(true),
         // A restarted leader must win an election, because its disk may be an older copy.
         enable_leader_restore: Some(false),
-        // A leader that loses its quorum stays silent for this interval, so that the other nodes
-        // can elect a leader that can reach a quorum.
-        quorum_loss_probe_interval: Some(millis(settings.election_timeout_max).saturating_mul(2)),
         ..Config::default()
     };
-    config
+    let mut config = config
         .validate()
-        .map(Arc::new)
-        .map_err(|error| StartError::Timing(error.to_string()))
+        .map_err(|error| StartError::Timing(error.to_string()))?;
+    // The `election` module applies the shorter timeouts.
+    for timeout in [
+        &mut config.election_timeout_min,
+        &mut config.election_timeout_max,
+    ] {
+        *timeout = timeout.saturating_mul(STRETCH_MAX.into());
+    }
+    Ok(Arc::new(config))
 }
 
 async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError> {
@@ -295,7 +305,8 @@ async fn start_raft(shared: &Arc<Shared>, core: Core) -> Result<Raft, StartError
         identity,
         peers,
         blocking: shared.blocking,
-        heartbeat_timeout: shared.settings.election_timeout_max,
+        timing: Arc::clone(&shared.timing),
+        election_timer: Arc::clone(&shared.election_timer),
         tiers: shared.tiers.clone(),
         exclusions: Arc::clone(&shared.exclusions),
         reception: Arc::clone(&shared.reception),

@@ -4,7 +4,9 @@
 //! other, and a learner talks to one voter. Below that level, every member behaves like a voter.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
@@ -46,6 +48,23 @@ impl Tiers {
 
     pub(super) fn is_ephemeral(&self, id: NodeId) -> bool {
         EPHEMERAL_IDS.contains(&id) && self.is_active()
+    }
+
+    /// Returns true if this node is the leader, and a quorum has acknowledged it within `lease`.
+    pub(super) fn leads_within(&self, lease: Duration) -> bool {
+        let Some(metrics) = self.raft.borrow().as_ref().map(Raft::metrics) else {
+            return false;
+        };
+        let metrics = metrics.borrow_watched();
+        let acknowledged = metrics.last_quorum_acked.as_ref();
+        let is_alone = || {
+            metrics
+                .membership_config
+                .voter_ids()
+                .all(|id| id == metrics.id)
+        };
+        metrics.current_leader == Some(metrics.id)
+            && (acknowledged.is_some_and(|sent| sent.elapsed() < lease) || is_alone())
     }
 
     /// Returns the last entry that member `id` has acknowledged, if this node is the leader.

@@ -23,6 +23,7 @@
 mod backup;
 mod blocking;
 mod codec;
+pub(crate) mod delay;
 mod failure;
 mod format;
 mod log;
@@ -47,6 +48,7 @@ pub use backup::{Backup, BackupError, write_backup};
 pub use blocking::Blocking;
 pub use codec::{CodecError, decode_command, encode_command};
 pub use failure::Failure;
+pub(crate) use log::DiskWatch;
 pub use log::{Batch, Key, LogCloser, LogFile, LogReader, LogStore, Pairs};
 pub use open::{Opened, Simulated, StoreOptions, open, open_simulated};
 pub use open_error::OpenError;

@@ -52,7 +52,13 @@ impl Uplink {
             self.leaderless_since = None;
             if shared.tiers.is_ephemeral(shared.node_id()) {
                 // The leader learns of this exchange through the voter, and so a little later.
-                let timeout = shared.roster.timeout.borrow().saturating_sub(INTERVAL);
+                // A stretch lets both the leader's lease and the report of it be older.
+                let stretch = shared.timing.lease() - shared.settings.election_timeout_max;
+                let timeout = shared
+                    .roster
+                    .timeout
+                    .borrow()
+                    .saturating_sub(INTERVAL + stretch * 2);
                 shared
                     .membership_lease
                     .renew(shared.process, sent.into_std(), timeout);
@@ -101,7 +107,8 @@ impl Shared {
             stray_address: self.stray_address(),
         };
         let mut client = self.member(voter)?.control();
-        let response = call(INTERVAL, client.exchange_status(request)).await;
+        let timeout = self.timing.for_call(INTERVAL);
+        let response = call(timeout, client.exchange_status(request)).await;
         let response = response.inspect_err(|error| self.note_refusal(error))?;
         let stored = self.store_relayed(response.members);
         stored.map_err(|error| CallError::Broken(error.to_string()))?;

@@ -119,9 +119,11 @@ impl MemberReports {
 impl Shared {
     /// Returns the silence after which a member counts as unreachable.
     pub(crate) fn reachable_for(&self, id: NodeId) -> Duration {
-        match self.involves_learner(id) {
-            true => RELAYED_REACHABLE_FOR,
-            false => POLLED_REACHABLE_FOR,
+        let polled = self.timing.for_call(POLLED_REACHABLE_FOR);
+        if self.involves_learner(id) {
+            polled + (RELAYED_REACHABLE_FOR - POLLED_REACHABLE_FOR)
+        } else {
+            polled
         }
     }
 

@@ -23,14 +23,13 @@ use crate::observe::LogThrottle;
 use crate::pb::peer as pb;
 use crate::raft::peers::{CallError, call};
 use crate::raft::shared::{Raft, Shared};
+use crate::store::delay::DELAY_MAX;
 
 /// The interval between status requests to one member, while there is no leader and below feature
 /// level 18.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between status requests otherwise.
 const CALM_POLL_INTERVAL: Duration = Duration::from_millis(330);
-/// The timeout for a single status request.
-const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The results of the previous observation.
 #[derive(Debug, Default)]
@@ -90,7 +89,10 @@ async fn collect(shared: &Arc<Shared>, raft: &Raft) {
             for id in others {
                 if !shared.tiers.is_learner(id) && in_flight.insert(id) {
                     let shared = Arc::clone(shared);
-                    polls.spawn(async move { (id, shared.poll(id, POLL_TIMEOUT).await.err()) });
+                    polls.spawn(async move {
+                        let poll = shared.timing.measure(id, shared.poll(id, DELAY_MAX));
+                        (id, poll.await.err())
+                    });
                 }
             }
             match shared.tiers.is_active() && shared.leader_with_quorum().is_some() {
@@ -165,6 +167,7 @@ impl Shared {
         let others = self.other_members();
         let is_member = |id| others.binary_search(&id).is_ok();
         self.member_reports.follow(&others);
+        self.timing.follow(&self.other_voters());
         // The bootstrap needs its connections before there is a membership.
         if self.is_formed() {
             self.peers.retain(is_member);
@@ -174,14 +177,14 @@ impl Shared {
         others
     }
 
-    /// Requests one member's status and stores the report.
+    /// Requests one member's status and stores the report. `limit` is stretched if necessary.
     pub(crate) async fn poll(&self, id: NodeId, limit: Duration) -> Result<Arc<Report>, CallError> {
         let request = pb::StatusRequest {
             header: Some(self.identity.header(id)),
             stray_address: self.stray_address(),
         };
         let mut client = self.member(id)?.control();
-        let response = call(limit, client.status(request)).await;
+        let response = call(self.timing.for_call(limit), client.status(request)).await;
         let mut status = response.inspect_err(|error| self.note_refusal(error))?;
         let stored = self.store_relayed(std::mem::take(&mut status.learners));
         let stored = stored.and_then(|()| self.store_status(id, status, Duration::ZERO));
@@ -238,6 +241,10 @@ impl Shared {
         if let Some(time) = self.agreed_time() {
             clock::agree(time);
         }
+        self.peers.adapt_pings(self.timing.for_call(Duration::ZERO));
+        self.metrics
+            .raft_timing_stretch
+            .set((self.timing.factor() * 100.0) as i64);
         self.forget_exclusions();
         self.observe_reception();
         self.publish_troubles(&mut observed.troubles);

@@ -169,11 +169,7 @@ impl Shared {
     /// Compares this node's progress with that of the leader, as the leader reports it.
     pub(super) fn observe_reception(&self) {
         let leading = |id| Some((id, self.member_reports.report(id)?));
-        let others = self
-            .tiers
-            .voters()
-            .into_iter()
-            .filter(|id| *id != self.node_id());
+        let others = self.other_voters().into_iter();
         let mut leaders = others
             .filter_map(leading)
             .filter(|(_, it)| it.leads && it.is_fresh());
@@ -181,7 +177,7 @@ impl Shared {
         let is_busy = self.receiving.available_permits() == 0 || self.leads_with_quorum();
         let leader = leaders.next().filter(|_| !is_busy);
         let applied = self.applied.borrow().log_id.map_or(0, |id| id.index);
-        let silence_max = SILENCE_MAX.max(self.settings.election_timeout_max);
+        let silence_max = SILENCE_MAX.max(self.timing.lease());
         let now = Instant::now();
         let mut findings = self.reception.findings();
         let Some((leader, report)) = leader else {

@@ -35,11 +35,12 @@ use crate::raft::peers::transport::RESOLVE_TIMEOUT;
 use crate::raft::peers::{CallError, Peer, call, wire};
 use crate::raft::server::VERSION;
 use crate::raft::shared::{Raft, Shared};
+use crate::store::delay::DELAY_MAX;
 use crate::store::{ClusterId, Incarnation, Member};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for a hello request.
-pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const HELLO_TIMEOUT: Duration = DELAY_MAX;
 /// The number of polls between log lines that explain the wait.
 const POLLS_PER_LOG_LINE: u32 = 50;
 
@@ -126,7 +127,7 @@ impl Shared {
             receiver,
             protocol: PROTOCOL,
         };
-        call(limit, client.hello(request)).await
+        call(self.timing.for_call(limit), client.hello(request)).await
     }
 
     /// Opens new connections to `address`, and returns them with the identity of the node there. If
@@ -185,7 +186,7 @@ impl Shared {
 }
 
 /// The time limit for a new cluster to agree on its first feature level.
-const FIRST_LEVEL_DEADLINE: Duration = Duration::from_secs(30);
+const FIRST_LEVEL_DEADLINE: Duration = Duration::from_secs(120);
 const FIRST_LEVEL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Polls the members until the cluster ID is known, or returns the reason why the bootstrap cannot

@@ -41,6 +41,7 @@ impl Shared {
             };
             tracing::info!(target, "handing leadership over");
             let vote = metrics.borrow_and_update().vote;
+            self.election_timer.note_election();
             if raft.trigger().transfer_leader(target).await.is_err() {
                 return true;
             }
@@ -76,7 +77,7 @@ impl Shared {
         wanted: Option<NodeId>,
         deadline: Instant,
     ) -> Option<NodeId> {
-        let give_up = deadline.min(Instant::now() + HAND_OVER_TIMEOUT);
+        let give_up = deadline.min(Instant::now() + self.timing.for_commit(HAND_OVER_TIMEOUT));
         loop {
             if let Some(target) = self.successor(raft, wanted).await {
                 return Some(target);

@@ -306,6 +306,7 @@ impl Shared {
         proposed: Proposed,
         deadline: Instant,
     ) -> Result<(u64, String), MemberError> {
+        self.check_quorum()?;
         let raft = raft.clone();
         let work = async move {
             let _turn = turn;

@@ -139,7 +139,7 @@ impl Shared {
             header: Some(self.identity.header(id)),
             stray_address: String::new(),
         };
-        let limit = MEMBER_POLL_TIMEOUT.max(self.settings.election_timeout_min);
+        let limit = MEMBER_POLL_TIMEOUT.max(self.timing.lease());
         let status = call(limit, peer.bulk().status(request)).await;
         let status = status.map_err(no_response)?;
         if status

@@ -139,7 +139,7 @@ impl Shared {
         let _ = tokio::time::timeout_at(deadline, reached).await;
         // The new leader may lose leadership again before this node sees it as the leader.
         let give_up = if leader.is_some() {
-            deadline.min(Instant::now() + HAND_OVER_TIMEOUT)
+            deadline.min(Instant::now() + self.timing.for_commit(HAND_OVER_TIMEOUT))
         } else {
             deadline
         };

@@ -22,6 +22,7 @@ pub(super) mod wire_outcome;
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -40,7 +41,7 @@ pub(super) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
-/// The factor for both ping times on connections to and from learners.
+/// The factor for both ping times on connections to and from learners, and on slow machines.
 const RELAXED_SLOWDOWN: u32 = 3;
 const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
@@ -114,6 +115,8 @@ fn endpoint(address: &str, is_relaxed: bool) -> Result<Endpoint, CallError> {
 #[derive(Debug)]
 pub(super) struct Peers {
     known: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
+    /// Whether delays are so long that all connections need the relaxed pings.
+    is_slow: AtomicBool,
     dialer: Dialer,
     /// The runtime that drives all connections, regardless of which runtime first requests them.
     runtime: Handle,
@@ -124,8 +127,18 @@ impl Peers {
     pub(super) fn new(dialer: Dialer) -> Peers {
         Peers {
             known: Mutex::default(),
+            is_slow: AtomicBool::new(false),
             dialer,
             runtime: Handle::current(),
+        }
+    }
+
+    /// Relaxes the pings while a call needs an `allowance` above their timeout.
+    pub(super) fn adapt_pings(&self, allowance: Duration) {
+        // Each change opens new connections, so the two thresholds are far apart.
+        if !(PING_TIMEOUT / 4..=PING_TIMEOUT).contains(&allowance) {
+            self.is_slow
+                .store(allowance > PING_TIMEOUT, Ordering::Relaxed);
         }
     }
 
@@ -137,6 +150,7 @@ impl Peers {
         address: &str,
         is_relaxed: bool,
     ) -> Result<Arc<Peer>, CallError> {
+        let is_relaxed = is_relaxed || self.is_slow.load(Ordering::Relaxed);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(peer) = known
             .get(&id)
@@ -159,7 +173,12 @@ impl Peers {
     /// Creates uncached, lazy connections to `address`. If `node` is `None`, any node may respond.
     pub(super) fn at(&self, address: &str, node: Option<NodeId>) -> Result<Peer, CallError> {
         let _entered = self.runtime.enter();
-        Peer::new(address, node, false, &self.dialer)
+        Peer::new(
+            address,
+            node,
+            self.is_slow.load(Ordering::Relaxed),
+            &self.dialer,
+        )
     }
 }
 

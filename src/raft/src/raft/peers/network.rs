@@ -34,8 +34,11 @@ use crate::backoff::Backoff;
 use crate::model::NodeId;
 use crate::pb::peer as pb;
 use crate::pb::peer::snapshot_request::Part;
+use crate::raft::election::ElectionTimer;
+use crate::raft::election::timing::Timing;
 use crate::raft::health::reception::Reception;
 use crate::raft::tiers::Tiers;
+use crate::store::delay::DELAY_MAX;
 use crate::store::{
     Blocking, Entry, Member, Snapshot, SnapshotFile, SnapshotTrigger, TypeConfig, Vote,
 };
@@ -69,8 +72,8 @@ pub(crate) struct NetworkFactory {
     pub(crate) identity: Arc<Identity>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) blocking: Blocking,
-    /// The timeout for an empty append. It is the leader's lease, which a late response still extends.
-    pub(crate) heartbeat_timeout: Duration,
+    pub(crate) timing: Arc<Timing>,
+    pub(crate) election_timer: Arc<ElectionTimer>,
     pub(crate) tiers: Tiers,
     pub(crate) exclusions: Arc<Exclusions>,
     pub(crate) reception: Arc<Reception>,
@@ -240,11 +243,14 @@ impl RaftNetworkV2<TypeConfig> for Network {
         // openraft sends the other entries again.
         rpc.entries.truncate(count);
         let peer = self.peer()?;
+        let timing = &self.node.timing;
+        let lease = timing.lease();
         let (mut client, limit) = match count {
             // A busy learner would otherwise miss a commit until its next heartbeat.
             0 if is_learner => (peer.control(), APPEND_TIMEOUT),
-            0 => (peer.control(), self.node.heartbeat_timeout),
-            _ => (peer.bulk(), APPEND_TIMEOUT),
+            // A response that is too late for the lease shows how long the lease must be.
+            0 => (peer.control(), lease.max(DELAY_MAX)),
+            _ => (peer.bulk(), timing.for_commit(APPEND_TIMEOUT)),
         };
         let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
@@ -257,11 +263,17 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let request = pb::AppendRequest {
             was_matched,
             is_excluded: standing.order(),
+            allowance_ms: timing.own_allowance().as_millis() as u64,
+            lacks_quorum: !self.node.tiers.leads_within(lease),
             ..wire::append_request(self.header(), rpc)
         };
-        let response = call(limit, client.append(request))
-            .await
-            .map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
+        let append = call(limit, client.append(request));
+        let response = if self.is_for_heartbeats {
+            timing.measure(self.target, append).await
+        } else {
+            append.await
+        };
+        let response = response.map_err(|error| self.rpc_error(RPCTypes::AppendEntries, error))?;
         let is_excluded = is_numbered && response.is_excluded;
         let response = wire::read_append_response(response, previous, last).map_err(malformed)?;
         let is_conflict = matches!(response, Err(AppendError::Conflict { .. }));
@@ -301,6 +313,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let mut client = self.elector()?.control();
         let request = wire::vote_request(self.header(), &rpc);
+        self.node.election_timer.note_election();
         let response = call(option.hard_ttl(), client.vote(request))
             .await
             .map_err(|error| self.rpc_error(RPCTypes::Vote, error))?;
@@ -379,7 +392,11 @@ impl Network {
                     receiver: self.target,
                     protocol: PROTOCOL,
                 };
-                let probed = call(PROBE_TIMEOUT, client.hello(probe)).await;
+                let probed = call(
+                    self.node.timing.for_call(PROBE_TIMEOUT),
+                    client.hello(probe),
+                )
+                .await;
                 probed.map_err(|error| self.rpc_error(RPCTypes::InstallSnapshot, error))?;
                 let kind = usize::from(self.node.tiers.is_ephemeral(self.target));
                 self.node.transfers[kind].acquire().await.ok()

@@ -27,7 +27,7 @@ use crate::observe::Metrics;
 use crate::tls::PeerTls;
 
 /// The timeout for establishing a connection, excluding name resolution and the TLS handshake.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for resolving a peer's name. The system tries its second name server after 5 s.
 pub(crate) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(6);
 

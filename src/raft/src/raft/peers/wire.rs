@@ -203,8 +203,7 @@ pub(crate) fn append_request(
         previous: request.prev_log_id.map(log_id),
         entries: request.entries.into_iter().map(entry).collect(),
         committed: request.leader_commit.map(log_id),
-        was_matched: false,
-        is_excluded: None,
+        ..pb::AppendRequest::default()
     }
 }
 
@@ -270,19 +269,13 @@ pub(crate) fn vote_request(
     }
 }
 
-/// Reads a request to a node whose vote is `own`. The message does not name the leader that has ordered
-/// a transfer, but that leader's term is the one before the candidate's.
 pub(crate) fn read_vote_request(
     message: &pb::VoteRequest,
-    own: Vote,
 ) -> Result<VoteRequest<TypeConfig>, WireError> {
-    let mut request = VoteRequest::<TypeConfig>::new(
+    Ok(VoteRequest::new(
         read_vote(message.vote.as_ref())?,
         read_optional_log_id(message.last_log_id.as_ref())?,
-    );
-    let is_next = own.leader_id.term.checked_add(1) == Some(request.vote.leader_id.term);
-    request.leadership_transfer_from = (message.leadership_transfer && is_next).then_some(own);
-    Ok(request)
+    ))
 }
 
 pub(crate) fn vote_response(response: &VoteResponse<TypeConfig>) -> pb::VoteResponse {

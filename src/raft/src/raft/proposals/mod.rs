@@ -168,7 +168,7 @@ impl Shared {
         // The wait ends on a timeout or when the node stops. The level is checked below in either
         // case.
         let _ = tokio::time::timeout_at(
-            deadline.min(Instant::now() + FEATURE_LEVEL_TIMEOUT),
+            deadline.min(Instant::now() + self.timing.for_commit(FEATURE_LEVEL_TIMEOUT)),
             is_reached,
         )
         .await;
@@ -198,6 +198,17 @@ impl Shared {
                 "this node has not joined a cluster yet",
             )
         })
+    }
+
+    /// Fails if this node leads without a quorum, because an entry's outcome would stay unknown.
+    pub(super) fn check_quorum(&self) -> Result<(), ProposeError> {
+        if self.leader() == Some(self.node_id()) && !self.leads_with_quorum() {
+            return Err(not_applied(
+                NotAppliedKind::NoQuorum,
+                "no leader with a quorum",
+            ));
+        }
+        Ok(())
     }
 
     /// Proposes commands that a peer forwarded, without forwarding them again. Returns one result
@@ -239,7 +250,8 @@ impl Shared {
             );
             return vec![Err(error); count];
         }
-        let mut results = match self.raft_to_propose() {
+        let raft = self.raft_to_propose();
+        let mut results = match raft.and_then(|raft| self.check_quorum().map(|()| raft)) {
             Ok(raft) => write_all(&raft, commands).await,
             Err(error) => vec![Err(error); count],
         };

@@ -111,12 +111,13 @@ impl Shared {
             .filter(|_| !self.involves_learner(id) || self.is_silent(id))
             .unwrap_or_else(Instant::now);
         let mut failures = 0;
-        let mut last_try = responded_at.elapsed() >= SILENCE_MAX;
+        let silence_max = self.timing.for_call(SILENCE_MAX);
+        let mut last_try = responded_at.elapsed() >= silence_max;
         loop {
             responded_at =
                 responded_at.max(self.member_reports.silent_since(id).unwrap_or(responded_at));
             let now = Instant::now();
-            let silent_at = responded_at + SILENCE_MAX;
+            let silent_at = responded_at + silence_max;
             let is_silent = now >= silent_at && !last_try;
             let reason = if self.tiers.is_ephemeral(id) && (is_silent || failures >= FAILURES_MAX) {
                 Some(SILENT_EPHEMERAL.to_owned())

@@ -1,5 +1,6 @@
 //! The gRPC service that handles requests from peers.
 
+mod appends;
 mod snapshots;
 
 use std::io;
@@ -8,8 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
-use openraft::raft::{AppendError, VoteRequest};
-use openraft::rt::WatchReceiver as _;
+use openraft::raft::VoteRequest;
 use prost::Message as _;
 use tokio::time::Instant;
 use tonic::transport::Server;
@@ -177,11 +177,10 @@ impl PeerService {
     ) -> Result<(Raft, VoteRequest<TypeConfig>), Status> {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
-        if self.shared.exclusions.is_own_excluded() || self.shared.further_writes.get().is_some() {
+        if !self.shared.may_vote() {
             return Err(refused("this node's log forbids it to vote"));
         }
-        let own = raft.metrics().borrow_watched().vote;
-        let request = wire::read_vote_request(&request, own).map_err(malformed)?;
+        let request = wire::read_vote_request(&request).map_err(malformed)?;
         Ok((raft, request))
     }
 }
@@ -194,31 +193,7 @@ impl Peer for PeerService {
     ) -> Result<Response<pb::AppendResponse>, Status> {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
-        let (was_matched, order) = (request.was_matched, request.is_excluded);
-        let request = wire::read_append_request(request).map_err(malformed)?;
-        let entries = request.entries.iter().map(|entry| entry.log_id);
-        let known = entries
-            .chain(request.prev_log_id)
-            .chain(request.leader_commit);
-        if self
-            .shared
-            .has_further_writes(&raft, request.vote, known)
-            .await
-        {
-            return Err(refused(FURTHER_WRITES));
-        }
-        let leader_commit = request.leader_commit.map(|id| id.index);
-        let response = raft.append_entries(request).await.map_err(core_failed)?;
-        let exclusions = &self.shared.exclusions;
-        if !matches!(response, Err(AppendError::HigherVote(_))) {
-            self.shared.reception.note_append(leader_commit);
-            let has_lost_entries = was_matched && response.is_err();
-            if let Some(is_excluded) = has_lost_entries.then_some(true).or(order) {
-                exclusions.set_own_excluded(is_excluded);
-            }
-        }
-        let response = wire::append_response(response, exclusions.is_own_excluded());
-        Ok(Response::new(response))
+        self.receive_append(&raft, request).await.map(Response::new)
     }
 
     async fn vote(
@@ -226,7 +201,11 @@ impl Peer for PeerService {
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let (raft, request) = self.admit_candidate(request)?;
-        let response = raft.vote(request).await.map_err(core_failed)?;
+        let response = self
+            .shared
+            .vote(&raft, request)
+            .await
+            .map_err(core_failed)?;
         Ok(Response::new(wire::vote_response(&response)))
     }
 
@@ -235,7 +214,11 @@ impl Peer for PeerService {
         request: Request<pb::VoteRequest>,
     ) -> Result<Response<pb::VoteResponse>, Status> {
         let (raft, request) = self.admit_candidate(request)?;
-        let response = raft.pre_vote(request).await.map_err(core_failed)?;
+        let response = self
+            .shared
+            .pre_vote(&raft, request)
+            .await
+            .map_err(core_failed)?;
         Ok(Response::new(wire::vote_response(&response)))
     }
 
@@ -293,6 +276,7 @@ impl Peer for PeerService {
                 refused: format!("it has diverged: {reason}"),
             }));
         }
+        self.shared.election_timer.note_election();
         let taken = raft
             .handle_transfer_leader(request)
             .await

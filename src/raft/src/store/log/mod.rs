@@ -7,6 +7,7 @@
 //! older ones from disk.
 
 pub(crate) mod database;
+mod disk_watch;
 mod file;
 pub(crate) mod keys;
 mod queue;
@@ -24,6 +25,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use self::database::Database;
+pub(crate) use self::disk_watch::DiskWatch;
 pub use self::file::{Batch, Key, LogFile, Pairs};
 use self::queue::{Job, Queue, Waiter};
 pub use self::reader::LogReader;
@@ -46,6 +48,7 @@ const ENTRY_BYTES: usize = 64;
 pub(crate) struct LogShared {
     tail: Mutex<Tail>,
     queue: Queue,
+    disk: DiskWatch,
     /// The database, or `None` once the log is closed.
     database: Mutex<Option<Arc<Database>>>,
     failure: Failure,
@@ -71,6 +74,7 @@ impl LogShared {
         LogShared {
             tail: Mutex::new(tail),
             queue: Queue::default(),
+            disk: DiskWatch::default(),
             database: Mutex::new(Some(database)),
             failure,
             budget: Arc::new(Semaphore::new(WAITING_KIB_MAX)),
@@ -205,6 +209,15 @@ impl LogCloser {
         LogCloser { shared }
     }
 
+    pub(crate) fn disk(&self) -> &DiskWatch {
+        &self.shared.disk
+    }
+
+    /// Returns the ID of the last entry, which may not be durable yet.
+    pub(crate) fn last_log_id(&self) -> Option<LogId> {
+        self.shared.tail().last()
+    }
+
     /// Makes every later sync of the log fail.
     #[cfg(test)]
     pub(crate) fn break_disk(&self) {
@@ -246,6 +259,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        let stored = self.shared.tail().vote();
+        // The stored vote already promises everything that its election does. Waiting for the disk
+        // would delay the new leader's first heartbeats.
+        if stored.is_some_and(|stored| stored.leader_id == vote.leader_id) {
+            self.shared.tail().set_vote(*vote);
+            return self.shared.push(Job::Elected(*vote));
+        }
         self.wait_for(|waiter| Job::Vote {
             vote: *vote,
             waiter,

@@ -27,6 +27,8 @@ pub(crate) enum Job {
     Purge(LogId),
     /// Saves the vote.
     Vote { vote: Vote, waiter: Waiter },
+    /// Saves that the candidate of the stored vote has won.
+    Elected(Vote),
     /// Saves the committed log ID.
     Committed(Option<LogId>),
 }
@@ -59,7 +61,7 @@ impl Job {
             | Job::Vote { waiter, .. } => {
                 waiter.complete(Err(io::Error::other(reason.to_owned())));
             }
-            Job::Purge(_) | Job::Committed(_) => {}
+            Job::Purge(_) | Job::Elected(_) | Job::Committed(_) => {}
         }
     }
 }

@@ -25,6 +25,7 @@ use super::keys::{COMMITTED, PURGED, encode_entry, encode_log_id, index_of};
 use super::queue::{Job, Taken, Waiter};
 use super::{LogShared, panic_message};
 use crate::observe::crash_point;
+use crate::store::blocking::Blocking;
 use crate::store::format::{DiskLogId, DiskMark, DiskVote};
 use crate::store::sidecar::{DirectoryLock, Slots};
 use crate::store::snapshot_trigger::SnapshotTrigger;
@@ -203,8 +204,9 @@ impl Writer {
             Job::Vote { vote, waiter } => {
                 self.commit().await?;
                 self.waiters.push(waiter);
-                self.save_vote(&vote)
+                self.save_vote(&vote).await
             }
+            Job::Elected(vote) => self.write_vote(&vote).await,
             Job::Truncate { after, waiter } => {
                 self.commit().await?;
                 self.waiters.push(waiter);
@@ -251,6 +253,7 @@ impl Writer {
             .map_err(io::Error::other)?;
         self.database.sync().await?;
         crash_point("append-synced");
+        self.shared.disk.note_sync(started);
         self.shared
             .metrics
             .log_sync_duration
@@ -290,9 +293,25 @@ impl Writer {
         self.files.mark.sync()
     }
 
-    fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+    /// Writes and syncs one of the vote's two copies.
+    async fn write_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let started = Instant::now();
+        self.files.vote.write(&DiskVote::from(vote))?;
+        self.files.vote.sync()?;
+        if self.shared.blocking == Blocking::Here {
+            // Only the simulated file lets simulated time pass.
+            self.database.sync().await?;
+        }
+        self.shared.disk.note_sync(started);
+        Ok(())
+    }
+
+    /// Stores both copies, so that damage to one cannot restore an older vote.
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         crash_point("vote-begun");
-        self.files.vote.write_twice(&DiskVote::from(vote))?;
+        self.write_vote(vote).await?;
+        crash_point("vote-once");
+        self.write_vote(vote).await?;
         crash_point("vote-synced");
         self.shared.tail().set_vote(*vote);
         self.waiters

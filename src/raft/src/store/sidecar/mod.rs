@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `lock` | empty; locked while a process uses the directory | - |
 //! | `identity` | cluster ID, node ID, incarnation, cluster name | when written, with a new file and a rename |
-//! | `vote` | the authoritative vote, stored twice so that damage cannot restore an older one | before `save_vote` returns |
+//! | `vote` | the authoritative vote, stored twice so that damage cannot restore an older one | before the vote is sent |
 //! | `mark` | the last and purged log IDs at the log's last sync | every 100 ms while it changes, at shutdown, and before a truncation |
 
 mod identity;

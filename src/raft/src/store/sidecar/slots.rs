@@ -14,7 +14,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::sync_directory;
-use crate::observe::{KnownBug, crash_point};
+use crate::observe::KnownBug;
 use crate::store::codec::{SEAL_BYTES, seal, unseal};
 
 const VERSION: u8 = 1;
@@ -94,7 +94,6 @@ impl<T: Serialize + DeserializeOwned> Slots<T> {
     pub(crate) fn write_twice(&mut self, value: &T) -> io::Result<()> {
         self.write(value)?;
         self.sync()?;
-        crash_point("vote-once");
         self.write(value)?;
         self.sync()
     }

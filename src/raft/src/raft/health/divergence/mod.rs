@@ -423,7 +423,10 @@ pub(crate) async fn isolate_on_divergence(shared: Arc<Shared>) {
         loop {
             if metrics.borrow_and_update().current_leader == Some(shared.node_id()) {
                 shared
-                    .hand_over(None, Instant::now() + HAND_OVER_ATTEMPT_TIMEOUT)
+                    .hand_over(
+                        None,
+                        Instant::now() + shared.timing.for_commit(HAND_OVER_ATTEMPT_TIMEOUT),
+                    )
                     .await;
                 tokio::time::sleep(HAND_OVER_PAUSE).await;
             } else if metrics.changed().await.is_err() {

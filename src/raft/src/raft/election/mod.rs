@@ -1,0 +1,278 @@
+//! Decides when to hold an election, with timeouts that adapt to the machine ([`timing`]).
+//!
+//! openraft's timeouts are fixed at its start, so it gets the longest ones, and this module acts
+//! earlier. It keeps the followers' lease and runs the pre-vote (Raft dissertation, 9.6). After a
+//! successful pre-vote, openraft holds the real election with its own lease waived. Votes, terms and
+//! logs remain openraft's decisions, and no read relies on a lease, so timing affects only progress.
+//!
+//! A leader without a quorum says so in its appends, which then renew no lease. The voters that it
+//! still reaches can therefore elect another node.
+
+pub(super) mod timing;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use openraft::errors::RaftError;
+use openraft::raft::{VoteRequest, VoteResponse};
+use tokio::time::{Instant, sleep_until};
+
+use self::timing::Timing;
+use super::peers::{call, wire};
+use super::shared::{Raft, Shared};
+use crate::model::NodeId;
+use crate::store::{TypeConfig, Vote};
+
+/// The longest sleep of the timer, whose lateness measures the scheduler.
+const TICK: Duration = Duration::from_millis(100);
+
+pub(super) type Candidacy = VoteRequest<TypeConfig>;
+type Ballot = VoteResponse<TypeConfig>;
+type CoreError = RaftError<TypeConfig>;
+
+/// The time since this node last saw a leader or an election at work.
+#[derive(Debug)]
+pub(super) struct ElectionTimer {
+    timing: Arc<Timing>,
+    contact: Mutex<Contact>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Contact {
+    at: Instant,
+    /// The leader's vote, or `None` during an election.
+    leader: Option<Vote>,
+    /// Whether a candidate with a shorter log is waiting for this node to campaign.
+    is_awaited: bool,
+}
+
+impl Contact {
+    fn now(leader: Option<Vote>) -> Contact {
+        Contact {
+            at: Instant::now(),
+            leader,
+            is_awaited: false,
+        }
+    }
+}
+
+impl ElectionTimer {
+    pub(super) fn new(timing: Arc<Timing>) -> ElectionTimer {
+        ElectionTimer {
+            timing,
+            contact: Mutex::new(Contact::now(None)),
+        }
+    }
+
+    fn contact(&self) -> MutexGuard<'_, Contact> {
+        self.contact.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records an append of a current leader.
+    pub(super) fn note_append(&self, leader: Vote, allowance: Duration, lacks_quorum: bool) {
+        self.timing.note_leader(allowance);
+        let mut contact = self.contact();
+        // A new leader cannot have its acknowledgements yet.
+        if !lacks_quorum || contact.leader != Some(leader) {
+            *contact = Contact::now(Some(leader));
+        }
+    }
+
+    /// Records that an election is in progress.
+    pub(super) fn note_election(&self) {
+        *self.contact() = Contact::now(None);
+    }
+
+    /// Returns true while other nodes should not campaign.
+    fn is_leased(&self) -> bool {
+        let contact = *self.contact();
+        let lease = match contact.leader {
+            Some(_) => self.timing.lease_of_leader(),
+            None => self.timing.election_time(),
+        };
+        contact.at.elapsed() < lease
+    }
+
+    /// Returns the time of this node's campaign, which is `share` of a lease after the lease's end.
+    fn due(&self, share: f64) -> Instant {
+        let contact = *self.contact();
+        let lease = match contact.leader {
+            _ if contact.is_awaited => Duration::ZERO,
+            Some(_) => self.timing.lease(),
+            None => self.timing.election_time(),
+        };
+        contact.at + lease.mul_f64(1.0 + share)
+    }
+}
+
+/// Campaigns whenever the timer expires, until the node stops.
+pub(super) async fn run(shared: Arc<Shared>) {
+    if let Some(raft) = shared.started().await {
+        // `supervision` reports a core that has stopped.
+        let _ = shared
+            .stopping
+            .run_until_cancelled(shared.campaign_when_due(&raft))
+            .await;
+    }
+}
+
+async fn vote_of(raft: &Raft) -> Result<Vote, CoreError> {
+    Ok(raft.with_raft_state(|state| *state.vote_ref()).await?)
+}
+
+/// Passes a vote request to the core, which ignores its lease for a transfer of leadership.
+async fn vote_without_lease(raft: &Raft, mut candidacy: Candidacy) -> Result<Ballot, CoreError> {
+    candidacy.leadership_transfer_from = Some(vote_of(raft).await?);
+    raft.vote(candidacy).await
+}
+
+impl Shared {
+    async fn campaign_when_due(&self, raft: &Raft) -> Result<(), CoreError> {
+        let settings = self.settings;
+        let share_min = settings
+            .election_timeout_min
+            .div_duration_f64(settings.election_timeout_max);
+        let mut earliest = Instant::now();
+        // The term of this node's last campaign.
+        let mut campaigned_in = None;
+        loop {
+            let share = share_min + fastrand::f64() * (1.0 - share_min);
+            self.wait_until_due(share, earliest).await;
+            let timeout = self.timing.lease().mul_f64(share);
+            earliest = Instant::now() + timeout;
+            if self.leader() == Some(self.node_id()) {
+                continue;
+            }
+            let vote = vote_of(raft).await?;
+            let term = vote.leader_id.term.saturating_add(1);
+            let candidacy =
+                Candidacy::new(Vote::new(term, self.node_id()), self.closer.last_log_id());
+            if self.may_campaign(raft)
+                && self.wins_pre_vote(raft, &candidacy, timeout).await?
+                && vote_of(raft).await? == vote
+                && self.election_timer.due(share) <= Instant::now()
+            {
+                if campaigned_in.replace(term) == Some(vote.leader_id.term) && !vote.committed {
+                    self.timing.note_failed_election();
+                }
+                self.election_timer.note_election();
+                raft.trigger().elect(false).await?;
+            }
+        }
+    }
+
+    async fn wait_until_due(&self, share: f64, mut earliest: Instant) {
+        loop {
+            let now = Instant::now();
+            let due = self.election_timer.due(share).max(earliest);
+            if due <= now {
+                return;
+            }
+            let wake_at = due.min(now + TICK);
+            sleep_until(wake_at).await;
+            self.timing.note_wake_up(wake_at);
+            let lease = self.timing.lease();
+            if wake_at.elapsed() > lease {
+                // The silence was this node's own pause, and heartbeats may be waiting to be read.
+                earliest = Instant::now() + lease;
+            }
+        }
+    }
+
+    fn may_campaign(&self, raft: &Raft) -> bool {
+        raft.runtime_config().is_elect_enabled()
+            && self.tiers.voters().contains(&self.node_id())
+            && !self.reception.is_clone()
+            && self.may_vote()
+    }
+
+    pub(super) fn may_vote(&self) -> bool {
+        !self.exclusions.is_own_excluded() && self.further_writes.get().is_none()
+    }
+
+    /// Returns true if a majority of each set of voters would vote for this node.
+    async fn wins_pre_vote(
+        &self,
+        raft: &Raft,
+        candidacy: &Candidacy,
+        timeout: Duration,
+    ) -> Result<bool, CoreError> {
+        let membership = self.tiers.membership();
+        let sets = membership.membership().get_joint_config();
+        let others = self.other_voters().into_iter();
+        let requests = others.map(|id| self.request_pre_vote(id, candidacy, timeout));
+        let mut ballots = FuturesUnordered::from_iter(requests);
+        let mut granted = BTreeSet::from([self.node_id()]);
+        while sets
+            .iter()
+            .any(|set| set.intersection(&granted).count() <= set.len() / 2)
+        {
+            match ballots.next().await {
+                None => return Ok(false),
+                Some(Some((id, ballot))) if ballot.vote_granted => {
+                    granted.insert(id);
+                }
+                // A node with the longest log could never win if it kept an older term.
+                Some(Some((_, ballot)))
+                    if ballot.vote.leader_id.term >= candidacy.vote.leader_id.term =>
+                {
+                    let later = Vote {
+                        committed: false,
+                        ..ballot.vote
+                    };
+                    vote_without_lease(raft, Candidacy::new(later, candidacy.last_log_id)).await?;
+                    return Ok(false);
+                }
+                Some(_) => {}
+            }
+        }
+        Ok(true)
+    }
+
+    async fn request_pre_vote(
+        &self,
+        id: NodeId,
+        candidacy: &Candidacy,
+        timeout: Duration,
+    ) -> Option<(NodeId, Ballot)> {
+        let incarnation = self.tiers.membership().get_node(&id)?.incarnation;
+        let request = wire::vote_request(self.identity.header_to(id, incarnation), candidacy);
+        let mut client = self.member(id).ok()?.control();
+        let response = call(timeout, client.pre_vote(request)).await.ok()?;
+        Some((id, wire::read_vote_response(&response).ok()?))
+    }
+
+    /// Returns the response to another node's pre-vote.
+    pub(super) async fn pre_vote(
+        &self,
+        raft: &Raft,
+        candidacy: Candidacy,
+    ) -> Result<Ballot, CoreError> {
+        // The core reports its vote and log, but its verdict assumes the longest lease.
+        let mut ballot = raft.pre_vote(candidacy.clone()).await?;
+        let is_vacant = !self.election_timer.is_leased() && !self.leads_with_quorum();
+        let has_log = candidacy.last_log_id >= ballot.last_log_id;
+        if is_vacant && !has_log {
+            self.election_timer.contact().is_awaited = true;
+        }
+        ballot.vote_granted = is_vacant && has_log && candidacy.vote >= ballot.vote;
+        Ok(ballot)
+    }
+
+    /// Returns the response to a candidate. No lease applies, because the candidate has won its
+    /// pre-vote or was chosen by the leader.
+    pub(super) async fn vote(
+        &self,
+        raft: &Raft,
+        candidacy: Candidacy,
+    ) -> Result<Ballot, CoreError> {
+        let ballot = vote_without_lease(raft, candidacy).await?;
+        if ballot.vote_granted {
+            self.election_timer.note_election();
+        }
+        Ok(ballot)
+    }
+}

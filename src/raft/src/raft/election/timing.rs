@@ -1,0 +1,282 @@
+//! Stretches the configured timeouts to fit the delays that this node measures.
+//!
+//! | source | measurement | stretches |
+//! |---|---|---|
+//! | network | the round trip to the nearest majority of the voters | the lease and elections |
+//! | scheduler | the lateness of this node's timer | the lease and elections |
+//! | leader | its own figure for both, which each append carries | the lease and elections |
+//! | disk | the time of a sync | only elections, because heartbeats need no disk |
+//! | failed election | doubles the time for the next one | only elections |
+//!
+//! A node that is cut off receives no responses and wins no pre-vote, so it stretches nothing.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::model::NodeId;
+use crate::raft::options::RaftSettings;
+use crate::store::DiskWatch;
+use crate::store::delay::{Delay, Peak};
+
+/// The largest factor for the configured timeouts.
+pub(crate) const STRETCH_MAX: u32 = 20;
+/// The number of delays that a timeout allows for. Heartbeats are sent one at a time, so the latest
+/// acknowledged one can be over two round trips old.
+const MARGIN: u32 = 3;
+
+/// A node's longer timeouts, and their cause.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Stretch {
+    /// The timeouts relative to the configured ones, above 1.
+    pub factor: f64,
+    /// The slowest part: `disk`, `network`, `scheduler` or `leader`.
+    pub cause: &'static str,
+}
+
+/// The timeouts of one node.
+#[derive(Debug)]
+pub(crate) struct Timing {
+    settings: RaftSettings,
+    disk: DiskWatch,
+    delays: Mutex<Delays>,
+}
+
+#[derive(Debug, Default)]
+struct Delays {
+    /// The links to the other voters.
+    links: BTreeMap<NodeId, Link>,
+    scheduler: Delay,
+    leader_allowance: Peak,
+    election_allowance: Peak,
+}
+
+#[derive(Debug, Default)]
+struct Link {
+    round_trip: Delay,
+    /// The time of the first response after the last failure.
+    working_since: Option<Instant>,
+}
+
+impl Delays {
+    /// Returns the round trip to the nearest majority, so that one distant voter slows no other.
+    fn network(&self, now: Instant) -> Duration {
+        let working = self
+            .links
+            .values()
+            .filter(|link| link.working_since.is_some());
+        let mut round_trips = Vec::from_iter(working.map(|link| link.round_trip.at(now)));
+        round_trips.sort_unstable();
+        round_trips.truncate(self.links.len().div_ceil(2));
+        round_trips.pop().unwrap_or_default()
+    }
+}
+
+impl Timing {
+    pub(crate) fn new(settings: RaftSettings, disk: DiskWatch) -> Timing {
+        Timing {
+            settings,
+            disk,
+            delays: Mutex::default(),
+        }
+    }
+
+    fn delays(&self) -> MutexGuard<'_, Delays> {
+        self.delays.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Sets the other voters, whose round trips are measured.
+    pub(crate) fn follow(&self, others: &[NodeId]) {
+        let links = &mut self.delays().links;
+        links.retain(|id, _| others.contains(id));
+        for &id in others {
+            links.entry(id).or_default();
+        }
+    }
+
+    /// Awaits a call to node `id` that needs no disk, and records its round trip.
+    pub(crate) async fn measure<T, E>(
+        &self,
+        id: NodeId,
+        call: impl Future<Output = Result<T, E>>,
+    ) -> Result<T, E> {
+        let sent = Instant::now();
+        let result = call.await;
+        let now = Instant::now();
+        if let Some(link) = self.delays().links.get_mut(&id) {
+            link.working_since = result.is_ok().then(|| link.working_since.unwrap_or(now));
+            // An earlier call has waited for the end of an outage.
+            if link.working_since.is_some_and(|since| since <= sent) {
+                link.round_trip.note(sent, now);
+            }
+        }
+        result
+    }
+
+    /// Records that a timer has fired which was set for `due`.
+    pub(super) fn note_wake_up(&self, due: Instant) {
+        self.delays().scheduler.note(due, Instant::now());
+    }
+
+    /// Records the leader's [`Timing::own_allowance`].
+    pub(super) fn note_leader(&self, allowance: Duration) {
+        self.delays().leader_allowance = Peak::new(self.capped(allowance), Instant::now());
+    }
+
+    pub(super) fn note_failed_election(&self) {
+        let allowance = self.capped(self.election_time().saturating_mul(2));
+        self.delays().election_allowance = Peak::new(allowance, Instant::now());
+    }
+
+    fn capped(&self, allowance: Duration) -> Duration {
+        allowance.min(
+            self.settings
+                .election_timeout_max
+                .saturating_mul(STRETCH_MAX),
+        )
+    }
+
+    /// Returns the lease that this node's own measurements require.
+    pub(crate) fn own_allowance(&self) -> Duration {
+        let now = Instant::now();
+        let delays = self.delays();
+        self.capped(delays.network(now).max(delays.scheduler.at(now)) * MARGIN)
+    }
+
+    /// Stretches the timeout of a call that needs no disk.
+    pub(crate) fn for_call(&self, timeout: Duration) -> Duration {
+        let of_leader = self.delays().leader_allowance.at(Instant::now());
+        timeout.max(of_leader).max(self.own_allowance())
+    }
+
+    /// Stretches the timeout of an election or a commit, which need several syncs and calls.
+    pub(crate) fn for_commit(&self, timeout: Duration) -> Duration {
+        timeout.max(self.allowance_with_disk().saturating_mul(MARGIN))
+    }
+
+    fn allowance_with_disk(&self) -> Duration {
+        let now = Instant::now();
+        let of_disk = self.capped(self.disk.delay(now) * MARGIN);
+        let of_elections = self.delays().election_allowance.at(now);
+        self.for_call(of_disk.max(of_elections))
+    }
+
+    /// Returns the time for which a heartbeat shows that a leader works.
+    pub(crate) fn lease(&self) -> Duration {
+        self.for_call(self.settings.election_timeout_max)
+    }
+
+    /// Returns the lease without this node's own delays, which must not slow another candidate.
+    pub(super) fn lease_of_leader(&self) -> Duration {
+        let of_leader = self.delays().leader_allowance.at(Instant::now());
+        of_leader.max(self.settings.election_timeout_max)
+    }
+
+    /// Returns the time for which an election is left undisturbed.
+    pub(super) fn election_time(&self) -> Duration {
+        self.allowance_with_disk()
+            .max(self.settings.election_timeout_max)
+    }
+
+    /// Returns the election timeouts relative to the configured ones.
+    pub(crate) fn factor(&self) -> f64 {
+        self.election_time()
+            .div_duration_f64(self.settings.election_timeout_max)
+    }
+
+    /// Returns the stretch to one decimal, unless the configured timeouts apply.
+    pub(crate) fn stretch(&self) -> Option<Stretch> {
+        let factor = (self.factor() * 10.0).round() / 10.0;
+        let now = Instant::now();
+        let delays = self.delays();
+        // Pauses also lengthen round trips, and both also lengthen the leader's figure. The weights
+        // prefer the root cause.
+        let causes = [
+            (delays.scheduler.at(now) * MARGIN, "scheduler"),
+            (self.disk.delay(now), "disk"),
+            (delays.network(now), "network"),
+            (delays.leader_allowance.at(now) / MARGIN / 2, "leader"),
+        ];
+        let (_, cause) = causes.into_iter().max()?;
+        (factor > 1.0).then_some(Stretch { factor, cause })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    fn timing() -> Timing {
+        let timing = Timing::new(RaftSettings::default(), DiskWatch::default());
+        timing.follow(&[2, 3]);
+        timing
+    }
+
+    async fn call(timing: &Timing, id: NodeId, millis: u64, result: Result<(), ()>) {
+        let call = async {
+            advance(Duration::from_millis(millis)).await;
+            result
+        };
+        assert_eq!(timing.measure(id, call).await, result);
+    }
+
+    fn shown(timing: &Timing) -> Option<(f64, &'static str)> {
+        timing
+            .stretch()
+            .map(|stretch| (stretch.factor, stretch.cause))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_distant_voter_counts_only_while_the_majority_needs_it() {
+        let timing = timing();
+        for _ in 0..3 {
+            call(&timing, 2, 1, Ok(())).await;
+            call(&timing, 3, 300, Ok(())).await;
+        }
+        assert_eq!(shown(&timing), None);
+        call(&timing, 2, 1, Err(())).await;
+        assert_eq!(shown(&timing), Some((3.6, "network")));
+        advance(Duration::from_secs(30)).await;
+        assert_eq!(shown(&timing), Some((1.8, "network")));
+        advance(Duration::from_secs(30)).await;
+        assert_eq!(timing.lease(), Duration::from_millis(250));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outages_stretch_nothing() {
+        let timing = timing();
+        for _ in 0..5 {
+            call(&timing, 2, 1_500, Err(())).await;
+            call(&timing, 2, 900, Ok(())).await;
+            call(&timing, 2, 1, Ok(())).await;
+        }
+        assert_eq!(shown(&timing), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_delay_only_the_own_campaign() {
+        let timing = timing();
+        for _ in 0..2 {
+            let due = Instant::now();
+            advance(Duration::from_millis(500)).await;
+            timing.note_wake_up(due);
+        }
+        assert_eq!(shown(&timing), Some((6.0, "scheduler")));
+        assert_eq!(timing.lease_of_leader(), Duration::from_millis(250));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_elections_and_the_leader_stretch_up_to_the_limit() {
+        let timing = timing();
+        for factor in [2.0, 4.0, 8.0, 16.0, 20.0, 20.0] {
+            timing.note_failed_election();
+            assert_eq!(timing.factor(), factor);
+        }
+        timing.note_leader(Duration::MAX);
+        assert_eq!(timing.lease(), Duration::from_secs(5));
+    }
+}

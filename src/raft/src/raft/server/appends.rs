@@ -1,0 +1,54 @@
+//! Passes a leader's append to the core, and records what it shows about the leader and this node.
+
+use std::time::Duration;
+
+use openraft::raft::AppendError;
+use tonic::Status;
+
+use super::{FURTHER_WRITES, PeerService, core_failed, malformed, refused};
+use crate::pb::peer as pb;
+use crate::raft::peers::wire;
+use crate::raft::shared::Raft;
+
+impl PeerService {
+    pub(super) async fn receive_append(
+        &self,
+        raft: &Raft,
+        message: pb::AppendRequest,
+    ) -> Result<pb::AppendResponse, Status> {
+        let shared = &self.shared;
+        let pb::AppendRequest {
+            was_matched,
+            is_excluded: order,
+            allowance_ms,
+            lacks_quorum,
+            ..
+        } = message;
+        let request = wire::read_append_request(message).map_err(malformed)?;
+        let leader = request.vote;
+        let entries = request.entries.iter().map(|entry| entry.log_id);
+        let known = entries
+            .chain(request.prev_log_id)
+            .chain(request.leader_commit);
+        if shared.has_further_writes(raft, leader, known).await {
+            return Err(refused(FURTHER_WRITES));
+        }
+        let leader_commit = request.leader_commit.map(|id| id.index);
+        let response = raft.append_entries(request).await.map_err(core_failed)?;
+        if !matches!(response, Err(AppendError::HigherVote(_))) {
+            let allowance = Duration::from_millis(allowance_ms);
+            shared
+                .election_timer
+                .note_append(leader, allowance, lacks_quorum);
+            shared.reception.note_append(leader_commit);
+            let has_lost_entries = was_matched && response.is_err();
+            if let Some(is_excluded) = has_lost_entries.then_some(true).or(order) {
+                shared.exclusions.set_own_excluded(is_excluded);
+            }
+        }
+        Ok(wire::append_response(
+            response,
+            shared.exclusions.is_own_excluded(),
+        ))
+    }
+}

@@ -1,0 +1,35 @@
+//! Shows other threads how long the log's writer waits for its disk.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::store::delay::Delay;
+
+/// The writer's measurements. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DiskWatch(Arc<Mutex<Measurements>>);
+
+#[derive(Debug, Default)]
+struct Measurements {
+    syncs: Delay,
+}
+
+impl DiskWatch {
+    fn measurements(&self) -> MutexGuard<'_, Measurements> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records a sync that has just ended.
+    pub(super) fn note_sync(&self, began: Instant) {
+        let now = Instant::now();
+        let mut measurements = self.measurements();
+        measurements.syncs.note(began, now);
+    }
+
+    /// Returns the time that a sync is expected to take.
+    pub(crate) fn delay(&self, now: Instant) -> Duration {
+        self.measurements().syncs.at(now)
+    }
+}
