@@ -78,6 +78,12 @@ where
     }
     let survivor = Survivor::examine(&config.data_dir, config.node_id, &config.cluster.name)?;
     let mut description = describe(survivor.report());
+    if let Some(leader) = survivor.better_survivor() {
+        description.push_str(&format!(
+            "\n- This node has started from an older copy of its disk, so recovering from it loses \
+             acknowledged writes. Start or recover node {leader} instead, if its disk exists."
+        ));
+    }
     if survivor.has_accounts() {
         description.push_str(
             "\n- The accounts keep the tokens that this node knows. The latest revocations may be \

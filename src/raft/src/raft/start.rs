@@ -98,7 +98,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
     };
     let timing = Arc::new(Timing::new(options.settings, opened.closer.disk().clone()));
     let shared = Arc::new(Shared {
-        exclusions: Arc::new(Exclusions::new(tiers.clone())),
+        exclusions: Arc::new(Exclusions::new(tiers.clone(), opened.closer.clone())),
         tiers,
         identity,
         peers: Arc::new(Peers::new(options.transport.dialer(&options.metrics))),

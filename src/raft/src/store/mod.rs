@@ -3,7 +3,7 @@
 //!
 //! | path | contents | module |
 //! |---|---|---|
-//! | `lock`, `identity`, `vote`, `mark` | small files | [`sidecar`] |
+//! | `lock`, `identity`, `vote`, `floor`, `mark` | small files | [`sidecar`] |
 //! | `log/` | the Raft log and the committed log ID, in sled | [`log`]; all keys are in `log/keys.rs` |
 //! | `snapshots/` | the newest snapshot and the one before it | [`snapshot`] |
 //!

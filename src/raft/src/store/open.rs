@@ -21,7 +21,7 @@ use super::log::{LogCloser, LogFile, LogShared, LogStore, Tail, entry_bytes};
 use super::open_error::{OpenError, is_transient};
 use super::recovery;
 use super::samples::Samples;
-use super::sidecar::{DirectoryLock, IdentityFile, Slots, sync_directory};
+use super::sidecar::{DirectoryLock, FloorFile, IdentityFile, Slots, sync_directory};
 use super::snapshot::{AllDamaged, Loaded, SnapshotDirectory};
 use super::snapshot_trigger::{LOG_BYTES_MIN, SnapshotTrigger};
 use super::state_machine::{AppliedState, Snapshots, StateMachine};
@@ -211,6 +211,8 @@ fn examine_with(
         .map_err(small_file_error(dir, node_id, "vote"))?;
     let (mark_file, mark) = Slots::<DiskMark>::open(&dir.join("mark"), b"mark")
         .map_err(small_file_error(dir, node_id, "mark"))?;
+    let (floor_file, floor) =
+        FloorFile::open(dir).map_err(small_file_error(dir, node_id, "floor"))?;
     let vote = vote.map(Vote::from);
     let mark = mark.unwrap_or_default();
     let open_snapshots = || SnapshotDirectory::open(&dir.join("snapshots"));
@@ -250,7 +252,7 @@ fn examine_with(
         node_id,
         reason,
     };
-    let (database, log) = log.map_err(|(what, error)| match is_transient(&error) {
+    let (database, mut log) = log.map_err(|(what, error)| match is_transient(&error) {
         true => file_error("log")(error),
         false => log_error(format!("{what}{error}")),
     })?;
@@ -263,7 +265,9 @@ fn examine_with(
     )
     .map_err(file_error("parent directory"))?;
     info!(path = %dir.display(), first = ?log.tail.first_index(), last = ?log.tail.last(), snapshot = ?current.log_id, "store opened");
+    log.tail.floor = floor;
     let files = Files {
+        floor: floor_file,
         vote: vote_file,
         mark: mark_file,
         lock,

@@ -127,6 +127,7 @@ pub struct Survivor {
     applied: AppliedState,
     vote: Option<Vote>,
     own: Option<Member>,
+    floor: Option<LogId>,
     _lock: DirectoryLock,
 }
 
@@ -257,8 +258,16 @@ impl Survivor {
             applied,
             vote,
             own,
+            floor: log.tail.floor,
             _lock: files.lock,
         })
+    }
+
+    /// Returns the former leader, if it has acknowledged changes that this node has lost.
+    #[doc(hidden)]
+    pub fn better_survivor(&self) -> Option<NodeId> {
+        let floor = self.floor.filter(|_| self.floor > self.report.last)?;
+        Some(floor.leader_id.node_id)
     }
 
     /// Returns the summary of the data directory.

@@ -150,7 +150,7 @@ impl Shared {
             let term = vote.leader_id.term.saturating_add(1);
             let candidacy =
                 Candidacy::new(Vote::new(term, self.node_id()), self.closer.last_log_id());
-            if self.may_campaign(raft)
+            if self.may_campaign(raft, &candidacy)
                 && self.wins_pre_vote(raft, &candidacy, timeout).await?
                 && vote_of(raft).await? == vote
                 && self.election_timer.due(share) <= Instant::now()
@@ -182,15 +182,15 @@ impl Shared {
         }
     }
 
-    fn may_campaign(&self, raft: &Raft) -> bool {
+    fn may_campaign(&self, raft: &Raft, candidacy: &Candidacy) -> bool {
         raft.runtime_config().is_elect_enabled()
             && self.tiers.voters().contains(&self.node_id())
             && !self.reception.is_clone()
-            && self.may_vote()
+            && self.may_vote_for(candidacy)
     }
 
-    pub(super) fn may_vote(&self) -> bool {
-        !self.exclusions.is_own_excluded() && self.further_writes.get().is_none()
+    pub(super) fn may_vote_for(&self, candidacy: &Candidacy) -> bool {
+        self.exclusions.allows(candidacy) && self.further_writes.get().is_none()
     }
 
     /// Returns true if a majority of each set of voters would vote for this node.
@@ -269,7 +269,9 @@ impl Shared {
         raft: &Raft,
         candidacy: Candidacy,
     ) -> Result<Ballot, CoreError> {
-        let ballot = vote_without_lease(raft, candidacy).await?;
+        let mut ballot = vote_without_lease(raft, candidacy.clone()).await?;
+        // A floor may have been stored in the meantime.
+        ballot.vote_granted &= self.exclusions.allows(&candidacy);
         if ballot.vote_granted {
             self.election_timer.note_election();
         }

@@ -98,8 +98,7 @@ impl Shared {
         if let Some(cause) = self.further_writes.get() {
             return vec![cause.clone()];
         }
-        let is_excluded = self.exclusions.is_own_excluded();
-        let old_disk = is_excluded.then(|| Shared::excluded_trouble(self.node_id()));
+        let old_disk = self.own_excluded_trouble();
         let other_cluster = self.other_cluster.borrow().clone();
         let reception = self
             .reception_trouble()

@@ -52,7 +52,10 @@ impl Controller for Readmission {
     async fn run(&self, leader: Leadership) {
         let mut members = self.0.exclusions.members.subscribe();
         loop {
-            // This node has restarted since, and its election shows that it has caught up.
+            // This node's election shows that it has caught up. The log reports its own failure.
+            if self.0.exclusions.is_own_excluded() {
+                let _ = self.0.closer.save_floor(None).await;
+            }
             if self.0.exclusions.is_recorded(self.0.node_id()) {
                 let healed = Reversion::Healed { at: clock::now() };
                 let _ = self.record(&leader, self.0.node_id(), healed).await;
@@ -155,9 +158,27 @@ impl Shared {
     /// Returns the trouble of a member that is excluded.
     pub(crate) fn excluded_trouble(id: NodeId) -> Trouble {
         let detail = "It lacks changes that it had acknowledged, as after the snapshot of a virtual \
-                      machine. It does not vote until it has caught up. That happens by itself, once \
+                      machine. It votes only for nodes that have them, and catches up by itself once \
                       a majority is available without it.";
         Trouble::new(TroubleKind::OldDisk, id, detail)
+    }
+
+    /// Returns this node's own trouble, if it is excluded.
+    pub(crate) fn own_excluded_trouble(&self) -> Option<Trouble> {
+        let floor = self.closer.floor()?;
+        let leader = floor.leader_id.node_id;
+        let mut trouble = Shared::excluded_trouble(self.node_id());
+        if self.leader_with_quorum().is_none() && self.closer.last_log_id() < Some(floor) {
+            let action = if self.is_reachable(leader) {
+                format!("Keep node {leader} running, and start the other voters")
+            } else {
+                format!("Start the former leader, node {leader}")
+            };
+            trouble.detail += &format!(
+                " {action}. `raftgate recover` on any other node than {leader} loses acknowledged writes."
+            );
+        }
+        Some(trouble)
     }
 
     /// Returns the members that have started from an old disk, now or in the last hour.

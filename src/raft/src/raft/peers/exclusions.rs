@@ -2,21 +2,26 @@
 //!
 //! A member that starts from an older copy of its disk has forgotten what it acknowledged, and how it
 //! voted. It learns that from the first append whose previous entry it had acknowledged and now lacks.
-//! From then on it refuses to vote and to campaign, and says so in every response. The leader withholds
-//! its acknowledgements from openraft until [`crate::raft::membership::readmission`] has demoted it.
+//! It stores the leader's last log ID as its *floor*, and only then says so in every response. The
+//! leader withholds its acknowledgements from openraft until
+//! [`crate::raft::membership::readmission`] has demoted it.
+//!
+//! The floor replaces what the member has forgotten: it votes and campaigns only in later terms, and
+//! only for a log that reaches the floor.
 //!
 //! If the other voters are no majority, Raft has no guarantee left to protect, and no demotion can be
 //! committed. The member then counts while it catches up, and votes again afterwards.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::model::Stored;
 use crate::model::{NodeId, Timestamp};
+use crate::raft::election::Candidacy;
 use crate::raft::tiers::Tiers;
+use crate::store::LogCloser;
 
 /// The status document about a member's old disk, which a later leader acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,26 +67,30 @@ impl Standing {
 #[derive(Debug)]
 pub(crate) struct Exclusions {
     tiers: Tiers,
-    is_own_excluded: AtomicBool,
+    log: LogCloser,
     /// The members that this node excludes while it is the leader.
     pub(crate) members: watch::Sender<BTreeMap<NodeId, Excluded>>,
 }
 
 impl Exclusions {
-    pub(crate) fn new(tiers: Tiers) -> Exclusions {
+    pub(crate) fn new(tiers: Tiers, log: LogCloser) -> Exclusions {
         Exclusions {
             tiers,
-            is_own_excluded: AtomicBool::new(false),
+            log,
             members: watch::Sender::default(),
         }
     }
 
     pub(crate) fn is_own_excluded(&self) -> bool {
-        self.is_own_excluded.load(Ordering::Acquire)
+        self.log.floor().is_some()
     }
 
-    pub(crate) fn set_own_excluded(&self, is_excluded: bool) {
-        self.is_own_excluded.store(is_excluded, Ordering::Release);
+    /// Returns true if this node's floor lets it support a candidate, which may be this node.
+    pub(crate) fn allows(&self, candidacy: &Candidacy) -> bool {
+        self.log.floor().is_none_or(|floor| {
+            candidacy.vote.leader_id.term > floor.leader_id.term
+                && candidacy.last_log_id >= Some(floor)
+        })
     }
 
     /// Returns the document about a member.

@@ -148,8 +148,8 @@ impl Network {
     }
 
     /// Returns the connections for an election, unless this node must stay out of it.
-    fn elector(&self) -> Result<Arc<Peer>, RPCError<TypeConfig>> {
-        if self.node.exclusions.is_own_excluded() || self.node.reception.is_clone() {
+    fn elector(&self, rpc: &VoteRequest<TypeConfig>) -> Result<Arc<Peer>, RPCError<TypeConfig>> {
+        if !self.node.exclusions.allows(rpc) || self.node.reception.is_clone() {
             return Err(withheld("this node may not campaign"));
         }
         self.peer()
@@ -263,6 +263,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         let request = pb::AppendRequest {
             was_matched,
             is_excluded: standing.order(),
+            last_log_index: self.node.tiers.last_log_index(),
             allowance_ms: timing.own_allowance().as_millis() as u64,
             lacks_quorum: !self.node.tiers.leads_within(lease),
             ..wire::append_request(self.header(), rpc)
@@ -311,7 +312,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.elector()?.control();
+        let mut client = self.elector(&rpc)?.control();
         let request = wire::vote_request(self.header(), &rpc);
         self.node.election_timer.note_election();
         let response = call(option.hard_ttl(), client.vote(request))
@@ -325,7 +326,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.elector()?.control();
+        let mut client = self.elector(&rpc)?.control();
         let request = wire::vote_request(self.header(), &rpc);
         let response = call(option.hard_ttl(), client.pre_vote(request))
             .await

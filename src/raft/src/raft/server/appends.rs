@@ -5,10 +5,11 @@ use std::time::Duration;
 use openraft::raft::AppendError;
 use tonic::Status;
 
-use super::{FURTHER_WRITES, PeerService, core_failed, malformed, refused};
+use super::{FURTHER_WRITES, PeerService, core_failed, disk_failed, malformed, refused};
 use crate::pb::peer as pb;
 use crate::raft::peers::wire;
 use crate::raft::shared::Raft;
+use crate::store::LogId;
 
 impl PeerService {
     pub(super) async fn receive_append(
@@ -22,6 +23,7 @@ impl PeerService {
             is_excluded: order,
             allowance_ms,
             lacks_quorum,
+            last_log_index,
             ..
         } = message;
         let request = wire::read_append_request(message).map_err(malformed)?;
@@ -30,6 +32,14 @@ impl PeerService {
         let known = entries
             .chain(request.prev_log_id)
             .chain(request.leader_commit);
+        // An older leader does not send its last index.
+        let floor = LogId {
+            leader_id: leader.leader_id,
+            index: known
+                .clone()
+                .map(|id| id.index)
+                .fold(last_log_index, u64::max),
+        };
         if shared.has_further_writes(raft, leader, known).await {
             return Err(refused(FURTHER_WRITES));
         }
@@ -43,7 +53,11 @@ impl PeerService {
             shared.reception.note_append(leader_commit);
             let has_lost_entries = was_matched && response.is_err();
             if let Some(is_excluded) = has_lost_entries.then_some(true).or(order) {
-                shared.exclusions.set_own_excluded(is_excluded);
+                // A floor that followed the leader's log would cost two syncs for each append.
+                if has_lost_entries || is_excluded != shared.exclusions.is_own_excluded() {
+                    let saved = shared.closer.save_floor(is_excluded.then_some(floor)).await;
+                    saved.map_err(disk_failed)?;
+                }
             }
         }
         Ok(wire::append_response(

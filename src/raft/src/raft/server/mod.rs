@@ -177,10 +177,10 @@ impl PeerService {
     ) -> Result<(Raft, VoteRequest<TypeConfig>), Status> {
         let (request, sender) = split_request(request);
         let raft = self.admit_voter(request.header.as_ref(), request.vote.as_ref(), sender)?;
-        if !self.shared.may_vote() {
+        let request = wire::read_vote_request(&request).map_err(malformed)?;
+        if !self.shared.may_vote_for(&request) {
             return Err(refused("this node's log forbids it to vote"));
         }
-        let request = wire::read_vote_request(&request).map_err(malformed)?;
         Ok((raft, request))
     }
 }

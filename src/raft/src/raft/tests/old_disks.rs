@@ -40,7 +40,7 @@ impl Cluster {
         .await;
     }
 
-    /// Sends node `to` a pre-vote of node `from` that any log and term would grant.
+    /// Sends node `to` a pre-vote of node `from` with an empty log, which only a floor refuses to consider.
     async fn is_asked_for_votes(&self, from: NodeId, to: NodeId) -> bool {
         let shared = self.node(from).shared();
         let leader_id = store::LeaderId {
@@ -53,10 +53,7 @@ impl Cluster {
                 leader_id,
                 committed: false,
             })),
-            last_log_id: Some(wire::log_id(store::LogId {
-                leader_id,
-                index: 1_000,
-            })),
+            last_log_id: None,
             leadership_transfer: false,
         };
         call(SOON, shared.member(to).unwrap().control().pre_vote(request))
@@ -100,10 +97,15 @@ async fn an_old_disk_neither_counts_nor_votes_until_a_majority_has_demoted_it() 
     let write = put(&[("users", spec("uncounted"))], None);
     assert!(cluster.node(leader).propose(write, deadline).await.is_err());
 
-    // The lagging voter must not win with the old disk's vote. This is two election timeouts.
+    // The lagging voter must not win with the old disk's vote. The wait exceeds a lease and an
+    // election timeout.
     cluster.stop_node(leader).await;
+    cluster.stop_node(old).await;
+    let survivor = store::Survivor::examine(&cluster.data_dir(old), None, cluster.name);
+    assert_eq!(survivor.unwrap().better_survivor(), Some(leader));
+    cluster.start_node(old).await;
     cluster.start_node(other).await;
-    let end = Instant::now() + Duration::from_secs(3);
+    let end = Instant::now() + Duration::from_secs(4);
     while Instant::now() < end {
         assert_eq!(
             [old, other].map(|id| cluster.node(id).leading_term()),
@@ -111,8 +113,18 @@ async fn an_old_disk_neither_counts_nor_votes_until_a_majority_has_demoted_it() 
         );
         sleep(Duration::from_millis(50)).await;
     }
+    let advice = cluster
+        .trouble(other, TroubleKind::OldDisk, old)
+        .await
+        .detail;
+    assert!(
+        advice.contains(&format!("Start the former leader, node {leader}")),
+        "{advice}"
+    );
+    assert!(advice.contains("loses acknowledged writes"), "{advice}");
     cluster.start_node(leader).await;
     cluster.healed(old).await;
+    assert!(!cluster.data_dir(old).join("floor").exists());
     cluster.all_at(revision).await;
     assert_eq!(
         text_of(&cluster.node(old).state(), "orders"),

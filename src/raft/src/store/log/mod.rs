@@ -143,6 +143,13 @@ impl LogShared {
         states.send_replace(state);
     }
 
+    /// Queues the job built by `job` and waits until it is durable.
+    async fn wait_for(&self, job: impl FnOnce(Waiter) -> Job) -> io::Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.push(job(Waiter::Done(sender)))?;
+        receiver.await.unwrap_or_else(|_| Err(self.stopped()))
+    }
+
     /// Queues a job, unless the log is closed or any part of the store has failed.
     fn push(&self, job: Job) -> io::Result<()> {
         let queued = if self.failure.reason().is_some() {
@@ -174,15 +181,6 @@ impl std::fmt::Debug for LogStore {
 impl LogStore {
     pub(crate) fn new(shared: Arc<LogShared>) -> LogStore {
         LogStore { shared }
-    }
-
-    /// Queues the job built by `job` and waits until it is durable.
-    async fn wait_for(&self, job: impl FnOnce(Waiter) -> Job) -> io::Result<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.shared.push(job(Waiter::Done(sender)))?;
-        receiver
-            .await
-            .unwrap_or_else(|_| Err(self.shared.stopped()))
     }
 }
 
@@ -216,6 +214,18 @@ impl LogCloser {
     /// Returns the ID of the last entry, which may not be durable yet.
     pub(crate) fn last_log_id(&self) -> Option<LogId> {
         self.shared.tail().last()
+    }
+
+    /// Returns the log ID that a candidate must reach, if this node has lost entries.
+    pub(crate) fn floor(&self) -> Option<LogId> {
+        self.shared.tail().floor
+    }
+
+    /// Raises or removes the floor, and waits until that is durable.
+    pub(crate) async fn save_floor(&self, floor: Option<LogId>) -> io::Result<()> {
+        self.shared
+            .wait_for(|waiter| Job::Floor { floor, waiter })
+            .await
     }
 
     /// Makes every later sync of the log fail.
@@ -266,11 +276,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.shared.tail().set_vote(*vote);
             return self.shared.push(Job::Elected(*vote));
         }
-        self.wait_for(|waiter| Job::Vote {
-            vote: *vote,
-            waiter,
-        })
-        .await
+        self.shared
+            .wait_for(|waiter| Job::Vote {
+                vote: *vote,
+                waiter,
+            })
+            .await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -328,11 +339,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             tail.last()
         };
-        self.wait_for(|waiter| Job::Truncate {
-            after: last,
-            waiter,
-        })
-        .await
+        self.shared
+            .wait_for(|waiter| Job::Truncate {
+                after: last,
+                waiter,
+            })
+            .await
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), io::Error> {

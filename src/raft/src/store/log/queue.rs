@@ -29,6 +29,11 @@ pub(crate) enum Job {
     Vote { vote: Vote, waiter: Waiter },
     /// Saves that the candidate of the stored vote has won.
     Elected(Vote),
+    /// Raises or removes the floor.
+    Floor {
+        floor: Option<LogId>,
+        waiter: Waiter,
+    },
     /// Saves the committed log ID.
     Committed(Option<LogId>),
 }
@@ -58,6 +63,7 @@ impl Job {
         match self {
             Job::Append { waiter, .. }
             | Job::Truncate { waiter, .. }
+            | Job::Floor { waiter, .. }
             | Job::Vote { waiter, .. } => {
                 waiter.complete(Err(io::Error::other(reason.to_owned())));
             }

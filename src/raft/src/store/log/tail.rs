@@ -23,6 +23,8 @@ pub(crate) struct Tail {
     purged: Option<LogId>,
     committed: Option<LogId>,
     vote: Option<Vote>,
+    /// The durable content of the `floor` file.
+    pub(crate) floor: Option<LogId>,
     /// A counter of truncations and purges. A reader retries a disk read if this counter changed
     /// during the read.
     generation: u64,

@@ -27,7 +27,7 @@ use super::{LogShared, panic_message};
 use crate::observe::crash_point;
 use crate::store::blocking::Blocking;
 use crate::store::format::{DiskLogId, DiskMark, DiskVote};
-use crate::store::sidecar::{DirectoryLock, Slots};
+use crate::store::sidecar::{DirectoryLock, FloorFile, Slots};
 use crate::store::snapshot_trigger::SnapshotTrigger;
 use crate::store::types::{Entry, LogId, Vote};
 
@@ -43,8 +43,9 @@ const REMOVED_KEYS: usize = 512;
 /// The minimum interval between updates of the disk size metric.
 const DISK_BYTES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The vote file and the mark file.
+/// The small files next to the log.
 pub(crate) struct Files {
+    pub(crate) floor: FloorFile,
     pub(crate) vote: Slots<DiskVote>,
     pub(crate) mark: Slots<DiskMark>,
     /// The directory lock, held for as long as the writer runs.
@@ -207,6 +208,15 @@ impl Writer {
                 self.save_vote(&vote).await
             }
             Job::Elected(vote) => self.write_vote(&vote).await,
+            Job::Floor { floor, waiter } => {
+                let stored = self.shared.tail().floor;
+                if floor > stored || (floor.is_none() && stored.is_some()) {
+                    self.files.floor.write(floor)?;
+                    self.shared.tail().floor = floor;
+                }
+                waiter.complete(Ok(()));
+                Ok(())
+            }
             Job::Truncate { after, waiter } => {
                 self.commit().await?;
                 self.waiters.push(waiter);

@@ -6,8 +6,10 @@
 //! | `lock` | empty; locked while a process uses the directory | - |
 //! | `identity` | cluster ID, node ID, incarnation, cluster name | when written, with a new file and a rename |
 //! | `vote` | the authoritative vote, stored twice so that damage cannot restore an older one | before the vote is sent |
+//! | `floor` | the log ID that a candidate must reach, while this member lacks entries that it had acknowledged | before the loss is reported |
 //! | `mark` | the last and purged log IDs at the log's last sync | every 100 ms while it changes, at shutdown, and before a truncation |
 
+mod floor;
 mod identity;
 mod slots;
 
@@ -17,6 +19,7 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
+pub(crate) use floor::FloorFile;
 pub use identity::{Identity, IdentityFile};
 pub(crate) use slots::Slots;
 
