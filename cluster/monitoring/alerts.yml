@@ -86,6 +86,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found a member whose clock is wrong"
           remedy: docs/operations.md#clocks
+      - alert: RaftgateDiskHung
+        expr: raftgate_member_problems{kind="disk_hung"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member whose disk hangs"
+          remedy: docs/operations.md#slow-and-failing-machines
+      - alert: RaftgatePeerPortUnreachable
+        expr: raftgate_member_problems{kind="peer_port_unreachable"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a leader that other voters cannot connect to"
+          remedy: docs/operations.md#slow-and-failing-machines
+      - alert: RaftgateWritesFailing
+        expr: raftgate_member_problems{kind="writes_failing"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has found a member whose writes have failed for 10 seconds"
+          remedy: docs/operations.md#slow-and-failing-machines
       - alert: RaftgateNodeCertificateExpiring
         expr: >-
           (raftgate_peer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400

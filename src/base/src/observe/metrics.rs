@@ -294,7 +294,8 @@ families! {
     /// dismissed.
     harmed_requests: Gauge = "raftgate_harmed_requests";
     /// Members with a problem that `raftgate status` describes. `kind` is clock_skew, not_receiving,
-    /// old_disk, further_writes, second_address or other_cluster.
+    /// old_disk, further_writes, second_address, other_cluster, disk_hung, peer_port_unreachable or
+/// writes_failing.
     member_problems: GaugeVec = "raftgate_member_problems" ["kind"];
     /// 1 if the routing table was found to differ from the configuration and was rebuilt.
     table_diverged: Gauge = "raftgate_table_diverged";

@@ -11,6 +11,7 @@ use super::election::timing::Stretch;
 use super::ephemeral::Ephemeral;
 use super::error::{MemberError, ProposeError, ReadError, StartError};
 use super::health::troubles::Trouble;
+use super::health::writes;
 use super::membership::cluster_keys::KeySharing;
 use super::membership::{MemberChange, readmission};
 use super::options::NodeOptions;
@@ -53,6 +54,7 @@ impl Node {
         let node = Node::of(&shared, None);
         shared.tasks.spawn(controllers::run_leases(node.clone()));
         shared.tasks.spawn(readmission::run(node.clone()));
+        shared.tasks.spawn(writes::run(node.clone()));
         Ok(node)
     }
 
@@ -208,14 +210,19 @@ impl Node {
                 return Ok(self.state());
             }
             match tokio::time::timeout_at(deadline, self.read_once()).await {
-                Err(_) => return Err(ReadError::Unavailable(reason)),
+                Err(_) => break,
                 Ok(Ok(state)) => return Ok(state),
                 Ok(Err(cause)) => reason = cause,
             }
             if !shared.pause(deadline).await {
-                return Err(ReadError::Unavailable(reason));
+                break;
             }
         }
+        // Many writes begin with a read. A missing leader is already a problem.
+        if shared.leader_with_quorum().is_some() {
+            shared.writes.note_attempt(Some(reason.clone()));
+        }
+        Err(ReadError::Unavailable(reason))
     }
 
     async fn read_once(&self) -> Result<State, String> {

@@ -24,6 +24,7 @@ use super::health::divergence::Divergence;
 use super::health::member_reports::MemberReports;
 use super::health::reception::Reception;
 use super::health::troubles::Trouble;
+use super::health::writes::WriteWatch;
 use super::inspection::Inspector;
 use super::membership::cluster_keys::KeySharing;
 use super::membership::join::Invitation;
@@ -118,6 +119,9 @@ pub(super) struct Shared {
     /// A random ID that tells a node from its clone, and an ephemeral node's memberships apart.
     pub(super) process: u64,
     pub(super) reception: Arc<Reception>,
+    pub(super) writes: WriteWatch,
+    /// A voter that cannot connect to this node, while this node leads.
+    pub(super) unreached_by: watch::Sender<Option<NodeId>>,
     pub(super) exclusions: Arc<Exclusions>,
     /// The finding that this node has committed entries which the leader lacks.
     pub(super) further_writes: OnceLock<Trouble>,

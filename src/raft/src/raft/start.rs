@@ -14,7 +14,8 @@ use super::election::{self, ElectionTimer};
 use super::ephemeral::roster::{self, Roster};
 use super::error::StartError;
 use super::health::member_reports::MemberReports;
-use super::health::{clocks, compaction, divergence, member_status, reception};
+use super::health::writes::WriteWatch;
+use super::health::{clocks, compaction, divergence, fitness, member_status, reception};
 use super::membership::bootstrap::{find_cluster, form, members_hash};
 use super::membership::join::Invitation;
 use super::membership::{self, cluster_keys, joining, other_cluster};
@@ -135,6 +136,8 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
         former_cluster: former.and_then(|it| it.identity.cluster_id()),
         process: fastrand::u64(1..),
         reception: Arc::default(),
+        writes: WriteWatch::default(),
+        unreached_by: watch::Sender::new(None),
         further_writes: OnceLock::new(),
         other_cluster: watch::Sender::new(None),
         key_sharing: former.map_or_else(Arc::default, |it| Arc::clone(&it.key_sharing)),
@@ -196,6 +199,7 @@ pub(super) async fn start(options: NodeOptions, kind: Kind<'_>) -> Result<Arc<Sh
             .spawn(roster::run(Arc::clone(&shared), roster_waiting));
         shared.tasks.spawn(cluster_keys::run(Arc::clone(&shared)));
         shared.tasks.spawn(reception::run(Arc::clone(&shared)));
+        shared.tasks.spawn(fitness::run(Arc::clone(&shared)));
         shared.tasks.spawn(clocks::run(Arc::clone(&shared)));
         shared.tasks.spawn(renewals::run(Arc::clone(&shared)));
     } else {

@@ -64,6 +64,9 @@ fn of_trouble(trouble: Trouble) -> Alert {
         TroubleKind::NotReceiving => (Rule::NotReceiving, true),
         TroubleKind::SecondAddress => (Rule::SecondAddress, false),
         TroubleKind::ClockSkew => (Rule::ClockSkew, false),
+        TroubleKind::DiskHung => (Rule::DiskHung, true),
+        TroubleKind::PeerPortUnreachable => (Rule::PeerPortUnreachable, true),
+        TroubleKind::WritesFailing => (Rule::WritesFailing, true),
     };
     let alert = Alert {
         nodes: vec![trouble.node],

@@ -190,7 +190,9 @@ impl Shared {
     }
 
     pub(super) fn may_vote_for(&self, candidacy: &Candidacy) -> bool {
-        self.exclusions.allows(candidacy) && self.further_writes.get().is_none()
+        self.exclusions.allows(candidacy)
+            && self.further_writes.get().is_none()
+            && !self.has_hung_disk(self.node_id())
     }
 
     /// Returns true if a majority of each set of voters would vote for this node.

@@ -110,6 +110,11 @@ impl Report {
         Some(detail.chars().take(REASON_CHARS_MAX).collect())
     }
 
+    /// Returns the voters that do not respond to the member.
+    pub(super) fn unreached(&self) -> &[NodeId] {
+        &self.message.unreached
+    }
+
     pub(super) fn strays(&self) -> &HashMap<NodeId, String> {
         &self.message.strays
     }
@@ -180,6 +185,11 @@ impl Shared {
             wall_ms: self.wall_clock.read().0,
             troubles: self.told_troubles(),
             strays: self.strays(),
+            unreached: self
+                .other_voters()
+                .into_iter()
+                .filter(|&id| self.is_silent(id))
+                .collect(),
         }
     }
 }

@@ -24,16 +24,25 @@ pub enum TroubleKind {
     SecondAddress,
     /// The member's wall clock differs from the majority's.
     ClockSkew,
+    /// A write to the member's disk does not return.
+    DiskHung,
+    /// The member leads, but another voter cannot connect to it.
+    PeerPortUnreachable,
+    /// The member's writes have been failing or pending for a long time.
+    WritesFailing,
 }
 
 impl TroubleKind {
-    const ALL: [TroubleKind; 6] = [
+    const ALL: [TroubleKind; 9] = [
         TroubleKind::FurtherWrites,
         TroubleKind::OldDisk,
         TroubleKind::OtherCluster,
         TroubleKind::NotReceiving,
         TroubleKind::SecondAddress,
         TroubleKind::ClockSkew,
+        TroubleKind::DiskHung,
+        TroubleKind::PeerPortUnreachable,
+        TroubleKind::WritesFailing,
     ];
 
     /// Returns the name in metrics and peer messages.
@@ -45,6 +54,9 @@ impl TroubleKind {
             TroubleKind::NotReceiving => "not_receiving",
             TroubleKind::SecondAddress => "second_address",
             TroubleKind::ClockSkew => "clock_skew",
+            TroubleKind::DiskHung => "disk_hung",
+            TroubleKind::PeerPortUnreachable => "peer_port_unreachable",
+            TroubleKind::WritesFailing => "writes_failing",
         }
     }
 }
@@ -88,6 +100,11 @@ impl Trouble {
             TroubleKind::NotReceiving => format!("Node {node} receives no changes"),
             TroubleKind::SecondAddress => format!("Node {node} runs at another address"),
             TroubleKind::ClockSkew => format!("The clock of node {node} is wrong"),
+            TroubleKind::DiskHung => format!("The disk of node {node} hangs"),
+            TroubleKind::PeerPortUnreachable => {
+                format!("The peer port of the leader, node {node}, is unreachable")
+            }
+            TroubleKind::WritesFailing => format!("Writes at node {node} fail"),
         }
     }
 }
@@ -103,17 +120,27 @@ impl Shared {
         let reception = self
             .reception_trouble()
             .filter(|_| !KnownBug::reception_unnoticed());
-        let troubles = [old_disk, other_cluster, reception];
+        let troubles = [
+            old_disk,
+            other_cluster,
+            reception,
+            self.disk_trouble(),
+            self.peer_port_trouble(),
+            self.writes_trouble(),
+        ];
         troubles.into_iter().flatten().collect()
     }
 
     /// Returns the reasons why this node's control plane is not ready, beyond its status.
     pub(crate) fn obstacles(&self) -> Vec<String> {
-        // A cluster that others have joined is wanted, whatever its outdated settings say.
-        let is_blocking = |trouble: &Trouble| {
-            trouble.kind != TroubleKind::OtherCluster
-                || self.tiers.is_own_ephemeral
-                || self.other_members().is_empty()
+        let is_blocking = |trouble: &Trouble| match trouble.kind {
+            // A cluster that others have joined is wanted, whatever its outdated settings say.
+            TroubleKind::OtherCluster => {
+                self.tiers.is_own_ephemeral || self.other_members().is_empty()
+            }
+            // This node may be the only one at which writes work.
+            TroubleKind::PeerPortUnreachable => false,
+            _ => true,
         };
         let reason = |trouble: Trouble| {
             format!(

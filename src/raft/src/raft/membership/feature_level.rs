@@ -108,7 +108,7 @@ impl Shared {
         Ok(reports)
     }
 
-    async fn propose_feature_level(
+    pub(crate) async fn propose_feature_level(
         self: &Arc<Self>,
         level: u32,
         deadline: Instant,

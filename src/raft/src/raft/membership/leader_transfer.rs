@@ -123,6 +123,7 @@ impl Shared {
             let response = self.poll(id, limit).await;
             if response.is_ok_and(|report| report.stands_aside.is_none())
                 && !self.divergence.is_outside(id)
+                && !self.has_hung_disk(id)
             {
                 return Some(id);
             }

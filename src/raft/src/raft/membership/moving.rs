@@ -161,6 +161,7 @@ impl Shared {
                 incarnation: old.incarnation,
             },
             is_complete: at_old.is_some()
+                || hello.process == self.process
                 || matched.is_some_and(|it| status.last_log_index >= it.index),
         })
     }

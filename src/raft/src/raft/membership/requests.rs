@@ -102,9 +102,19 @@ impl Shared {
         if leader == self.node_id() {
             return self.change_as_requested(request, deadline).await;
         }
-        let connected = self
-            .connected(leader, deadline.saturating_duration_since(Instant::now()))
-            .await;
+        // Of two voters, only the one that has moved can be elected.
+        let has_moved = request.change() == Change::Move
+            && request.node_id == leader
+            && !self.is_reachable(leader);
+        let connected = if has_moved {
+            let greeted = self.greet(&request.peer_address, Some(leader)).await;
+            greeted
+                .map(|(peer, _)| Arc::new(peer))
+                .map_err(|error| CallError::NotSent(error.to_string()))
+        } else {
+            self.connected(leader, deadline.saturating_duration_since(Instant::now()))
+                .await
+        };
         let wait = deadline.saturating_duration_since(Instant::now());
         let request = ChangeMemberRequest {
             header: Some(self.identity.header(leader)),

@@ -85,7 +85,12 @@ impl Shared {
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
         let started = Instant::now();
+        self.writes.note_attempt(None);
         let result = self.propose_until(command, deadline).await;
+        match &result {
+            Ok(_) => self.writes.note_outcome(),
+            Err(error) => self.writes.note_attempt(Some(error.to_string())),
+        }
         let label = match &result {
             Ok(Outcome::Applied { .. }) => "applied",
             Ok(Outcome::Refused { .. }) => "refused",

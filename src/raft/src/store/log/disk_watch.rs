@@ -14,6 +14,8 @@ pub(crate) struct DiskWatch(Arc<Mutex<Measurements>>);
 #[derive(Debug, Default)]
 struct Measurements {
     syncs: Delay,
+    /// The time of the writer's last progress, unless it is idle.
+    busy_since: Option<Instant>,
 }
 
 impl DiskWatch {
@@ -26,6 +28,18 @@ impl DiskWatch {
         let now = Instant::now();
         let mut measurements = self.measurements();
         measurements.syncs.note(began, now);
+        measurements.busy_since = Some(now);
+    }
+
+    pub(super) fn set_busy(&self, is_busy: bool) {
+        self.measurements().busy_since = is_busy.then(Instant::now);
+    }
+
+    /// Returns the time for which the writer has been waiting for the disk.
+    pub(crate) fn stall(&self) -> Duration {
+        self.measurements()
+            .busy_since
+            .map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns the time that a sync is expected to take.

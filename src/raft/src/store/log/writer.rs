@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::time::Instant;
-use tracing::{debug, error, info};
+use tracing::{debug, error, info, warn};
 
 use super::database::Database;
 use super::file::{Batch, Key};
@@ -38,6 +38,8 @@ const BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 const COMMITTED_DELAY: Duration = Duration::from_millis(50);
 /// The maximum time between writing the mark and syncing it.
 const MARK_DELAY: Duration = Duration::from_millis(100);
+/// The idle time after which the writer tests the disk, so that a hang is noticed without writes.
+const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 /// The number of keys removed in one step.
 const REMOVED_KEYS: usize = 512;
 /// The minimum interval between updates of the disk size metric.
@@ -76,6 +78,7 @@ pub(crate) struct Writer {
     /// The index up to which purged entries still have to be removed.
     removing_upto: Option<u64>,
     disk_bytes_due: Instant,
+    probe_due: Instant,
 }
 
 impl Writer {
@@ -108,6 +111,7 @@ impl Writer {
             // Finish any purge that a crash interrupted.
             removing_upto: purged.map(|purged| purged.index),
             disk_bytes_due: Instant::now(),
+            probe_due: Instant::now() + PROBE_INTERVAL,
         }
     }
 
@@ -124,6 +128,7 @@ impl Writer {
                 panic_message(panic.as_ref())
             )),
         };
+        self.shared.disk.set_busy(false);
         match reason {
             None => info!("log closed"),
             Some(reason) => self.fail(&reason).await,
@@ -158,9 +163,17 @@ impl Writer {
 
     async fn write_until_closed(&mut self) -> io::Result<()> {
         loop {
+            self.shared.disk.set_busy(false);
             match self.shared.queue.take(self.next_deadline()).await {
                 Taken::Jobs(jobs) => self.jobs = jobs,
                 Taken::Closed => return self.finish().await,
+            }
+            self.shared.disk.set_busy(true);
+            if self.probe_due <= Instant::now() {
+                // A sync alone returns immediately on a frozen file system.
+                self.files.mark.write(&self.mark)?;
+                self.sync_mark()?;
+                self.committed_due = Some(self.probe_due);
             }
             while let Some(job) = self.jobs.pop_front() {
                 self.begin(job).await?;
@@ -176,7 +189,10 @@ impl Writer {
         if self.removing_upto.is_some() {
             return Some(Instant::now());
         }
-        self.mark_due.into_iter().chain(self.committed_due).min()
+        [self.mark_due, self.committed_due, Some(self.probe_due)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     async fn begin(&mut self, job: Job) -> io::Result<()> {
@@ -275,6 +291,7 @@ impl Writer {
         self.batch_bytes = 0;
         self.has_appends = false;
         self.committed_due = None;
+        self.probe_due = Instant::now() + PROBE_INTERVAL;
         if let Some(last) = self.last {
             self.shared.tail().evict(last.index);
         }
@@ -415,10 +432,15 @@ impl Writer {
         }
         if self.disk_bytes_due <= now {
             self.disk_bytes_due = now + DISK_BYTES_INTERVAL;
-            self.shared
-                .metrics
-                .log_disk_bytes
-                .set(i64::try_from(self.database.disk_bytes()?).unwrap_or(i64::MAX));
+            // Measuring needs a free descriptor, and its failure says nothing about the data.
+            match self.database.disk_bytes() {
+                Ok(bytes) => self
+                    .shared
+                    .metrics
+                    .log_disk_bytes
+                    .set(i64::try_from(bytes).unwrap_or(i64::MAX)),
+                Err(error) => warn!(%error, "cannot measure the size of the log"),
+            }
         }
         Ok(())
     }
