@@ -8,7 +8,7 @@
 //! lower bound on the number of descriptors in use.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -69,6 +69,28 @@ pub fn is_kept(socket: &impl AsFd) -> bool {
 /// leaves descriptors for their backend connections.
 pub fn is_kept_from_clients(socket: &impl AsFd) -> bool {
     socket.as_fd().as_raw_fd() >= client_share(END.load(Ordering::Relaxed))
+}
+
+/// Moves a socket to a descriptor that `is_kept` allows. `close_idle` frees another descriptor, or
+/// returns false if it cannot.
+///
+/// Freeing one is not enough: the next socket would get it, while this one stayed in the reserve.
+///
+/// # Errors
+///
+/// Fails if no such descriptor can be freed.
+pub fn move_down(
+    socket: &impl AsFd,
+    is_kept: fn(&OwnedFd) -> bool,
+    mut close_idle: impl FnMut() -> bool,
+) -> io::Result<OwnedFd> {
+    while close_idle() {
+        let copy = socket.as_fd().try_clone_to_owned()?;
+        if !is_kept(&copy) {
+            return Ok(copy);
+        }
+    }
+    Err(io::ErrorKind::QuotaExceeded.into())
 }
 
 /// Returns the clients' share of the descriptors for proxied connections, which is three quarters.

@@ -6,5 +6,5 @@ pub mod raft;
 pub mod store;
 
 // Other crates appear as modules, so that all paths start with `crate::`.
-use raftgate_base::{backoff, clock, limits, observe, pb, secrets, tls};
+use raftgate_base::{backoff, clock, descriptors, limits, observe, pb, secrets, tls};
 use raftgate_model as model;

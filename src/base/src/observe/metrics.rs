@@ -118,7 +118,8 @@ families! {
     /// Open client connections.
     downstream_connections: Gauge = "raftgate_downstream_connections";
     /// Client connections closed before their first request. `reason` is per_address,
-    /// proxy_protocol, open_files, or for QUIC connections_max or handshakes.
+    /// proxy_protocol, open_files, peer_port (that port is full), or for QUIC connections_max or
+/// handshakes.
     connections_refused: CounterVec = "raftgate_connections_refused_total" ["reason"];
     /// Times that new connections had to wait because a listener had reached `connections_max`.
     connections_held_back: Counter = "raftgate_connections_held_back_total";

@@ -25,8 +25,14 @@ pub struct HandshakePermit(oneshot::Receiver<Infallible>);
 impl HandshakeLimit {
     /// Returns a permit for a new handshake, evicting the oldest one if the limit is reached.
     pub fn begin(&mut self) -> HandshakePermit {
+        self.begin_within(HANDSHAKES_MAX)
+    }
+
+    /// Works like [`HandshakeLimit::begin`], with a lower limit.
+    #[doc(hidden)]
+    pub fn begin_within(&mut self, limit: usize) -> HandshakePermit {
         self.0.retain(|handshake| !handshake.is_closed());
-        if self.0.len() >= HANDSHAKES_MAX {
+        if self.0.len() >= limit.min(HANDSHAKES_MAX) {
             self.0.pop_front();
         }
         let (sender, receiver) = oneshot::channel();

@@ -321,7 +321,8 @@ fn begin_where_counted(
     load: CountedConnection,
 ) {
     let other = load.worker();
-    if other == listener.worker {
+    // A reserved descriptor must not wait in another worker's queue.
+    if other == listener.worker || descriptors::is_kept_from_clients(&stream) {
         return begin(worker, listener, stream, peer, load);
     }
     let Ok(stream) = stream.into_std() else {
@@ -362,17 +363,23 @@ pub(super) fn take_over(worker: &Rc<Worker>, listener: &Rc<Listener>, handed: Ha
 fn begin(
     worker: &Rc<Worker>,
     listener: &Rc<Listener>,
-    stream: TcpStream,
+    mut stream: TcpStream,
     peer: SocketAddr,
     load: CountedConnection,
 ) {
     // If file descriptors are scarce, close an idle backend connection to make room.
-    if descriptors::is_kept_from_clients(&stream) && !worker.upstreams.close_idle() {
-        return worker
-            .metrics
-            .connections_refused
-            .with_label_values(&["open_files"])
-            .inc();
+    if descriptors::is_kept_from_clients(&stream) {
+        let moved = descriptors::move_down(&stream, descriptors::is_kept_from_clients, || {
+            worker.upstreams.close_idle()
+        });
+        let Ok(moved) = moved.and_then(|moved| TcpStream::from_std(moved.into())) else {
+            return worker
+                .metrics
+                .connections_refused
+                .with_label_values(&["open_files"])
+                .inc();
+        };
+        stream = moved;
     }
     if let Err(error) = stream
         .set_nodelay(true)

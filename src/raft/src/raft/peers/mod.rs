@@ -14,6 +14,7 @@ pub(super) mod identity;
 pub(super) mod learner_link;
 pub(super) mod network;
 pub(super) mod plaintext;
+mod port;
 pub(super) mod rejected_peers;
 pub(super) mod transport;
 pub(super) mod wire;

@@ -10,12 +10,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::vec;
 
-use futures_util::stream::BoxStream;
-use futures_util::{FutureExt as _, StreamExt as _};
+use futures_util::FutureExt as _;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::{GaiAddrs, GaiResolver};
-use tokio::net::{TcpListener, TcpStream};
-use tonic::transport::server::TcpIncoming;
+use tokio::net::TcpStream;
 use tower::Service as _;
 use tower::util::MapResponse;
 
@@ -71,24 +69,12 @@ pub(crate) fn dialer(metrics: &Metrics) -> Dialer {
     })
 }
 
-/// Returns a stream of unencrypted connections from peers.
-pub(crate) fn incoming(
-    listener: TcpListener,
-    rejected_peers: RejectedPeers,
-) -> BoxStream<'static, io::Result<Connection>> {
-    let rejected_peers = Arc::new(rejected_peers);
-    let accepted = TcpIncoming::from(listener).with_nodelay(Some(true));
-    let connection = move |stream: TcpStream| {
-        let address = stream
-            .peer_addr()
-            .map_or_else(|_| "gone".to_owned(), |address| address.to_string());
-        checked(stream, address, Arc::clone(&rejected_peers))
-    };
-    accepted.map(move |stream| stream.map(&connection)).boxed()
-}
-
 /// Wraps a stream, so that it fails if its first incoming byte indicates TLS.
-fn checked(stream: TcpStream, address: String, rejected_peers: Arc<RejectedPeers>) -> Connection {
+pub(super) fn checked(
+    stream: TcpStream,
+    address: String,
+    rejected_peers: Arc<RejectedPeers>,
+) -> Connection {
     const TLS_MISMATCH: &str =
         "the peer uses TLS, but this node does not: set cluster.tls on all nodes, or on none";
     Connection::new(stream).checking_first_byte(move |first| {

@@ -17,11 +17,11 @@ use http::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpListener;
+use tokio::sync::OwnedSemaphorePermit;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint};
 
-use super::rejected_peers::RejectedPeers;
-use super::{handshakes, plaintext};
+use super::{handshakes, plaintext, port};
 use crate::model::NodeId;
 use crate::observe::Metrics;
 use crate::tls::PeerTls;
@@ -84,11 +84,10 @@ impl Transport {
 
     /// Returns the stream of incoming peer connections.
     pub(crate) fn incoming(self, metrics: &Metrics) -> BoxStream<'static, io::Result<Connection>> {
-        let rejected_peers = RejectedPeers::new("peer_in", metrics);
         match self {
-            Transport::Tcp(listener) => plaintext::incoming(listener, rejected_peers),
+            Transport::Tcp(listener) => port::incoming(listener, None, metrics),
             Transport::Tls { listener, identity } => {
-                handshakes::incoming(listener, identity, rejected_peers)
+                port::incoming(listener, Some(identity), metrics)
             }
             Transport::Custom { incoming, .. } => incoming,
         }
@@ -225,6 +224,8 @@ pub struct Connection {
     proved: Proved,
     /// The guard that counts this connection as live. Only outgoing connections have one.
     live_guard: Option<LiveGuard>,
+    /// The place of an incoming connection within the port's limit.
+    permit: Option<OwnedSemaphorePermit>,
     /// The check of the first incoming byte, until that has arrived.
     check: Option<Box<dyn FnOnce(u8) -> io::Result<()> + Send>>,
 }
@@ -241,8 +242,14 @@ impl Connection {
             stream: Box::new(stream),
             proved: Proved::default(),
             live_guard: None,
+            permit: None,
             check: None,
         }
+    }
+
+    pub(super) fn holding(mut self, permit: OwnedSemaphorePermit) -> Connection {
+        self.permit = Some(permit);
+        self
     }
 
     /// Makes the first read fail if `check` refuses the first byte.

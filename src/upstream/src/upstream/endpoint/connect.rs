@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
@@ -105,10 +106,13 @@ impl Endpoint {
             Target::Address(address) => self.connect_to(*address).await,
             Target::Name(name, port) => self.connect_by_name(name, *port).await?,
             Target::Socket(socket) => {
-                return socket
-                    .connect()
-                    .await
-                    .map_err(|source| self.not_connected(source));
+                let stream = socket.connect().await.and_then(|stream| {
+                    if descriptors::is_kept(&stream) {
+                        return TcpStream::from_std(self.out_of_reserve(&stream)?);
+                    }
+                    Ok(stream)
+                });
+                return stream.map_err(|source| self.not_connected(source));
             }
         };
         let stream = stream.map_err(|source| self.not_connected(source))?;
@@ -130,16 +134,22 @@ impl Endpoint {
         }
     }
 
+    /// Moves a socket out of the reserved descriptors, by closing idle connections.
+    fn out_of_reserve(&self, socket: &impl AsFd) -> io::Result<std::net::TcpStream> {
+        descriptors::move_down(socket, descriptors::is_kept, || self.budget.close_oldest())
+            .map(Into::into)
+    }
+
     /// Connects to `address`. If the process is close to its open-file limit, an idle connection is
     /// closed first.
     async fn connect_to(&self, address: SocketAddr) -> io::Result<TcpStream> {
-        let socket = if address.is_ipv4() {
+        let mut socket = if address.is_ipv4() {
             TcpSocket::new_v4()?
         } else {
             TcpSocket::new_v6()?
         };
-        if descriptors::is_kept(&socket) && !self.budget.close_oldest() {
-            return Err(io::ErrorKind::QuotaExceeded.into());
+        if descriptors::is_kept(&socket) {
+            socket = TcpSocket::from_std_stream(self.out_of_reserve(&socket)?);
         }
         let stream = socket.connect(address).await?;
         // A connection to an unused local port may be assigned the same port as its source port,
