@@ -104,6 +104,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has found a member whose writes have failed for 10 seconds"
           remedy: docs/operations.md#slow-and-failing-machines
+      - alert: RaftgateConnectionsRefused
+        expr: increase(raftgate_connections_refused_total{reason=~"open_files|peer_port"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has refused connections ({{ $labels.reason }})"
+          remedy: docs/limits.md
+      - alert: RaftgateLogLinesLost
+        expr: >-
+          increase(raftgate_audit_log_dropped_total[10m]) > 0 or increase(raftgate_access_log_dropped_total[10m]) > 0
+          or increase(raftgate_log_dropped_total[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has lost lines of a log"
+          remedy: docs/operations.md#a-disk-is-full-or-fails
       - alert: RaftgateNodeCertificateExpiring
         expr: >-
           (raftgate_peer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400

@@ -83,6 +83,7 @@ pub use write::offline::check_resources;
 use self::access::audit::Audit;
 use self::access::budget::Budget;
 use self::access::identities::Overlaps;
+use self::handlers::overview::losses::{self, Losses};
 use self::handlers::overview::members::{Responder, SharedReports};
 use self::handlers::overview::status::CountCache;
 use self::protocol::problem::Problem;
@@ -147,6 +148,7 @@ struct Shared {
     /// The members' latest reports about themselves.
     reports: SharedReports,
     counts: CountCache,
+    losses: Losses,
     /// The revisions that have harmed this node's requests.
     harm: std::sync::Mutex<Vec<impact::aftermath::Finding>>,
     trials: trials::controller::Figures,
@@ -197,6 +199,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         audit,
         reports: SharedReports::default(),
         counts: CountCache::default(),
+        losses: Losses::default(),
         harm: Default::default(),
         trials: Default::default(),
         arrival: handlers::health::Arrival::start(),
@@ -209,6 +212,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(impact::aftermath::run(Arc::downgrade(&shared)));
         runtime.spawn(trials::controller::run(Arc::downgrade(&shared)));
+        runtime.spawn(losses::run(Arc::downgrade(&shared)));
         let responder = Responder {
             shared: Arc::downgrade(&shared),
             runtime,

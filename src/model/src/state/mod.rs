@@ -128,6 +128,12 @@ impl State {
         self.removed_members.get(&id).copied()
     }
 
+    /// Returns the IDs of all removed members, except for ephemeral nodes.
+    #[doc(hidden)]
+    pub fn removed_members(&self) -> impl Iterator<Item = NodeId> {
+        self.removed_members.keys().copied()
+    }
+
     /// Returns the highest id of any removed member.
     pub fn last_removed_member(&self) -> Option<NodeId> {
         self.removed_members.get_max().map(|(id, _)| *id)

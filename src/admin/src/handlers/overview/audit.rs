@@ -37,6 +37,7 @@ pub(crate) async fn list(
     let start = items.get(limit - 1).map(|line| &line.entry.entry.time);
     let gaps = gaps.received.into_iter();
     let gaps = gaps.filter_map(|(node, gap)| Some(AuditGap { node, ..gap? }));
+    let gaps = gaps.chain(super::losses::audit_gaps(&shared));
     let gaps = gaps.filter(|gap| Some(&gap.until) > start).collect();
     let missing = reports.missing;
     let revision = shared.admin.cluster.state().revision();

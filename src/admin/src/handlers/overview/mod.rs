@@ -8,6 +8,7 @@ pub(crate) mod audit;
 mod cluster_problems;
 mod feature_level;
 mod local_problems;
+pub(crate) mod losses;
 pub(crate) mod members;
 pub(crate) mod ports;
 pub(crate) mod problems;

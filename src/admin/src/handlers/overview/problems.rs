@@ -29,6 +29,8 @@ pub(crate) enum Rule {
     DiskHung,
     PeerPortUnreachable,
     WritesFailing,
+    ConnectionsRefused,
+    LogLinesLost,
     NodeCertificateExpiring,
     RouteFailing,
     ChangeHarmful,
@@ -52,6 +54,13 @@ impl Rule {
             text: text.into(),
             detail: detail.into(),
             ..Alert::default()
+        }
+    }
+
+    pub(super) fn notice(self, text: impl Into<String>, detail: impl Into<String>) -> Alert {
+        Alert {
+            severity: "notice".to_owned(),
+            ..self.warning(text, detail)
         }
     }
 

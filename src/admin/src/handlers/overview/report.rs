@@ -123,7 +123,7 @@ fn warnings(shared: &Shared) -> Vec<String> {
 fn node_problems(shared: &Shared) -> Vec<Alert> {
     let status = shared.admin.cluster.status();
     let id = status.node_id;
-    let mut problems = Vec::new();
+    let mut problems = super::losses::problems(shared, id);
     if let Some(reason) = status.storage_failed {
         let text = format!("The storage of node {id} has failed");
         problems.push(Rule::StorageFailed.critical(text, reason));
