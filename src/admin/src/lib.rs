@@ -86,6 +86,7 @@ use self::access::identities::Overlaps;
 use self::handlers::overview::losses::{self, Losses};
 use self::handlers::overview::members::{Responder, SharedReports};
 use self::handlers::overview::status::CountCache;
+use self::protocol::backlog::Backlog;
 use self::protocol::problem::Problem;
 use self::write::growth::Turns;
 
@@ -133,6 +134,7 @@ struct Shared {
     calls: Arc<Budget>,
     /// One permit per byte of memory that request bodies may use.
     bodies: Arc<Semaphore>,
+    backlog: Backlog,
     /// One permit per configuration upload.
     configurations: Arc<Budget>,
     /// One permit per backup in progress.
@@ -191,6 +193,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         admin,
         calls: Budget::new(CALLS_MAX),
         bodies,
+        backlog: Backlog::default(),
         configurations,
         backups,
         checks,

@@ -5,7 +5,8 @@
 //!
 //! 1. [`finish`] adds `Raftgate-Revision` and `Raftgate-Cluster` to every response. If a write
 //!    fails, it also adds the outcome to the problem details. It then writes the audit line.
-//! 2. [`admit`] authenticates the client, checks its role and limits the number of in-flight calls.
+//! 2. [`admit`] authenticates the client, checks its role and limits the in-flight calls and the
+//!    memory of their responses.
 //! 3. [`begin`] reads the call options and the query, waits for the minimum revision and passes a
 //!    [`Call`] to the handler.
 
@@ -147,8 +148,12 @@ pub(crate) async fn admit(
     let Some(_place) = shared.calls.take(&principal) else {
         return Problem::unavailable("too many calls are in progress; retry later").into_response();
     };
+    let is_of_team = principal.scope.is_some();
+    let is_write = is_write(&request);
     request.extensions_mut().insert(Arc::new(principal));
-    next.run(request).await
+    shared
+        .backlog
+        .admit(next.run(request).await, is_write, is_of_team)
 }
 
 fn ephemeral_refusal(shared: &Shared) -> Problem {

@@ -1,5 +1,6 @@
 //! The HTTP and JSON handling that all admin API calls share.
 
+pub(super) mod backlog;
 pub(super) mod body;
 pub(super) mod call;
 pub(super) mod document;
