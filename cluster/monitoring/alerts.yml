@@ -118,6 +118,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has lost lines of a log"
           remedy: docs/operations.md#a-disk-is-full-or-fails
+      - alert: RaftgateTooFewVoters
+        expr: >-
+          count by (job, instance) (raftgate_member_reachable{role="voter"}) < 3 and sum by (job, instance) (raftgate_member_reachable) >= 3
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster of {{ $labels.instance }} survives no failure until its learners are promoted"
+          remedy: docs/operations.md#add-a-node
       - alert: RaftgateNodeCertificateExpiring
         expr: >-
           (raftgate_peer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400

@@ -14,7 +14,7 @@ use crate::model::redirect::HttpsRedirect;
 use crate::model::{Command, EndpointKey, NodeId, Outcome, Revision, State};
 use crate::raft::{
     ClusterStatus, Inspector, MemberChange, MemberError, MemberLive, Node, ProposeError, ReadError,
-    RegistryStatus, Trouble,
+    RegistryStatus, Stretch, Trouble,
 };
 
 /// The serving state of this node's proxy, set by `server`.
@@ -141,6 +141,12 @@ pub trait Cluster: Send + Sync + 'static {
         true
     }
 
+    /// Returns this node's longer timeouts, unless the configured ones apply.
+    #[doc(hidden)]
+    fn stretch(&self) -> Option<Stretch> {
+        None
+    }
+
     /// Changes a member's peer address.
     #[doc(hidden)]
     fn move_member(
@@ -167,6 +173,10 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 impl Cluster for Node {
+    fn stretch(&self) -> Option<Stretch> {
+        Node::stretch(self)
+    }
+
     fn has_caught_up(&self) -> bool {
         Node::has_caught_up(self)
     }

@@ -28,6 +28,8 @@ pub struct Status {
     pub node_id: NodeId,
     /// The leader's ID, or null without a quorum.
     pub leader: Option<NodeId>,
+    /// The number of further voters that can fail without stopping writes. Older nodes omit it.
+    pub failures_tolerated: Option<usize>,
     /// The latest revision that the responding node has applied.
     pub revision: Revision,
     /// The number of resources of each kind that the client may read.
@@ -60,6 +62,18 @@ pub struct NodeStatus {
     pub traffic: Option<Figures>,
     /// The member's use of its machine, or null if it did not report it.
     pub process: Option<Process>,
+    /// The member's longer Raft timeouts, or null if it uses the configured ones.
+    pub stretch: Option<Stretch>,
+}
+
+/// Raft timeouts that a node has lengthened by itself.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Stretch {
+    /// The timeouts relative to the configured ones, up to 20.
+    pub factor: f64,
+    /// The slow part: `disk`, `network`, `scheduler`, or `leader` if the node follows the leader's timing.
+    pub cause: String,
 }
 
 /// A node's use of its machine.

@@ -6,7 +6,7 @@ use serde::Deserialize as _;
 use serde_json::Value;
 
 use super::{FIGURE_HEADINGS, figure_cells, printable, warn_missing};
-use crate::api::{Alert, NodeStatus, Status};
+use crate::api::{Alert, NodeStatus, Status, Stretch};
 use crate::arguments::Output;
 use crate::client::Client;
 use crate::print::{
@@ -51,6 +51,25 @@ fn print(status: &Status) {
         status.nodes.iter().filter(is_live).count(),
         status.nodes.len()
     ));
+    match status.failures_tolerated {
+        None => {}
+        Some(0) => out("tolerance: survives no failure of a voter"),
+        Some(1) => out("tolerance: survives the failure of 1 voter"),
+        Some(count) => out(format!("tolerance: survives the failure of {count} voters")),
+    }
+    for node in status
+        .nodes
+        .iter()
+        .filter(|node| node.member.role == "voter")
+    {
+        if let Some(Stretch { factor, cause }) = &node.stretch {
+            out(format!(
+                "timing: stretched {factor} times on node {}, because its {} is slow",
+                node.member.id,
+                printable(cause)
+            ));
+        }
+    }
     let counts = status.counts.iter().filter(|(_, count)| **count > 0);
     let counts = counts
         .map(|(kind, count)| format!("{kind} {count}"))

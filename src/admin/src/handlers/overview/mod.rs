@@ -17,4 +17,5 @@ pub(super) mod report;
 mod resource_problems;
 pub(crate) mod status;
 pub(crate) mod tail;
+mod tolerance;
 pub(crate) mod traffic;

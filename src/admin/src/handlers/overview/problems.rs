@@ -31,6 +31,7 @@ pub(crate) enum Rule {
     WritesFailing,
     ConnectionsRefused,
     LogLinesLost,
+    TooFewVoters,
     NodeCertificateExpiring,
     RouteFailing,
     ChangeHarmful,

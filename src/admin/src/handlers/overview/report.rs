@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::members::Reports;
 use super::problems::{CERTIFICATE_WARNING_DAYS, Rule, expiry_phrase, is_near};
 use crate::Shared;
-use crate::api::{Alert, Process};
+use crate::api::{Alert, Process, Stretch};
 use crate::impact::aftermath::Finding;
 use crate::model::limits::FEATURE_LEVEL_MAX;
 use crate::model::{Kind, NodeId, ResourceKey, Revision, Timestamp};
@@ -32,6 +32,7 @@ pub(crate) struct NodeReport {
     /// The settings that are valid but risky.
     pub(super) warnings: Vec<String>,
     pub(super) process: Option<Process>,
+    pub(super) stretch: Option<Stretch>,
     /// The latest revision in which each route has had a 5xx response.
     pub(super) failed_revisions: HashMap<String, Revision>,
     /// The origins of the 4xx and 5xx responses of each route and service.
@@ -90,6 +91,10 @@ impl NodeReport {
             opens_resources: Some(shared.admin.node_listeners().opens_resources),
             feature_level_max: Some(FEATURE_LEVEL_MAX),
             process: Some(process(&shared.machine)),
+            stretch: shared.admin.cluster.stretch().map(|stretch| Stretch {
+                factor: stretch.factor,
+                cause: stretch.cause.to_owned(),
+            }),
             failed_revisions: shared.admin.metrics.failed_revisions(Instant::now()),
         }
     }

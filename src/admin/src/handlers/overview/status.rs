@@ -11,6 +11,7 @@ use http::StatusCode;
 use super::members::{Query, Reports};
 use super::problems::node_list;
 use super::report::NodeReport;
+use super::tolerance::Tolerance;
 use super::traffic::{figures_with, origins, recent_counts, visible_routes};
 use super::{cluster_problems, feature_level, resource_problems};
 use crate::Shared;
@@ -64,6 +65,8 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
     let cluster = shared.admin.cluster.status();
     let state = shared.admin.cluster.state();
     let mut problems = problems(shared, client, &cluster, &state, &reports);
+    let tolerance = Tolerance::of(&cluster, &shared.admin.cluster.troubles());
+    problems.extend(tolerance.notice());
     if client.role == Role::Admin {
         problems.extend(cluster_problems::of_tokens(&state));
     }
@@ -95,6 +98,7 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
                 figures_with(&recent_counts(report, &filter), origins(report, &filter))
             }),
             process: report.and_then(|(_, report)| report.process.clone()),
+            stretch: report.and_then(|(_, report)| report.stretch.clone()),
             member: member(status),
         }
     };
@@ -122,6 +126,7 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
         cluster_name: cluster.cluster_name.to_string(),
         node_id: cluster.node_id,
         leader: cluster.leader,
+        failures_tolerated: Some(tolerance.failures()),
         revision,
         counts: shared.counts.counts(&state, &selection),
         nodes: cluster.members.into_iter().map(node).collect(),
