@@ -147,6 +147,12 @@ pub trait Cluster: Send + Sync + 'static {
         None
     }
 
+    /// Returns true if the voters confirm this node's time.
+    #[doc(hidden)]
+    fn is_clock_confirmed(&self) -> bool {
+        true
+    }
+
     /// Changes a member's peer address.
     #[doc(hidden)]
     fn move_member(
@@ -173,6 +179,10 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 impl Cluster for Node {
+    fn is_clock_confirmed(&self) -> bool {
+        Node::is_clock_confirmed(self)
+    }
+
     fn stretch(&self) -> Option<Stretch> {
         Node::stretch(self)
     }

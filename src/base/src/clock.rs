@@ -25,6 +25,11 @@ pub fn agree(time: Timestamp) {
     AGREEMENT.record(time, uptime());
 }
 
+/// Returns true if a recent agreement confirms or corrects [`now`].
+pub fn is_agreed() -> bool {
+    AGREEMENT.is_valid(uptime())
+}
+
 fn uptime() -> u64 {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX)
@@ -49,8 +54,12 @@ impl Agreement {
         (self.valid_until).store(uptime.saturating_add(AGREEMENT_LIFETIME), Ordering::Release);
     }
 
+    fn is_valid(&self, uptime: u64) -> bool {
+        uptime < self.valid_until.load(Ordering::Acquire)
+    }
+
     fn correct(&self, own: Timestamp, uptime: u64) -> Timestamp {
-        let is_valid = uptime < self.valid_until.load(Ordering::Acquire);
+        let is_valid = self.is_valid(uptime);
         let agreed = (self.time_at_start.load(Ordering::Relaxed)).wrapping_add(uptime);
         match is_valid && agreed.abs_diff(own.0) > SKEW_MAX {
             true => Timestamp(agreed),

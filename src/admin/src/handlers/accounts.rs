@@ -1,6 +1,7 @@
 //! Accounts and their tokens: `/v1/access`, `/v1/accounts` and `/v1/whoami`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{Request, State as Shares};
@@ -8,6 +9,7 @@ use axum::response::Response;
 use http::request::Parts;
 use http::{StatusCode, header};
 use serde_json::Value;
+use tokio::time::{Instant, sleep};
 
 use super::reads::{PAGE_ITEMS_DEFAULT, PAGE_ITEMS_MAX, state_for};
 use super::target::Segments;
@@ -100,7 +102,7 @@ pub(crate) async fn initialize(
         expires_in: first.expires_in,
         description: None,
     };
-    let token = new_token(&first.token_id, "/tokenId", settings)?;
+    let token = new_token(&write, &first.token_id, "/tokenId", settings).await?;
     write.commit(name, AccessChange::Initialize(token)).await
 }
 
@@ -199,7 +201,7 @@ pub(crate) async fn put_token(
 ) -> Handled {
     let name = name_in_path(&name)?;
     let (write, body) = Write::with_body(&shared, &call, request).await?;
-    let token = new_token(&id, "/id", deserialize(&body).map_err(invalid)?)?;
+    let token = new_token(&write, &id, "/id", deserialize(&body).map_err(invalid)?).await?;
     write.commit(name, AccessChange::AddToken(token)).await
 }
 
@@ -252,6 +254,21 @@ impl<'a> Write<'a> {
         let received = Received::read(&parts, body, &shared.bodies, call.deadline).await?;
         let write = Write::new(shared, call, &parts, &received.bytes)?;
         Ok((write, received.json().await?.0))
+    }
+
+    /// Waits until the voters confirm the time from which an expiry is computed.
+    async fn confirm_clock(&self) -> Result<(), Problem> {
+        const POLL_INTERVAL: Duration = Duration::from_millis(50);
+        while !self.shared.admin.cluster.is_clock_confirmed() {
+            if Instant::now() >= self.call.deadline {
+                return Err(Problem::unavailable(
+                    "cannot compute the token's expiry, because no majority of the voters confirms \
+                     this node's clock; synchronise the clocks, or start the missing voters",
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn commit(self, name: Name, change: AccessChange) -> Handled {
@@ -309,11 +326,19 @@ fn check_lockout(shared: &Shared, call: &Call, body: &CommandBody) -> Result<(),
     Ok(())
 }
 
-fn new_token(id: &str, id_path: &str, settings: api::NewToken) -> Result<Token, Problem> {
+async fn new_token(
+    write: &Write<'_>,
+    id: &str,
+    id_path: &str,
+    settings: api::NewToken,
+) -> Result<Token, Problem> {
     check_id(id, id_path)?;
     let sha256 = parse_sha256(&settings.sha256).map_err(|it| Problem::invalid_at("/sha256", it))?;
     let lifetime = parse_lifetime(settings.expires_in.as_deref().unwrap_or(LIFETIME_DEFAULT));
     let lifetime = lifetime.map_err(|message| Problem::invalid_at("/expiresIn", message))?;
+    if lifetime.is_some() {
+        write.confirm_clock().await?;
+    }
     let description = settings.description.as_deref().map(check_note).transpose();
     Ok(Token {
         description: description.map_err(|it| Problem::invalid_at("/description", it))?,

@@ -44,6 +44,7 @@ pub(super) enum Fault {
     /// The other nodes apply a command, but this node does not.
     Behind,
     OneNotLive,
+    DisputedClock,
 }
 
 pub(super) struct FakeCluster {
@@ -101,6 +102,10 @@ impl FakeCluster {
 }
 
 impl Cluster for FakeCluster {
+    fn is_clock_confirmed(&self) -> bool {
+        self.fault() != Fault::DisputedClock
+    }
+
     fn propose(
         &self,
         command: Command,
@@ -127,7 +132,7 @@ impl Cluster for FakeCluster {
                     })
                 }
                 Fault::Behind => Ok(self.state().apply(&command)),
-                Fault::None | Fault::OneNotLive => Ok(self.apply(&command)),
+                Fault::None | Fault::DisputedClock | Fault::OneNotLive => Ok(self.apply(&command)),
             }
         })
     }
@@ -139,7 +144,9 @@ impl Cluster for FakeCluster {
                 Fault::Behind => Err(ReadError::Unavailable(
                     "the node did not catch up in time".to_owned(),
                 )),
-                Fault::None | Fault::ResponseLost | Fault::OneNotLive => Ok(self.state()),
+                Fault::None | Fault::DisputedClock | Fault::ResponseLost | Fault::OneNotLive => {
+                    Ok(self.state())
+                }
             }
         })
     }

@@ -302,6 +302,12 @@ impl Node {
         self.shared().timing.for_commit(timeout)
     }
 
+    /// Returns true if the voters confirm the time of [`crate::clock::now`].
+    #[doc(hidden)]
+    pub fn is_clock_confirmed(&self) -> bool {
+        crate::clock::is_agreed() || self.shared().is_clock_undisputed()
+    }
+
     /// Returns true once a leader has reached this process, and it has applied that leader's log.
     #[doc(hidden)]
     pub fn has_caught_up(&self) -> bool {

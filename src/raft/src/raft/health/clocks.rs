@@ -84,6 +84,18 @@ impl Shared {
         agreed_time(readings.collect(), voters.len())
     }
 
+    /// Returns true if a majority of the voters responds, and none contradicts this node's clock.
+    pub(crate) fn is_clock_undisputed(&self) -> bool {
+        let voters = self.tiers.voters();
+        let own = self.wall_clock.read();
+        let responding = voters
+            .iter()
+            .filter(|&&id| id == self.node_id() || self.is_reachable(id));
+        let mut clocks = voters.iter().filter_map(|&id| self.clock_of(id));
+        responding.count() > voters.len() / 2
+            && clocks.all(|time| time.0.abs_diff(own.0) <= SKEW_MAX)
+    }
+
     /// Returns a trouble for each member whose clock differs from the agreed time. Without an
     /// agreement, the clocks are compared with the leader's.
     pub(super) fn clock_troubles(&self) -> Vec<Trouble> {

@@ -84,3 +84,20 @@ async fn a_key_outlasts_a_wrong_leader_and_expires_without_a_write() {
     .await;
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_clock_is_disputed_unless_a_majority_responds_and_agrees() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.stop_node(3).await;
+    let shared = cluster.node(1).shared();
+    cluster.skew(1, 365 * DAY);
+    assert!(!shared.is_clock_undisputed());
+    cluster.skew(1, 0);
+    until("two voters agree", || shared.is_clock_undisputed()).await;
+    cluster.stop_node(2).await;
+    until("one voter confirms nothing", || {
+        !shared.is_clock_undisputed()
+    })
+    .await;
+    cluster.stop().await;
+}
