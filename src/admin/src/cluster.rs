@@ -153,6 +153,12 @@ pub trait Cluster: Send + Sync + 'static {
         true
     }
 
+    /// Returns true if nothing prevents the members from sharing a key.
+    #[doc(hidden)]
+    fn can_share_keys(&self) -> bool {
+        false
+    }
+
     /// Changes a member's peer address.
     #[doc(hidden)]
     fn move_member(
@@ -179,6 +185,10 @@ pub trait Cluster: Send + Sync + 'static {
 }
 
 impl Cluster for Node {
+    fn can_share_keys(&self) -> bool {
+        Node::can_share_keys(self)
+    }
+
     fn is_clock_confirmed(&self) -> bool {
         Node::is_clock_confirmed(self)
     }

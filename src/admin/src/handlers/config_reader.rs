@@ -10,7 +10,9 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
+use futures_util::future::BoxFuture;
 use serde_json::{Map, Value};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use crate::admission::Sealer;
@@ -27,6 +29,7 @@ use crate::protocol::yaml::LIMITS;
 use crate::table::Live;
 use crate::write::content::{Draft, Fields, at, is_referred_to, type_of};
 use crate::write::scoped::check_replaced;
+use crate::write::secret_use::{SecretUse, of_item};
 use crate::write::warnings::Warnings;
 use crate::write::warnings::findings::Findings;
 use crate::write::warnings::risks::{self, Present};
@@ -40,6 +43,8 @@ pub(crate) struct Reading {
     pub(crate) base: State,
     /// This node's routing table, used to count the existing regular expressions.
     pub(crate) live: Arc<Live>,
+    /// The wait for a sealing key, until the first secret has needed it.
+    pub(crate) first_key: Option<BoxFuture<'static, ()>>,
     /// This node's listeners.
     pub(crate) listeners: Arc<[Listener]>,
     /// The resources that the configuration may list.
@@ -271,6 +276,12 @@ impl Sink for Reader {
     type Error = Halt;
 
     fn resource(&mut self, location: ResourceLocation, mut value: Value) -> Result<(), Halt> {
+        if !self.reading.live.keyring().can_seal()
+            && of_item(&value) == Some(SecretUse::Seals)
+            && let Some(first_key) = self.reading.first_key.take()
+        {
+            Handle::current().block_on(first_key);
+        }
         let pointer = pointer_of(location);
         if let Err(errors) = self.take(location, &mut value, &pointer) {
             self.draft.errors(errors);

@@ -46,6 +46,7 @@ use crate::protocol::headers::{body_format, state_condition};
 use crate::protocol::problem::Problem;
 use crate::trials;
 use crate::write::scoped::unchanged;
+use crate::write::secret_use::first_key;
 use crate::write::warnings::risks::Present;
 use crate::write::warnings::write_warnings::{OtherResources, WriteWarnings, warnings};
 use crate::write::write_result::{WriteResult, deleted};
@@ -91,6 +92,7 @@ pub(crate) async fn put(
     let live = Arc::clone(&shared.admin.live);
     let listeners = shared.admin.listeners();
     let reading = Reading {
+        first_key: Some(first_key(&shared, &call)),
         base: base.clone(),
         live,
         listeners,

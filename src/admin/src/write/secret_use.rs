@@ -1,8 +1,10 @@
 //! Finds out whether a call has secrets, and prepares their [`Sealer`].
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
@@ -16,7 +18,7 @@ use crate::protocol::call::Call;
 use crate::protocol::document::read_json;
 use crate::protocol::problem::Problem;
 
-/// The maximum time that a call waits for the first sealing key of a new cluster.
+/// The time that a call waits for the first sealing key, even if none is expected.
 const KEY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The processing that the secrets in a call need.
@@ -69,14 +71,27 @@ pub(crate) async fn sealer_for(
         return Ok(Sealer::default());
     }
     let state = call.read(shared).await?;
-    let keyring = shared.admin.live.keyring();
-    // A new cluster starts accepting writes shortly before its members have agreed on a key.
     if secrets == SecretUse::Seals {
-        let deadline = call.deadline.min(Instant::now() + KEY_TIMEOUT);
-        let mut added = keyring.added();
-        let _ = timeout_at(deadline, added.wait_for(|()| keyring.can_seal())).await;
+        first_key(shared, call).await;
     }
-    Ok(Sealer::new(keyring, state))
+    Ok(Sealer::new(shared.admin.live.keyring(), state))
+}
+
+/// Waits for a sealing key, because a new node accepts writes shortly before it has one.
+pub(crate) fn first_key(shared: &Shared, call: &Call) -> BoxFuture<'static, ()> {
+    let keyring = shared.admin.live.keyring();
+    let cluster = Arc::clone(&shared.admin.cluster);
+    let deadline = call.deadline;
+    Box::pin(async move {
+        let mut added = keyring.added();
+        let mut wait_until = async |end: Instant| {
+            let _ = timeout_at(end, added.wait_for(|()| keyring.can_seal())).await;
+        };
+        wait_until(deadline.min(Instant::now() + KEY_TIMEOUT)).await;
+        if cluster.can_share_keys() {
+            wait_until(deadline).await;
+        }
+    })
 }
 
 /// Classifies a request body of the form `{"operations": [{"kind", "spec"}]}`.
@@ -86,11 +101,14 @@ pub(crate) fn secret_use(body: &Value) -> SecretUse {
         .and_then(Value::as_array)
         .into_iter()
         .flatten();
-    let uses = operations.filter_map(|operation| {
-        Some(SecretUse::of(
-            operation.get("kind")?.as_str()?.parse().ok()?,
-            &operation["spec"],
-        ))
-    });
-    uses.max().unwrap_or(SecretUse::Nothing)
+    operations
+        .filter_map(of_item)
+        .max()
+        .unwrap_or(SecretUse::Nothing)
+}
+
+/// Classifies an object with `kind` and `spec`, unless its kind is invalid.
+pub(crate) fn of_item(item: &Value) -> Option<SecretUse> {
+    let kind = item.get("kind")?.as_str()?.parse().ok()?;
+    Some(SecretUse::of(kind, &item["spec"]))
 }

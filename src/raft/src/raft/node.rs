@@ -118,6 +118,12 @@ impl Node {
             .set(KeySharing { keys, is_encrypted });
     }
 
+    /// Returns true if nothing prevents the members from sharing a key.
+    #[doc(hidden)]
+    pub fn can_share_keys(&self) -> bool {
+        self.shared().can_share_keys()
+    }
+
     /// Starts sharing the rate limit counts in `limits` with the other members.
     pub fn share_limits(&self, limits: Arc<Limits>) {
         let sharing = Arc::new(CountSharing::new(limits));

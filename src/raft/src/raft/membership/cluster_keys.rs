@@ -140,6 +140,22 @@ impl Shared {
         }
     }
 
+    /// Returns true if nothing prevents the members from sharing a key.
+    pub(crate) fn can_share_keys(&self) -> bool {
+        let Some(sharing) = self.key_sharing.get() else {
+            return false;
+        };
+        let takes_part = |id: NodeId| {
+            let report = self.member_reports.report(id);
+            self.is_confidential(id, sharing)
+                && !self.is_silent(id)
+                && report.is_none_or(|report| !report.keys.is_configured)
+        };
+        self.other_members()
+            .into_iter()
+            .all(|id| self.tiers.is_ephemeral(id) || takes_part(id))
+    }
+
     /// Sends the keys that are missing from a member's `report`. Returns false if a call has failed.
     pub(crate) async fn send_missing_keys(&self, id: NodeId, report: &Report) -> bool {
         let Some(sharing) = self.key_sharing.get().filter(|_| report.keys.takes_keys) else {
