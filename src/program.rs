@@ -13,6 +13,7 @@ use raftgate_ctl::arguments::{
     ServeArguments,
 };
 use raftgate_ctl::{self as ctl, on_runtime};
+use raftgate_raft::store::Backup;
 
 use crate::server::{self, Recovery, control_threads, preflight, recovery};
 
@@ -117,12 +118,21 @@ fn serve(arguments: &ServeArguments) -> anyhow::Result<ExitCode> {
 }
 
 fn check(arguments: &CheckArguments) -> anyhow::Result<ExitCode> {
-    let (configurations, resources): (Vec<_>, Vec<_>) = arguments
+    let (backups, others): (Vec<_>, Vec<_>) = arguments
         .files
         .iter()
         .chain(&arguments.flagged)
         .cloned()
-        .partition(|file| NodeConfig::is_in(file));
+        .partition(|file| Backup::is_in(file));
+    for file in backups {
+        ctl::say(&format!(
+            "{}: {}",
+            file.display(),
+            recovery::check_backup(&file)?
+        ));
+    }
+    let (configurations, resources): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|file| NodeConfig::is_in(file));
     for file in configurations {
         check_configuration(&file, arguments.strict).with_context(|| file.display().to_string())?;
         ctl::say(&format!("{}: a valid configuration", file.display()));

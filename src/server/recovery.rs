@@ -1,6 +1,7 @@
 //! Implements `raftgate recover` and `raftgate restore`, which run the [`crate::store`] operations
 //! for a configuration and describe the results.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -253,6 +254,30 @@ pub(crate) fn restore(
         revision: backup.state().revision(),
         resource_count: backup.state().len(),
     })
+}
+
+/// Verifies a backup as `restore` does, and describes it. Blocks on disk I/O.
+pub(crate) fn check_backup(path: &Path) -> Result<String, BackupError> {
+    let backup = Backup::read(path)?;
+    let state = backup.state();
+    let mut text = format!(
+        "a valid backup of revision {}, with {} resources",
+        state.revision(),
+        state.len()
+    );
+    let kinds = Kind::ALL
+        .into_iter()
+        .filter(|kind| kind.info().has_secrets(Protection::Sealed));
+    let mut keys = BTreeSet::new();
+    for resource in kinds.flat_map(|kind| state.resources_after(kind, None)) {
+        let spec = serde_json::from_slice(&resource.spec).unwrap_or_default();
+        let secrets = sealed_secrets(resource.key.kind, &spec);
+        keys.extend(secrets.into_iter().map(|(_, sealed)| sealed.key_id));
+    }
+    for key in keys {
+        text += &format!("\n  its secrets need the key {key}, which is not in the backup");
+    }
+    Ok(text)
 }
 
 /// Returns a warning if `keyring` cannot unseal a secret of the resource.

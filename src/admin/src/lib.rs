@@ -49,7 +49,7 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::post;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::sync::watch::Receiver;
+use tokio::sync::watch::{Receiver, Sender};
 
 // Other crates appear as modules, so that all paths start with `crate::`.
 use raftgate_admission as admission;
@@ -63,7 +63,7 @@ use raftgate_upstream::upstream;
 
 use crate::api::openapi::Right;
 use crate::limits::Limits;
-use crate::model::Kind;
+use crate::model::{Kind, Timestamp};
 use crate::observe::Metrics;
 use crate::policy::{Checks, IssuerKeys};
 use crate::table::Live;
@@ -139,6 +139,8 @@ struct Shared {
     configurations: Arc<Budget>,
     /// One permit per backup in progress.
     backups: Arc<Semaphore>,
+    /// The time at which this node last sent a complete backup.
+    last_backup: Sender<Option<Timestamp>>,
     /// The credential and limit checks that `/v1/explain` uses.
     checks: Checks,
     machine: observe::Machine,
@@ -196,6 +198,7 @@ pub fn router(admin: AdminState, options: ServingOptions) -> Router {
         backlog: Backlog::default(),
         configurations,
         backups,
+        last_backup: Sender::new(None),
         checks,
         watches,
         refreshes: Semaphore::new(access::accounts::REFRESHES_MAX),

@@ -15,6 +15,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures_util::stream;
 use http::{HeaderValue, header};
+use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -23,9 +24,12 @@ use super::reads::state_for;
 use crate::Shared;
 use crate::access::Principal;
 use crate::access::accounts::is_current;
+use crate::model::limits::ACME_LEVEL;
+use crate::model::{Command, CommandBody, StatusChanges, Stored, Timestamp};
 use crate::protocol::call::Call;
 use crate::protocol::headers::REVISION;
 use crate::protocol::problem::Problem;
+use crate::protocol::render::now;
 use crate::store::write_backup;
 
 /// The maximum number of concurrent backups on a node.
@@ -39,6 +43,54 @@ const STALL_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The time limit for a whole backup, so that slow clients cannot block other backups.
 const TIME_MAX: Duration = Duration::from_secs(600);
+
+/// The time for which the end of a backup waits until its time is stored.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The status document with the time of the last backup, which thus survives restarts.
+#[derive(Debug, Serialize, Deserialize)]
+struct LastBackup {
+    at: Timestamp,
+}
+
+impl Stored for LastBackup {
+    const PREFIX: &'static str = "transient/last-backup";
+}
+
+/// Returns the time at which a member last sent a complete backup.
+pub(crate) fn last(shared: &Shared) -> Option<Timestamp> {
+    let stored = LastBackup::read(shared.admin.cluster.state().status(), "");
+    stored
+        .map(|backup| backup.at)
+        .max(*shared.last_backup.borrow())
+}
+
+/// Records a complete backup on this node and, if this node can write, in the cluster.
+async fn record(shared: &Shared) {
+    let at = now();
+    shared.last_backup.send_replace(Some(at));
+    let cluster = &shared.admin.cluster;
+    if cluster.is_ephemeral()
+        || !cluster.status().quorum
+        || cluster.state().feature_level() < ACME_LEVEL
+    {
+        return;
+    }
+    let command = Command {
+        proposed_at: at,
+        actor: "raftgate".to_owned(),
+        body: CommandBody::ChangeStatus(StatusChanges {
+            term: None,
+            documents: vec![LastBackup { at }.put("")],
+        }),
+    };
+    if let Err(error) = cluster
+        .propose(command, Instant::now() + RECORD_TIMEOUT)
+        .await
+    {
+        tracing::warn!(%error, "other members may not learn the time of this backup");
+    }
+}
 
 /// `GET /v1/backup`
 pub(crate) async fn get(
@@ -61,7 +113,7 @@ pub(crate) async fn get(
         pieces,
         runtime: Handle::current(),
         end: Instant::now() + TIME_MAX,
-        shared,
+        shared: Arc::clone(&shared),
         client: call.principal,
     };
     tokio::task::spawn_blocking(move || {
@@ -71,7 +123,10 @@ pub(crate) async fn get(
             tracing::warn!(%error, "a backup was interrupted");
         }
     });
-    let mut response = Body::from_stream(stream::unfold(receiver, next)).into_response();
+    let mut response = Body::from_stream(stream::unfold(receiver, move |receiver| {
+        next(Arc::clone(&shared), receiver)
+    }))
+    .into_response();
     let headers = response.headers_mut();
     headers.insert(
         header::CONTENT_TYPE,
@@ -94,11 +149,15 @@ enum Piece {
 }
 
 async fn next(
+    shared: Arc<Shared>,
     mut receiver: mpsc::Receiver<Piece>,
 ) -> Option<(io::Result<Bytes>, mpsc::Receiver<Piece>)> {
     match receiver.recv().await {
         Some(Piece::Data(data)) => Some((Ok(data), receiver)),
-        Some(Piece::End) => None,
+        Some(Piece::End) => {
+            record(&shared).await;
+            None
+        }
         None => Some((
             Err(io::Error::other("the backup was interrupted")),
             receiver,

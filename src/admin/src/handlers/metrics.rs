@@ -57,6 +57,9 @@ fn sample_cluster(shared: &Shared, metrics: &Metrics) {
         let gauge = metrics.member_reachable.with_label_values(&labels);
         gauge.set(member.reachable.into());
     }
+    metrics
+        .last_backup
+        .set(super::backup::last(shared).map_or(0, Timestamp::seconds));
     let state = shared.admin.cluster.state();
     for (account, id, end) in lasting_tokens(&state).take(SERIES_MAX) {
         let gauge = (metrics.token_expiry).with_label_values(&[account.as_str(), id]);

@@ -47,6 +47,9 @@ pub struct Status {
     /// The time of the first change after `oldestRevision` that the history has, if there is one.
     #[schemars(extend("format" = "date-time"))]
     pub history_since: Option<String>,
+    /// The time at which a member last sent a complete backup, if one has.
+    #[schemars(extend("format" = "date-time"))]
+    pub last_backup: Option<String>,
     /// The members that did not report their problems and traffic.
     pub missing: Vec<MissingNode>,
 }

@@ -270,7 +270,9 @@ families! {
     admin_certificate_expiry: Gauge = "raftgate_admin_certificate_expiry_timestamp_seconds";
     /// Idle admin API connections closed to make room for new ones.
     admin_connections_dismissed: Counter = "raftgate_admin_connections_dismissed_total";
-    /// Snapshots written.
+    /// Unix time at which a member last sent a complete backup; 0 if none has.
+last_backup: Gauge = "raftgate_last_backup_timestamp_seconds";
+/// Snapshots written.
     raft_snapshots_built: Counter = "raftgate_raft_snapshots_built_total";
     /// Snapshots received from a leader.
     raft_snapshots_installed: Counter = "raftgate_raft_snapshots_installed_total";

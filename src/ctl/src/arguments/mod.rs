@@ -176,7 +176,7 @@ pub enum Command {
     Serve(ServeArguments),
     /// Write commented configuration files for a new cluster
     Init(InitArguments),
-    /// Validate a node's configuration or resource files, without a running node
+    /// Validate a node's configuration, resource files or a backup, without a running node
     Check(CheckArguments),
     /// Show the documentation of a kind or field, or the state of a route or service
     Describe(DescribeArguments),
@@ -231,7 +231,7 @@ pub struct InitArguments {
 /// Flags of `check`.
 #[derive(Debug, Args)]
 pub struct CheckArguments {
-    /// Node configuration files (TOML), or resource files and directories; `-` reads from stdin
+    /// Node configuration files (TOML), backups, or resource files and directories; `-` reads from stdin
     #[arg(value_name = "FILE", required_unless_present = "flagged")]
     pub files: Vec<PathBuf>,
     /// Files to check, specified with the same flags that `apply` and `serve` use

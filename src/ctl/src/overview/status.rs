@@ -83,6 +83,9 @@ fn print(status: &Status) {
             status.oldest_revision
         ));
     }
+    if let Some(time) = &status.last_backup {
+        out(format!("last backup: {time}"));
+    }
     out("");
     status.problems.iter().for_each(print_problem);
     let counted = status

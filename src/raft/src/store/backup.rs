@@ -5,7 +5,7 @@
 //! Secrets remain sealed.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
@@ -13,7 +13,7 @@ use thiserror::Error;
 use super::new_cluster::create_cluster;
 use super::path_error::PathError;
 use super::sidecar::{DirectoryLock, Identity};
-use super::snapshot::{SnapshotFile, write_to};
+use super::snapshot::{MAGIC, SnapshotFile, write_to};
 use super::types::{ClusterId, Incarnation, LeaderId, LogId, Member, SnapshotMeta};
 use crate::model::access::{AccessChange, Token};
 use crate::model::limits::FEATURE_LEVEL_MAX;
@@ -79,6 +79,25 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// Returns true if the file starts like a backup, or is a blank file named like one. Blocks.
+    #[doc(hidden)]
+    pub fn is_in(path: &Path) -> bool {
+        // The last byte of the magic number is the format's version.
+        let mut start = [0; MAGIC.len() - 1];
+        // Reading would consume the start of a pipe.
+        if !path.is_file()
+            || fs::File::open(path)
+                .and_then(|mut file| file.read(&mut start))
+                .is_err()
+        {
+            return false;
+        }
+        let has_name = path
+            .extension()
+            .is_some_and(|extension| extension == "backup");
+        MAGIC.starts_with(&start) || (has_name && start.iter().all(|&byte| byte == 0))
+    }
+
     /// Reads and verifies the backup at `path`. Blocks.
     ///
     /// # Errors

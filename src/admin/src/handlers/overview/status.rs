@@ -116,6 +116,7 @@ fn status(shared: &Shared, client: &Principal, reports: Reports<NodeReport>) -> 
         .fold(state.revision(), Ord::max);
     api::Status {
         oldest_revision,
+        last_backup: crate::handlers::backup::last(shared).map(time),
         history_since: next.map(|entry| time(entry.at)),
         warnings: if client.sees_all() {
             let level = level_warning(&cluster, &state, &reports);

@@ -27,7 +27,7 @@ use crate::store::codec::{CodecError, decode_body, encode_into};
 use crate::store::format::{DiskLogId, DiskStoredMembership};
 use crate::store::types::{LogId, SnapshotMeta, StoredMembership};
 
-const MAGIC: [u8; 8] = *b"RGSNAP\0\x01";
+pub(crate) const MAGIC: [u8; 8] = *b"RGSNAP\0\x01";
 
 /// The size at which a chunk is finished.
 const CHUNK_BYTES: usize = 256 * 1024;

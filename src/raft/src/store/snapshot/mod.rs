@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tracing::warn;
 
 pub use file::SnapshotFile;
-pub(super) use file::write_to;
+pub(super) use file::{MAGIC, write_to};
 pub use incoming::{IncomingSnapshot, ReceiveError};
 
 use super::types::SnapshotMeta;
